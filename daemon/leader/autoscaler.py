@@ -37,7 +37,7 @@ class Autoscaler:
         self._writer = writer
         self._loads = loads
         self._clock = clock
-        self._smoothed = LoadSmoother()
+        self._smoother = LoadSmoother()
         self._histories: dict[str, History] = {}
 
     async def work(self) -> None:
@@ -47,9 +47,11 @@ class Autoscaler:
             self._histories.clear()
             return
         now_ms = int(self._clock() * 1000)
-        loads = self._smoothed.take(self._loads.fresh(FRESH_S_MAX), self._clock())
-        asking = recommend(store, loads, self._histories, now_ms, self.boundary)
-        await self._writer.commit(lambda draft: plan_autoscale(draft, asking, self._histories, now_ms, self.boundary))
+        loads = self._smoother.take(self._loads.fresh(FRESH_S_MAX), self._clock())
+        recommendations = recommend(store, loads, self._histories, now_ms, self.boundary)
+        await self._writer.commit(
+            lambda draft: plan_autoscale(draft, recommendations, self._histories, now_ms, self.boundary)
+        )
 
 
 def is_autoscaled(service: objects.Service) -> bool:
@@ -64,40 +66,42 @@ def recommend(
     boundary: FaultBoundary = NO_BOUNDARY,
 ) -> Recommendations:
     """Returns the task count that each service's load calls for, and records it in `histories`."""
-    asking: Recommendations = {}
+    recommendations: Recommendations = {}
 
     def measure(service: objects.Service) -> None:
-        found = loads_of(service, store.table(objects.Task).by("service", service.meta.id), loads)
-        asked = ask(found, service.spec.replicas)
+        service_loads = loads_of(service, store.table(objects.Task).by("service", service.meta.id), loads)
+        recommendation = ask(service_loads, service.spec.replicas)
         scale = service.spec.autoscale
         keep_ms = max(scale.stabilisation_ms or STABILISATION_MS_DEFAULT, scale.up_stabilisation_ms)
         history = histories.setdefault(service.meta.id, History(now_ms))
-        history.note(now_ms, service.spec.replicas if asked.tasks is None else asked.tasks, keep_ms)
-        asking[service.meta.id] = (asked, found)
+        history.note(now_ms, service.spec.replicas if recommendation.tasks is None else recommendation.tasks, keep_ms)
+        recommendations[service.meta.id] = (recommendation, service_loads)
 
     for service in store.table(objects.Service).where(is_autoscaled):
         boundary.run(service.meta.id, measure, service)
-    for gone in histories.keys() - asking.keys():
-        del histories[gone]
-    return asking
+    for stale_id in histories.keys() - recommendations.keys():
+        del histories[stale_id]
+    return recommendations
 
 
 def plan_autoscale(
     draft: Draft,
-    asking: Recommendations,
+    recommendations: Recommendations,
     histories: Mapping[str, History],
     now_ms: int,
     boundary: FaultBoundary = NO_BOUNDARY,
 ) -> None:
     """Updates the services whose task count or autoscaling status has changed. Pure. `now_ms` is on the monotonic
     clock of the histories."""
-    for service_id, (asked, found) in sorted(asking.items()):
+    for service_id, (recommendation, service_loads) in sorted(recommendations.items()):
         service = draft.store.get(objects.Service, service_id)
         if service is None or not is_autoscaled(service) or draft.change_count >= CHANGES_MAX:
             continue
-        decision = boundary.run(service_id, decide, service, asked, histories[service_id], now_ms)
+        decision = boundary.run(service_id, decide, service, recommendation, histories[service_id], now_ms)
         after = (
-            boundary.run(service_id, apply_decision, service, decision, found, draft.now_unix_ms) if decision else None
+            boundary.run(service_id, apply_decision, service, decision, service_loads, draft.now_unix_ms)
+            if decision
+            else None
         )
         if after is not None:
             draft.update(after)

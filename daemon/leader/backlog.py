@@ -1,10 +1,10 @@
-"""Notices streams that lag. gRPC does not show its queues, so this goes by what hosts say. Pure."""
+"""Detects streams that lag. gRPC does not expose its queues, so this uses the counts that hosts report. Pure."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-STUCK_S = 8.0  # of the leader's process clock, for which a stream may deliver nothing of what is under way
+STUCK_S = 8.0  # a stream is stuck if it delivers no pending message for this long, by the leader's process clock
 WAITING_HOSTS_MIN = 2
 
 
@@ -15,7 +15,7 @@ class Direction:
     sent: int = 0
     received: int = 0
     moved_s: float = 0.0
-    lags: bool = False  # a message has been under way since the datagram before
+    lags: bool = False  # a message has been in transit since the previous datagram
 
     def note(self, sent: int, received: int, now_s: float) -> None:
         self.lags = received < self.sent

@@ -33,24 +33,24 @@ class CanaryHistory:
         self.verdicts = {}
         for service in store.table(objects.Service).where(has_active_canary_check):
             tasks = store.table(objects.Task).by("service", service.meta.id)
-            if (found := self.boundary.run(service.meta.id, evaluate_canary, service, tasks, loads)) is not None:
-                self.verdicts[service.meta.id, service.generation] = found
-        bad = [key for key, look in self.verdicts.items() if look.state == objects.CHECK_STATE_BAD]
-        self.bad_since_ms = {key: self.bad_since_ms.get(key, now_ms) for key in bad}
+            if (verdict := self.boundary.run(service.meta.id, evaluate_canary, service, tasks, loads)) is not None:
+                self.verdicts[service.meta.id, service.generation] = verdict
+        bad_keys = [key for key, verdict in self.verdicts.items() if verdict.state == objects.CHECK_STATE_BAD]
+        self.bad_since_ms = {key: self.bad_since_ms.get(key, now_ms) for key in bad_keys}
 
     def plan(self, draft: Draft, now_ms: int) -> None:
         """Stores changed verdicts and rolls back canaries that stayed bad. Does not modify this object."""
-        for (service_id, generation), look in sorted(self.verdicts.items()):
+        for (service_id, generation), verdict in sorted(self.verdicts.items()):
             service = draft.store.get(objects.Service, service_id)
             if service is None or service.generation != generation or not has_active_canary_check(service):
                 continue
             since_ms = self.bad_since_ms.get((service_id, generation))
             if since_ms is not None and now_ms - since_ms >= BAD_MS_MAX:
-                self.boundary.run(service_id, _roll_back, draft, service, look.message)
-            elif look.state != service.rollout.check_state or not service.rollout.check_message:
+                self.boundary.run(service_id, _roll_back, draft, service, verdict.message)
+            elif verdict.state != service.rollout.check_state or not service.rollout.check_message:
                 after = draft.edit(service)
-                after.rollout.check_state = look.state
-                after.rollout.check_message = look.message
+                after.rollout.check_state = verdict.state
+                after.rollout.check_message = verdict.message
 
 
 def _roll_back(draft: Draft, service: objects.Service, message: str) -> None:
@@ -69,7 +69,7 @@ class CanaryController:
         self._writer = writer
         self._loads = loads
         self._clock = clock
-        self._smoothed = LoadSmoother()
+        self._smoother = LoadSmoother()
         self._history = CanaryHistory(self.boundary)
 
     async def work(self) -> None:
@@ -78,6 +78,6 @@ class CanaryController:
             self._history = CanaryHistory(self.boundary)
             return
         now_ms = int(self._clock() * 1000)
-        loads = self._smoothed.take(self._loads.fresh(FRESH_S_MAX), self._clock())
+        loads = self._smoother.take(self._loads.fresh(FRESH_S_MAX), self._clock())
         self._history.evaluate(self._writer.store, loads, now_ms)
         await self._writer.commit(lambda draft: self._history.plan(draft, now_ms))

@@ -30,7 +30,7 @@ from raft.store import Store
 
 READ_TIMEOUT_S = 5.0
 CATCH_UP_S_MAX = 2.0
-SILENT_S_MAX = 8.0  # until a daemon that restarts or has stalled is back
+SILENT_S_MAX = 8.0  # how long to wait for a silent host, whose daemon may be restarting or stalled
 
 
 @dataclass(frozen=True)
@@ -83,18 +83,18 @@ class VoterContext:
             await self.current_store()
             return True
         leader = self.leader()
-        own = self.identity.node_id
-        if leader is None or leader.node_id == own or not self.has_vote:
+        local_node_id = self.identity.node_id
+        if leader is None or leader.node_id == local_node_id or not self.has_vote:
             return False
         stub = self.peers.host(leader.node_id, leader.address, leader.api_port)
         with trio.move_on_after(CATCH_UP_S_MAX):
             try:
-                seen: RaftMember = await call(stub.ReadRaft(ReadRaftRequest()))  # type: ignore[arg-type]
+                leader_status: RaftMember = await call(stub.ReadRaft(ReadRaftRequest()))  # type: ignore[arg-type]
             except grpc.aio.AioRpcError:
                 return False
-            if seen.role != "leader" or not seen.quorum:
+            if leader_status.role != "leader" or not leader_status.quorum:
                 return False
-            await self.store.changed(seen.applied_revision - 1)
+            await self.store.changed(leader_status.applied_revision - 1)
             return True
         return False
 
@@ -109,11 +109,13 @@ class VoterContext:
         if node is None:
             raise Refused("the task has no host", Kind.NOT_POSSIBLE)
         if node.state != objects.NODE_STATE_READY:
-            word = "silent" if node.state == objects.NODE_STATE_SILENT else "down"
-            raise Refused(f"host {node.meta.name} is {word}; it cannot be asked", Kind.UNAVAILABLE)
+            state_text = "silent" if node.state == objects.NODE_STATE_SILENT else "down"
+            raise Refused(f"host {node.meta.name} is {state_text}; it cannot be asked", Kind.UNAVAILABLE)
         return node
 
-    async def forward_to(self, node_id: str, method: str, asked: Any, send: Send | None = None, **options: Any) -> Any:
+    async def forward_to(
+        self, node_id: str, method: str, request: Any, send: Send | None = None, **options: Any
+    ) -> Any:
         """Calls a method of the host-to-host service of a task's node, as `relay` does. A call without a timeout waits
         for a node that is silent. Raises Refused, AioRpcError."""
         if "timeout" not in options:
@@ -127,7 +129,7 @@ class VoterContext:
                 wait_s = self.peers.reconnect_s_max(node.meta.id, node.address)
                 read = self.host(node).ReadRaft(ReadRaftRequest(), timeout=wait_s, wait_for_ready=True)
                 await call(read)  # type: ignore[arg-type]
-        return await relay(channel, host_method(method), asked, send, **options)
+        return await relay(channel, host_method(method), request, send, **options)
 
     async def _wait_while_silent(self, node_id: str) -> None:
         with trio.move_on_after(SILENT_S_MAX):

@@ -1,8 +1,8 @@
-"""Tells a copy of a host, such as a cloned disk, from the host itself. Both have the same key. Pure.
+"""Distinguishes a copy of a host, such as a cloned disk, from the host itself. Both have the same key. Pure.
 
-A host that moves or restarts no longer speaks in its old session. If that goes on beside a new one from another
-machine, there are two. The leader keeps the one that it had, and refuses the other even while that one is down: the
-data of the two have gone different ways.
+A host that moves or restarts stops using its old session. If the old session continues beside a new one from another
+machine, there are two machines. The leader keeps the one that it had, and refuses the other even while the first is
+down, because their data have diverged.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from proto import objects_pb2 as objects
 from proto.host_pb2 import HostReport
 from spec.formatting import names_text
 
-COPIES_MAX = 32  # of one host; further ones are refused only while it is in session
+COPIES_MAX = 32  # recorded per host; further copies are refused only while the host has a session
 TEXT_CHARACTERS_MAX = 64
 NOTED_EVERY_MS = 300_000
 GONE_AFTER_MS = 3 * NOTED_EVERY_MS  # then a copy is no longer reported
@@ -30,17 +30,17 @@ class Origin:
     started_unix_ms: int = 0
 
     @classmethod
-    def of(cls, first: HostReport) -> Origin:
-        address = "".join(filter(str.isprintable, first.address[:TEXT_CHARACTERS_MAX]))
-        return cls(address, first.machine_id[:TEXT_CHARACTERS_MAX], first.started_unix_ms)
+    def of(cls, first_report: HostReport) -> Origin:
+        address = "".join(filter(str.isprintable, first_report.address[:TEXT_CHARACTERS_MAX]))
+        return cls(address, first_report.machine_id[:TEXT_CHARACTERS_MAX], first_report.started_unix_ms)
 
     def is_other_machine(self, other: Origin) -> bool:
         return bool(self.machine_id and other.machine_id) and self.machine_id != other.machine_id
 
 
-def may_be_copy(in_session: Origin, origin: Origin) -> bool:
-    elsewhere = in_session.address != origin.address or in_session.is_other_machine(origin)
-    return elsewhere and in_session.started_unix_ms != origin.started_unix_ms
+def may_be_copy(session_origin: Origin, origin: Origin) -> bool:
+    elsewhere = session_origin.address != origin.address or session_origin.is_other_machine(origin)
+    return elsewhere and session_origin.started_unix_ms != origin.started_unix_ms
 
 
 def known_copy(node: objects.Node, origin: Origin) -> objects.NodeCopy | None:
@@ -51,14 +51,14 @@ def known_copy(node: objects.Node, origin: Origin) -> objects.NodeCopy | None:
     return None
 
 
-def plan_copy_seen(draft: Draft, node_id: str, origin: Origin, kept: Origin) -> None:
-    """Records a copy. `kept` is where the host's session comes from, if it has one."""
+def plan_copy_seen(draft: Draft, node_id: str, origin: Origin, session_origin: Origin) -> None:
+    """Records a copy. `session_origin` is where the host's session comes from, if it has one."""
     if (node := draft.store.get(objects.Node, node_id)) is None:
         return
     after = draft.edit(node)
     if (copy := known_copy(after, origin)) is None:
         if len(after.copies) < COPIES_MAX:
-            machine_id = origin.machine_id if origin.is_other_machine(kept) else ""
+            machine_id = origin.machine_id if origin.is_other_machine(session_origin) else ""
             after.copies.add(address=origin.address, machine_id=machine_id, seen_unix_ms=draft.now_unix_ms)
     elif draft.now_unix_ms - copy.seen_unix_ms >= NOTED_EVERY_MS:
         copy.address = origin.address
@@ -72,11 +72,11 @@ def has_running_copy(node: objects.Node) -> bool:
 def plan_copies_gone(draft: Draft) -> None:
     """Stops reporting copies that are gone, and forgets those known only by an address, which the host may get."""
     for node in draft.store.table(objects.Node).where(has_running_copy):
-        known = draft.edit(node).copies
-        for copy in [copy for copy in known if _is_gone(draft, node, copy)]:
+        copies = draft.edit(node).copies
+        for copy in [copy for copy in copies if _is_gone(draft, node, copy)]:
             copy.seen_unix_ms = 0
             if not copy.machine_id:
-                known.remove(copy)
+                copies.remove(copy)
 
 
 def _is_gone(draft: Draft, node: objects.Node, copy: objects.NodeCopy) -> bool:

@@ -17,8 +17,8 @@ from raft.transaction import PLAN_BYTES_MAX
 
 def accounting_loop(voter: VoterContext) -> Loop:
     async def work() -> None:
-        leading = voter.leading()
-        await leading.writer.commit(lambda draft: plan_disk_use(draft, leading.sessions.written))
+        term = voter.leading()
+        await term.writer.commit(lambda draft: plan_disk_use(draft, term.sessions.written))
 
     return Loop(
         "disk use of tenants", ticker.IDLE_INTERVAL_S, work, changes_to("tenants"), settle_s=0.25, needed=_has_isolated
@@ -28,7 +28,7 @@ def accounting_loop(voter: VoterContext) -> Loop:
 def plan_disk_use(draft: Draft, reported: Mapping[str, Mapping[str, int]]) -> None:
     """Stores `reported`, each tenant's bytes by node id. Hosts that are not in it keep their stored figures."""
     nodes = draft.store.table(objects.Node)
-    held = TenantObjects(draft.store, "")
+    tenant_objects = TenantObjects(draft.store, "")
     by_tenant: dict[str, dict[str, int]] = {}
     for node_id, amounts in reported.items():
         for name, amount in amounts.items():
@@ -39,7 +39,7 @@ def plan_disk_use(draft: Draft, reported: Mapping[str, Mapping[str, int]]) -> No
         figures = {node_id: stored[node_id] for node_id in stored if node_id not in reported} | by_tenant.get(name, {})
         use = TenantDiskUse(
             written_bytes={node_id: amount for node_id, amount in figures.items() if node_id in nodes and amount > 0},
-            sized_bytes=sized_bytes(held.of(name)) if tenant.quota.HasField("disk_bytes") else 0,
+            sized_bytes=sized_bytes(tenant_objects.of(name)) if tenant.quota.HasField("disk_bytes") else 0,
         )
         if use != tenant.disk_use and draft.size_bytes < PLAN_BYTES_MAX:
             after = draft.edit(tenant)

@@ -129,7 +129,7 @@ class Leadership:
         )
         self._voter_replace_ms = timing.voter_replace_ms
         self._changed = Signal()
-        self._former: tuple[str, float] | None = None  # the leader before: node id, last heard
+        self._previous_leader: tuple[str, float] | None = None  # its node id, and when it was last heard
         self._has_led = False  # since this daemon's start
 
     async def wait_changed(self) -> None:
@@ -144,8 +144,8 @@ class Leadership:
         """Transfers the leadership to voter `to`, or else tries the voters in order of their log's lag. Returns the
         new leader's id, or an empty string if nobody took over or this host did not lead."""
         status = self._member.status()
-        able = [peer for peer in status.peers if peer.connected and peer.node_id in status.voters]
-        for peer in sorted(able, key=lambda peer: peer.lag_entries):
+        candidates = [peer for peer in status.peers if peer.connected and peer.node_id in status.voters]
+        for peer in sorted(candidates, key=lambda peer: peer.lag_entries):
             if to and peer.node_id != to:
                 continue
             if self._member.status().role != "leader":
@@ -161,40 +161,40 @@ class Leadership:
     def _notify(self) -> None:
         self._changed.set()
 
-    async def run(self, of_features: Sequence[TermLoops] = ()) -> None:
-        """Leads whenever this host is elected, until cancelled. `of_features` run beside the leader's own loops."""
+    async def run(self, feature_loops: Sequence[TermLoops] = ()) -> None:
+        """Leads whenever this host is elected, until cancelled. `feature_loops` run beside the leader's own loops."""
         async with trio.open_nursery() as nursery:
             scope: trio.CancelScope | None = None
             async for status in self._member.role_changes():
                 leads = status.role == "leader"
                 if not leads and status.leader_id is not None:
-                    self._former = (status.leader_id, status.last_leader_heard)
+                    self._previous_leader = (status.leader_id, status.last_leader_heard)
                 if leads and scope is None:
-                    scope = await nursery.start(self._lead, of_features)
+                    scope = await nursery.start(self._lead, feature_loops)
                 elif not leads and scope is not None:
-                    after = f"{status.leader_id} does" if status.leader_id else "nobody is known to yet"
-                    logger.info("this host does not lead any more, %s", after)
+                    successor_text = f"{status.leader_id} does" if status.leader_id else "nobody is known to yet"
+                    logger.info("this host does not lead any more, %s", successor_text)
                     scope.cancel()
                     scope = None
                 self._notify()
 
-    async def _lead(self, of_features: Sequence[TermLoops], task_status: trio.TaskStatus[trio.CancelScope]) -> None:
-        former = self._former
-        if former is not None:
-            former = (former[0], max(former[1], self._member.status().last_leader_heard))
+    async def _lead(self, feature_loops: Sequence[TermLoops], task_status: trio.TaskStatus[trio.CancelScope]) -> None:
+        previous_leader = self._previous_leader
+        if previous_leader is not None:
+            previous_leader = (previous_leader[0], max(previous_leader[1], self._member.status().last_leader_heard))
         with trio.CancelScope() as scope:
             task_status.started(scope)
             while True:
                 try:
                     await self._member.read_barrier(BARRIER_TIMEOUT_S)
-                    await self._run_term(former, of_features)
+                    await self._run_term(previous_leader, feature_loops)
                 except* NotServed as reasons:  # it was elected, and no majority has confirmed it
                     logger.info("this host does not lead yet: %s", reasons.exceptions[0])
-                except* Exception:  # also one that comes in a group with the end of the leadership
+                except* Exception:  # including an error grouped with the cancellation at the end of the leadership
                     logger.exception("leading failed; starting over")
                 await trio.sleep(RESTART_BACK_OFF_S)
 
-    async def _run_term(self, former: tuple[str, float] | None, of_features: Sequence[TermLoops]) -> None:
+    async def _run_term(self, previous_leader: tuple[str, float] | None, feature_loops: Sequence[TermLoops]) -> None:
         writer = Writer(self._member, clock.unix_ms, new_id, self._check)
         process_clock = ProcessClock(tick_s=min(TICK_S, self._limits.down_s / 3), pause_s_max=self._limits.hold_s)
         sessions = Sessions(
@@ -206,21 +206,21 @@ class Leadership:
             self._limits.down_s,
             self._member.may_be_deposed,
         )
-        if former is not None:
-            sessions.last_heard_s[former[0]] = process_clock.now() - (clock.monotonic_s() - former[1])
-        # The only voter of a cluster with other hosts that could vote has recovered or restored it: those are lost.
-        able = sum(node.role == NODE_ROLE_VOTER for node in writer.store.table(Node))
-        recovered = len(self._member.status().voters) == 1 < wanted_count(able)
-        first = former is None and not self._has_led and not recovered
+        if previous_leader is not None:
+            sessions.last_heard_s[previous_leader[0]] = process_clock.now() - (clock.monotonic_s() - previous_leader[1])
+        # A sole voter among several eligible hosts has recovered or restored the cluster, so the others are lost.
+        eligible_count = sum(node.role == NODE_ROLE_VOTER for node in writer.store.table(Node))
+        recovered = len(self._member.status().voters) == 1 < wanted_count(eligible_count)
+        is_first_leader = previous_leader is None and not self._has_led and not recovered
         self._has_led = True
-        self._former = None
+        self._previous_leader = None
         logger.info("this host leads the cluster now")
         loops = Loops(writer.store, clock.unix_ms, lambda: process_clock.behind)
         leases = VolumeLeases(writer, process_clock.now, sessions.last_heard_s)
         orchestrator = Orchestrator(writer, clock.unix_ms, RoundFaultBoundary(ORCHESTRATOR))
         faults = FaultController(writer, sessions, loops.boundaries)
         voters = VoterController(self._member, writer, clock.unix_ms, self._voter_replace_ms)
-        leading: Term | None = None
+        term: Term | None = None
         cleanup = contextlib.ExitStack()
         try:
             async with trio.open_nursery() as nursery:
@@ -231,13 +231,13 @@ class Leadership:
                     nursery,
                     sessions.last_heard_s,
                     sessions.why_too_old,
-                    first,
+                    is_first_leader,
                     self._sockets,
                     sessions.heartbeats_s,
                     self._address_of,
                     sessions.hang_up,
                 )
-                self.current = leading = Term(
+                self.current = term = Term(
                     sessions,
                     writer,
                     loops.failing,
@@ -251,25 +251,25 @@ class Leadership:
                 )
                 self._notify()
                 nursery.start_soon(process_clock.run, sessions.backlog.take)
-                await loops.run(*(loop for build in (self._loops, *of_features) for loop in build(leading)))
+                await loops.run(*(loop for build in (self._loops, *feature_loops) for loop in build(term)))
         finally:
             sessions.close()
             cleanup.close()
-            if self.current is leading:  # a loop may be slow to end, and this host be elected again meanwhile
+            if self.current is term:  # a loop may be slow to end, and this host be elected again meanwhile
                 self.current = None
                 self._notify()
 
-    def _loops(self, leading: Term) -> list[Loop]:
+    def _loops(self, term: Term) -> list[Loop]:
         """Builds the leader's own loops."""
-        writer = leading.writer
-        sessions = leading.sessions
-        liveness = leading.liveness
-        process_time_s = leading.process_clock.now
+        writer = term.writer
+        sessions = term.sessions
+        liveness = term.liveness
+        process_time_s = term.process_clock.now
         commit = writer.commit
         loads = sessions.loads
         rebalancer = Rebalancer(writer, clock.unix_ms)
-        orchestrator = leading.orchestrator
-        weighing = RoundFaultBoundary("load balancing")
+        orchestrator = term.orchestrator
+        weights_boundary = RoundFaultBoundary("load balancing")
         problems = VolumeProblems(writer, process_time_s, RoundFaultBoundary("volume problems"))
         autoscaler = Autoscaler(writer, loads, process_time_s)
         canaries = CanaryController(writer, loads, process_time_s)
@@ -289,9 +289,9 @@ class Leadership:
         async def lease_imports() -> None:
             await commit(plan_import_addresses)
 
-        async def weigh() -> None:
+        async def update_weights() -> None:
             if loads.fresh():
-                await commit(lambda draft: plan_weights(draft, loads.fresh(), weighing))
+                await commit(lambda draft: plan_weights(draft, loads.fresh(), weights_boundary))
 
         return [
             Loop("host reports", 0, sessions.commit_reports),
@@ -307,7 +307,7 @@ class Leadership:
                 boundary=orchestrator.boundary,
                 partial_rounds=True,
             ),
-            Loop("volume leases", 30, leading.leases.work, wakes=changes_to("volumes"), share_max=SHARE_MAX),
+            Loop("volume leases", 30, term.leases.work, wakes=changes_to("volumes"), share_max=SHARE_MAX),
             Loop(
                 "volume problems",
                 5,
@@ -317,14 +317,14 @@ class Leadership:
                 share_max=SHARE_MAX,
                 boundary=problems.boundary,
             ),
-            Loop("voters", 1, leading.voters.work, wakes=changes_to("nodes", "clusters"), settle_s=0.25),
+            Loop("voters", 1, term.voters.work, wakes=changes_to("nodes", "clusters"), settle_s=0.25),
             Loop("clock jumps", 1, ClockJumpController(writer).work),
             Loop("shutdowns", 10, drain_for_shutdowns, wakes=changes_to("nodes"), settle_s=0.25),
             Loop("host addresses", 1, settle_addresses, needed=any_of(Node, has_refused_address)),
             Loop("reachability", 1, mark_unreachable, needed=any_of(Node, concerns_reachability)),
             Loop("copies of hosts", 60, forget_copies, needed=any_of(Node, has_running_copy)),
             Loop("feature level", 1, partial(raise_feature_level, self._member, writer), needed=may_rise),
-            Loop("load balancing", 3, weigh, needed=any_of(Service, is_weighed), boundary=weighing),
+            Loop("load balancing", 3, update_weights, needed=any_of(Service, is_weighed), boundary=weights_boundary),
             Loop(
                 "autoscaling", 2, autoscaler.work, needed=any_of(Service, is_autoscaled), boundary=autoscaler.boundary
             ),
@@ -351,6 +351,6 @@ class Leadership:
                 needed=any_of(Node, is_under_pressure),
                 boundary=rebalancer.eviction_boundary,
             ),
-            Loop("planner faults", 1, leading.faults.work),
+            Loop("planner faults", 1, term.faults.work),
             Loop("imports", 600, lease_imports, wakes=concerns_imports, settle_s=0.05),
         ]

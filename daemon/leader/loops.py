@@ -40,12 +40,14 @@ class Loop:
     every_s: float
     work: Callable[[], Awaitable[float | None]]
     wakes: Callable[[ChangeBatch], bool] | None = None  # matches the store changes that trigger a round
-    settle_s: float = 0.0  # from such a change to the round
+    settle_s: float = 0.0  # the delay between such a change and the round
     share_max: float = 1.0  # the largest fraction of time spent in rounds
-    vital: bool = False  # a round that does not end has the daemon restarted (daemon/node/process/watchdog.py)
+    vital: bool = False  # the daemon is restarted if a round hangs (daemon/node/process/watchdog.py)
     needed: Callable[[Store], bool] | None = None  # while this is false, there is no further round
-    boundary: RoundFaultBoundary | None = None  # in which `work` plans each object; its faults are published
-    partial_rounds: bool = False  # `work` may stop before it has met every object, so it calls `end_round` itself
+    boundary: RoundFaultBoundary | None = (
+        None  # isolates the faults of each object that `work` plans; they are published
+    )
+    partial_rounds: bool = False  # `work` may stop before it has visited every object, so it calls `end_round` itself
 
 
 def changes_to(*tables: str) -> Callable[[ChangeBatch], bool]:
@@ -79,12 +81,12 @@ async def for_each(
         while True:
             if on_change is not None:
                 await on_change()
-            wanted = {key: stored for key, stored in store.table(kind).by_id().items() if chosen(stored)}
-            for key in sorted(running.keys() - wanted.keys()):
+            selected = {key: stored for key, stored in store.table(kind).by_id().items() if chosen(stored)}
+            for key in sorted(running.keys() - selected.keys()):
                 running.pop(key).cancel()
-            for key in sorted(wanted.keys() - running.keys()):
+            for key in sorted(selected.keys() - running.keys()):
                 running[key] = trio.CancelScope()
-                nursery.start_soon(run_until_removed, wanted[key], running[key])
+                nursery.start_soon(run_until_removed, selected[key], running[key])
             if not running:
                 return
             async for batch in batches:
@@ -134,7 +136,7 @@ class Loops:
 
     async def _run_rounds(self, loop: Loop, trigger: _Trigger) -> None:
         if loop.boundary is not None:
-            loop.boundary.reset()  # of an earlier term
+            loop.boundary.reset()  # drops the faults of an earlier term
             self.boundaries.append(loop.boundary)
         backoff = Backoff(BACK_OFF_S_MIN, BACK_OFF_S_MAX)
         while True:
@@ -143,7 +145,7 @@ class Loops:
             try:
                 with watched(loop.name) if loop.vital else contextlib.nullcontext():
                     wait_s = await loop.work()
-                rests = loop.needed is not None and not loop.needed(self._store)
+                is_idle = loop.needed is not None and not loop.needed(self._store)
             except Exception as error:
                 self._record_failure(loop.name, error)
                 await trio.sleep(backoff.next())
@@ -153,7 +155,7 @@ class Loops:
             backoff.reset()
             if loop.boundary is not None and not loop.partial_rounds:
                 loop.boundary.end_round()
-            if rests:
+            if is_idle:
                 if loop.boundary is not None:
                     loop.boundary.reset()
                 await self._until_needed(loop)
@@ -174,7 +176,7 @@ class Loops:
 
     async def _until_needed(self, loop: Loop) -> None:
         assert loop.needed is not None
-        with contextlib.suppress(Exception):  # the round meets it again, and reports it
+        with contextlib.suppress(Exception):  # the next round hits the same error, and reports it
             while True:
                 await self._store.changed(self._store.revision)
                 await ticker.sleep(loop.every_s)

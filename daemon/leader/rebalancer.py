@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 
 POLL_INTERVAL_S = 0.5
 POLL_INTERVAL_S_MAX = 10.0
-AT_ONCE_S_MAX = 0.1  # of one search; the next continues where it stopped
-SHARE_MAX = 0.05  # of the time, spent on looking for moves
+AT_ONCE_S_MAX = 0.1  # the time limit of one search; the next continues where it stopped
+SHARE_MAX = 0.05  # the largest share of the time spent looking for moves
 
 
 def is_under_pressure(node: objects.Node) -> bool:
@@ -64,11 +64,13 @@ class Rebalancer:
         # Loads NumPy, as the orchestrator does.
         from daemon.leader.orchestration.balancing.rebalance import RebalanceResult, Round, plan_rebalancing
 
-        ends_s = trio.current_time() + AT_ONCE_S_MAX
+        deadline_s = trio.current_time() + AT_ONCE_S_MAX
 
         def plan_now(draft: Draft) -> RebalanceResult:
-            return plan_rebalancing(draft, self._round or Round(), lambda: trio.current_time() > ends_s, self.boundary)
+            return plan_rebalancing(
+                draft, self._round or Round(), lambda: trio.current_time() > deadline_s, self.boundary
+            )
 
-        look = await self._writer.commit(plan_now)
-        self._round = look.round
-        return look.next_poll_unix_ms
+        result = await self._writer.commit(plan_now)
+        self._round = result.round
+        return result.next_poll_unix_ms

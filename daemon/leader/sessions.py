@@ -61,10 +61,10 @@ class Session:
     origin: copies.Origin = field(default_factory=copies.Origin)
     received_sequence: int = 0
     acknowledged_sequence: int = 0
-    confirming_sequence: int = 0  # of the last report that changed its revision
-    committing: int = 0  # reports
-    told_heartbeat_ms: int = 0
-    instruction_count: int = 0  # sent
+    confirming_sequence: int = 0  # the sequence number of the last report that changed the confirmed revision
+    committing: int = 0  # how many of its reports are being committed
+    told_heartbeat_ms: int = 0  # the heartbeat interval last sent to the host
+    instruction_count: int = 0  # how many instructions were sent
     pulse_key: bytes = field(default_factory=lambda: secrets.token_bytes(heartbeats.KEY_BYTES), repr=False)
     pulse_number: int = 0  # of the last accepted heartbeat datagram
     inbound: Direction = field(default_factory=Direction)
@@ -116,7 +116,7 @@ class Sessions:
         self.faults: dict[str, list[ReportedFault]] = {}  # by node id, of the hosts that have any
         self.written: dict[str, dict[str, int]] = {}  # by node id: the bytes of each tenant outside sized volumes
         self.why_too_old: dict[str, str] = {}  # node id -> why its build is refused
-        self._over = False
+        self._closed = False
         self._reporters = RecentHosts()
         self._reports_in, self._reports_out = trio.open_memory_channel[QueuedReport](REPORTS_WAITING_MAX)
 
@@ -131,7 +131,7 @@ class Sessions:
 
     def close(self) -> None:
         """Ends every session. Otherwise, if this leader is re-elected, hosts would keep reporting to the old term."""
-        self._over = True
+        self._closed = True
         self._outboxes.close()
         for session in self._sessions.values():
             session.scope.cancel()
@@ -147,7 +147,8 @@ class Sessions:
         first: HostReport | None = await receive()
         if first is None:
             return
-        await self._refuse_copy(node_id, origin := copies.Origin.of(first))
+        origin = copies.Origin.of(first)
+        await self._refuse_copy(node_id, origin)
         self._require_leadership()  # `close` did not know of this session yet
         self._require_level(node_id, first)
         with trio.CancelScope() as scope:
@@ -155,7 +156,8 @@ class Sessions:
             before = self._sessions.pop(node_id, None)
             if before is not None:
                 before.scope.cancel()
-            self._sessions[node_id], self._origins[node_id] = session, origin
+            self._sessions[node_id] = session
+            self._origins[node_id] = origin
             try:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._send_instructions, session, send)
@@ -288,23 +290,25 @@ class Sessions:
     async def _refuse_copy(self, node_id: str, origin: copies.Origin) -> None:
         """Raises Refused if the caller is another machine than the one that the node is (copies.py)."""
         node = self._store.get(objects.Node, node_id)
-        kept = copies.Origin()
+        session_origin = copies.Origin()
         if node is None:
             return
         if copies.known_copy(node, origin) is None:
             if (rival := await self._rival(node_id, origin)) is None:
                 self._undecided_s.pop(node_id, None)
                 return
-            kept = rival
-        await self._writer.commit(lambda draft: copies.plan_copy_seen(draft, node_id, origin, kept))
+            session_origin = rival
+        await self._writer.commit(lambda draft: copies.plan_copy_seen(draft, node_id, origin, session_origin))
         message = f"this machine is a copy of {node.meta.name} at {node.address}"
         raise Refused(f"{message}; {copies.copy_advice(node.meta.name)}", Kind.NOT_POSSIBLE, COPY_OF_HOST)
 
     async def _rival(self, node_id: str, origin: copies.Origin) -> copies.Origin | None:
-        """Returns where the node's session comes from, if that is another machine and goes on. One message could be a
-        late one of a daemon that has ended, so this waits for two."""
+        """Returns the origin of the node's session, if that is another machine and stays active.
+
+        One message could be a late one from a daemon that has ended, so this waits for two.
+        """
         heartbeat_s = self.heartbeats_s.get(node_id) or self._heartbeat_s
-        asked_s = self._clock()
+        started_s = self._clock()
         first_s = None
         while (node := self._store.get(objects.Node, node_id)) is not None:
             self._require_leadership()
@@ -319,7 +323,7 @@ class Sessions:
             # While a worker counts as up, it may only be delayed. A voter that has moved is needed at once.
             elif self._clock() >= heard_s + 2 * heartbeat_s and (node.voter or not host_is_up(node)):
                 break
-            elif first_s is None and heard_s > asked_s:
+            elif first_s is None and heard_s > started_s:
                 first_s = heard_s
             self._undecided_s[node_id] = self._clock()
             await trio.sleep(COPY_POLL_S)
@@ -334,7 +338,7 @@ class Sessions:
         return silent_s < self._original_s_max or (is_other and host_is_up(node))
 
     def _require_leadership(self) -> None:
-        if self._over:
+        if self._closed:
             raise Refused("this leader's time in office is over", Kind.UNAVAILABLE)
 
     def _require_level(self, node_id: str, first: HostReport) -> None:
@@ -383,19 +387,19 @@ class Sessions:
                 batch.append(self._reports_out.receive_nowait())
             except trio.WouldBlock:
                 break
-        reports = [(reported.session.node_id, reported.report) for reported in batch]
+        reports = [(queued.session.node_id, queued.report) for queued in batch]
         try:
             complete = False
             while not complete:
                 complete = await self._writer.commit(lambda draft: plan_reports(draft, reports))
         except Exception:
-            for reported in batch:  # they report everything again in their next session
-                reported.session.scope.cancel()
+            for queued in batch:  # they report everything again in their next session
+                queued.session.scope.cancel()
             raise
-        for reported in batch:
-            session = reported.session
+        for queued in batch:
+            session = queued.session
             session.committing -= 1
-            session.acknowledged_sequence = max(session.acknowledged_sequence, reported.report.sequence)
+            session.acknowledged_sequence = max(session.acknowledged_sequence, queued.report.sequence)
             session.notify()
 
     def _batch_wait_s(self) -> float:

@@ -1,4 +1,4 @@
-"""Gives a voter the cipher for the variables in its store, under the cluster key of the moment."""
+"""Gives a voter the cipher for the variables in its store, under the current cluster key."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ def variable_cipher(store: Store, identity: Identity) -> VariableCipher:
     if feature_level_of(store) < RELEASES_LEVEL:
         return NO_CIPHER
     wrapped = (store.get(Node, identity.node_id) or Node()).wrapped_cluster_key
-    known = _slot(identity.node_id, wrapped, identity.cluster_key)
-    if not known:
+    cache_slot = _cache_slot(identity.node_id, wrapped, identity.cluster_key)
+    if not cache_slot:
         key = cluster_key_for(store, identity)
         for cluster in store.table(Cluster):
             open_authority(cluster, key)  # no other voter could open what a damaged key has sealed
         # The identity's own keys open what was read just before a rotation dropped them.
-        known.append(VariableCipher(key + (identity.cluster_key or b"")))
-    return known[0]
+        cache_slot.append(VariableCipher(key + (identity.cluster_key or b"")))
+    return cache_slot[0]
 
 
 def open_variables(store: Store, identity: Identity, message: Message) -> None:
@@ -47,6 +47,6 @@ def open_variables(store: Store, identity: Identity, message: Message) -> None:
 
 
 @lru_cache(CIPHERS_CACHED_MAX)
-def _slot(_node_id: str, _wrapped: bytes, _cluster_key: bytes | None) -> list[VariableCipher]:
-    """Returns the place of the cipher for these keys, since unwrapping a key is slow."""
+def _cache_slot(_node_id: str, _wrapped: bytes, _cluster_key: bytes | None) -> list[VariableCipher]:
+    """Returns the list that caches the cipher for these keys, since unwrapping a key is slow."""
     return []

@@ -27,8 +27,8 @@ from raft.transaction import PLAN_BYTES_MAX
 from spec.volumes.storage import DriverCapability, capabilities
 from storage.fence import WATCHDOG_S
 
-MARGIN_S = 2.0  # for the fence to act
-DRIFT = 1.01  # between the clocks of two hosts
+MARGIN_S = 2.0  # extra time for the fence to act
+DRIFT = 1.01  # the largest ratio between the clock rates of two hosts
 RESTART_LEASE_MS = 60_000  # enough for a new build that fails, and its rollback (daemon/operations/upgrade/trial.py)
 Key = tuple[str, int]  # volume id, claim
 
@@ -65,7 +65,7 @@ class VolumeLeases:
         return reply
 
     async def work(self) -> float | None:
-        """Returns the seconds until a lease may run out."""
+        """Ends the claims whose lease has run out. Returns the seconds until the next one may."""
         store = self._writer.store
         now_s = self._clock()
         leased = {_key(volume): volume for volume in store.table(Volume).where(is_leased)}
@@ -90,10 +90,8 @@ class VolumeLeases:
             if stored is not None and is_leased(stored) and _key(stored) == key and draft.size_bytes < PLAN_BYTES_MAX:
                 volume = draft.edit(stored)
                 silent_s = self._clock() - self._last_heard_s.get(volume.node_id, self._renewed[key][0])
-                volume.claim.state, volume.claim.heard_unix_ms = (
-                    Claim.STATE_EXPIRED,
-                    draft.now_unix_ms - int(silent_s * 1000),
-                )
+                volume.claim.state = Claim.STATE_EXPIRED
+                volume.claim.heard_unix_ms = draft.now_unix_ms - int(silent_s * 1000)
                 if feature_level_of(draft.store) >= DATA_LEVEL and DriverCapability.ATTACH not in capabilities(
                     volume.storage
                 ):

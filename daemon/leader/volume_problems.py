@@ -14,7 +14,7 @@ from proto.objects_pb2 import Volume
 from proto.process.fault_boundary import NO_BOUNDARY, RoundFaultBoundary
 
 SETTLE_S = 10.0  # how long a transient problem must last
-EXAMINE_INTERVAL_S = 2.0  # at least, however often volumes change
+EXAMINE_INTERVAL_S = 2.0  # the least time between takeover checks, however often volumes change
 
 
 class VolumeProblems:
@@ -41,22 +41,22 @@ class VolumeProblems:
         """Updates the volumes on which a problem began, changed or ended."""
         from daemon.leader.orchestration.placement.volume_problems import TRANSIENT_KINDS, VolumeContext, problems_of
 
-        around = VolumeContext(draft.store, draft.now_unix_ms, self._takeovers)
+        context = VolumeContext(draft.store, draft.now_unix_ms, self._takeovers)
         now_s = self._clock()
         if now_s - self._examined_s >= EXAMINE_INTERVAL_S:
             self._examined_s = now_s
-            around.examine_takeovers(self.boundary)
+            context.examine_takeovers(self.boundary)
         seen_since_s = {}
-        for volume in around.suspects():
-            if (problems := self.boundary.run(volume.meta.id, problems_of, volume, around)) is None:
+        for volume in context.suspects():
+            if (problems := self.boundary.run(volume.meta.id, problems_of, volume, context)) is None:
                 continue
-            stored = {problem.kind for problem in volume.problems}
+            stored_kinds = {problem.kind for problem in volume.problems}
             lasting = []
             for problem in problems:
                 key = volume.meta.id, problem.kind
                 seen_since_s[key] = self._seen_since_s.get(key, now_s)
                 if (
-                    problem.kind in stored
+                    problem.kind in stored_kinds
                     or problem.kind not in TRANSIENT_KINDS
                     or now_s - seen_since_s[key] >= SETTLE_S
                 ):

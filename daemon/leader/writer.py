@@ -33,14 +33,14 @@ from raft.transaction import TransactionBuilder, chained, chained_version
 logger = logging.getLogger(__name__)
 
 R = TypeVar("R")
-Check = Callable[[Store, TransactionBuilder], None]  # of every change; raises Refused
+Check = Callable[[Store, TransactionBuilder], None]  # validates every change; raises Refused
 PROPOSE_TIMEOUT_S = 10.0
 CONFLICT_TRIES_MAX = 5
 AMBIGUOUS_TRIES_MAX = 3
 WAITERS_MAX = 1_000
 BATCH_CHANGES_MAX = 64  # changes that are proposed together
-BATCH_PLANNING_S = 0.02  # after so much planning the others wait for the next time
-BATCH_BYTES_MAX = 512 * 1024  # of transactions, unless one alone is larger
+BATCH_PLANNING_S = 0.02  # after this much planning, the remaining changes wait for the next batch
+BATCH_BYTES_MAX = 512 * 1024  # the total size of a batch, unless one transaction alone is larger
 
 NO_LEADER = (
     "this host does not lead the cluster now, or has lost its majority; nothing was changed. "
@@ -138,11 +138,11 @@ class Writer:
         tries = (self.store.outcome_of(self._request_id(request_id, attempt)) for attempt in range(CONFLICT_TRIES_MAX))
         return bool(request_id) and any(result is not None and result.code == TransactionResult.OK for result in tries)
 
-    def _request_id(self, of_caller: str, attempt: int) -> str:
+    def _request_id(self, caller_request_id: str, attempt: int) -> str:
         """Returns an attempt's id. Failed attempts are remembered too, so each has its own, stable across retries."""
-        if not of_caller:
+        if not caller_request_id:
             return self._new_id()
-        return f"{of_caller}-{attempt}" if attempt else of_caller
+        return f"{caller_request_id}-{attempt}" if attempt else caller_request_id
 
     def _end(self, change: _Change[Any]) -> None:
         change.ended.set()
@@ -153,7 +153,7 @@ class Writer:
         self._in_flight.discard(change)
         self._plan_waiting()
 
-    # ---- planning -----------------------------------------------------------------------------
+    # Planning.
 
     def _plan_waiting(self) -> None:
         """Plans and proposes the queued changes, unless others are in flight."""
@@ -203,9 +203,9 @@ class Writer:
                 return None
             self._check(self.store, builder)
             transaction = builder.build(change.request_id, actor, self._now_unix_ms())
-            early = too_early(self.store, transaction)
-            if early:  # before it is chained to others: older builds would stop at it
-                raise Refused(early, Kind.NOT_POSSIBLE)
+            level_problem = too_early(self.store, transaction)
+            if level_problem:  # before it is chained to others: older builds would stop at it
+                raise Refused(level_problem, Kind.NOT_POSSIBLE)
             return transaction
         except Exception as error:
             change.refusal = error
@@ -221,7 +221,7 @@ class Writer:
         for change, proposal in zip(chain, proposals, strict=True):
             change.proposal = proposal
 
-    # ---- what came of it ----------------------------------------------------------------------
+    # Outcomes.
 
     async def _outcome(self, change: _Change[Any]) -> int | None:
         """Returns the revision at which the change committed, or None if it must be planned again. Raises Refused."""

@@ -1,6 +1,6 @@
 """Corrects stored times that lie in the future because the leader's clock went back. Pure.
 
-Waits are stored as times of day. Uncorrected, each of them would last as much longer as the clock went back.
+Waits are stored as wall-clock times. Without a correction, each would be extended by the size of the jump.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from proto.rules.cron import CHANGE_MAX
 from raft.store import Store
 
 SKEW_MS_MAX = 5_000  # a smaller difference is waited out
-REPEAT_MS_MIN = 300_000  # no schedule repeats its starts for a smaller one
+REPEAT_MS_MIN = 300_000  # after a smaller jump, no schedule repeats its runs
 
 # Times of the leader's clock that waits are counted from, or that they end at.
 _TIMES: Mapping[type[Message], Sequence[str]] = {
@@ -50,10 +50,10 @@ def plan_correction(draft: Draft) -> None:
         for stored in _future_tasks(draft.store, now_unix_ms) if kind is objects.Task else draft.store.table(kind):
             if draft.full:
                 return
-            if any(getattr(part, name) > now_unix_ms + SKEW_MS_MAX for part, name in _fields(stored, paths)):
-                for part, name in _fields(draft.edit(stored), paths):
-                    if getattr(part, name) > now_unix_ms:
-                        setattr(part, name, now_unix_ms)
+            if any(getattr(message, name) > now_unix_ms + SKEW_MS_MAX for message, name in _fields(stored, paths)):
+                for message, name in _fields(draft.edit(stored), paths):
+                    if getattr(message, name) > now_unix_ms:
+                        setattr(message, name, now_unix_ms)
                 if kind is objects.Task and stored.not_before_unix_ms:
                     draft.edit(stored).not_before_unix_ms -= stored.meta.updated_unix_ms - now_unix_ms
             if kind is objects.Service and _is_scheduled_too_far(stored, now_unix_ms):
@@ -68,15 +68,19 @@ def _future_tasks(store: Store, now_unix_ms: int) -> list[objects.Task]:
 def _fields(stored: Message, paths: Sequence[str]) -> Iterator[tuple[Any, str]]:
     for path in paths:
         *steps, name = path.split(".")
-        parts: list[Any] = [stored]
+        messages: list[Any] = [stored]
         for step in steps:
-            found = [getattr(part, step) for part in parts]
-            parts = [value for part in found for value in ([part] if isinstance(part, Message) else part)]
-        yield from ((part, name) for part in parts)
+            values = [getattr(message, step) for message in messages]
+            messages = [
+                value for message in values for value in ([message] if isinstance(message, Message) else message)
+            ]
+        yield from ((message, name) for message in messages)
 
 
 def _is_scheduled_too_far(service: objects.Service, now_unix_ms: int) -> bool:
-    """As in cron(8), a start at a fixed hour is repeated only after a change of more than three hours."""
+    """Returns whether the schedule must be reset. As in cron(8), a run at a fixed hour is repeated only after a jump of
+    more than three hours.
+    """
     ahead_ms = service.scheduled_to_unix_ms - now_unix_ms
     if ahead_ms <= REPEAT_MS_MIN or (cron := schedule_of(service)) is None:
         return False

@@ -1,4 +1,4 @@
-"""Decides why a host needs the endpoints of a service: each reason is a channel (scopes.py). Pure.
+"""Assigns services and hosts to channels, which decide which hosts get which endpoints (scopes.py). Pure.
 
 These rules may give a host more than it needs, never less. They do not check whether a policy allows a connection,
 only whether it names both ends: the caller's host must balance it, and the target's must recognise the caller.
@@ -31,9 +31,9 @@ V = TypeVar("V")
 PUBLIC: Channel = ("public", "")  # every host subscribes to it
 EVERYTHING: Channel = ("everything", "")  # every service is offered on it
 ROUTES: Channel = ("routes", "")
-_SELECTED = "selected"  # one side of a policy
-_PEER = "peer"  # the other side
-_Place = tuple[str, str]  # tenant and app; without an app: the whole tenant
+_SELECTED = "selected"  # the side of a policy with the services that it selects
+_PEER = "peer"  # the side with the peers in its rules
+_Place = tuple[str, str]  # tenant and app; an empty app means the whole tenant
 
 
 def service_channel(service_id: str) -> Channel:
@@ -50,9 +50,9 @@ def of_node(item: HostItem) -> frozenset[Channel]:
 class _Service:
     """Holds the properties of a service that its channels depend on."""
 
-    named: Frontend  # as selectors see it
+    frontend: Frontend  # the fields that selectors match
     published: bool
-    routes_to: frozenset[str]  # names within its app
+    routes_to: frozenset[str]  # the names of the services in its app that its routes lead to
 
 
 @dataclass(frozen=True)
@@ -69,10 +69,10 @@ class Channels:
     def __init__(self) -> None:
         self.boundary = FaultBoundary(DISTRIBUTION)
         self._services: dict[str, _Service] = {}
-        self._policies: dict[str, _Sides] = {}  # a service's own under the id of the service
+        self._policies: dict[str, _Sides] = {}  # by policy id; a service's inline policy has the service's id
         self._services_at: dict[_Place, set[str]] = {}
         self._policies_at: dict[_Place, set[str]] = {}  # by the places of their selectors
-        self._members: dict[Channel, set[str]] = {}  # of a side of a policy
+        self._members: dict[Channel, set[str]] = {}  # the service ids on each side of a policy
         self._sides: dict[str, set[Channel]] = {}  # by service id
         self._public: set[str] = set()  # policies that every host enforces, at a published port
         self._routed: dict[tuple[str, str, str], set[str]] = {}  # tenant, app, name -> services with routes to it
@@ -92,10 +92,10 @@ class Channels:
         if any(side == _PEER and policy_id in self._public for side, policy_id in sides):
             channels.add(PUBLIC)
         if (service := self._services.get(service_id)) is not None:
-            channels.add(("vip", service.named.vip))
+            channels.add(("vip", service.frontend.vip))
             if service.published:
                 channels.add(PUBLIC)
-            if (service.named.tenant, service.named.app, service.named.service) in self._routed:
+            if (service.frontend.tenant, service.frontend.app, service.frontend.service) in self._routed:
                 channels.add(ROUTES)
         return frozenset(channels)
 
@@ -111,8 +111,8 @@ class Channels:
 
     def set_service(self, service_id: str, service: objects.Service | None) -> set[str]:
         """Records a service. Returns the services whose channels, or whose tasks' channels, may have changed."""
-        known, sides = self.boundary.run(service_id, _with_sides, service) or (None, None)
-        return self._set_service(service_id, known) | self._set_policy(service_id, sides)
+        summary, sides = self.boundary.run(service_id, _with_sides, service) or (None, None)
+        return self._set_service(service_id, summary) | self._set_policy(service_id, sides)
 
     def set_policy(self, policy_id: str, policy: objects.Policy | None) -> set[str]:
         """Records a policy, and returns the affected services as `set_service` does."""
@@ -134,9 +134,9 @@ class Channels:
         if after is not None:
             self._services[service_id] = after
             touched |= self._index(service_id, after, present=True)
-            for policy_id in _services_at(self._policies_at, _places(after.named)):
+            for policy_id in _services_at(self._policies_at, _places(after.frontend)):
                 for side, selector in self._policies[policy_id].selectors:
-                    if matches(selector, after.named):
+                    if matches(selector, after.frontend):
                         self._set_side(service_id, (side, policy_id), present=True)
         for side, policy_id in sides.union(self._sides.get(service_id, ())):
             if side == _SELECTED:
@@ -144,15 +144,17 @@ class Channels:
         return touched
 
     def _index(self, service_id: str, service: _Service, *, present: bool) -> set[str]:
-        """Returns the services that its routes may lead to."""
-        tenant = service.named.tenant
-        app = service.named.app
-        for place in _places(service.named):
+        """Adds the service to the indexes, or removes it. Returns the services that its routes may lead to."""
+        tenant = service.frontend.tenant
+        app = service.frontend.app
+        for place in _places(service.frontend):
             _set_member(self._services_at, place, service_id, present=present)
         for name in service.routes_to:
             _set_member(self._routed, (tenant, app, name), service_id, present=present)
-        of_app = self._services_at.get((tenant, app), ()) if service.routes_to else ()
-        return {other_id for other_id in of_app if self._services[other_id].named.service in service.routes_to}
+        app_service_ids = self._services_at.get((tenant, app), ()) if service.routes_to else ()
+        return {
+            other_id for other_id in app_service_ids if self._services[other_id].frontend.service in service.routes_to
+        }
 
     def _set_policy(self, policy_id: str, after: _Sides | None) -> set[str]:
         before = self._policies.get(policy_id)
@@ -171,7 +173,7 @@ class Channels:
             for side, selector in after.selectors:
                 _set_member(self._policies_at, (selector.tenant, selector.app), policy_id, present=True)
                 for service_id in self._services_at.get((selector.tenant, selector.app), ()):
-                    if matches(selector, self._services[service_id].named):
+                    if matches(selector, self._services[service_id].frontend):
                         self._set_side(service_id, (side, policy_id), present=True)
                         touched.add(service_id)
         return touched.union(self._update_public(policy_id))
@@ -206,7 +208,7 @@ def _service(service: objects.Service | None) -> _Service | None:
         return None
     meta = service.meta
     routes = [*service.spec.http.routes, *service.transition.kept_http.routes]
-    named = Frontend(
+    frontend = Frontend(
         service_id=meta.id,
         service=meta.name,
         app=service.app,
@@ -217,7 +219,7 @@ def _service(service: objects.Service | None) -> _Service | None:
     targets = {name for route in routes for _, name, _ in targets_of(route, meta.name)}
     published = any(map(is_balanced, (*service.spec.ports, *service.transition.kept_ports)))
     proxied = routes or service.spec.HasField("export")  # the hosts that serve routes are the gateways too
-    return _Service(named, published, frozenset(targets | {meta.name} if proxied else ()))
+    return _Service(frontend, published, frozenset(targets | {meta.name} if proxied else ()))
 
 
 def _sides(policy: Policy | None) -> _Sides | None:

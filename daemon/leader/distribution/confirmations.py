@@ -29,8 +29,8 @@ class Confirmations:
     """Tracks pending confirmations. `advanced` collects the topics that may have progressed; its reader clears it."""
 
     def __init__(self, revision: int) -> None:
-        self.revision = revision  # the newest
-        self._before = max(revision - 1, 0)  # before the newest batch, which may span several revisions
+        self.revision = revision  # the newest revision
+        self._previous_revision = max(revision - 1, 0)  # a batch may span several revisions
         self.advanced: set[str] = set()
         self._confirmed: dict[str, int] = {}  # by node id
         self._waits: dict[str, deque[_Wait]] = {}  # of each host that is up, oldest first
@@ -39,7 +39,7 @@ class Confirmations:
     def advance(self, revision: int) -> None:
         """Begins a batch of changes that ends at `revision`."""
         if revision != self.revision:
-            self._before = self.revision
+            self._previous_revision = self.revision
             self.revision = revision
 
     def settled(self, topic: str) -> int:
@@ -64,15 +64,15 @@ class Confirmations:
         }
         if not hosts:
             return
-        wait = _Wait(self._before if settled is None else settled, self.revision, topics, hosts)
+        wait = _Wait(self._previous_revision if settled is None else settled, self.revision, topics, hosts)
         for topic in topics:
             self._open.setdefault(topic, Counter())[wait.settled] += 1
         for node_id in list(hosts):
             self._waits[node_id].append(wait)
             if len(self._waits[node_id]) > WAITS_OF_HOST_MAX:
-                standing = self.standing(node_id)
+                applied_revision = self.standing(node_id)
                 self._release(node_id, self.revision)
-                self.expect([ANY], [node_id], standing)
+                self.expect([ANY], [node_id], applied_revision)
 
     def confirm(self, node_id: str, revision: int) -> None:
         """Records a confirmation. Ignores a revision beyond the newest: it predates a restore of the cluster."""

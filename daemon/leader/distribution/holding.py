@@ -20,13 +20,14 @@ class RecentHosts:
 
     def __init__(self) -> None:
         self._hosts: set[str] = set()
-        self._count_before = 0
+        self._previous_count = 0
         self._until_s = -math.inf
 
     def count(self, node_ids: Iterable[Iterable[str]], now_s: float) -> int:
         """Adds these groups of hosts, and returns the count."""
         if now_s >= self._until_s:
-            self._count_before = len(self._hosts) if now_s < self._until_s + RECENT_WINDOW_S else 0
-            self._hosts, self._until_s = set(), now_s + RECENT_WINDOW_S
+            self._previous_count = len(self._hosts) if now_s < self._until_s + RECENT_WINDOW_S else 0
+            self._hosts = set()
+            self._until_s = now_s + RECENT_WINDOW_S
         self._hosts.update(*node_ids)
-        return max(len(self._hosts), self._count_before)
+        return max(len(self._hosts), self._previous_count)

@@ -1,7 +1,7 @@
 """Derives the cluster state that each host needs, in full or as deltas. Pure.
 
 The common part (cluster, nodes, frontends, endpoints, networks, policies, images) is computed once for all hosts,
-and plan.py decides who gets which endpoints. A host's own part is the tasks that it has not reported gone, the names
+and plan.py decides who gets which endpoints. The per-host part is the tasks that it has not reported gone, the names
 of those whose logs it must keep, and the volumes that it holds. Items are compared with those sent before, so a
 store change that is irrelevant to hosts wakes none of them.
 """
@@ -36,10 +36,10 @@ from raft.schema import KINDS, Kind, kind_of_table, meta_of, without_secrets
 from raft.store import Change, ChangeBatch, Store
 from spec.http.service import INGRESS_LABEL
 
-# The store's own object, or digests of images, of which an own item is made when it is sent.
+# What a per-host item is built from when it is sent: a stored object, or a list of image digests.
 Source = objects.Task | objects.Volume | list[str]
-OwnItem = tuple[str, Source | None, str]  # key, None where there is none any more, node id
-HOLDERS_SENT_MAX = 16  # of an image, besides the voters; hosts find further sources among each other
+OwnItem = tuple[str, Source | None, str]  # a per-host item: key, source (None if removed), node id
+HOLDERS_SENT_MAX = 16  # how many non-voters are listed as holders of an image; hosts find more among each other
 
 
 @dataclass(frozen=True)
@@ -58,17 +58,20 @@ class HostStates:
         self._store = store
         self._open_variables = open_variables
         self.revision = store.revision
-        self.boundaries = self._frontends, self._endpoints = FaultBoundary(DISTRIBUTION), FaultBoundary(DISTRIBUTION)
-        self._rederive: set[str] = set()  # ids of services: a fault or a primary affects all their endpoints
-        self._common: dict[str, bytes] = {}  # serialised
-        self._own: dict[str, dict[str, Source]] = {}  # by node id
-        self._holder: dict[str, str] = {}  # key of an own item -> node id
-        self._of_regions = list(region_items(store))  # keys
+        self._frontend_boundary = FaultBoundary(DISTRIBUTION)
+        self._endpoint_boundary = FaultBoundary(DISTRIBUTION)
+        self.boundaries = (self._frontend_boundary, self._endpoint_boundary)
+        # Services whose endpoints must all be derived again, after a change of their fault or their primary.
+        self._stale_service_ids: set[str] = set()
+        self._common: dict[str, bytes] = {}  # serialised items by key
+        self._per_host: dict[str, dict[str, Source]] = {}  # by node id
+        self._holder: dict[str, str] = {}  # key of a per-host item -> node id
+        self._region_keys = list(region_items(store))
         self._partial = partial_by_default(store)
         self._stretched = is_any_stretched(store)
         self._common.update((key, _serialised(item)) for key, item in self._all_common())
-        for own in self._all_own():
-            self._set_own(*own)
+        for host_item in self._all_host_items():
+            self._set_host_item(*host_item)
 
     def common_items(self) -> Iterable[HostItem]:
         return map(HostItem.FromString, self._common.values())
@@ -77,14 +80,14 @@ class HostStates:
         return HostItem.FromString(self._common[key]) if key in self._common else None
 
     def own_items(self, node_id: str) -> list[HostItem]:
-        return [self._own_item(key, source) for key, source in self._own.get(node_id, {}).items()]
+        return [self._build_host_item(key, source) for key, source in self._per_host.get(node_id, {}).items()]
 
     def task_ids(self, node_id: str) -> list[str]:
         """Returns the ids of the tasks that are sent to the host."""
-        return [key.removeprefix("task/") for key in self._own.get(node_id, ()) if key.startswith("task/")]
+        return [key.removeprefix("task/") for key in self._per_host.get(node_id, ()) if key.startswith("task/")]
 
     def task(self, node_id: str, task_id: str) -> objects.Task | None:
-        return cast(objects.Task | None, self._own.get(node_id, {}).get(f"task/{task_id}"))
+        return cast(objects.Task | None, self._per_host.get(node_id, {}).get(f"task/{task_id}"))
 
     def complete(self, node_id: str) -> HostState:
         """Returns everything that one host could need, including every endpoint."""
@@ -99,57 +102,60 @@ class HostStates:
         deltas = Deltas(HostState(revision=self.revision))
         for key, item in self._common_items(batch).items():
             self._set_common(deltas, key, item)
-        for own in self._host_items(batch):
-            for node_id, put in self._set_own(*own):
+        for host_item in self._host_items(batch):
+            for node_id, source in self._set_host_item(*host_item):
                 state = deltas.per_node.setdefault(node_id, HostState(revision=self.revision))
-                if put is None:
-                    state.removed_keys.append(own[0])
+                if source is None:
+                    state.removed_keys.append(host_item[0])
                 else:
-                    state.put.append(self._own_item(own[0], put))
+                    state.put.append(self._build_host_item(host_item[0], source))
         return deltas
 
     def _host_items(self, batch: ChangeBatch) -> Iterable[OwnItem]:
         """Returns the per-host items that a batch may have changed, each once."""
         if batch.resync:
-            found = [*((key, None, "") for key in self._holder), *self._all_own()]
+            items = [*((key, None, "") for key in self._holder), *self._all_host_items()]
         else:
-            found = [own for change in batch.changes for own in self._own_of(change)]
-        return {own[0]: own for own in found}.values()
+            items = [host_item for change in batch.changes for host_item in self._host_items_of(change)]
+        return {host_item[0]: host_item for host_item in items}.values()
 
-    def _own_of(self, change: Change) -> list[OwnItem]:
+    def _host_items_of(self, change: Change) -> list[OwnItem]:
         """Returns the per-host items that a change may affect."""
         if change.table == "tasks":
             return self._task_items(change.id, self._store.get(objects.Task, change.id))
         if change.table == "services" and _images_of(change.before) != _images_of(change.after):
             tasks = self._store.table(objects.Task).by("service", change.id)
-            return [own for task in tasks for own in self._task_items(task.meta.id, task)]
+            return [host_item for task in tasks for host_item in self._task_items(task.meta.id, task)]
         if change.table == "volumes":
-            now = _volume_items(self._store.get(objects.Volume, change.id))
-            past = (cast(objects.Volume | None, volume) for volume in (change.before, change.after))
-            left = {key for volume in past for key, _, _ in _volume_items(volume)} - {key for key, _, _ in now}
-            return [*((key, None, "") for key in sorted(left)), *now]
+            current_items = _volume_items(self._store.get(objects.Volume, change.id))
+            versions = (cast(objects.Volume | None, volume) for volume in (change.before, change.after))
+            removed_keys = {key for volume in versions for key, _, _ in _volume_items(volume)} - {
+                key for key, _, _ in current_items
+            }
+            return [*((key, None, "") for key in sorted(removed_keys)), *current_items]
         return []
 
     def _common_items(self, batch: ChangeBatch) -> dict[str, HostItem | None]:
         """Returns the common items that a batch may have changed, with None for removed ones."""
-        seen: dict[str, HostItem | None] = {}
+        changed_items: dict[str, HostItem | None] = {}
         before = self._partial, self._stretched
-        self._partial, self._stretched = partial_by_default(self._store), is_any_stretched(self._store)
+        self._partial = partial_by_default(self._store)
+        self._stretched = is_any_stretched(self._store)
         if batch.resync:
-            seen.update(dict.fromkeys(self._common))
-            seen.update(self._all_common())
+            changed_items.update(dict.fromkeys(self._common))
+            changed_items.update(self._all_common())
         elif before != (self._partial, self._stretched):
-            seen.update((item.key, item) for item in _node_items(self._store))
+            changed_items.update((item.key, item) for item in _node_items(self._store))
         for change in batch.changes:
-            seen.update(self._common_of(change))
-        while self._rederive:
-            for task_id in self._store.table(objects.Task).ids_by("service", self._rederive.pop()):
-                seen[f"endpoint/{task_id}"] = self._endpoint(task_id)
+            changed_items.update(self._common_of(change))
+        while self._stale_service_ids:
+            for task_id in self._store.table(objects.Task).ids_by("service", self._stale_service_ids.pop()):
+                changed_items[f"endpoint/{task_id}"] = self._endpoint(task_id)
         if batch.resync or concerns_imports(batch):
             items = region_items(self._store)
-            seen.update({**dict.fromkeys(self._of_regions), **items})
-            self._of_regions = list(items)
-        return seen
+            changed_items.update({**dict.fromkeys(self._region_keys), **items})
+            self._region_keys = list(items)
+        return changed_items
 
     def _common_of(self, change: Change) -> dict[str, HostItem | None]:
         store = self._store
@@ -161,12 +167,12 @@ class HostStates:
             case "services":
                 return self._common_of_service(change)
             case "networks":
-                of_app = cast(objects.Network, change.after or change.before)
-                for service in store.table(objects.Service).by("app", (of_app.meta.tenant, of_app.app)):
+                network = cast(objects.Network, change.after or change.before)
+                for service in store.table(objects.Service).by("app", (network.meta.tenant, network.app)):
                     items[f"frontend/{service.meta.id}"] = self._frontend(service.meta.id)
             case "nodes":
                 return self._common_of_node(change)
-            case "clusters" | "tenants":  # which decide what may be exported
+            case "clusters" | "tenants":  # these decide what may be exported
                 for service in store.table(objects.Service).where(has_export):
                     items[f"frontend/{service.meta.id}"] = self._frontend(service.meta.id)
                 if change.table == "tenants":
@@ -184,16 +190,18 @@ class HostStates:
             if isinstance(task, objects.Task):
                 node = self._store.get(objects.Node, task.node_id)
                 is_away = node is None or node.state == objects.NODE_STATE_DOWN
-                items |= self._of_members(
+                items |= self._stateful_items(
                     task, bool(task.address) and (is_away or task.status.state == objects.TASK_STATE_LOST)
                 )
         return items
 
-    def _of_members(self, task: objects.Task, may_be_lost: bool) -> dict[str, HostItem | None]:
-        """Returns what else depends on a stateful task: its frontend, which names lost members. A primary also has
-        all endpoints of its service derived again."""
+    def _stateful_items(self, task: objects.Task, may_be_lost: bool) -> dict[str, HostItem | None]:
+        """Returns the frontend of a stateful task's service, which lists lost members, if the task may be lost.
+
+        If the task is a primary, also marks all endpoints of its service to be derived again.
+        """
         if task.status.primary:
-            self._rederive.add(task.service_id)
+            self._stale_service_ids.add(task.service_id)
         if may_be_lost and self._is_stateful(task.service_id):
             return {f"frontend/{task.service_id}": self._frontend(task.service_id)}
         return {}
@@ -206,8 +214,8 @@ class HostStates:
         service = self._store.get(objects.Service, change.id)
         items: dict[str, HostItem | None] = {f"frontend/{change.id}": self._frontend(change.id)}
         items[f"alerts/{change.id}"] = _alerts_item(service)
-        if self._endpoints.faults:
-            self._rederive.add(change.id)
+        if self._endpoint_boundary.faults:
+            self._stale_service_ids.add(change.id)
         before = cast(objects.Service | None, change.before)
         after = cast(objects.Service | None, change.after)
         if (
@@ -230,7 +238,7 @@ class HostStates:
         if before is None or after is None or _node_endpoint_inputs(before) != _node_endpoint_inputs(after):
             for task in self._store.table(objects.Task).by("node", change.id):
                 items[f"endpoint/{task.meta.id}"] = self._endpoint(task.meta.id)
-                items |= self._of_members(task, may_be_lost=True)
+                items |= self._stateful_items(task, may_be_lost=True)
         return items
 
     def _all_common(self) -> Iterator[tuple[str, HostItem]]:
@@ -255,39 +263,39 @@ class HostStates:
             if item is not None:
                 yield item.key, item
 
-    def _all_own(self) -> Iterator[OwnItem]:
+    def _all_host_items(self) -> Iterator[OwnItem]:
         for task in self._store.table(objects.Task):
             yield from self._task_items(task.meta.id, task)
         for volume in self._store.table(objects.Volume):
             yield from _volume_items(volume)
 
     def _frontend(self, service_id: str) -> HostItem | None:
-        failed = service_id in self._frontends.faults
-        item = self._frontends.run(service_id, _frontend_item, self._store, service_id)
-        if failed != (service_id in self._frontends.faults):
-            self._rederive.add(service_id)
+        failed = service_id in self._frontend_boundary.faults
+        item = self._frontend_boundary.run(service_id, _frontend_item, self._store, service_id)
+        if failed != (service_id in self._frontend_boundary.faults):
+            self._stale_service_ids.add(service_id)
         return item
 
     def _endpoint(self, task_id: str) -> HostItem | None:
         """Returns a task's endpoint, or None if its service's frontend failed: hosts would not know its policy."""
         task = self._store.get(objects.Task, task_id)
-        withheld = task is not None and task.service_id in self._frontends.faults
-        return self._endpoints.run(task_id, _endpoint_item, self._store, None if withheld else task)
+        withheld = task is not None and task.service_id in self._frontend_boundary.faults
+        return self._endpoint_boundary.run(task_id, _endpoint_item, self._store, None if withheld else task)
 
     def _task_items(self, task_id: str, task: objects.Task | None) -> list[OwnItem]:
         """Returns a task's items: the task while anything of it is on its host, its log while the task is stored,
         and the images that its replacement will need."""
         key = f"task/{task_id}"
         log_key = f"log/{task_id}"
-        ahead_key = f"ahead/{task_id}"
+        prefetch_key = f"ahead/{task_id}"
         if task is None or not task.node_id:
-            return [(key, None, ""), (log_key, None, ""), (ahead_key, None, "")]
+            return [(key, None, ""), (log_key, None, ""), (prefetch_key, None, "")]
         service = self._store.get(objects.Service, task.service_id)
-        ahead = None if gone(task) else next_images(service, task) or None
+        prefetch_digests = None if gone(task) else next_images(service, task) or None
         return [
             (key, None if gone(task) else task, task.node_id),
             (log_key, task, task.node_id),
-            (ahead_key, ahead, task.node_id),
+            (prefetch_key, prefetch_digests, task.node_id),
         ]
 
     def _set_common(self, deltas: Deltas, key: str, item: HostItem | None) -> None:
@@ -304,33 +312,33 @@ class HostStates:
             self._common[key] = after
             deltas.common.put.append(item)
 
-    def _own_item(self, key: str, source: Source) -> HostItem:
+    def _build_host_item(self, key: str, source: Source) -> HostItem:
         if isinstance(source, list):
             return HostItem(key=key, next_images=source)
         if isinstance(source, objects.Volume):
             return HostItem(key=key, volume=source)
         if key.startswith("log/"):
             return _log_item(key, source)
-        item = HostItem(key=key, task=with_spec(_as_its_host_sees(source)))
+        item = HostItem(key=key, task=with_spec(_host_view_of(source)))
         self._open_variables(item.task.spec)  # type: ignore[misc]
         return item
 
-    def _set_own(self, key: str, item: Source | None, node_id: str) -> list[tuple[str, Source | None]]:
+    def _set_host_item(self, key: str, item: Source | None, node_id: str) -> list[tuple[str, Source | None]]:
         """Stores a per-host item. Returns (node id, the item or None for a removal) for each affected host."""
-        concerned: list[tuple[str, Source | None]] = []
+        affected: list[tuple[str, Source | None]] = []
         holder = self._holder.get(key, "")
         if holder and (item is None or holder != node_id):
             del self._holder[key]
-            del self._own[holder][key]
-            concerned.append((holder, None))
+            del self._per_host[holder][key]
+            affected.append((holder, None))
         if item is not None and node_id:
-            own = self._own.setdefault(node_id, {})
-            before = own.get(key)
-            own[key] = item
+            node_sources = self._per_host.setdefault(node_id, {})
+            before = node_sources.get(key)
+            node_sources[key] = item
             self._holder[key] = node_id
             if before is None or _differs_for_host(key, before, item):
-                concerned.append((node_id, item))
-        return concerned
+                affected.append((node_id, item))
+        return affected
 
 
 def _log_item(key: str, task: objects.Task) -> HostItem:
@@ -351,13 +359,13 @@ def _differs_for_host(key: str, before: Source, after: Source) -> bool:
         return before != after
     if key.startswith("log/"):
         return gone(after) and _log_item(key, before) != _log_item(key, after)
-    known = objects.Task()
-    now = _as_its_host_sees(after)
-    known.CopyFrom(_as_its_host_sees(before))
-    known.status.CopyFrom(now.status)
-    known.meta.CopyFrom(now.meta)
-    known.address = now.address
-    return known != now
+    old_view = objects.Task()
+    new_view = _host_view_of(after)
+    old_view.CopyFrom(_host_view_of(before))
+    old_view.status.CopyFrom(new_view.status)
+    old_view.meta.CopyFrom(new_view.meta)
+    old_view.address = new_view.address
+    return old_view != new_view
 
 
 def _plain_items(table: str, identifier: str, store: Store) -> dict[str, HostItem | None]:
@@ -420,12 +428,12 @@ def _tenant_item(tenant: objects.Tenant | None) -> HostItem | None:
     if tenant is None or not tenant.isolated:
         return None
     meta = objects.Meta(id=tenant.meta.id, name=tenant.meta.name)
-    known = objects.Tenant(meta=meta, isolated=True, domains=tenant.domains, app_domains=tenant.app_domains)
+    summary = objects.Tenant(meta=meta, isolated=True, domains=tenant.domains, app_domains=tenant.app_domains)
     for limit in ("disk_bytes", "written_bytes"):
         if tenant.quota.HasField(limit):
-            setattr(known.quota, limit, getattr(tenant.quota, limit))
-            known.disk_use.CopyFrom(tenant.disk_use)
-    return HostItem(key=f"tenant/{tenant.meta.id}", tenant=known)
+            setattr(summary.quota, limit, getattr(tenant.quota, limit))
+            summary.disk_use.CopyFrom(tenant.disk_use)
+    return HostItem(key=f"tenant/{tenant.meta.id}", tenant=summary)
 
 
 def _node_endpoint_inputs(node: objects.Node) -> tuple[object, ...]:
@@ -472,19 +480,19 @@ def _images_of(stored: Message | None) -> tuple[int, set[str]] | None:
     return (stored.generation, digests_of(stored)) if isinstance(stored, objects.Service) else None
 
 
-def _as_its_host_sees(task: objects.Task) -> objects.Task:
+def _host_view_of(task: objects.Task) -> objects.Task:
     """Returns a resumable task as it was before it was lost, so that its host neither stops nor isolates it."""
     if not resumable(task):
         return task
-    kept = deepcopy(task)
-    kept.desired = objects.DESIRED_STATE_RUNNING
-    kept.desired_message = ""
-    kept.status.state = objects.TASK_STATE_RUNNING
-    kept.status.ready = task.absence.was_ready
-    kept.status.message = ""
+    view = deepcopy(task)
+    view.desired = objects.DESIRED_STATE_RUNNING
+    view.desired_message = ""
+    view.status.state = objects.TASK_STATE_RUNNING
+    view.status.ready = task.absence.was_ready
+    view.status.message = ""
     if task.absence.reported.state:
-        kept.status.CopyFrom(task.absence.reported)
-    return kept
+        view.status.CopyFrom(task.absence.reported)
+    return view
 
 
 def _sought_item(volume: objects.Volume | None) -> HostItem | None:

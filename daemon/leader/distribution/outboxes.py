@@ -24,11 +24,11 @@ from proto.process.fault_boundary import FaultBoundary
 from raft.store import Store
 
 CHANGES_AT_ONCE_MAX = 1_024
-PROMPT_S_MAX = 0.05  # in which the replacement of a task that has failed is usually placed
-CHANGES_PENDING_MAX = 256  # of one session, before they are merged
-ENTRIES_PENDING_MAX = 20_000  # of one session after that, before it gets the complete state instead
-COMPLETE_BYTES_MAX = 64 << 20  # of complete states in flight
-COMPLETE_S_MAX = 1.0  # how long one counts as in flight: its host may never read it
+PROMPT_S_MAX = 0.05  # the longest delay of a prompt delivery; a failed task's replacement is usually placed by then
+CHANGES_PENDING_MAX = 256  # beyond this, a session's queued changes are merged
+ENTRIES_PENDING_MAX = 20_000  # beyond this after merging, the session gets the complete state instead
+COMPLETE_BYTES_MAX = 64 << 20  # the total size of the complete states in flight
+COMPLETE_S_MAX = 1.0  # how long a complete state counts as in flight: its host may never read it
 
 
 @dataclass(eq=False)
@@ -36,11 +36,11 @@ class Outbox:
     """Holds the changes queued for one session."""
 
     node_id: str
-    digests: Mapping[str, int] | None  # of what the host has, while it is owed a complete state
+    digests: Mapping[str, int] | None  # of the parts that the host has; None unless it needs a complete state
     pending: list[Entries] = field(default_factory=list)
     confirm: bool = False
-    due_s: float = math.inf  # of what is pending
-    sent_s: float = -math.inf  # of the last state
+    due_s: float = math.inf  # when the pending changes must be sent
+    sent_s: float = -math.inf  # when the last state was sent
     sent_revision: int = 0
     wake: trio.Event = field(default_factory=trio.Event)
 
@@ -96,9 +96,9 @@ class Outboxes:
         self._plan = Distribution(store, open_variables)
         self._partly_applied = False  # a batch was only partly applied
         self._outboxes: dict[str, Outbox] = {}
-        self._reported: dict[str, int] = {}  # by node id, of those in session
-        self._held: list[tuple[float, str]] = []  # a heap: when it is due, node id
-        self._crowd = RecentHosts()
+        self._reported: dict[str, int] = {}  # the confirmed revision of each host in session, by node id
+        self._delayed: list[tuple[float, str]] = []  # a heap: when it is due, node id
+        self._recent_hosts = RecentHosts()
         self._waiting: dict[str, dict[str, None]] = {}  # topic -> hosts to notify when it progresses
         self.complete_states = CompleteStates()
 
@@ -134,8 +134,8 @@ class Outboxes:
         """Implements `Sessions.ask_to_confirm`."""
         if self._plan.revision < revision:
             return False
-        behind = [node_id for node_id in self._outboxes if self.reported(node_id) < revision]
-        self._queue(Delivery(behind, {}, Pace.AT_ONCE, confirm=True), 0, trio.current_time())
+        lagging_ids = [node_id for node_id in self._outboxes if self.reported(node_id) < revision]
+        self._queue(Delivery(lagging_ids, {}, Pace.AT_ONCE, confirm=True), 0, trio.current_time())
         return True
 
     def common_revision(self) -> int:
@@ -193,11 +193,11 @@ class Outboxes:
         self._partly_applied = True
         deliveries = self._plan.advance(batch)
         now_s = trio.current_time()
-        crowd = self._crowd.count(
+        recent_host_count = self._recent_hosts.count(
             (delivery.node_ids or () for delivery in deliveries if delivery.pace is not Pace.AT_ONCE), now_s
         )
         for delivery in deliveries:
-            self._queue(delivery, crowd, now_s)
+            self._queue(delivery, recent_host_count, now_s)
         self._wake_waiting()
         self._partly_applied = False
 
@@ -212,9 +212,9 @@ class Outboxes:
             outbox.notify()
         self._partly_applied = False
 
-    def _queue(self, delivery: Delivery, crowd: int, now_s: float) -> None:
+    def _queue(self, delivery: Delivery, recent_host_count: int, now_s: float) -> None:
         node_ids = self._outboxes if delivery.node_ids is None else delivery.node_ids
-        hold_s = 0.0 if delivery.pace is Pace.AT_ONCE else hold_s_for(max(len(node_ids), crowd))
+        hold_s = 0.0 if delivery.pace is Pace.AT_ONCE else hold_s_for(max(len(node_ids), recent_host_count))
         soonest_s = now_s + (min(hold_s, PROMPT_S_MAX) if delivery.pace is Pace.PROMPT else hold_s)
         for node_id in node_ids:
             outbox = self._outboxes.get(node_id)
@@ -229,16 +229,16 @@ class Outboxes:
                 if due_s <= now_s:
                     outbox.notify()
                 else:
-                    heapq.heappush(self._held, (due_s, node_id))
+                    heapq.heappush(self._delayed, (due_s, node_id))
 
     def _release_due(self) -> float:
         """Wakes the outboxes that are due, and returns when the next one is."""
         now_s = trio.current_time()
-        while self._held and self._held[0][0] <= now_s:
-            outbox = self._outboxes.get(heapq.heappop(self._held)[1])
+        while self._delayed and self._delayed[0][0] <= now_s:
+            outbox = self._outboxes.get(heapq.heappop(self._delayed)[1])
             if outbox is not None and outbox.due_s <= now_s:
                 outbox.notify()
-        return self._held[0][0] if self._held else math.inf
+        return self._delayed[0][0] if self._delayed else math.inf
 
     def _wake_waiting(self) -> None:
         """Wakes the hosts that wait for a topic that has progressed. The others learn at their next heartbeat."""

@@ -25,7 +25,7 @@ from raft.store import ChangeBatch, Store
 
 DEFERRED_KINDS = frozenset({"node", "frontend", "network", "image", "alerts"})  # nobody waits for them
 _ENDED_ON_HOST = (objects.TASK_STATE_EXITED, objects.TASK_STATE_FAILED)
-_NODE = ""  # as the reason of a subscription; the others are ids of tasks
+_NODE = ""  # the subscription reason for the host itself; all other reasons are task ids
 
 
 class Pace(enum.Enum):
@@ -40,7 +40,7 @@ class Pace(enum.Enum):
 class Delivery:
     """Carries entries to hosts. Without entries, it flushes what is queued for them or asks them to confirm."""
 
-    node_ids: Collection[str] | None  # None: all
+    node_ids: Collection[str] | None  # None means all hosts
     entries: Entries
     pace: Pace
     confirm: bool = False
@@ -51,7 +51,7 @@ class _EndpointChanges:
     """Collects the endpoint changes of one service, or of all services on one channel."""
 
     entries: Entries = field(default_factory=dict)
-    prompt: bool = False  # traffic is to stop, or a new task or primary to be let in
+    prompt: bool = False  # traffic must stop, or must be allowed for a new task or primary
     awaited: set[str] = field(default_factory=set)  # services with a task that may wait for its withdrawal
 
 
@@ -65,9 +65,9 @@ class Distribution:
         self._parts = Parts()
         self._scopes = Scopes()
         self._channels = channels.Channels()
-        self._networks: dict[str, Counter[str]] = {}  # service id -> of its endpoints
+        self._networks: dict[str, Counter[str]] = {}  # service id -> number of endpoints on each network
         self._tasks: dict[str, dict[str, str]] = {}  # node id -> task id -> service id
-        self._ready: set[str] = set()  # ids of tasks
+        self._ready: set[str] = set()  # ids of the tasks with a ready endpoint
         self._deliveries: list[Delivery] = []
         self._begin()
 
@@ -84,7 +84,7 @@ class Distribution:
         for item in self._states.common_items():
             self._parts.set(part_of(item), item.key, item)
             if item.HasField("endpoint"):
-                self._count(item.endpoint, 1)
+                self._count_endpoint(item.endpoint, 1)
         for node in self._store.table(objects.Node):
             node_id = node.meta.id
             self._resubscribe((node_id, reason) for reason in (_NODE, *self._states.task_ids(node_id)))
@@ -96,12 +96,14 @@ class Distribution:
     def complete_state(self, node_id: str, digests: Mapping[str, int]) -> bytes:
         """Returns a complete `HostState`, without the parts that `digests` shows the host already has."""
         parts = self._parts
-        left = dict(digests)
-        state = HostState(complete=True, resumed=bool(left), revision=self.revision, names_logs=True)
+        remaining_digests = dict(digests)
+        state = HostState(complete=True, resumed=bool(remaining_digests), revision=self.revision, names_logs=True)
         state.put.extend(self._states.own_items(node_id))
-        wanted = (*COMMON_PARTS, *map(endpoints_part, sorted(self._scopes.services_of(node_id))))
-        stale = [parts.serialised(part) for part in wanted if left.pop(part, 0) != parts.digest(part)]
-        state.digests.update(dict.fromkeys(left, 0))
+        needed_parts = (*COMMON_PARTS, *map(endpoints_part, sorted(self._scopes.services_of(node_id))))
+        stale = [
+            parts.serialised(part) for part in needed_parts if remaining_digests.pop(part, 0) != parts.digest(part)
+        ]
+        state.digests.update(dict.fromkeys(remaining_digests, 0))
         return b"".join([state.SerializeToString(), *stale])
 
     def withdrawals(self, node_id: str) -> dict[str, int]:
@@ -126,7 +128,7 @@ class Distribution:
             gained, lost = self._scopes.offer(service_id, self._offered_channels(service_id))
             self._rescope([service_id], gained, gain=True)
             self._rescope([service_id], lost, gain=False)
-        self._resubscribe(self._send_own(deltas) | self._reasons_touched(touched, common))
+        self._resubscribe(self._send_own(deltas) | self._affected_reasons(touched, common))
         return self._deliveries
 
     def _follow(self, batch: ChangeBatch) -> set[str]:
@@ -174,10 +176,10 @@ class Distribution:
         for part in sorted(set(parts.values())):
             entries |= self._parts.stamp(part)
         kinds = set(map(kind_of, items))
-        pressing = not kinds <= DEFERRED_KINDS
+        is_urgent = not kinds <= DEFERRED_KINDS
         clusters = self._store.table(objects.Cluster)
-        confirm = pressing or ("node" in kinds and any(len(cluster.encryption.receiving) > 1 for cluster in clusters))
-        self._deliveries.append(Delivery(None, entries, Pace.AT_ONCE if pressing else Pace.DEFERRED, confirm))
+        confirm = is_urgent or ("node" in kinds and any(len(cluster.encryption.receiving) > 1 for cluster in clusters))
+        self._deliveries.append(Delivery(None, entries, Pace.AT_ONCE if is_urgent else Pace.DEFERRED, confirm))
         if confirm:
             self.confirmations.expect([COMMON], self._tasks)
         self._deliveries.append(Delivery(_ids(items, "node"), {}, Pace.AT_ONCE))
@@ -187,39 +189,39 @@ class Distribution:
         by_service: dict[str, _EndpointChanges] = defaultdict(_EndpointChanges)
         owners = set()
         for key, item in items.items():
-            was = before.get(key)
+            old_item = before.get(key)
             endpoint = (item or before[key]).endpoint
-            gathered = by_service[endpoint.service_id]
-            gathered.entries[key] = self._parts.set(endpoints_part(endpoint.service_id), key, item)
+            changes = by_service[endpoint.service_id]
+            changes.entries[key] = self._parts.set(endpoints_part(endpoint.service_id), key, item)
             owners.add(endpoint.node_id)
-            if was is not None:
-                self._count(was.endpoint, -1)
+            if old_item is not None:
+                self._count_endpoint(old_item.endpoint, -1)
             if item is not None:
-                self._count(item.endpoint, 1)
-            gathered.prompt |= was is None or endpoint.primary or was.endpoint.suspended
-            if was is not None and was.endpoint.ready and endpoint.task_id not in self._ready:
-                gathered.prompt = True
+                self._count_endpoint(item.endpoint, 1)
+            changes.prompt |= old_item is None or endpoint.primary or old_item.endpoint.suspended
+            if old_item is not None and old_item.endpoint.ready and endpoint.task_id not in self._ready:
+                changes.prompt = True
                 task = self._store.get(objects.Task, endpoint.task_id)
                 if task is None or task.status.state not in _ENDED_ON_HOST:
-                    gathered.awaited.add(endpoint.service_id)
+                    changes.awaited.add(endpoint.service_id)
         by_channel: dict[Channel, _EndpointChanges] = defaultdict(_EndpointChanges)
-        for service_id, of_service in by_service.items():
-            of_service.entries |= self._parts.stamp(endpoints_part(service_id))
+        for service_id, service_changes in by_service.items():
+            service_changes.entries |= self._parts.stamp(endpoints_part(service_id))
             for channel in sorted(self._scopes.channels_of(service_id)):
-                gathered = by_channel[channel]
-                gathered.entries |= of_service.entries
-                gathered.prompt |= of_service.prompt
-                gathered.awaited |= of_service.awaited
-        for channel, gathered in by_channel.items():
+                changes = by_channel[channel]
+                changes.entries |= service_changes.entries
+                changes.prompt |= service_changes.prompt
+                changes.awaited |= service_changes.awaited
+        for channel, changes in by_channel.items():
             if hosts := tuple(self._scopes.hosts_on(channel)):
-                pace = Pace.PROMPT if gathered.prompt else Pace.DEFERRED
-                self._deliveries.append(Delivery(hosts, gathered.entries, pace, bool(gathered.awaited)))
-                if gathered.awaited:
-                    self.confirmations.expect(gathered.awaited, hosts)
+                pace = Pace.PROMPT if changes.prompt else Pace.DEFERRED
+                self._deliveries.append(Delivery(hosts, changes.entries, pace, bool(changes.awaited)))
+                if changes.awaited:
+                    self.confirmations.expect(changes.awaited, hosts)
         self._deliveries.append(Delivery(owners, {}, Pace.AT_ONCE))
         return set(by_service)
 
-    def _count(self, endpoint: objects.Endpoint, step: int) -> None:
+    def _count_endpoint(self, endpoint: objects.Endpoint, step: int) -> None:
         counts = self._networks.setdefault(endpoint.service_id, Counter())
         for network_id in endpoint.networks:
             counts[network_id] += step
@@ -238,7 +240,7 @@ class Distribution:
         return self._channels.offered(service_id, networks) if networks else frozenset()
 
     def _send_own(self, deltas: Deltas) -> set[tuple[str, str]]:
-        """Returns the node id and the id of each task that came, changed or went."""
+        """Sends the per-host items. Returns (node id, task id) for each task that was added, changed or removed."""
         reasons: set[tuple[str, str]] = set()
         for node_id, state in deltas.per_node.items():
             self._deliveries.append(Delivery([node_id], entries_of(state), Pace.AT_ONCE))
@@ -246,24 +248,27 @@ class Distribution:
             reasons.update((node_id, task_id) for task_id in _ids(keys, "task"))
         return reasons
 
-    def _reasons_touched(self, service_ids: set[str], common: Iterable[str]) -> set[tuple[str, str]]:
+    def _affected_reasons(self, service_ids: set[str], common: Iterable[str]) -> set[tuple[str, str]]:
         reasons = {
             (node_id, reason) for node_id in _ids(common, "node") for reason in (_NODE, *self._states.task_ids(node_id))
         }
-        for node_id in {
+        subscriber_ids = {
             node_id
             for changed_id in service_ids
             for node_id in self._scopes.hosts_on(channels.service_channel(changed_id))
-        }:
+        }
+        for node_id in subscriber_ids:
             reasons.update(
-                (node_id, task_id) for task_id, of in self._tasks.get(node_id, {}).items() if of in service_ids
+                (node_id, task_id)
+                for task_id, service_id in self._tasks.get(node_id, {}).items()
+                if service_id in service_ids
             )
         return reasons
 
     def _resubscribe(self, reasons: Iterable[tuple[str, str]]) -> None:
         """Updates subscriptions, additions first, so that replacing one task by another changes nothing."""
-        wanted = {reason: self._subscribed_channels(*reason) for reason in sorted(reasons)}
-        for (node_id, reason), subscribed in sorted(wanted.items(), key=lambda pair: not pair[1]):
+        channels_by_reason = {reason: self._subscribed_channels(*reason) for reason in sorted(reasons)}
+        for (node_id, reason), subscribed in sorted(channels_by_reason.items(), key=lambda pair: not pair[1]):
             gained, lost = self._scopes.subscribe(node_id, reason, subscribed)
             self._rescope(sorted(gained), [node_id], gain=True)
             self._rescope(sorted(lost), [node_id], gain=False)

@@ -20,7 +20,7 @@ class Scopes:
         self._hosts: dict[Channel, set[str]] = {}
         self._services: dict[Channel, set[str]] = {}
         self._offered: dict[str, frozenset[Channel]] = {}  # by service id
-        self._subscribed: dict[str, Counter[Channel]] = {}  # by node id: for how many reasons
+        self._subscribed: dict[str, Counter[Channel]] = {}  # by node id: the number of reasons for each channel
         self._reasons: dict[tuple[str, str], frozenset[Channel]] = {}  # by node id and reason
 
     def hosts_on(self, channel: Channel) -> Collection[str]:

@@ -24,8 +24,8 @@ from raft.store import Store
 
 KEY_AGE_MS_DEFAULT = 7 * 24 * 3600 * 1000
 KEY_AGE_MS_MIN = 60 * 1000
-DROP_AFTER_MS = 3_000  # for packets that are still under way
-CLEAR = 0
+DROP_AFTER_MS = 3_000  # how long the old epoch stays accepted, for packets in transit
+CLEAR = 0  # the epoch of unencrypted traffic
 
 
 @dataclass(frozen=True)
@@ -48,75 +48,75 @@ def mode_of(state: objects.EncryptionState) -> Mode:
 def plan_encryption(draft: Draft, acknowledged_revision: int) -> None:
     """Takes the next step if one is safe now. Every host that is up has applied `acknowledged_revision`."""
     for cluster in draft.store.table(objects.Cluster):
-        way = mode_of(cluster.encryption)
+        mode = mode_of(cluster.encryption)
         goal = target_epoch(cluster, draft.now_unix_ms)
-        if goal == way.sending and not way.others:
+        if goal == mode.sending and not mode.others:
             continue
         nodes = nodes_up(draft.store)
         follows = acknowledged_revision >= required_revision(cluster, nodes)
         rested = draft.now_unix_ms - cluster.encryption.sending_since_unix_ms >= DROP_AFTER_MS
-        after = step(way, goal, follows=follows, rested=rested, ready=not not_ready(nodes, goal, way.sending))
+        after = step(mode, goal, follows=follows, rested=rested, ready=not not_ready(nodes, goal, mode.sending))
         if after is not None:
             draft.update(_with_mode(cluster, after, draft.now_unix_ms))
 
 
 def is_settled(store: Store, now_unix_ms: int) -> bool:
     """Returns whether hosts send and receive with the target epoch only."""
-    ways = (
+    modes_and_goals = (
         (mode_of(cluster.encryption), target_epoch(cluster, now_unix_ms)) for cluster in store.table(objects.Cluster)
     )
-    return all(goal == way.sending and not way.others for way, goal in ways)
+    return all(goal == mode.sending and not mode.others for mode, goal in modes_and_goals)
 
 
 def target_epoch(cluster: objects.Cluster, now_unix_ms: int) -> int:
     """Returns the epoch that hosts should send with: an unused number if new keys are due."""
-    way = mode_of(cluster.encryption)
+    mode = mode_of(cluster.encryption)
     state = cluster.encryption
     if cluster.network.encryption != objects.ENCRYPTION_WIREGUARD:
         return CLEAR
-    coming = [epoch for epoch in way.others if epoch > way.sending]
-    if coming:
-        return coming[0]
+    newer_epochs = [epoch for epoch in mode.others if epoch > mode.sending]
+    if newer_epochs:
+        return newer_epochs[0]
     key_age_ms_max = cluster.network.key_age_ms_max or KEY_AGE_MS_DEFAULT
-    if way.sending and not state.rotation_asked and now_unix_ms - state.sending_since_unix_ms < key_age_ms_max:
-        return way.sending
-    return way.sending if way.sending and way.others else next_epoch(way)
+    if mode.sending and not state.rotation_asked and now_unix_ms - state.sending_since_unix_ms < key_age_ms_max:
+        return mode.sending
+    return mode.sending if mode.sending and mode.others else next_epoch(mode)
 
 
 def epoch_to_accept(cluster: objects.Cluster, now_unix_ms: int) -> int | None:
     """Returns the epoch that the next step makes hosts accept, or None if the next step is another or there is none."""
-    way = mode_of(cluster.encryption)
+    mode = mode_of(cluster.encryption)
     goal = target_epoch(cluster, now_unix_ms)
-    return None if goal == way.sending or way.others else goal
+    return None if goal == mode.sending or mode.others else goal
 
 
-def next_epoch(way: Mode) -> int:
+def next_epoch(mode: Mode) -> int:
     """Returns an unused epoch whose parity differs from that of the sending epoch."""
-    epoch = way.epoch_last + 1
-    return epoch + 1 if way.sending and epoch % 2 == way.sending % 2 else epoch
+    epoch = mode.epoch_last + 1
+    return epoch + 1 if mode.sending and epoch % 2 == mode.sending % 2 else epoch
 
 
-def step(way: Mode, goal: int, *, follows: bool, rested: bool, ready: bool) -> Mode | None:
+def step(mode: Mode, goal: int, *, follows: bool, rested: bool, ready: bool) -> Mode | None:
     """Returns the next step towards sending with `goal`, or None if there is nothing to do yet.
 
-    `follows`: every host that is up has acknowledged `way` and the others' keys; `rested`: hosts have sent with
+    `follows`: every host that is up has acknowledged `mode` and the others' keys; `rested`: hosts have sent with
     `way.sending` long enough; `ready`: every host that is up has a key for `goal`.
     """
     if not follows:
         return None
-    if goal == way.sending:
+    if goal == mode.sending:
         # An epoch that no host has sent with can be dropped at once.
-        never_used = all(epoch > way.sending for epoch in way.others) and way.sending != CLEAR
-        return _without_others(way) if way.others and (rested or never_used) else None
-    if goal in way.receiving:
-        return Mode(goal, way.receiving, way.epoch_last) if ready else None
-    if way.others:
-        return _without_others(way) if rested else None
-    return Mode(way.sending, (way.sending, goal), max(way.epoch_last, goal))
+        never_used = all(epoch > mode.sending for epoch in mode.others) and mode.sending != CLEAR
+        return _without_others(mode) if mode.others and (rested or never_used) else None
+    if goal in mode.receiving:
+        return Mode(goal, mode.receiving, mode.epoch_last) if ready else None
+    if mode.others:
+        return _without_others(mode) if rested else None
+    return Mode(mode.sending, (mode.sending, goal), max(mode.epoch_last, goal))
 
 
-def _without_others(way: Mode) -> Mode:
-    return Mode(way.sending, (way.sending,), way.epoch_last)
+def _without_others(mode: Mode) -> Mode:
+    return Mode(mode.sending, (mode.sending,), mode.epoch_last)
 
 
 def nodes_up(store: Store) -> list[objects.Node]:
@@ -144,17 +144,17 @@ def not_ready(nodes: Sequence[objects.Node], goal: int, sending: int) -> list[ob
     ]
 
 
-def _with_mode(cluster: objects.Cluster, way: Mode, now_unix_ms: int) -> objects.Cluster:
+def _with_mode(cluster: objects.Cluster, mode: Mode, now_unix_ms: int) -> objects.Cluster:
     after = deepcopy(cluster)
     state = after.encryption
-    if state.sending != way.sending:
+    if state.sending != mode.sending:
         state.sending_since_unix_ms = now_unix_ms
         state.rotation_asked = False
-    state.sending = way.sending
-    state.epoch_last = way.epoch_last
+    state.sending = mode.sending
+    state.epoch_last = mode.epoch_last
     state.changed_unix_ms = now_unix_ms
     del state.receiving[:]
-    state.receiving.extend(way.receiving)
+    state.receiving.extend(mode.receiving)
     return after
 
 

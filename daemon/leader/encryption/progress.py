@@ -25,16 +25,16 @@ def encryption_reply(
     """Builds the status reply. `network_revision` is the applied revision of each connected host, by node id."""
     cluster = next(iter(store.table(objects.Cluster)))
     nodes = sorted(store.table(objects.Node), key=lambda node: node.meta.name)
-    way = mode_of(cluster.encryption)
-    needed = required_revision(cluster, nodes_up(store))
+    mode = mode_of(cluster.encryption)
+    needed_revision = required_revision(cluster, nodes_up(store))
     reply = control.EncryptionReply(
         wanted=cluster.network.encryption or objects.ENCRYPTION_NONE,
         state=cluster.encryption,
         key_age_ms_max=cluster.network.key_age_ms_max or KEY_AGE_MS_DEFAULT,
-        settled=target_epoch(cluster, now_unix_ms) == way.sending
-        and not way.others
-        and acknowledged_revision >= needed,
-        summary=_summary(store, cluster, acknowledged_revision >= needed, now_unix_ms),
+        settled=target_epoch(cluster, now_unix_ms) == mode.sending
+        and not mode.others
+        and acknowledged_revision >= needed_revision,
+        summary=_summary(store, cluster, acknowledged_revision >= needed_revision, now_unix_ms),
         hosts=[
             control.EncryptionHost(
                 node_id=node.meta.id,
@@ -42,7 +42,7 @@ def encryption_reply(
                 state=node.state,
                 epochs=[key.epoch for key in node.network.keys],
                 problem=node.network.encryption_problem,
-                current=network_revision.get(node.meta.id, 0) >= needed,
+                current=network_revision.get(node.meta.id, 0) >= needed_revision,
             )
             for node in nodes
         ],
@@ -53,16 +53,20 @@ def encryption_reply(
 
 
 def _summary(store: Store, cluster: objects.Cluster, follows: bool, now_unix_ms: int) -> str:
-    way = mode_of(cluster.encryption)
+    mode = mode_of(cluster.encryption)
     goal = target_epoch(cluster, now_unix_ms)
-    now = f"hosts send {_describe_epoch(way.sending)}"
+    now = f"hosts send {_describe_epoch(mode.sending)}"
     nodes = nodes_up(store)
     problems = [node for node in nodes if node.network.encryption_problem]
-    cut_off = f"; {_names(problems)} cannot encrypt and {_get(problems)} no tasks" if way.sending and problems else ""
-    if goal == way.sending:
-        if way.others:
-            taken = " and ".join(f"what is sent {_describe_epoch(epoch)}" for epoch in way.others)
-            return f"{now}; they still take {taken} for a moment{cut_off}"
+    cut_off = (
+        f"; {_names(problems)} cannot encrypt and {_gets_or_get(problems)} no tasks"
+        if mode.sending and problems
+        else ""
+    )
+    if goal == mode.sending:
+        if mode.others:
+            accepted = " and ".join(f"what is sent {_describe_epoch(epoch)}" for epoch in mode.others)
+            return f"{now}; they still take {accepted} for a moment{cut_off}"
         return now + cut_off
     if closed := [node for node in nodes if node.network.closed_port]:
         return (
@@ -70,7 +74,7 @@ def _summary(store: Store, cluster: objects.Cluster, follows: bool, now_unix_ms:
             f"open UDP port {closed[0].network.closed_port} between all hosts: "
             f"probes do not reach {_names(closed)} there"
         )
-    waiting = not_ready(nodes, goal, way.sending) if goal in way.receiving else []
+    waiting = not_ready(nodes, goal, mode.sending) if goal in mode.receiving else []
     failing = [node for node in waiting if node.network.encryption_problem]
     if failing:
         reason = failing[0].network.encryption_problem
@@ -91,7 +95,7 @@ def _describe_epoch(epoch: int) -> str:
     return f"encrypted by the keys of epoch {epoch}" if epoch else "in the clear"
 
 
-def _get(nodes: Sequence[objects.Node]) -> str:
+def _gets_or_get(nodes: Sequence[objects.Node]) -> str:
     return "gets" if len(nodes) == 1 else "get"
 
 

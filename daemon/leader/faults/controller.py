@@ -15,7 +15,7 @@ from proto.rules.levels import ISOLATION_LEVEL
 from raft.cluster_level import feature_level_of
 from raft.store import Store
 
-SETTLE_S = 15.0  # after an election, until hosts and planners have reported again
+SETTLE_S = 15.0  # the time that hosts and planners get to report again after an election
 
 
 class FaultController:
@@ -34,9 +34,8 @@ class FaultController:
     async def work(self) -> None:
         store = self._writer.store
         complete = trio.current_time() >= self._settled_at_s
-        if (any(self._reported_faults()) or len(store.table(PlannerFault))) and feature_level_of(
-            store
-        ) >= ISOLATION_LEVEL:
+        has_faults = any(self._reported_faults()) or len(store.table(PlannerFault))
+        if has_faults and feature_level_of(store) >= ISOLATION_LEVEL:
             await self._writer.commit(lambda draft: plan_faults(draft, self.current(draft.store), complete=complete))
 
     def _reported_faults(self) -> Iterator[Reported]:

@@ -27,8 +27,8 @@ Reported = tuple[str, ReportedFault]  # with the id of the node that reports it;
 
 def find_subject(store: Store, subject_id: str) -> Any | None:
     """Returns the object of any kind that has this id, unless only admins may know of it."""
-    found = (store.get(kind.message, subject_id) for kind in KINDS if kind.owner is not Owner.ADMINS)
-    return next((subject for subject in found if subject is not None), None)
+    candidates = (store.get(kind.message, subject_id) for kind in KINDS if kind.owner is not Owner.ADMINS)
+    return next((subject for subject in candidates if subject is not None), None)
 
 
 def describe_faults(store: Store, reported: Iterable[Reported]) -> dict[str, PlannerFault]:
@@ -37,7 +37,7 @@ def describe_faults(store: Store, reported: Iterable[Reported]) -> dict[str, Pla
     errors: dict[tuple[str, str], str] = {}
     current: set[tuple[str, str]] = set()  # a fault of an outdated task must not fail the deploy that replaces it
     for node_id, fault in reported:
-        task = store.get(objects.Task, fault.subject_id)  # its service stands for it
+        task = store.get(objects.Task, fault.subject_id)  # a task's fault is recorded on its service
         key = task.service_id if task is not None else fault.subject_id, fault.planner[:PLANNER_CHARACTERS_MAX]
         if node_id:
             node = store.get(objects.Node, node_id)

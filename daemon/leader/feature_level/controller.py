@@ -23,6 +23,6 @@ async def raise_feature_level(member: Member, writer: Writer) -> None:
     if not may_rise(writer.store):
         return
     before = feature_level_of(writer.store)
-    wanted = await writer.commit(lambda draft: plan_level(draft, member.status().voters, FEATURE_LEVEL))
+    new_level = await writer.commit(lambda draft: plan_level(draft, member.status().voters, FEATURE_LEVEL))
     if feature_level_of(writer.store) > before:  # read back: what is committed counts, not what was asked for
-        logger.info("every host knows feature level %d: the cluster is at it now", wanted)
+        logger.info("every host knows feature level %d: the cluster is at it now", new_level)

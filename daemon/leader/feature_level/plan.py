@@ -36,29 +36,29 @@ def next_level(store: Store, voters: Iterable[str], leader_level: int) -> int:
     up, since one that is down may return with any build. Other hosts count while they are up; one that returns too
     old is told so, and runs without the cluster until it is upgraded.
     """
-    present = feature_level_of(store)
-    chosen = set(voters)
+    current_level = feature_level_of(store)
+    voter_ids = set(voters)
     nodes = store.table(objects.Node).by_id()
-    if not chosen or not all(
-        node_id in nodes and nodes[node_id].state == objects.NODE_STATE_READY for node_id in chosen
+    if not voter_ids or not all(
+        node_id in nodes and nodes[node_id].state == objects.NODE_STATE_READY for node_id in voter_ids
     ):
-        return present
-    heard = [node for node in nodes.values() if host_is_up(node)]
-    if any(node.life.upgrading for node in heard):
-        return present  # it may still go back to the build before
-    return max(present, min([leader_level, *(supported_level(node.description) for node in heard)]))
+        return current_level
+    live_nodes = [node for node in nodes.values() if host_is_up(node)]
+    if any(node.life.upgrading for node in live_nodes):
+        return current_level  # it may still go back to the build before
+    return max(current_level, min([leader_level, *(supported_level(node.description) for node in live_nodes)]))
 
 
 def plan_level(draft: Draft, voters: Iterable[str], leader_level: int) -> int:
     """Raises the cluster to the next level if that is higher, and returns that level."""
     store = draft.store
     voter_ids = set(voters)
-    wanted = next_level(store, voter_ids, leader_level)
-    if wanted > feature_level_of(store):
+    new_level = next_level(store, voter_ids, leader_level)
+    if new_level > feature_level_of(store):
         for cluster in store.table(objects.Cluster):
             raised = draft.edit(cluster)
-            raised.feature_level = wanted
+            raised.feature_level = new_level
         for node in store.table(objects.Node):
             if node.meta.id in voter_ids:  # a concurrent change of a voter forces a new plan
                 draft.check(node)
-    return wanted
+    return new_level

@@ -33,8 +33,8 @@ from proto.rules.paths import AddressOf, as_given
 
 logger = logging.getLogger(__name__)
 
-SWEEP_HOSTS = 16  # per round
-BLIND_PROBES_MAX = 16  # a sample, which tells overload from a partition
+SWEEP_HOSTS = 16  # how many hosts the rotation adds to each round
+BLIND_PROBES_MAX = 16  # a blind leader (hold.py) probes only a sample, to tell overload from a partition
 PAUSE_S_PER_SUSPECT = 0.001
 PAUSE_S_MAX = 1.0
 
@@ -72,7 +72,7 @@ class LivenessController:
         self.silence = Silence()  # at the last round
         self._hold: Hold | None = None
         self._changed = writer.store.table(Node).follow()
-        self._watched = set(writer.store.table(Node).by_id())  # until each is ready and in session, or at rest
+        self._watched = set(writer.store.table(Node).by_id())  # until ready and in session, or resting
         self._resting: dict[str, float | None] = {}  # hosts that are down -> when they were last heard
         self._sweep_queue: list[str] = []
 
@@ -81,7 +81,7 @@ class LivenessController:
         return max(self._hold.until_s - self._clock(), 0) if self._hold is not None else 0
 
     async def work(self) -> float:
-        """Returns the seconds until a host may fall silent."""
+        """Probes and evaluates the suspects once. Returns the seconds until a host may fall silent."""
         store = self._writer.store
         signals = self._signals
         clock = self._clock
@@ -118,7 +118,7 @@ class LivenessController:
         signals = self._signals
         now_s = self._clock()
         heard_s = signals.last_heard_s
-        slower = signals.heartbeats_s
+        heartbeats_s = signals.heartbeats_s
         watched = self._watched
         resting = self._resting
         if self._changed.lost:
@@ -131,7 +131,7 @@ class LivenessController:
         watched.update(
             node_id
             for node_id, at_s in heard_s.items()
-            if at_s < overdue_s and at_s < now_s - half * slower.get(node_id, 0) and node_id not in resting
+            if at_s < overdue_s and at_s < now_s - half * heartbeats_s.get(node_id, 0) and node_id not in resting
         )
         self._sweep_queue = self._sweep_queue or list(nodes.by_id())
         watched.update(self._sweep_queue[-SWEEP_HOSTS:])
@@ -156,10 +156,10 @@ class LivenessController:
 
     def _update_hold(self, suspects: list[Node], limits: Limits) -> None:
         now_s = self._clock()
-        held = bool(self.hold_left_s())
+        was_holding = bool(self.hold_left_s())
         self.silence = silence = count_silence(self._writer.store, suspects, self._signals, limits, now_s)
         self._hold = next_hold(self._hold, silence, limits, now_s)
-        if self.hold_left_s() and not held:
+        if self.hold_left_s() and not was_holding:
             logger.warning(
                 "%d of %d hosts are not heard: their tasks are not replaced yet", silence.unheard, silence.expected
             )

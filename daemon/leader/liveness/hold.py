@@ -1,4 +1,4 @@
-"""Decides when a leader that hears from few hosts doubts itself rather than them. Pure.
+"""Decides when the leader suspends the replacement of tasks because many hosts are silent at once. Pure.
 
 When many hosts are silent, the fault is more likely the leader's or the network's, and the rest could hardly take all
 those tasks. This starts a hold, during which no task is replaced for silence. Hosts whose kernels do not answer are
@@ -21,7 +21,7 @@ from daemon.state.disconnected import MANY_HOSTS_MIN
 from proto.objects_pb2 import Node
 from raft.store import Store
 
-HOLD_HOSTS_MIN = 50  # of a large cluster
+HOLD_HOSTS_MIN = 50  # from this size, a cluster counts as large
 ANSWERING_HOSTS_MIN = 2
 SHORT_HOLD_S = 30.0
 
@@ -56,7 +56,7 @@ class Hold:
     until_s: float
     needed_s: float  # when it last had a cause
     blind_s: float = -math.inf  # when over two thirds of a large cluster were last silent
-    answering: int = 0  # at that round
+    answering: int = 0  # `Silence.answering` in the last round with a cause
 
 
 def count_silence(

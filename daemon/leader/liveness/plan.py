@@ -39,7 +39,7 @@ from raft.transaction import PLAN_BYTES_MAX
 UPGRADE_S_MAX = 120.0  # for a build that hangs, and the way back from it (daemon/operations/upgrade/trial.py)
 # A peer keeps a WireGuard session that this host lost in a reboot for 15 s, then tries a handshake every 5 s.
 TUNNEL_RETURN_S_MAX = 30.0
-HOSTS_BYTES_MAX = PLAN_BYTES_MAX // 2  # of a transaction; the rest is for the tasks of its last host
+HOSTS_BYTES_MAX = PLAN_BYTES_MAX // 2  # the limit for starting on another host; the rest is room for its tasks
 _HELD = "one of many hosts that fell silent at once; its tasks wait for it"
 _STOPPED = {
     objects.DaemonLife.STOP_DAEMON: "its fairwayd was stopped",
@@ -57,8 +57,8 @@ class Limits:
     restart_s: float
     return_s: float = 0.0
     hold_s: float = 0.0
-    heartbeat_s: float = 0.0  # where it is lengthened
-    zones_down_s: Mapping[str, float] = field(default_factory=dict)  # in place of `down_s`, and no shorter
+    heartbeat_s: float = 0.0  # the lengthened heartbeat interval of a large cluster; otherwise 0
+    zones_down_s: Mapping[str, float] = field(default_factory=dict)  # `down_s` by zone; never shorter than the default
     data_wait_s: int | None = None  # stored with a host that goes down, for the orchestrator
 
     def in_cluster_of(self, host_count: int) -> Limits:
@@ -91,9 +91,11 @@ class LivenessSignals:
     def down_s(self, node: objects.Node, limits: Limits) -> float:
         """Returns the seconds of silence after which this host is down."""
         heartbeat_s = self.heartbeats_s.get(node.meta.id, 0 if node.voter else limits.heartbeat_s)
-        of_zone_s = limits.zones_down_s.get(node.meta.labels.get(ZONE_LABEL, ""), 0) if limits.zones_down_s else 0
+        zone_down_s = limits.zones_down_s.get(node.meta.labels.get(ZONE_LABEL, ""), 0) if limits.zones_down_s else 0
         awaits_tunnel = self.first and not self.in_session(node.meta.id) and self.dials_in(node)
-        return max(limits.down_s, of_zone_s, TUNNEL_RETURN_S_MAX * awaits_tunnel, SILENCE_HEARTBEATS_MAX * heartbeat_s)
+        return max(
+            limits.down_s, zone_down_s, TUNNEL_RETURN_S_MAX * awaits_tunnel, SILENCE_HEARTBEATS_MAX * heartbeat_s
+        )
 
     def is_overdue(self, node: objects.Node, now_s: float, limits: Limits) -> bool:
         """Returns whether the host has been silent for over half of `down_s`."""
@@ -130,33 +132,33 @@ def plan_liveness(
 ) -> None:
     """Marks hosts ready, silent or down, and the tasks of a host that goes down as lost, as far as fits into one
     transaction. `nodes` limits it to those hosts."""
-    missed = False
+    late_host_returned = False
     for node in draft.store.table(objects.Node) if nodes is None else nodes:
         if draft.size_bytes >= HOSTS_BYTES_MAX:
             break
         if blind and signals.is_overdue(node, now_s, limits) and host_is_up(node):
             continue
-        state, why = _evaluate(node, signals, limits, now_s, bool(hold_left_s))
+        state, message = _evaluate(node, signals, limits, now_s, bool(hold_left_s))
         if state == objects.NODE_STATE_DOWN and _is_joining(node, signals, limits, draft.now_unix_ms):
             continue
         until_unix_ms = 0 if node.held else _awaited_until(node, signals, limits, draft.now_unix_ms)
         held = False
         if state == objects.NODE_STATE_DOWN and until_unix_ms:
-            why = "not back since the whole cluster stopped; its tasks wait for it"
+            message = "not back since the whole cluster stopped; its tasks wait for it"
         elif state == objects.NODE_STATE_DOWN and node.meta.id not in signals.refused:
             until_unix_ms = _held_until(node, hold_left_s, draft.now_unix_ms)
             held = bool(until_unix_ms)
-            why = _HELD if until_unix_ms else why
-        if node.held and not held and why == node.state_message:
-            why = "not heard of"
-        same = state == node.state and until_unix_ms == node.awaited_until_unix_ms
+            message = _HELD if until_unix_ms else message
+        if node.held and not held and message == node.state_message:
+            message = "not heard of"
+        is_unchanged = state == node.state and until_unix_ms == node.awaited_until_unix_ms
         answers = signals.answers(node, now_s, limits)
-        if same and (why == node.state_message or node.meta.id not in signals.refused):
+        if is_unchanged and (message == node.state_message or node.meta.id not in signals.refused):
             if state == objects.NODE_STATE_DOWN and not answers and signals.probe_failed(node.meta.id):
                 _withdraw_absent_tasks(draft, node)
             continue
         after = draft.edit(node)
-        after.state_message = why
+        after.state_message = message
         after.awaited_until_unix_ms = until_unix_ms
         after.held = held
         if state != node.state:
@@ -170,8 +172,8 @@ def plan_liveness(
             _mark_tasks_lost(draft, after, answers)
         elif state == objects.NODE_STATE_READY and node.missed:
             after.missed = False
-            missed = True
-    if missed:
+            late_host_returned = True
+    if late_host_returned:
         _request_rebalance(draft)
 
 
@@ -203,8 +205,8 @@ def idle_wait_s(
     heard_s = signals.last_heard_s
     if nodes.where(is_not_ready) or not all(map(signals.in_session, nodes.by_id() if watched is None else watched)):
         return 0.0
-    quick = filterfalse(signals.heartbeats_s.get, heard_s)  # no Python runs for the others
-    earliest_s = min((heard_s[node_id] for node_id in quick if node_id in nodes), default=now_s)
+    default_interval_ids = filterfalse(signals.heartbeats_s.get, heard_s)  # skips the other hosts at C speed
+    earliest_s = min((heard_s[node_id] for node_id in default_interval_ids if node_id in nodes), default=now_s)
     return max(limits.down_s / 2 - (now_s - earliest_s), 0.0)
 
 
@@ -253,8 +255,8 @@ def _evaluate(
     if node.life.changing_role and silent_s <= UPGRADE_S_MAX:
         return objects.NODE_STATE_SILENT, "its fairwayd restarts as a voter"
     if min(silent_s, now_s - signals.started_s) > limits.restart_s and not holding:
-        why = stop_message or f"the host answers, its fairwayd does not for more than {limits.restart_s:g} s"
-        return objects.NODE_STATE_DOWN, why
+        message = stop_message or f"the host answers, its fairwayd does not for more than {limits.restart_s:g} s"
+        return objects.NODE_STATE_DOWN, message
     return objects.NODE_STATE_SILENT, stop_message or "the host answers, its fairwayd does not"
 
 

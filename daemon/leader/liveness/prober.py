@@ -56,9 +56,9 @@ class HostProber:
         for node in sorted(due, key=waited_s, reverse=True)[: PROBES_AT_ONCE_MAX - len(self._in_flight)]:
             self._probed_s[node.meta.id] = now_s
             self._in_flight.add(node.meta.id)
-            nursery.start_soon(self._ask, node.meta.id, node.address, node.api_port)
+            nursery.start_soon(self._probe, node.meta.id, node.address, node.api_port)
 
-    async def _ask(self, node_id: str, address: str, port: int) -> None:
+    async def _probe(self, node_id: str, address: str, port: int) -> None:
         try:
             answered = await self._sockets.answers(self._address_of(node_id, address), port, self._timeout_s)
             outcome = self.answered_s if answered else self.unanswered_s

@@ -28,5 +28,5 @@ class Loads:
     def fresh(self, within_s: float = FRESH_S_MAX) -> dict[str, TaskLoad]:
         """Returns the loads no older than `within_s`, by task id, and forgets those older than KEPT_S_MAX."""
         now_s = self._clock()
-        self._loads = {task_id: known for task_id, known in self._loads.items() if known[0] >= now_s - KEPT_S_MAX}
+        self._loads = {task_id: entry for task_id, entry in self._loads.items() if entry[0] >= now_s - KEPT_S_MAX}
         return {task_id: load for task_id, (at_s, load) in self._loads.items() if at_s >= now_s - within_s}

@@ -16,7 +16,7 @@ from raft.store import Store
 
 STEPS = (1, 2, 3, 4, 6, 8, 11, 16, 23, 32)  # each about 1.4 times the one before
 AVERAGE = 8
-HYSTERESIS = 1.3  # the wanted weight differs from the present one by more than this factor
+HYSTERESIS = 1.3  # a weight changes only if the target differs from it by more than this factor
 CHANGES_MAX = 500  # tasks in one transaction
 CONNECTIONS_BASE = 2.0  # tasks that differ by less count as equally loaded
 CPU_MILLIS_BASE = 50.0
@@ -39,28 +39,28 @@ def plan_weights(draft: Draft, loads: Mapping[str, TaskLoad], boundary: FaultBou
 def _new_weights(
     store: Store, service: objects.Service, loads: Mapping[str, TaskLoad]
 ) -> list[tuple[objects.Task, int]]:
-    of_service = store.table(objects.Task).by("service", service.meta.id)
-    tasks = [task for task in of_service if task.status.state == objects.TASK_STATE_RUNNING]
-    found = weights({task.meta.id: _load(loads.get(task.meta.id), service) for task in tasks}, _base(service))
-    stepped = ((task, step(found[task.meta.id], task.status.balance_weight)) for task in tasks)
+    service_tasks = store.table(objects.Task).by("service", service.meta.id)
+    tasks = [task for task in service_tasks if task.status.state == objects.TASK_STATE_RUNNING]
+    target_weights = weights({task.meta.id: _load(loads.get(task.meta.id), service) for task in tasks}, _base(service))
+    stepped = ((task, step(target_weights[task.meta.id], task.status.balance_weight)) for task in tasks)
     return [(task, weight) for task, weight in stepped if weight != task.status.balance_weight]
 
 
 def weights(loads: Mapping[str, float | None], base: float) -> dict[str, float]:
     """Returns the target weights: AVERAGE for an average or unknown (None) load, about half for twice the load."""
-    known = [load for load in loads.values() if load is not None]
-    average = sum(known) / len(known) if known else 0.0
+    known_loads = [load for load in loads.values() if load is not None]
+    average = sum(known_loads) / len(known_loads) if known_loads else 0.0
     return {
         task_id: AVERAGE * (average + base) / ((average if load is None else load) + base)
         for task_id, load in loads.items()
     }
 
 
-def step(wanted: float, present: int) -> int:
-    """Returns the step nearest to `wanted`, or `present` if that is set and near enough."""
-    if present and present / HYSTERESIS < wanted < present * HYSTERESIS:
-        return present
-    return min(STEPS, key=lambda step: max(step / wanted, wanted / step))
+def step(target: float, current: int) -> int:
+    """Returns the step nearest to `target`, or `current` if that is set and near enough."""
+    if current and current / HYSTERESIS < target < current * HYSTERESIS:
+        return current
+    return min(STEPS, key=lambda step: max(step / target, target / step))
 
 
 def _load(load: TaskLoad | None, service: objects.Service) -> float | None:

@@ -49,14 +49,14 @@ class Orchestrator:
     def __init__(
         self, writer: Committer, now_unix_ms: Callable[[], int], boundary: RoundFaultBoundary = NO_BOUNDARY
     ) -> None:
-        self._finished_revision = 0  # of the store when the last round ended
+        self._finished_revision = 0  # the store's revision when the last round ended
         self.boundary = boundary
         self._writer = writer
         self._now_unix_ms = now_unix_ms
-        self._parts: tuple[WorkQueue, Sweep] | None = None
+        self._queue_and_sweep: tuple[WorkQueue, Sweep] | None = None
         self._sweep_at_s = trio.current_time() + FULL_PASS_INTERVAL_S
         self._poll_at_s = 0.0
-        self._revision = 0  # of the store at the last pass
+        self._revision = 0  # the store's revision at the last pass
 
     def has_finished(self, revision: int) -> bool:
         """Returns whether a round has ended that saw the store at this revision or later."""
@@ -64,25 +64,25 @@ class Orchestrator:
 
     async def work(self) -> float:
         """Plans and commits what is due. Returns the seconds until the next call, barring relevant changes."""
-        work_queue, sweep = self._parts = self._parts or await self._begin()
+        work_queue, sweep = self._queue_and_sweep = self._queue_and_sweep or await self._load_planners()
         began_s = trio.current_time()
 
         def plan_now(draft: Draft) -> PassResult:
             self._revision = draft.store.revision
             return work_queue.plan(draft)
 
-        more = (
+        has_work = (
             self._revision != self._writer.store.revision or began_s >= self._poll_at_s or not self._wait_s(work_queue)
         )
-        while more:
+        while has_work:
             self._poll_at_s = 0.0  # retry at once if the commit fails
-            planned = await self._writer.commit(plan_now)
-            work_queue.committed(planned)
-            more = planned.more or work_queue.in_round
-            if not more:
+            result = await self._writer.commit(plan_now)
+            work_queue.committed(result)
+            has_work = result.more or work_queue.in_round
+            if not has_work:
                 self._finished_revision = self._revision
             await trio.lowlevel.checkpoint()
-            if more and trio.current_time() - began_s >= ROUND_S_MAX:
+            if has_work and trio.current_time() - began_s >= ROUND_S_MAX:
                 return 0.0
             self._poll_at_s = trio.current_time() + FULL_PASS_INTERVAL_S
         if trio.current_time() >= self._sweep_at_s:
@@ -100,7 +100,7 @@ class Orchestrator:
         wake_at_unix_ms = work_queue.wake_at_unix_ms
         return FULL_PASS_INTERVAL_S if wake_at_unix_ms is None else max(wake_at_unix_ms - self._now_unix_ms(), 0) / 1000
 
-    async def _begin(self) -> tuple[WorkQueue, Sweep]:
+    async def _load_planners(self) -> tuple[WorkQueue, Sweep]:
         # The scheduler's NumPy takes 20 MB and some tenths of a second to load: only a host that leads pays for it, and
         # nothing else waits meanwhile.
         if "daemon.leader.orchestration.plan" not in sys.modules:
@@ -123,14 +123,13 @@ def _matters(change: Change) -> bool:
         return True
     before = cast(objects.Task, change.before)
     after = cast(objects.Task, change.after)
-    return (
-        _planning_fields(before) != _planning_fields(after) or after.meta.updated_unix_ms < before.meta.updated_unix_ms
-    )  # by a clock jump
+    clock_went_back = after.meta.updated_unix_ms < before.meta.updated_unix_ms
+    return _planning_fields(before) != _planning_fields(after) or clock_went_back
 
 
 def _planning_fields(task: objects.Task) -> tuple[object, ...]:
     running = task.status.state == objects.TASK_STATE_RUNNING
-    settled = task.status.state if task.status.state >= objects.TASK_STATE_EXITED else 0
-    status = (running, settled, task.status.ready, task.status.health, task.status.scan_answered_unix_ms)
+    end_state = task.status.state if task.status.state >= objects.TASK_STATE_EXITED else 0
+    status = (running, end_state, task.status.ready, task.status.health, task.status.scan_answered_unix_ms)
     role = (task.status.primary, task.hand_over_unix_ms, task.status.hand_over_problem)
     return (task.desired, task.node_id, bool(task.address), task.generation, task.absence, *status, *role)

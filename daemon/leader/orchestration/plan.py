@@ -48,7 +48,7 @@ class PassResult:
     # For the work queue:
     planned: Mapping[str, PendingWork] = field(default_factory=dict)  # the services that were fully planned
     waiting: Scope = field(default_factory=Scope)  # volumes, apps and files that any change may unblock
-    last_wake_at_unix_ms: int | None = None  # of the steps that come after the services
+    last_wake_at_unix_ms: int | None = None  # the wake-up time of the final steps, which follow the services
 
 
 def plan(
@@ -120,8 +120,8 @@ def _plan_one_service(
 ) -> PendingWork:
     if slots is not None and not can_plan_by_slots(draft, draft.get(objects.Service, service_id), slots):
         slots = None
-    absent = {task.slot for task in draft.store.table(objects.Task).grouped(_absent_of, service_id)}
-    plan_absences(draft, draft.tasks_of(service_id, absent if slots is None else absent & slots), nodes)
+    absent_slots = {task.slot for task in draft.store.table(objects.Task).grouped(_absent_of, service_id)}
+    plan_absences(draft, draft.tasks_of(service_id, absent_slots if slots is None else absent_slots & slots), nodes)
     if (service := draft.get(objects.Service, service_id)) is None:
         remove_orphans(draft, service_id, nodes)
     elif service.removing:

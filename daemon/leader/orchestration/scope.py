@@ -15,11 +15,11 @@ AppName = tuple[str, str]  # tenant, app
 class Scope:
     """Holds the ids of the objects to plan, which may no longer exist."""
 
-    services: dict[str, set[int] | None] = field(default_factory=dict)  # with their slots; None: the whole service
+    services: dict[str, set[int] | None] = field(default_factory=dict)  # the slots to plan; None means all
     nodes: set[str] = field(default_factory=set)  # for the host pools of tenants
     volumes: set[str] = field(default_factory=set)
-    apps: set[AppName] = field(default_factory=set)  # which may be empty, or have unused networks
-    files: set[str] = field(default_factory=set)  # which may be unused
+    apps: set[AppName] = field(default_factory=set)  # apps that may be empty, or have unused networks
+    files: set[str] = field(default_factory=set)  # files that may be unused
     last: bool = True  # also run the final steps, which follow all services: drains, placement, floating addresses
 
     @classmethod
@@ -57,8 +57,8 @@ class Scope:
     def add_service(self, service_id: str, slots: Iterable[int] | None) -> None:
         if slots is None:
             self.services[service_id] = None
-        elif (known := self.services.setdefault(service_id, set())) is not None:
-            known.update(slots)
+        elif (planned_slots := self.services.setdefault(service_id, set())) is not None:
+            planned_slots.update(slots)
 
     def add(self, other: Scope) -> None:
         for service_id, slots in other.services.items():

@@ -13,7 +13,7 @@ from daemon.state.services import is_global
 from proto import objects_pb2 as objects
 from raft.store import Store
 
-WEIGHT_MAX = 200  # of a slice, as in work_queue.py: under 10 ms
+WEIGHT_MAX = 200  # the work in one slice, in the units of work_queue.py; it takes under 10 ms
 
 
 class Sweep:
@@ -46,26 +46,26 @@ class Sweep:
         for service_id in scope.services:
             scope.add_service(service_id, self._work_queue.pending_work_of(service_id).slots)
         ids = (f"new-{number}" for number in range(1 << 30))
-        found = preview(
+        builder = preview(
             lambda draft: plan(draft, scope, self._work_queue.boundary), self._store, now_unix_ms, ids.__next__
         )
-        if len(found):
+        if len(builder):
             self._work_queue.add(scope)
-        return [f"{change.table}/{change.id}" for change in found.changes(self._store.get)]
+        return [f"{change.table}/{change.id}" for change in builder.changes(self._store.get)]
 
     def _scope_slices(self) -> Iterator[Scope]:
         scope = Scope(last=False)
         weight = 0
-        for part, part_weight in self._parts():
-            if weight and weight + part_weight > WEIGHT_MAX:
+        for item, item_weight in self._weighted_scopes():
+            if weight and weight + item_weight > WEIGHT_MAX:
                 yield scope
                 scope = Scope(last=False)
                 weight = 0
-            scope.add(part)
-            weight += part_weight
+            scope.add(item)
+            weight += item_weight
         yield scope
 
-    def _parts(self) -> Iterator[tuple[Scope, int]]:
+    def _weighted_scopes(self) -> Iterator[tuple[Scope, int]]:
         store = self._store
         everything = Scope.everything(self._store)
         for service_id in everything.services:

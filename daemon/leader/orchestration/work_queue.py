@@ -29,8 +29,8 @@ from raft.store import Store, Table
 M = TypeVar("M", bound=Message)
 
 KINDS = (Task, Service, Node, Volume, Image, Tenant, App, Network, TaskFile, Release)
-SLICE_WEIGHT_MAX = 600  # of a round; the unit is about the work for one task
-SERVICE_WEIGHT = 5  # besides its tasks
+SLICE_WEIGHT_MAX = 600  # the work in one slice of a round; the unit is about the work for one task
+SERVICE_WEIGHT = 5  # the weight of a service, without its tasks
 SLOT_WEIGHT = 3
 ROUND_MS_MAX = 2_000
 
@@ -49,13 +49,13 @@ class WorkQueue:
         self._followed: dict[type[Message], tuple[Table[Any], Changed[Any]]] = {}
         self._now_unix_ms = 0
         self._due = Scope()
-        self._round: deque[str] = deque()  # services of `_due`
+        self._round: deque[str] = deque()  # the services of `_due` that the current round has yet to plan
         self._round_unix_ms = 0
-        self._open: Scope | None = None  # of a plan that is not known to be committed
+        self._uncommitted: Scope | None = None  # the scope of a plan that is not known to be committed
         self._waiting = Scope()
         self._pending_work: dict[str, PendingWork] = {}  # of services with unsettled slots or a timer
         self._dependent_by_app: dict[AppName, set[str]] = {}
-        self._apps: dict[str, AppName] = {}  # of those in `_dependent_by_app`
+        self._apps: dict[str, AppName] = {}  # the app of each service in `_dependent_by_app`
         self._timers: list[tuple[int, str]] = []  # a heap; valid only if `_pending_work` has the same time
         self._last_wake_at_unix_ms: int | None = None
 
@@ -77,10 +77,10 @@ class WorkQueue:
     def due(self, now_unix_ms: int) -> Scope:
         """Returns everything that coming passes are known to cover. Do not modify the result."""
         self._collect(now_unix_ms)
-        known = Scope()
-        for part in (self._due, self._waiting, Scope.of(self.store, self.boundary.faults)):
-            known.add(part)
-        return known
+        combined = Scope()
+        for scope in (self._due, self._waiting, Scope.of(self.store, self.boundary.faults)):
+            combined.add(scope)
+        return combined
 
     def add(self, scope: Scope) -> None:
         """Adds the scope to the next round."""
@@ -94,7 +94,7 @@ class WorkQueue:
         if not self._round:
             self._round.extend(sorted(due.services, key=self._urgency))
             self._round_unix_ms = now_unix_ms
-        self._open = scope = Scope(nodes=due.nodes)
+        self._uncommitted = scope = Scope(nodes=due.nodes)
         due.nodes = set()
         weight = 0
         while self._round and weight < self._slice_weight_max:
@@ -113,19 +113,19 @@ class WorkQueue:
             self._due = Scope(due.services)
         return plan(draft, scope, self.boundary)
 
-    def committed(self, planned: PassResult) -> None:
+    def committed(self, result: PassResult) -> None:
         """Records that the changes of the last `plan` were committed."""
-        scope = self._open
-        self._open = None
+        scope = self._uncommitted
+        self._uncommitted = None
         assert scope is not None
-        for service_id, pending_work in planned.planned.items():
+        for service_id, pending_work in result.planned.items():
             del scope.services[service_id]
             self._record_pending_work(service_id, pending_work)
-        if planned.more:
+        if result.more:
             self._put_back(scope)
         elif scope.last:
-            self._waiting = planned.waiting
-            self._last_wake_at_unix_ms = planned.last_wake_at_unix_ms
+            self._waiting = result.waiting
+            self._last_wake_at_unix_ms = result.last_wake_at_unix_ms
             self.boundary.end_round()
 
     def _urgency(self, service_id: str) -> tuple[int, bool]:
@@ -154,12 +154,12 @@ class WorkQueue:
             app = self._apps[service_id] = (service.meta.tenant, service.app)
             self._dependent_by_app.setdefault(app, set()).add(service_id)
 
-    # ---- from changes to what they touch ------------------------------------------------------
+    # Mapping store changes to the objects that must be planned.
 
     def _collect(self, now_unix_ms: int) -> None:
-        if self._open is not None:
-            self._put_back(self._open)
-            self._open = None
+        if self._uncommitted is not None:
+            self._put_back(self._uncommitted)
+            self._uncommitted = None
         went_back = now_unix_ms < self._now_unix_ms
         self._now_unix_ms = now_unix_ms
         if went_back or not all(map(self._follows, KINDS)):
@@ -168,14 +168,14 @@ class WorkQueue:
             self._wake(self._pending_work)
             return
         apps = {*self._touch_by_time(now_unix_ms), *self._touch_by_tasks(), *self._touch_by_services()}
-        self._touch_by_parts()
+        self._touch_by_app_objects()
         shared = [self._touch_by_nodes(), self._touch_by_tenants(), bool(self._followed[Image][1].take())]
         for app in self._dependent_by_app if any(shared) else apps:
             self._wake(self._dependent_by_app.get(app, ()))
 
     def _follows(self, kind: type[Message]) -> bool:
-        known = self._followed.get(kind)
-        return known is not None and known[0] is self.store.table(kind) and not known[1].lost
+        entry = self._followed.get(kind)
+        return entry is not None and entry[0] is self.store.table(kind) and not entry[1].lost
 
     def _changes(self, kind: type[M]) -> Iterator[tuple[M | None, M | None]]:
         table, changed = self._followed[kind]
@@ -211,7 +211,7 @@ class WorkQueue:
             self._due.files.update(files_of(service) if has_files else ())
             yield app
 
-    def _touch_by_parts(self) -> None:
+    def _touch_by_app_objects(self) -> None:
         due = self._due
         store = self.store
         due.apps.update((app.meta.tenant, app.meta.name) for app in self._versions(App))

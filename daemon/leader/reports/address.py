@@ -21,7 +21,8 @@ ADDRESS_CHARACTERS_MAX = 64
 def note_address(store: Store, node: objects.Node, address: str) -> str:
     """Records in `node` the address that it reports, as accepted or refused. Returns why it is refused, or ""."""
     problem = address_problem(store, node, address)
-    node.refused_address, node.refused_address_reason = address[:ADDRESS_CHARACTERS_MAX] * bool(problem), problem[:200]
+    node.refused_address = address[:ADDRESS_CHARACTERS_MAX] if problem else ""
+    node.refused_address_reason = problem[:200]
     if not problem:
         node.address = address
     return problem

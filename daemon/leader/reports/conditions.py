@@ -8,13 +8,13 @@ from copy import deepcopy
 from proto import objects_pb2 as objects
 from proto.rules.paths import UNREACHABLE
 
-CONDITIONS_MAX = 32  # that one host reports; the rest is counted
+CONDITIONS_MAX = 32  # stored per host; further ones are only counted
 MESSAGE_CHARACTERS_MAX = 300
 MORE = "more"
 DEAD_PATH_KINDS = ("underlay path", "overlay path")  # no packet of a task passes
 BLOCKED_PATH_KINDS = (*DEAD_PATH_KINDS, "overlay MTU")
 FAILING_PATH_KINDS = (*BLOCKED_PATH_KINDS, "underlay loss", "overlay loss")
-CLOSED_PROBE_PORT = "probe port"  # tasks do not notice
+CLOSED_PROBE_PORT = "probe port"  # does not affect tasks
 PATH_KINDS = (*FAILING_PATH_KINDS, CLOSED_PROBE_PORT)
 
 
@@ -30,26 +30,25 @@ def merge_conditions(
     condition new. The leader's own condition stays, at the end.
     """
     since = {(condition.kind, condition.node_id): condition.since_unix_ms for condition in before}
-    kept: dict[tuple[str, str], objects.NodeCondition] = {}
+    by_key: dict[tuple[str, str], objects.NodeCondition] = {}
     for condition in reported:
         if condition.kind == UNREACHABLE or (condition.node_id in down and condition.kind in PATH_KINDS):
             continue
         key = (condition.kind, condition.node_id)
-        kept[key] = objects.NodeCondition(
+        by_key[key] = objects.NodeCondition(
             kind=condition.kind,
             node_id=condition.node_id,
             message=condition.message[:MESSAGE_CHARACTERS_MAX],
             since_unix_ms=since.get(key) or now_unix_ms,
         )
-    found = [kept[key] for key in sorted(kept)]
-    of_leader = [deepcopy(condition) for condition in before if condition.kind == UNREACHABLE]
-    if len(found) <= CONDITIONS_MAX:
-        return [*found, *of_leader]
-    found.sort(
-        key=lambda condition: (bool(condition.node_id), condition.kind == CLOSED_PROBE_PORT)
-    )  # what matters least is left out
-    left_out = len(found) - CONDITIONS_MAX + 1
-    more = objects.NodeCondition(
+    conditions = [by_key[key] for key in sorted(by_key)]
+    leader_conditions = [deepcopy(condition) for condition in before if condition.kind == UNREACHABLE]
+    if len(conditions) <= CONDITIONS_MAX:
+        return [*conditions, *leader_conditions]
+    # The conditions that matter least are left out.
+    conditions.sort(key=lambda condition: (bool(condition.node_id), condition.kind == CLOSED_PROBE_PORT))
+    left_out = len(conditions) - CONDITIONS_MAX + 1
+    summary = objects.NodeCondition(
         kind=MORE, message=f"{left_out} more conditions", since_unix_ms=since.get((MORE, "")) or now_unix_ms
     )
-    return [*found[: CONDITIONS_MAX - 1], more, *of_leader]
+    return [*conditions[: CONDITIONS_MAX - 1], summary, *leader_conditions]

@@ -38,14 +38,14 @@ def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> boo
     store = draft.store
     tasks = StatusMerge(draft)
     nodes: dict[str, objects.Node] = {}
-    held: dict[str, Iterable[str]] = {}  # digests of images, by node id
+    image_digests: dict[str, Iterable[str]] = {}  # by node id
     volumes: dict[str, objects.Volume] = {}
     discarded: set[tuple[str, str]] = set()  # (volume, host)
-    by_volume: dict[str, list[NodeVolumeReport]] = {}  # by volume
-    of_trash: list[tuple[str, TrashReport]] = []
+    by_volume: dict[str, list[NodeVolumeReport]] = {}
+    trash_reports: list[tuple[str, TrashReport]] = []
     for node_id, report in reports:
         if report.HasField("trash"):
-            of_trash.append((node_id, report.trash))
+            trash_reports.append((node_id, report.trash))
         if report.HasField("disk_age"):
             _edit(store, nodes, node_id, partial(_note_disk_age, age=report.disk_age, now_unix_ms=draft.now_unix_ms))
         if report.tasks:
@@ -53,12 +53,12 @@ def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> boo
         if report.HasField("description") or report.HasField("life") or report.address:
             _edit(store, nodes, node_id, partial(_describe, report=report, store=store))
         if report.conditions_changed:
-            noted = partial(_note_conditions, report=report, store=store, now_unix_ms=draft.now_unix_ms)
-            _edit(store, nodes, node_id, noted)
+            apply_conditions = partial(_note_conditions, report=report, store=store, now_unix_ms=draft.now_unix_ms)
+            _edit(store, nodes, node_id, apply_conditions)
         if report.HasField("encryption"):
             _edit(store, nodes, node_id, partial(_note_encryption, report=report.encryption))
         if report.images_changed:
-            held[node_id] = report.images
+            image_digests[node_id] = report.images
         if report.volumes_unchanged_known:
             _note_unchanged(store, volumes, node_id, set(report.volumes_unchanged))
         discarded |= {(volume_id, node_id) for volume_id in report.volumes_discarded}
@@ -77,14 +77,13 @@ def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> boo
         if node.disk_setback != (store.get(objects.Node, node.meta.id) or node).disk_setback:
             for held_volume in filter(is_in_default_pool, store.table(objects.Volume).by("node", node.meta.id)):
                 note_setback(volumes.setdefault(held_volume.meta.id, deepcopy(held_volume)), node.disk_setback)
-    for stored in (
-        *_with_holders(store, held),
-        *(volume for volume_id, volume in volumes.items() if volume_id not in by_volume),
-    ):
+    images = _with_holders(store, image_digests)
+    unreported_volumes = [volume for volume_id, volume in volumes.items() if volume_id not in by_volume]
+    for stored in (*images, *unreported_volumes):
         draft.update(stored)
     return (
         _note_volumes(draft, by_volume, volumes)
-        and all(merge_trash(draft, *report) for report in of_trash)
+        and all(merge_trash(draft, *report) for report in trash_reports)
         and not tasks.full
     )
 
@@ -114,11 +113,11 @@ def _note_volumes(draft: Draft, reports: dict[str, list[NodeVolumeReport]], chan
         for node_id, find in reported:
             if isinstance(find, VolumeFind):
                 merge_find(volume, node_id, find)
-        own = [(node_id, report) for node_id, report in reported if isinstance(report, VolumeReport)]
-        if any(merge_report(volume, node_id, report, draft.now_unix_ms) for node_id, report in own):
+        status_reports = [(node_id, report) for node_id, report in reported if isinstance(report, VolumeReport)]
+        if any(merge_report(volume, node_id, report, draft.now_unix_ms) for node_id, report in status_reports):
             draft.delete(stored)
             continue
-        for node_id, report in own:
+        for node_id, report in status_reports:
             merge_replaced(draft, volume, node_id, report)
         if volume != stored:
             draft.update(volume)
@@ -162,15 +161,15 @@ def _note_conditions(node: objects.Node, report: HostReport, store: Store, now_u
 
 def _note_disk_age(node: objects.Node, age: DiskAge, now_unix_ms: int) -> None:
     """Records a setback if a new daemon has found an older mark than the one that was reported last."""
-    known = node.disk_age
+    stored_age = node.disk_age
     # Marks that began on an empty folder say nothing about an older disk, which was only not mounted meanwhile.
-    oldest_unix_ms = 1 if known.found_unix_ms else known.first_unix_ms
-    if age.first_unix_ms != known.first_unix_ms and oldest_unix_ms <= age.found_unix_ms < known.last_unix_ms:
+    oldest_unix_ms = 1 if stored_age.found_unix_ms else stored_age.first_unix_ms
+    if age.first_unix_ms != stored_age.first_unix_ms and oldest_unix_ms <= age.found_unix_ms < stored_age.last_unix_ms:
         setback = DiskSetback(
-            from_unix_ms=known.last_unix_ms, to_unix_ms=age.found_unix_ms, noticed_unix_ms=now_unix_ms
+            from_unix_ms=stored_age.last_unix_ms, to_unix_ms=age.found_unix_ms, noticed_unix_ms=now_unix_ms
         )
         node.disk_setback.CopyFrom(setback)
-    known.CopyFrom(age)
+    stored_age.CopyFrom(age)
 
 
 def _is_down(node: objects.Node) -> bool:
@@ -184,25 +183,25 @@ def _note_encryption(node: objects.Node, report: EncryptionReport) -> None:
 
 
 def _note_unchanged(store: Store, changed: dict[str, objects.Volume], node_id: str, unchanged: set[str]) -> None:
-    for known in store.table(objects.Volume).by("node", node_id):
-        if known.HasField("claim") or (known.meta.id in unchanged) == changed.get(known.meta.id, known).unchanged:
+    for stored in store.table(objects.Volume).by("node", node_id):
+        if stored.HasField("claim") or (stored.meta.id in unchanged) == changed.get(stored.meta.id, stored).unchanged:
             continue
-        volume = deepcopy(known)
-        volume.unchanged = known.meta.id in unchanged
-        changed[known.meta.id] = volume
+        volume = deepcopy(stored)
+        volume.unchanged = stored.meta.id in unchanged
+        changed[stored.meta.id] = volume
 
 
-def _with_holders(store: Store, held: dict[str, Iterable[str]]) -> Iterable[objects.Image]:
+def _with_holders(store: Store, image_digests: dict[str, Iterable[str]]) -> Iterable[objects.Image]:
     """Returns updated copies of the images whose holders differ from what these hosts report."""
     table = store.table(objects.Image)
     changed: dict[str, objects.Image] = {}
-    for node_id, digests in held.items():
-        before = {image.meta.id: image for image in table.grouped(_holders, node_id)}
-        now = {image.meta.id: image for digest in digests for image in table.by("manifest", digest)}
-        for image_id in sorted(before.keys() ^ now.keys()):
+    for node_id, digests in image_digests.items():
+        old_images = {image.meta.id: image for image in table.grouped(_holders, node_id)}
+        new_images = {image.meta.id: image for digest in digests for image in table.by("manifest", digest)}
+        for image_id in sorted(old_images.keys() ^ new_images.keys()):
             if image_id not in changed:
-                changed[image_id] = deepcopy(now.get(image_id) or before[image_id])
-            if image_id in now:
+                changed[image_id] = deepcopy(new_images.get(image_id) or old_images[image_id])
+            if image_id in new_images:
                 changed[image_id].node_ids.append(node_id)
             else:
                 changed[image_id].node_ids.remove(node_id)

@@ -15,7 +15,7 @@ from proto import objects_pb2 as objects
 from proto.rules.paths import UNREACHABLE
 from raft.store import Store
 
-OWN_PATHS_MAX = 16  # stand for most in a large cluster, where a host reports only some of its paths
+OWN_PATHS_MAX = 16  # this many dead paths count as most, since a host in a large cluster reports only some
 _CLOSED = (objects.AVAILABILITY_CORDONED, objects.AVAILABILITY_DRAINING)
 READY_MS_MIN = 15_000  # until then, failed probes may date from a host's absence
 UNREACHABLE_MESSAGE = "tasks on it cannot be reached from most other hosts; it gets no new tasks and no traffic"
@@ -39,8 +39,11 @@ def plan_reachability(draft: Draft) -> None:
 
 
 def unreachable_hosts(store: Store, now_unix_ms: int) -> set[str]:
-    """Returns their ids. If that would be more than half of the hosts, the fault is the network's, and none is named.
-    Nor is any if no other host takes tasks."""
+    """Returns the ids of the unreachable hosts.
+
+    Returns none if they are over half of the hosts, since then the fault is the network's, or if no other host takes
+    tasks.
+    """
     nodes = store.table(objects.Node)
     ready = nodes.where(_is_ready)
     settled = {node.meta.id for node in ready if node.state_since_unix_ms + READY_MS_MIN <= now_unix_ms}
@@ -53,11 +56,11 @@ def unreachable_hosts(store: Store, now_unix_ms: int) -> set[str]:
             return len(_dead_paths(node)) >= min(majority, OWN_PATHS_MAX)
         return len(_dead_paths(node) & settled) >= min(majority, OWN_PATHS_MAX) and incoming[node.meta.id] >= majority
 
-    found = list(filter(is_cut_off, reporters))
-    if len(found) == len(ready) == 2:  # probes cannot tell whose fault it is
-        later = max(found, key=lambda node: (node.meta.created_unix_ms, node.network.ordinal))
-        found = list(filter(is_unreachable, found)) or ([later] if len(nodes) == 2 else [])
-    ids = {node.meta.id for node in found}
+    cut_off = list(filter(is_cut_off, reporters))
+    if len(cut_off) == len(ready) == 2:  # probes cannot tell whose fault it is
+        newer_node = max(cut_off, key=lambda node: (node.meta.created_unix_ms, node.network.ordinal))
+        cut_off = list(filter(is_unreachable, cut_off)) or ([newer_node] if len(nodes) == 2 else [])
+    ids = {node.meta.id for node in cut_off}
     others_serve = any(node.meta.id not in ids and node.availability not in _CLOSED for node in ready)
     return ids if others_serve and 2 * len(ids) <= len(ready) else set()
 

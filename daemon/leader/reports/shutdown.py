@@ -10,9 +10,9 @@ HOLDER = "shutdown"
 
 
 def plan_shutdowns(draft: Draft) -> None:
-    for node in draft.store.table(objects.Node).where(_differs):
+    for node in draft.store.table(objects.Node).where(_has_outdated_cordon):
         after = draft.edit(node)
-        if _asks(node):
+        if _requests_drain(node):
             cordon = objects.Cordon(
                 holder=HOLDER,
                 owner=HOLDER,
@@ -26,9 +26,9 @@ def plan_shutdowns(draft: Draft) -> None:
             remove_cordon(after, HOLDER)
 
 
-def _asks(node: objects.Node) -> bool:
+def _requests_drain(node: objects.Node) -> bool:
     return node.life.stop == objects.DaemonLife.STOP_HOST_DRAINED
 
 
-def _differs(node: objects.Node) -> bool:
-    return _asks(node) != any(cordon.holder == HOLDER for cordon in node.cordons)
+def _has_outdated_cordon(node: objects.Node) -> bool:
+    return _requests_drain(node) != any(cordon.holder == HOLDER for cordon in node.cordons)

@@ -42,10 +42,10 @@ class StatusMerge:
             if before is None or before.node_id != node_id:
                 continue
             after = deepcopy(before)
-            known = after.absence.reported if resumable(after) else after.status
-            merge_status(known, report.status, self.draft.now_unix_ms)
-            if known.stopped_by_operator and not known.exit_code and is_migrating(self.draft, before):
-                known.state = objects.TASK_STATE_FAILED
+            stored = after.absence.reported if resumable(after) else after.status
+            merge_status(stored, report.status, self.draft.now_unix_ms)
+            if stored.stopped_by_operator and not stored.exit_code and is_migrating(self.draft, before):
+                stored.state = objects.TASK_STATE_FAILED
             if after.address and report.status.state in ENDED_STATES:  # also of a task that counts as lost
                 after.status.written = report.status.written
             if report.gone and after.address:
@@ -62,12 +62,13 @@ class StatusMerge:
                 self.draft.update(after)
 
 
-def merge_status(known: objects.TaskStatus, reported: objects.TaskStatus, now_unix_ms: int) -> None:
-    """Updates `known` in place, unless the report holds nothing new."""
-    if known.state == objects.TASK_STATE_LOST and reported.fenced_volume_id:  # its host is back, and knows better
-        known.fenced_volume_id, known.message = reported.fenced_volume_id, reported.message[:MESSAGE_CHARACTERS_MAX]
-        known.finished_unix_ms = known.finished_unix_ms or now_unix_ms
-    if known.state in ENDED_STATES or reported.state < known.state:
+def merge_status(stored: objects.TaskStatus, reported: objects.TaskStatus, now_unix_ms: int) -> None:
+    """Updates `stored` in place, unless the report holds nothing new."""
+    if stored.state == objects.TASK_STATE_LOST and reported.fenced_volume_id:  # its host is back, and knows better
+        stored.fenced_volume_id = reported.fenced_volume_id
+        stored.message = reported.message[:MESSAGE_CHARACTERS_MAX]
+        stored.finished_unix_ms = stored.finished_unix_ms or now_unix_ms
+    if stored.state in ENDED_STATES or reported.state < stored.state:
         return
     if reported.state in (objects.TASK_STATE_UNSPECIFIED, objects.TASK_STATE_PENDING):
         return
@@ -80,8 +81,8 @@ def merge_status(known: objects.TaskStatus, reported: objects.TaskStatus, now_un
     merged.hand_over_problem = reported.hand_over_problem[:MESSAGE_CHARACTERS_MAX]
     if merged.state in ENDED_STATES and not merged.finished_unix_ms:
         merged.finished_unix_ms = now_unix_ms
-    merged.reported_unix_ms = known.reported_unix_ms
-    merged.balance_weight = known.balance_weight  # the leader's own
-    if merged != known:
+    merged.reported_unix_ms = stored.reported_unix_ms
+    merged.balance_weight = stored.balance_weight  # set by the leader, not the host
+    if merged != stored:
         merged.reported_unix_ms = now_unix_ms
-        known.CopyFrom(merged)
+        stored.CopyFrom(merged)

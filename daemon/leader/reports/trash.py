@@ -22,7 +22,7 @@ from spec.volumes.trash import Entry, eviction_order, in_trash, is_listed, remov
 from storage.unused import NAME_CHARACTERS_MAX
 
 FOUND_BYTES_MAX = 64 << 10
-REPLACED_MAX = 256  # that are listed of one volume
+REPLACED_MAX = 256  # how many earlier contents of one volume are listed
 FOREIGN_MAX = 1_000  # entries of one host that belong to no known volume or task; the rest wait on its disk
 PATH_CHARACTERS_MAX = 4096
 _ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,63}")
@@ -33,11 +33,11 @@ def merge_trash(draft: Draft, node_id: str, report: TrashReport) -> bool:
     store = draft.store
     if not has_trash(store) or node_id not in store.table(Node):
         return True
-    for _, found in sorted(report.found.items()):
+    for _, reported_volume in sorted(report.found.items()):
         if draft.full:
             return False
-        if _ID.fullmatch(found.id) and found.ByteSize() <= FOUND_BYTES_MAX:
-            (_merge_anonymous if found.task_id else _add_entry)(draft, node_id, found)
+        if _ID.fullmatch(reported_volume.id) and reported_volume.ByteSize() <= FOUND_BYTES_MAX:
+            (_merge_anonymous if reported_volume.task_id else _add_entry)(draft, node_id, reported_volume)
     for volume_id, task_id in sorted(report.blank.items()):
         volume = draft.get(Volume, volume_id) or Volume()
         if task_id and (volume.node_id, volume.anonymous.task_id) == (node_id, task_id) and not draft.full:
@@ -59,15 +59,18 @@ def merge_replaced(draft: Draft, volume: Volume, node_id: str, report: VolumeRep
     """Takes over, in place, the list of earlier contents that the holder of the volume's claim has reported."""
     if not report.HasField("replaced") or (volume.node_id, volume.claim.number) != (node_id, report.claim):
         return
-    known = {entry.id: deepcopy(entry) for entry in volume.replaced.entries}
+    stored_entries = {entry.id: deepcopy(entry) for entry in volume.replaced.entries}
     volume.ClearField("replaced")
     for reported in report.replaced.entries[:REPLACED_MAX]:
         if _ID.fullmatch(reported.id):
-            volume.replaced.entries.append(known.get(reported.id) or _inner_record(draft, volume, reported))
+            volume.replaced.entries.append(stored_entries.get(reported.id) or _inner_record(draft, volume, reported))
 
 
 def _inner_record(draft: Draft, volume: Volume, reported: Trashed) -> Trashed:
-    """Keeps the time of an entry that another copy of the same image has too, and its secrets if the owner is known."""
+    """Returns the trash record for an earlier content of the volume.
+
+    If another copy of the same image has that entry too, this keeps its time, and its secrets if the owner is known.
+    """
     twins = [entry for entry in entries_with_id(draft.store, reported.id) if not entry.is_being_deleted]
     for twin in twins:
         if twin.volume.meta.tenant == volume.meta.tenant and not volume.trash.foreign:
@@ -79,7 +82,7 @@ def _inner_record(draft: Draft, volume: Volume, reported: Trashed) -> Trashed:
 
 
 def _confirm(draft: Draft, stored: Entry, size_bytes: int) -> None:
-    """Starts the entry's time, now that its host is up and has the data, and gives up its copies."""
+    """Starts the entry's retention period, now that its host is up and has the data, and gives up its copies."""
     if (entry := editable_entry(draft, stored)) is None:
         return
     volume = entry.volume
@@ -98,74 +101,79 @@ def _record(draft: Draft, volume: Volume, reported: Trashed) -> Trashed:
     return record
 
 
-def _new_volume(draft: Draft, node_id: str, found: FoundVolume, owner: Volume | Task | None) -> Volume | None:
+def _new_volume(draft: Draft, node_id: str, reported_volume: FoundVolume, owner: Volume | Task | None) -> Volume | None:
     if owner is None and len(draft.store.table(Volume).grouped(_host_of_foreign, node_id)) >= FOREIGN_MAX:
         return None
     draft.require_feature_level(TRASH_LEVEL)
     tenant = DEFAULT_TENANT if owner is None else owner.meta.tenant
-    meta = Meta(id=found.id, tenant=tenant, created_unix_ms=draft.now_unix_ms, format=1)
-    meta.name = found.name[:NAME_CHARACTERS_MAX] or "unknown"
-    return draft.create(Volume(meta=meta, app=(owner or found).app[:NAME_CHARACTERS_MAX], node_id=node_id))
+    meta = Meta(id=reported_volume.id, tenant=tenant, created_unix_ms=draft.now_unix_ms, format=1)
+    meta.name = reported_volume.name[:NAME_CHARACTERS_MAX] or "unknown"
+    return draft.create(Volume(meta=meta, app=(owner or reported_volume).app[:NAME_CHARACTERS_MAX], node_id=node_id))
 
 
-def _add_entry(draft: Draft, node_id: str, found: FoundVolume) -> None:
-    if found.id in draft.store.table(Volume) or draft.get(Volume, found.id) is not None:
+def _add_entry(draft: Draft, node_id: str, reported_volume: FoundVolume) -> None:
+    if reported_volume.id in draft.store.table(Volume) or draft.get(Volume, reported_volume.id) is not None:
         return
-    origin = draft.store.get(Volume, found.origin_id)
+    origin = draft.store.get(Volume, reported_volume.origin_id)
     if origin is not None and (
         origin.trash.foreign or host_refusal(draft.store.get(Node, node_id) or Node(), origin.meta.tenant)
     ):
         origin = None
-    if (volume := _new_volume(draft, node_id, found, origin)) is None:
+    if (volume := _new_volume(draft, node_id, reported_volume, origin)) is None:
         return
     if origin is not None:
         volume.meta.name = whole_entry(origin).name
         if origin.HasField("anonymous"):
             volume.anonymous.CopyFrom(origin.anonymous)
             clear_holder(volume)
-    if found.storage.ByteSize():
-        volume.storage.CopyFrom(found.storage)
-    elif found.pool not in ("", DEFAULT_POOL):
-        volume.storage.pool = found.pool
-    if found.claim or volume.HasField("storage"):
-        volume.claim.number = found.claim + 1
-        volume.pool = found.pool
-        volume.size_bytes = found.storage.size_bytes
+    if reported_volume.storage.ByteSize():
+        volume.storage.CopyFrom(reported_volume.storage)
+    elif reported_volume.pool not in ("", DEFAULT_POOL):
+        volume.storage.pool = reported_volume.pool
+    if reported_volume.claim or volume.HasField("storage"):
+        volume.claim.number = reported_volume.claim + 1
+        volume.pool = reported_volume.pool
+        volume.size_bytes = reported_volume.storage.size_bytes
         volume.created = True
-    volume.snapshots.extend(found.snapshots)
-    for entry in found.replaced.entries:
+    volume.snapshots.extend(reported_volume.snapshots)
+    for entry in reported_volume.replaced.entries:
         volume.replaced.entries.append(entry)
-    record = _record(draft, volume, found.trash)
+    record = _record(draft, volume, reported_volume.trash)
     if entries_with_id(draft.store, record.id):
-        record.id = removal_id(found.id)
+        record.id = removal_id(reported_volume.id)
     _put(draft, volume, record, is_foreign=origin is None)
 
 
-def _merge_anonymous(draft: Draft, node_id: str, found: FoundVolume) -> None:
-    task = draft.store.get(Task, found.task_id)
+def _merge_anonymous(draft: Draft, node_id: str, reported_volume: FoundVolume) -> None:
+    task = draft.store.get(Task, reported_volume.task_id)
     if task is not None and task.node_id != node_id:
         task = None
-    if task is not None and task.layer_left_behind and found.target == LAYER_TARGET:  # the copy is complete
+    if task is not None and task.layer_left_behind and reported_volume.target == LAYER_TARGET:  # the copy is complete
         draft.edit(task).layer_left_behind = False
-    if (known := draft.get(Volume, found.id)) is not None:
-        if task is not None and known.node_id == node_id:
-            _note_holder(draft, known, task, found.target)
+    if (existing := draft.get(Volume, reported_volume.id)) is not None:
+        if task is not None and existing.node_id == node_id:
+            _note_holder(draft, existing, task, reported_volume.target)
         return
-    if found.id in draft.store.table(Volume) or (volume := _new_volume(draft, node_id, found, task)) is None:
+    if (
+        reported_volume.id in draft.store.table(Volume)
+        or (volume := _new_volume(draft, node_id, reported_volume, task)) is None
+    ):
         return
     if task is None:
-        key = found.id.rpartition("-")[2]
-        alike = [other for other in of_app(draft, DEFAULT_TENANT, volume.app) if other.anonymous.key == key]
-        volume.meta.name = alike[0].meta.name if len(alike) == 1 else "anonymous"
+        key = reported_volume.id.rpartition("-")[2]
+        matches = [other for other in of_app(draft, DEFAULT_TENANT, volume.app) if other.anonymous.key == key]
+        volume.meta.name = matches[0].meta.name if len(matches) == 1 else "anonymous"
         _put(draft, volume, new_record(draft, volume, Trashed.CAUSE_LEFT_BEHIND), is_foreign=True)
         return
     owner = volume.anonymous
     spec = spec_of(task)
-    owner.service, owner.slot, owner.key = task.service, task.slot, found.id.rpartition("-")[2]
+    owner.service = task.service
+    owner.slot = task.slot
+    owner.key = reported_volume.id.rpartition("-")[2]
     mount = next(
         (mount for mount in spec.container.mounts if target_key(normal_target(mount.target)) == owner.key), Mount()
     )
-    owner.target = (found.target or mount.target)[:PATH_CHARACTERS_MAX]
+    owner.target = (reported_volume.target or mount.target)[:PATH_CHARACTERS_MAX]
     if owner.key == target_key(LAYER_TARGET):
         owner.target = LAYER_TARGET
         for older in of_slot(draft, task.meta.tenant, task.app, task.service, task.slot):
@@ -173,20 +181,20 @@ def _merge_anonymous(draft: Draft, node_id: str, found: FoundVolume) -> None:
                 put_in_trash(draft, draft.edit(older), new_record(draft, older, Trashed.CAUSE_LEFT_BEHIND))
     set_holder(volume, task)
     volume.meta.name = anonymous_name(owner)
-    if found.target:
+    if reported_volume.target:
         owner.files_digest = mount.shipped.digest
-    if is_job(spec) or (mount.kind == Mount.KIND_SHIPPED and not found.target):
+    if is_job(spec) or (mount.kind == Mount.KIND_SHIPPED and not reported_volume.target):
         put_in_trash(draft, volume, new_record(draft, volume, Trashed.CAUSE_TASK_ENDED))
         volume.removing = spec.job.once and spec.HasField("backup")  # a drill has only data from a backup
     elif task.service_id not in draft.store.table(Service):
         put_in_trash(draft, volume, new_record(draft, volume, Trashed.CAUSE_SERVICE_REMOVED))
     else:
-        volume.meta.name += f"-{removal_id(found.id)}"
+        volume.meta.name += f"-{removal_id(reported_volume.id)}"
         name_if_free(draft, volume)
 
 
 def _note_holder(draft: Draft, volume: Volume, task: Task, target: str) -> None:
-    """Follows a task that has taken a volume over by `Task.inherits`, or has shown its mount point."""
+    """Records a task that has taken the volume over by `Task.inherits`, and a newly reported mount point."""
     owner = volume.anonymous
     is_of_slot = (volume.meta.tenant, volume.app, owner.service) == (task.meta.tenant, task.app, task.service)
     if in_trash(volume) or not is_of_slot or not alive(task):

@@ -28,7 +28,7 @@ def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms
     if copy is not None and copy.discard and report.discarded == copy.id:
         volume.copies.remove(copy)
     elif copy is not None and report.claim == claim.number:
-        _merge_own_age(volume, copy, report)
+        _merge_copy_age(volume, copy, report)
     if (volume.node_id, claim.number) != (node_id, report.claim) or volume.search.restored:
         return False
     if not claim.number:
@@ -55,10 +55,11 @@ def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms
         volume.out_of_inodes = report.out_of_inodes
     reported = {copy.id: copy for copy in report.copies}
     for stored_copy in volume.copies:
-        if (news := reported.get(stored_copy.id)) is not None:
-            stored_copy.taken_unix_ms = news.taken_unix_ms or stored_copy.taken_unix_ms
-            stored_copy.ahead = news.ahead
-            stored_copy.current, stored_copy.problem = news.current, news.problem[:MESSAGE_CHARACTERS_MAX]
+        if (reported_copy := reported.get(stored_copy.id)) is not None:
+            stored_copy.taken_unix_ms = reported_copy.taken_unix_ms or stored_copy.taken_unix_ms
+            stored_copy.ahead = reported_copy.ahead
+            stored_copy.current = reported_copy.current
+            stored_copy.problem = reported_copy.problem[:MESSAGE_CHARACTERS_MAX]
     if volume.HasField("move"):
         volume.move.problem = report.failed.get(volume.move.id, "")[:MESSAGE_CHARACTERS_MAX]
     if claim.state == Claim.STATE_RELEASING and report.released:
@@ -71,15 +72,15 @@ def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms
 
 def merge_find(volume: Volume, node_id: str, find: VolumeFind) -> None:
     """Records a host's search result in `volume`, in place."""
-    current = volume.HasField("search") and volume.search.since_unix_ms == find.since_unix_ms
-    if current and find.ByteSize() <= FIND_BYTES_MAX:
-        noted = volume.search.finds[node_id]
-        noted.CopyFrom(find)
-        noted.volume_id = ""
-        noted.since_unix_ms = 0
+    is_current = volume.HasField("search") and volume.search.since_unix_ms == find.since_unix_ms
+    if is_current and find.ByteSize() <= FIND_BYTES_MAX:
+        stored_find = volume.search.finds[node_id]
+        stored_find.CopyFrom(find)
+        stored_find.volume_id = ""
+        stored_find.since_unix_ms = 0
 
 
-def _merge_own_age(volume: Volume, copy: VolumeCopy, report: VolumeReport) -> None:
+def _merge_copy_age(volume: Volume, copy: VolumeCopy, report: VolumeReport) -> None:
     """Takes a copy's age from its host if the copy is older than recorded, or if a lost copy is back.
 
     Data that a new copy finds on its disk count only if the volume's data are missing. The holder may not know of
@@ -103,13 +104,19 @@ def _merge_problem(volume: Volume, report: VolumeReport, now_unix_ms: int) -> No
 
 def _merge_snapshots(volume: Volume, report: VolumeReport, now_unix_ms: int) -> None:
     """Adopts the snapshots that were taken after the backup that the cluster was restored from."""
-    for found in report.unknown_snapshots:
-        known = any(snapshot.id == found for snapshot in volume.snapshots) or DELETE + found in report.done
-        if not known and len(found) <= SNAPSHOT_ID_CHARACTERS_MAX and len(volume.snapshots) < 2 * SNAPSHOTS_MAX:
-            name = snapshot_name(found)
+    for snapshot_id in report.unknown_snapshots:
+        is_known = (
+            any(snapshot.id == snapshot_id for snapshot in volume.snapshots) or DELETE + snapshot_id in report.done
+        )
+        if (
+            not is_known
+            and len(snapshot_id) <= SNAPSHOT_ID_CHARACTERS_MAX
+            and len(volume.snapshots) < 2 * SNAPSHOTS_MAX
+        ):
+            name = snapshot_name(snapshot_id)
             if any(snapshot.name == name for snapshot in volume.snapshots):
-                name = found
-            volume.snapshots.add(id=found, handle=found, name=name, created_unix_ms=now_unix_ms)
+                name = snapshot_id
+            volume.snapshots.add(id=snapshot_id, handle=snapshot_id, name=name, created_unix_ms=now_unix_ms)
 
 
 def _merge_conversion(volume: Volume, report: VolumeReport, now_unix_ms: int) -> None:
@@ -119,8 +126,8 @@ def _merge_conversion(volume: Volume, report: VolumeReport, now_unix_ms: int) ->
             for name in ("conversion", "snapshots", "replaced"):  # its trash has stayed in the old image
                 volume.ClearField(name)
     elif conversion.id in report.failed or (conversion.id and report.problem):
-        why = report.failed.get(conversion.id, report.problem)
-        note_failure(volume, f"it was not converted: {why}", now_unix_ms)
+        reason = report.failed.get(conversion.id, report.problem)
+        note_failure(volume, f"it was not converted: {reason}", now_unix_ms)
         volume.ClearField("conversion")
     elif conversion.id in report.done:
         volume.storage.CopyFrom(conversion.storage)
@@ -138,8 +145,8 @@ def _merge_results(volume: Volume, report: VolumeReport, now_unix_ms: int) -> No
     if growth in report.done:
         volume.size_bytes = volume.storage.size_bytes
     for snapshot in list(volume.snapshots):
-        if why := report.failed.get(DELETE + snapshot.id if snapshot.discard else snapshot.id):
-            note_failure(volume, f"snapshot {snapshot.name}: {why}", now_unix_ms)
+        if reason := report.failed.get(DELETE + snapshot.id if snapshot.discard else snapshot.id):
+            note_failure(volume, f"snapshot {snapshot.name}: {reason}", now_unix_ms)
             snapshot.discard = False
             if snapshot.trash.end:
                 snapshot.trash.end = Trashed.END_NONE

@@ -38,8 +38,8 @@ logger = logging.getLogger(__name__)
 CHANGE_TIMEOUT_S = 35.0  # above the time in which a newcomer must catch up (raft/requests.py)
 LEARNERS_MAX = 8  # members without a vote that get the log at the same time
 # A command waits for both of these, and its client for 30 s.
-TURN_WAIT_S_MAX = 12.0  # for the change of voters that is under way
-SUCCESSOR_WAIT_S_MAX = 8.0  # for the successor to receive the log
+TURN_WAIT_S_MAX = 12.0  # the wait for a change of voters that is in progress
+SUCCESSOR_WAIT_S_MAX = 8.0  # the wait for the successor to receive the log
 POLL_INTERVAL_S = 0.05
 
 
@@ -85,7 +85,7 @@ class VoterController:
         nodes = store.table(objects.Node) if wanted is None else [wanted]
         level = feature_level_of(store)
         return vote_successor(
-            self._own_node(), nodes, active_only=active_only, level=level, behind=self._behind_since_s
+            self._local_node(), nodes, active_only=active_only, level=level, behind=self._behind_since_s
         )
 
     async def move_vote(self, wanted: objects.Node | None = None) -> str:
@@ -98,7 +98,7 @@ class VoterController:
         async with self._turn():
             if not self.has_few_voters():
                 return ""
-            step = vote_move(self._own_node(), self.successor(wanted=wanted))
+            step = vote_move(self._local_node(), self.successor(wanted=wanted))
             try:
                 await self._change(step)
             except (NotServed, trio.TooSlowError) as error:
@@ -137,7 +137,7 @@ class VoterController:
         finally:
             self._changing.release()
 
-    def _own_node(self) -> objects.Node:
+    def _local_node(self) -> objects.Node:
         return find_node(self._writer.store, self._member.settings.node_id)
 
     async def work(self) -> float | None:
@@ -164,8 +164,10 @@ class VoterController:
         return ticker.until_idle_tick_s() if step is None and in_touch and ready and not self._learners else None
 
     def _plan(self, stalled: Container[str] = ()) -> VoterStep | None:
-        store, status = self._writer.store, self._member.status()
-        nodes, leader_id = voter_nodes(store, status.voters), status.leader_id or ""
+        store = self._writer.store
+        status = self._member.status()
+        nodes = voter_nodes(store, status.voters)
+        leader_id = status.leader_id or ""
         now_unix_ms = self._now_unix_ms()
         return plan_voters(
             nodes, status.voters, leader_id, now_unix_ms, self._replace_ms, feature_level_of(store), stalled
@@ -232,7 +234,7 @@ class VoterController:
             f"{node.meta.name} has not received the cluster's state yet; check that its port {node.raft_port}/tcp is "
             "open, and try again"
         )
-        raise only_voter_refusal(self._own_node(), problem, Kind.UNAVAILABLE)
+        raise only_voter_refusal(self._local_node(), problem, Kind.UNAVAILABLE)
 
     def _is_following(self, node_id: str) -> bool:
         return any(
@@ -256,11 +258,13 @@ class VoterController:
         wanted = {
             node_id: peer for node_id, peer in voter_peers(self._writer.store).items() if node_id not in status.voters
         }
-        close = {peer.node_id for peer in status.peers if peer.connected and 0 <= peer.lag_entries <= CATCH_UP_ENTRIES}
+        caught_up = {
+            peer.node_id for peer in status.peers if peer.connected and 0 <= peer.lag_entries <= CATCH_UP_ENTRIES
+        }
         ready = {node.meta.id for node in nodes if node.state == objects.NODE_STATE_READY}
         self._behind_since_s = {
             node_id: self._behind_since_s.get(node_id, trio.current_time())
-            for node_id in (wanted.keys() & ready) - close
+            for node_id in (wanted.keys() & ready) - caught_up
             if self._seen_membership.get(node_id) != status.voters
         }
         for node_id in list(self._learners):

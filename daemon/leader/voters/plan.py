@@ -37,7 +37,7 @@ from raft.cluster_level import feature_level_of
 from raft.store import Store
 
 ZONE_LABEL = "zone"
-LENDER_READY_MS_MIN = 60_000  # before it gets its vote back
+LENDER_READY_MS_MIN = 60_000  # how long a host that lent its vote must be ready before it gets it back
 
 
 @dataclass(frozen=True)
@@ -68,15 +68,15 @@ def plan_voters(
     cluster's feature level; a host whose build supports less gets no vote. `stalled`: node ids of the hosts
     without a vote that do not receive the log.
     """
-    current = sorted(voters)
-    known = {node.meta.id: node for node in nodes if node.meta.id in current or node.meta.id not in stalled}
-    for node_id in current:
-        if node_id not in known:
+    voter_ids = sorted(voters)
+    nodes_by_id = {node.meta.id: node for node in nodes if node.meta.id in voter_ids or node.meta.id not in stalled}
+    for node_id in voter_ids:
+        if node_id not in nodes_by_id:
             return VoterStep(f"{node_id} was removed from the cluster and loses its vote", remove=node_id)
-    handed = _hand_over(known, current, leader_id)
-    if handed is not None:
-        return handed
-    plan = _Plan(known, current, leader_id, now_unix_ms - replace_ms, level)
+    hand_over_step = _hand_over(nodes_by_id, voter_ids, leader_id)
+    if hand_over_step is not None:
+        return hand_over_step
+    plan = _Plan(nodes_by_id, voter_ids, leader_id, now_unix_ms - replace_ms, level)
     return plan.grow() or plan.shrink() or plan.replace() or plan.spread() or plan.move_vote(now_unix_ms)
 
 
@@ -90,67 +90,72 @@ class _Plan:
     """Classifies the candidates, and proposes each kind of step."""
 
     def __init__(
-        self, known: dict[str, objects.Node], current: list[str], leader_id: str, gone_before: int, level: int
+        self, nodes_by_id: dict[str, objects.Node], voter_ids: list[str], leader_id: str, gone_before: int, level: int
     ) -> None:
-        self._known, self._current, self._leader_id = known, current, leader_id
+        self._nodes = nodes_by_id
+        self._voter_ids = voter_ids
+        self._leader_id = leader_id
         self._level = level
         candidates = [
             node
-            for node in known.values()
+            for node in nodes_by_id.values()
             if node.role == objects.NODE_ROLE_VOTER and supported_level(node.description) >= level
         ]
-        self._newcomers = [n for n in candidates if n.meta.id not in current and _is_up(n)]
-        self._gone = [node_id for node_id in current if _is_gone(known[node_id], gone_before)]
-        self._zones = Counter(_zone(known[node_id]) for node_id in current)
-        most = wanted_count(len(current) + len(self._newcomers))
-        usable = wanted_count(len(current) - len(self._gone) + len(self._newcomers))
-        if len(current) == 1 or (len(current) == most == 5 and len(self._gone) == 1):
-            self._wanted = most
+        self._newcomers = [node for node in candidates if node.meta.id not in voter_ids and _is_up(node)]
+        self._gone = [node_id for node_id in voter_ids if _is_gone(nodes_by_id[node_id], gone_before)]
+        self._zones = Counter(_zone(nodes_by_id[node_id]) for node_id in voter_ids)
+        most = wanted_count(len(voter_ids) + len(self._newcomers))
+        usable = wanted_count(len(voter_ids) - len(self._gone) + len(self._newcomers))
+        if len(voter_ids) == 1 or (len(voter_ids) == most == 5 and len(self._gone) == 1):
+            self._target_count = most
         else:
-            self._wanted = max(usable, min(most, 3))
+            self._target_count = max(usable, min(most, 3))
 
     def grow(self) -> VoterStep | None:
-        if len(self._current) >= self._wanted or not self._newcomers:
+        if len(self._voter_ids) >= self._target_count or not self._newcomers:
             return None
         newcomer = self._best_newcomer()
         return VoterStep(f"{newcomer.meta.name} gets a vote", add=newcomer)
 
     def shrink(self) -> VoterStep | None:
-        others = [node_id for node_id in self._current if node_id != self._leader_id]
-        if len(self._current) <= max(self._wanted, 1) or not others:
+        others = [node_id for node_id in self._voter_ids if node_id != self._leader_id]
+        if len(self._voter_ids) <= max(self._target_count, 1) or not others:
             return None
         last = max(others, key=self._dispensable)
-        name = self._known[last].meta.name
-        why = "it is gone" if last in self._gone else f"{self._wanted} are enough"
-        return VoterStep(f"{name} loses its vote: {why}", remove=last)
+        name = self._nodes[last].meta.name
+        reason = "it is gone" if last in self._gone else f"{self._target_count} are enough"
+        return VoterStep(f"{name} loses its vote: {reason}", remove=last)
 
     def replace(self) -> VoterStep | None:
         if not self._gone or not self._newcomers:
             return None
-        newcomer, gone = self._best_newcomer(), self._known[self._gone[0]].meta.name
+        newcomer = self._best_newcomer()
+        gone = self._nodes[self._gone[0]].meta.name
         return VoterStep(f"{newcomer.meta.name} gets a vote in place of {gone}, which is gone", add=newcomer)
 
     def spread(self) -> VoterStep | None:
         """Adds a voter if the most crowded zone has at least two more voters than the newcomer's."""
-        if not self._newcomers or len(self._current) < 3:
+        if not self._newcomers or len(self._voter_ids) < 3:
             return None
         newcomer = self._best_newcomer()
-        crowd = max(self._zones.values())
-        if self._zones[_zone(newcomer)] + 2 > crowd:
+        largest_zone_count = max(self._zones.values())
+        if self._zones[_zone(newcomer)] + 2 > largest_zone_count:
             return None
         return VoterStep(f"{newcomer.meta.name} gets a vote, for zone {_zone(newcomer)} has too few", add=newcomer)
 
     def move_vote(self, now_unix_ms: int) -> VoterStep | None:
         """Moves the vote of the only voter if that host is drained, or if the host that lent it is back."""
-        if self._current != [self._leader_id]:
+        if self._voter_ids != [self._leader_id]:
             return None
-        leader = self._known[self._leader_id]
-        takers = list(self._known.values())
+        leader = self._nodes[self._leader_id]
+        candidates = list(self._nodes.values())
         if leader.availability != objects.AVAILABILITY_DRAINING:
             ready_by_unix_ms = now_unix_ms - LENDER_READY_MS_MIN
-            takers = [node for node in takers if node.lent_vote and node.state_since_unix_ms <= ready_by_unix_ms]
+            candidates = [
+                node for node in candidates if node.lent_vote and node.state_since_unix_ms <= ready_by_unix_ms
+            ]
         try:
-            return vote_move(leader, vote_successor(leader, takers, active_only=True, level=self._level))
+            return vote_move(leader, vote_successor(leader, candidates, active_only=True, level=self._level))
         except Refused:
             return None
 
@@ -167,17 +172,17 @@ class _Plan:
         )
 
     def _dispensable(self, node_id: str) -> tuple[bool, bool, int, bool, str]:
-        node = self._known[node_id]
+        node = self._nodes[node_id]
         draining = node.availability == objects.AVAILABILITY_DRAINING
         return (node_id in self._gone, not _is_up(node), self._zones[_zone(node)], draining, node_id)
 
 
-def _hand_over(known: dict[str, objects.Node], current: list[str], leader_id: str) -> VoterStep | None:
-    leader = known.get(leader_id)
+def _hand_over(nodes_by_id: dict[str, objects.Node], voter_ids: list[str], leader_id: str) -> VoterStep | None:
+    leader = nodes_by_id.get(leader_id)
     if leader is None or leader.availability != objects.AVAILABILITY_DRAINING:
         return None
-    for node_id in current:
-        node = known[node_id]
+    for node_id in voter_ids:
+        node = nodes_by_id[node_id]
         if node_id != leader_id and _is_up(node) and node.availability == objects.AVAILABILITY_ACTIVE:
             return VoterStep(f"{leader.meta.name} is drained: {node.meta.name} is to lead", hand_over=node_id)
     return None
@@ -211,12 +216,12 @@ def _is_voter_node(node: objects.Node) -> bool:
 
 def record_voters(draft: Draft, voters: Iterable[str]) -> None:
     """Sets `voter` on every node on which it differs from the membership, and ends a loan that is over."""
-    chosen = set(voters)
-    for node in voter_nodes(draft.store, sorted(chosen)):
-        if node.voter != (node.meta.id in chosen):
+    voter_ids = set(voters)
+    for node in voter_nodes(draft.store, sorted(voter_ids)):
+        if node.voter != (node.meta.id in voter_ids):
             changed = draft.edit(node)
-            changed.voter = node.meta.id in chosen
-        if node.lent_vote and (chosen == {node.meta.id} or len(chosen) >= REDUNDANT_VOTERS_MIN):
+            changed.voter = node.meta.id in voter_ids
+        if node.lent_vote and (voter_ids == {node.meta.id} or len(voter_ids) >= REDUNDANT_VOTERS_MIN):
             draft.edit(node).lent_vote = False
 
 

@@ -31,26 +31,26 @@ def hosts_to_evict_from(nodes: Collection[objects.Node], now_unix_ms: int) -> li
     under_pressure = [node for node in nodes if node.state != objects.NODE_STATE_READY or blocking_conditions(node)]
     if 2 * len(under_pressure) > len(nodes):
         return []
-    found = []
+    candidates = []
     for node in under_pressure:
         since_unix_ms = evicting_since_unix_ms(node) if node.state == objects.NODE_STATE_READY else None
         if since_unix_ms is not None and since_unix_ms + LEAVE_AFTER_MS <= now_unix_ms:
-            found.append((since_unix_ms, node.meta.name, node))
-    return [node for _, _, node in sorted(found, key=lambda item: item[:2])]
+            candidates.append((since_unix_ms, node.meta.name, node))
+    return [node for _, _, node in sorted(candidates, key=lambda item: item[:2])]
 
 
 def plan_eviction(draft: Draft, boundary: FaultBoundary = NO_BOUNDARY) -> None:
     """Starts the next move off a host under pressure, if one is due and possible."""
     draft.boundary = boundary
     nodes = draft.store.table(objects.Node).by_id()
-    leaving = hosts_to_evict_from(nodes.values(), draft.now_unix_ms)
+    source_hosts = hosts_to_evict_from(nodes.values(), draft.now_unix_ms)
     cluster = next(iter(draft.store.table(objects.Cluster)), None)
-    if not leaving or cluster is None or cluster.rebalancing.moved_unix_ms + EVERY_MS > draft.now_unix_ms:
+    if not source_hosts or cluster is None or cluster.rebalancing.moved_unix_ms + EVERY_MS > draft.now_unix_ms:
         return
     if sum(move_in_progress(draft, task) for task in draft.store.table(objects.Task).where(is_move)) >= AT_ONCE_MAX:
         return
     scheduler = Census(draft, nodes).scheduler
-    for source in leaving:
+    for source in source_hosts:
         if _move_one(draft, source, nodes, scheduler):
             draft.edit(cluster).rebalancing.moved_unix_ms = draft.now_unix_ms
             draft.require_feature_level(WORKLOADS_LEVEL)
@@ -61,14 +61,16 @@ def plan_eviction(draft: Draft, boundary: FaultBoundary = NO_BOUNDARY) -> None:
 def _move_one(draft: Draft, source: objects.Node, nodes: Mapping[str, objects.Node], scheduler: Scheduler) -> bool:
     """Moves the lowest-priority, then youngest, movable task that fits elsewhere. Returns whether there was one."""
     services: dict[str, objects.Service | None] = {}
-    there = []
+    movable_tasks = []
     for task in draft.store.table(objects.Task).by("node", source.meta.id):
         if task.service_id not in services:
             service = draft.get(objects.Service, task.service_id)
-            free = service is not None and draft.isolate(task.service_id, why_unmovable, draft, service, nodes) == ""
-            services[task.service_id] = service if free else None
+            is_movable = (
+                service is not None and draft.isolate(task.service_id, why_unmovable, draft, service, nodes) == ""
+            )
+            services[task.service_id] = service if is_movable else None
         if wanted(task) and services[task.service_id] is not None:
-            there.append(task)
+            movable_tasks.append(task)
 
     def move(task: objects.Task) -> bool:
         service = services[task.service_id]
@@ -81,7 +83,7 @@ def _move_one(draft: Draft, source: objects.Node, nodes: Mapping[str, objects.No
         begin_move(draft, service, task.slot, target, f"{source.meta.name} has {reason}")
         return True
 
-    youngest_first = sorted(there, key=age_key, reverse=True)
+    youngest_first = sorted(movable_tasks, key=age_key, reverse=True)
     ranked = sorted(youngest_first, key=lambda candidate: _priority(services[candidate.service_id]))
     return any(draft.isolate(task.service_id, move, task) for task in ranked)
 

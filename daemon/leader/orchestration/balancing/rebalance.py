@@ -49,7 +49,7 @@ LOAD_STEP = LOAD_PARTS // 10  # the old host must be this much fuller than the n
 FAILED_MOVE_BACKOFF_MS = 1_800_000  # a service is skipped this long after a moved task failed to become ready
 MOVES_PLANNED_MAX = 500
 OutOfTime = Callable[[], bool]
-Ranked = tuple[int, tuple[int, ...], int, int]  # level, negated gains there and below, old and new host
+Ranked = tuple[int, tuple[int, ...], int, int]  # level, negated gains from that level down, source and target host
 _SPREAD_STEP = 2  # a move between counts that differ by one only swaps them
 
 
@@ -84,8 +84,8 @@ def why_unmovable(draft: Draft, service: objects.Service, nodes: Mapping[str, ob
         return "its tasks stop before others start (update_config.order)"
     if service.HasField("traffic") or rollout_unfinished(service):
         return "its rollout goes on"
-    there = [task for task in tasks if wanted(task)]
-    if len(there) != spec.replicas or not all(_at_rest(draft, service, task, nodes) for task in there):
+    wanted_tasks = [task for task in tasks if wanted(task)]
+    if len(wanted_tasks) != spec.replicas or not all(_at_rest(draft, service, task, nodes) for task in wanted_tasks):
         return "not all of its tasks have been ready for a moment"
     if any(not wanted(task) and assigned(task) and not ended(task) for task in tasks):
         return "tasks of it are being stopped"
@@ -119,10 +119,10 @@ class Balance:
         fits: Flags | None = None
         for source, task in sorted(by_host.items()):
             if fits is None or spec_of(task).HasField("placement"):
-                found = candidate_of(self._draft, service, task, self._nodes)
-                if isinstance(found, str):
+                candidate = candidate_of(self._draft, service, task, self._nodes)
+                if isinstance(candidate, str):
                     return None
-                fits = self._scheduler.fits(found)
+                fits = self._scheduler.fits(candidate)
                 if not spec_of(task).HasField("placement") and not self._uneven(task, list(by_host), fits):
                     return None
             ranked = self._target(task, source, fits)
@@ -135,9 +135,9 @@ class Balance:
         hosts = self._scheduler.hosts
         tasks = self._tasks[move.task.service_id]
         self._scheduler.move(move.task, hosts.index[move.source.meta.id], hosts.index[move.target.meta.id])
-        there = deepcopy(move.task)
-        there.node_id = move.target.meta.id
-        tasks[tasks.index(move.task)] = there
+        moved_task = deepcopy(move.task)
+        moved_task.node_id = move.target.meta.id
+        tasks[tasks.index(move.task)] = moved_task
         self._loads = None
 
     def _movable(self, service: objects.Service) -> Sequence[objects.Task]:
@@ -148,14 +148,14 @@ class Balance:
 
     def _uneven(self, task: objects.Task, sources: Sequence[int], fits: Flags) -> bool:
         """Returns whether any level could favour moving a task of the service. This cheap check is usually false."""
-        own = self._scheduler.tasks_of(task.service_id)
+        service_counts = self._scheduler.tasks_of(task.service_id)
         hosts = self._scheduler.hosts
-        asked = spec_of(task).resources
-        columns = [own.by_host]
+        resources = spec_of(task).resources
+        columns = [service_counts.by_host]
         for keys, _ in spread_keys(spec_of(task)):
             if keys is not None:
-                columns.append(own.by_group(keys)[hosts.groups(keys)[0]])
-        reserves = asked.cpu_reserved_millis or asked.memory_reserved_bytes
+                columns.append(service_counts.by_group(keys)[hosts.groups(keys)[0]])
+        reserves = resources.cpu_reserved_millis or resources.memory_reserved_bytes
         if not reserves:
             columns.append(hosts.task_count)
         if not fits.any():
@@ -170,12 +170,12 @@ class Balance:
         """Returns the best move for the task, or None if it is best where it is."""
         allowed = fits.copy()
         allowed[source] = False
-        own = self._scheduler.tasks_of(task.service_id)
-        if own.failures is not None:
-            allowed &= own.failures == 0
+        service_counts = self._scheduler.tasks_of(task.service_id)
+        if service_counts.failures is not None:
+            allowed &= service_counts.failures == 0
         if spec_of(task).placement.affinities:
-            liking = self._scheduler.preference_scores(task)
-            allowed &= liking >= liking[source]
+            preference = self._scheduler.preference_scores(task)
+            allowed &= preference >= preference[source]
         rows = np.flatnonzero(allowed)
         level = 0
         gains = list[int]()
@@ -191,12 +191,12 @@ class Balance:
                 level = level + 1
         if spec_of(task).placement.pack or not len(rows):
             return (level, tuple(gains), source, int(rows[0])) if gains else None
-        asked = spec_of(task).resources
-        reserves = bool(asked.cpu_reserved_millis or asked.memory_reserved_bytes)
-        gain, worth = self._by_load(asked, source, rows) if reserves else self._by_count(source, rows)
+        resources = spec_of(task).resources
+        reserves = bool(resources.cpu_reserved_millis or resources.memory_reserved_bytes)
+        gain, is_worthwhile = self._by_load(resources, source, rows) if reserves else self._by_count(source, rows)
         if not gains:
-            rows = rows[worth]
-            gain = gain[worth]
+            rows = rows[is_worthwhile]
+            gain = gain[is_worthwhile]
             level = level if reserves else level + 1
             if not len(rows):
                 return None
@@ -205,29 +205,29 @@ class Balance:
 
     def _spread(self, task: objects.Task, source: int) -> Iterator[Numbers]:
         """Yields, per level and by host, how many more tasks of the service the source has; 1 means no difference."""
-        own = self._scheduler.tasks_of(task.service_id)
+        service_counts = self._scheduler.tasks_of(task.service_id)
         hosts = self._scheduler.hosts
         for keys, _ in spread_keys(spec_of(task)):
             if keys is not None:
                 group = hosts.groups(keys)[0]
-                counts = own.by_group(keys)
+                counts = service_counts.by_group(keys)
                 difference = counts[group[source]] - counts[group]
                 difference[group == group[source]] = 1
                 yield difference
             elif not spec_of(task).placement.pack:
-                yield own.by_host[source] - own.by_host
+                yield service_counts.by_host[source] - service_counts.by_host
 
-    def _by_load(self, asked: objects.Resources, source: int, rows: Numbers) -> tuple[Numbers, Flags]:
+    def _by_load(self, resources: objects.Resources, source: int, rows: Numbers) -> tuple[Numbers, Flags]:
         """Returns, for each of these hosts, the gain in load balance from a move there and whether it is worth it."""
         hosts = self._scheduler.hosts
-        cpu = asked.cpu_reserved_millis
-        memory = asked.memory_reserved_bytes
-        full = hosts.load_at(source, 0, 0)
-        emptied = hosts.load_at(source, -cpu, -memory)
+        cpu = resources.cpu_reserved_millis
+        memory = resources.memory_reserved_bytes
+        source_before = hosts.load_at(source, 0, 0)
+        source_after = hosts.load_at(source, -cpu, -memory)
         before = hosts.load(rows, 0, 0)
         after = hosts.load(rows, cpu, memory)
-        gain = full**2 + before**2 - emptied**2 - after**2
-        return gain, (full - after >= LOAD_STEP) & (gain > 0)
+        gain = source_before**2 + before**2 - source_after**2 - after**2
+        return gain, (source_before - after >= LOAD_STEP) & (gain > 0)
 
     def _by_count(self, source: int, rows: Numbers) -> tuple[Numbers, Flags]:
         """Returns the same as `_by_load`, measured in task counts."""
@@ -241,7 +241,7 @@ class Balance:
         return Move(task, hosts.nodes[source], hosts.nodes[target], self._message(task, level, source, target))
 
     def _message(self, task: objects.Task, level: int, source: int, target: int) -> str:
-        own = self._scheduler.tasks_of(task.service_id)
+        counts = self._scheduler.tasks_of(task.service_id)
         hosts = self._scheduler.hosts
         old = hosts.nodes[source].meta.name
         new = hosts.nodes[target].meta.name
@@ -251,13 +251,13 @@ class Balance:
         if level < len(levels):
             keys = levels[level]
             if keys is None:
-                return f"{old} has {own.by_host[source]} tasks of the service, {new} has {own.by_host[target]}"
+                return f"{old} has {counts.by_host[source]} tasks of the service, {new} has {counts.by_host[target]}"
             group = hosts.groups(keys)[0]
-            counts = own.by_group(keys)
-            word = keys[-1].rpartition(".")[2]
-            more = counts[group[source]]
-            less = counts[group[target]]
-            return f"the {word} of {old} has {more} tasks of the service, that of {new} {less}"
+            group_counts = counts.by_group(keys)
+            group_name = keys[-1].rpartition(".")[2]
+            more = group_counts[group[source]]
+            less = group_counts[group[target]]
+            return f"the {group_name} of {old} has {more} tasks of the service, that of {new} {less}"
         if level == len(levels):
             full, empty = (hosts.load_at(host, 0, 0) * 100 // LOAD_PARTS for host in (source, target))
             return f"{full}% of {old} is reserved, {empty}% of {new}"
@@ -269,30 +269,30 @@ def planned_moves(
 ) -> tuple[list[Move], bool]:
     """Returns the moves for the current cluster in order, and whether it found all within its limits."""
     balance = Balance(draft, nodes)
-    is_move = list[Move]()
-    again = True
-    while again:
-        again = False
+    moves = list[Move]()
+    found_move = True
+    while found_move:
+        found_move = False
         for service in services:
             while (move := balance.best_move(service, draft.now_unix_ms)) is not None:
-                if len(is_move) >= MOVES_PLANNED_MAX:
-                    return is_move, False
+                if len(moves) >= MOVES_PLANNED_MAX:
+                    return moves, False
                 balance.make(move)
-                is_move.append(move)
-                again = True
-                if out_of_time():  # one large service may have hundreds
-                    return is_move, False
+                moves.append(move)
+                found_move = True
+                if out_of_time():  # one large service may have hundreds of moves
+                    return moves, False
             if out_of_time():
-                return is_move, False
-    return is_move, True
+                return moves, False
+    return moves, True
 
 
 def _has_host_requirements(spec: objects.ServiceSpec) -> bool:
     """Returns whether the spec has requirements that a host chosen for another service's task may not meet."""
-    asked = spec.resources
-    reserves = asked.cpu_reserved_millis or asked.memory_reserved_bytes or asked.devices
-    bound = spec.constraints or spec.zones.counts
-    return bool(reserves or host_ports(spec) or bound or spec.HasField("placement") or named_volumes(spec))
+    resources = spec.resources
+    reserves = resources.cpu_reserved_millis or resources.memory_reserved_bytes or resources.devices
+    is_constrained = spec.constraints or spec.zones.counts
+    return bool(reserves or host_ports(spec) or is_constrained or spec.HasField("placement") or named_volumes(spec))
 
 
 def _at_rest(draft: Draft, service: objects.Service, task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
@@ -370,12 +370,13 @@ def _poll(
             continue
         if draft.isolate(service.meta.id, _begin_best_move, draft, balance, service, now - after_ms):
             edited = draft.edit(cluster).rebalancing
-            edited.moved_unix_ms, edited.moves = now, edited.moves + 1
+            edited.moved_unix_ms = now
+            edited.moves += 1
             return now + pause_ms, Round(round_.after, True)
         if out_of_time():
             return now, Round(name_key(service), round_.moved)
     end_round()
-    silent = any(node.state == objects.NODE_STATE_SILENT for node in nodes.values())  # it may be back with room
+    silent = any(node.state == objects.NODE_STATE_SILENT for node in nodes.values())  # it may return with room
     if (state.asked or state.after_return) and not (moving or round_.moved or silent):
         edited = draft.edit(cluster).rebalancing
         if not state.service_id:

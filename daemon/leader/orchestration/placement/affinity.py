@@ -35,34 +35,40 @@ def topology_keys(affinity: objects.Affinity) -> tuple[str, ...]:
 
 
 class AffinityRules:
-    """Holds the rules for a task that depend on where other tasks are. `own`: its service's tasks. `other` finds
-    those of a service of its app by name. `slot`: the task's slot if a task of that slot is already placed, else 0."""
+    """Holds the rules for a task that depend on where other tasks are.
+
+    `service_tasks`, kept as `own`, are the tasks of its service. `find_tasks` finds those of another service of its app
+    by name. `slot` is the task's slot if a task of that slot is already placed, else 0.
+    """
 
     def __init__(
         self,
         hosts: Hosts,
         task: objects.Task,
         slot: int,
-        own: ServiceTasks,
-        other: Callable[[str], ServiceTasks],
+        service_tasks: ServiceTasks,
+        find_tasks: Callable[[str], ServiceTasks],
         guards: Sequence[ReverseAntiAffinity],
     ) -> None:
-        self.own = own
+        self.own = service_tasks
         self._hosts = hosts
         self._slot = slot
         self._service = task.service
         self._affinities = list(spec_of(task).placement.affinities)
         self._per_node_max = spec_of(task).placement.per_node_max
         self._guards = guards
-        self._of = {
-            affinity.service: own if affinity.service == task.service else other(affinity.service)
+        self._tasks_by_service = {
+            affinity.service: service_tasks if affinity.service == task.service else find_tasks(affinity.service)
             for affinity in self._affinities
             if affinity.service
         }
         self._own_affinities = [
-            affinity for affinity in self._affinities if affinity.service and self._of[affinity.service] is own
+            affinity
+            for affinity in self._affinities
+            if affinity.service and self._tasks_by_service[affinity.service] is service_tasks
         ]
-        self._watched = [tasks for tasks in self._of.values() if tasks is not own] + [guard.tasks for guard in guards]
+        other_services = [tasks for tasks in self._tasks_by_service.values() if tasks is not service_tasks]
+        self._watched = other_services + [guard.tasks for guard in guards]
         self.about_itself = bool(self._own_affinities or self._per_node_max)
 
     def version(self) -> tuple[int, ...]:
@@ -72,17 +78,17 @@ class AffinityRules:
     def filters(self) -> Iterator[Filter]:
         """Yields the filters for the per-host limit and the required affinities."""
         if self._per_node_max:
-            yield self._bound_filter()
+            yield self._per_host_limit_filter()
         for affinity in self._affinities:
             if affinity.required and affinity.service:
                 yield self._required_filter(affinity)
         for guard in self._guards:
             counts = guard.tasks.by_group(guard.same)[self._hosts.groups(guard.same)[0]]
-            where = _format_topology(guard.same)
-            reason = f"a task of {guard.service}, which keeps {self._service} away{where}"
+            topology = _format_topology(guard.same)
+            reason = f"a task of {guard.service}, which keeps {self._service} away{topology}"
             remedy = f"move {guard.service} elsewhere, or remove its anti_affinity"
             yield Filter(
-                Refusal(f"guard {guard.service}{where}", f"has {reason}", f"have {reason}", remedy), counts > 0
+                Refusal(f"guard {guard.service}{topology}", f"has {reason}", f"have {reason}", remedy), counts > 0
             )
 
     def preference_scores(self) -> Numbers:
@@ -117,7 +123,7 @@ class AffinityRules:
                 away[rows] = False
                 yield np.flatnonzero(away), None
 
-    def _bound_filter(self) -> Filter:
+    def _per_host_limit_filter(self) -> Filter:
         tasks = "task" if self._per_node_max == 1 else "tasks"
         reason = f"{self._per_node_max} {tasks} of the service, as many as one host may have"
         remedy = "raise deploy.placement.max_replicas_per_node, have fewer replicas, or add a host"
@@ -126,21 +132,23 @@ class AffinityRules:
 
     def _required_filter(self, affinity: objects.Affinity) -> Filter:
         flags = self._near_flags(affinity)
-        where = _format_topology(topology_keys(affinity))
+        topology = _format_topology(topology_keys(affinity))
         if affinity.anti:
-            reason = f"a task of {affinity.service}{where}"
+            reason = f"a task of {affinity.service}{topology}"
             remedy = f"move {affinity.service} elsewhere, or make the anti_affinity optional"
-            return Filter(Refusal(f"near {affinity.service}{where}", f"has {reason}", f"have {reason}", remedy), flags)
-        reason = f"no task of {affinity.service}{where}"
+            return Filter(
+                Refusal(f"near {affinity.service}{topology}", f"has {reason}", f"have {reason}", remedy), flags
+            )
+        reason = f"no task of {affinity.service}{topology}"
         remedy = f"run a task of {affinity.service} there, or make the affinity optional"
         refuses = ~flags
         if affinity.service == self._service and not flags.any():
             refuses = flags  # the first task of a service with affinity to itself may go anywhere
-        return Filter(Refusal(f"far {affinity.service}{where}", f"has {reason}", f"have {reason}", remedy), refuses)
+        return Filter(Refusal(f"far {affinity.service}{topology}", f"has {reason}", f"have {reason}", remedy), refuses)
 
     def _near_flags(self, affinity: objects.Affinity) -> Flags:
         keys = topology_keys(affinity)
-        tasks = self._of[affinity.service]
+        tasks = self._tasks_by_service[affinity.service]
         counts = tasks.others_by_group(self._slot, keys) if tasks is self.own else tasks.by_group(keys)
         flags: Flags = counts[self._hosts.groups(keys)[0]] > 0
         return flags

@@ -29,7 +29,7 @@ from spec.formatting import names_text
 from spec.rehearsal import HELD_BACK
 from spec.volumes.storage import CSI
 
-RETURN_WAIT_MS = 10_000  # from the last return of a host; longer than hosts pause between attempts
+RETURN_WAIT_MS = 10_000  # counted from the last return of a host; longer than hosts pause between reconnects
 
 
 def resolve_image(draft: Draft, service: objects.Service) -> objects.Service:
@@ -53,8 +53,8 @@ def candidate_of(
     scopes = scopes_for(draft.store, task)
     image = image_of_digest(draft.store, scopes, digest) if digest else find_image(draft.store, scopes, reference)
     if image is None:
-        known = find_image(draft.store, scopes, reference) is not None
-        return replaced_image(reference) if known else missing_image(reference)
+        name_exists = find_image(draft.store, scopes, reference) is not None
+        return replaced_image(reference) if name_exists else missing_image(reference)
     if SHARED not in scopes:  # a host would look for it among the shared images too
         for init in spec_of(task).container.init_tasks:
             if init.image and not init.image_digest and find_image(draft.store, scopes, init.image) is None:
@@ -71,8 +71,8 @@ def candidate_of(
             return f"volume {name} does not exist: deploy app {task.app} again to make it"
         if volume.storage.driver == CSI and is_rehearsal(draft.store):
             return f"{HELD_BACK}: volume {name} is from a CSI driver"
-        if closed := unavailable_reason(volume, nodes):
-            return closed
+        if unavailable := unavailable_reason(volume, nodes):
+            return unavailable
         volumes.append(volume)
     reason = (
         _waits_for_report(draft, task, nodes)
@@ -83,16 +83,16 @@ def candidate_of(
         return reason
     volumes = without_lost_hosts(volumes, nodes)
     anonymous = available_to(draft, task, image)
-    if closed := next(filter(None, (unavailable_reason(volume, nodes) for volume in anonymous)), ""):
-        return closed
-    home, before = data_host(draft, task, image.manifest_digest, anonymous, nodes)
+    if unavailable := next(filter(None, (unavailable_reason(volume, nodes) for volume in anonymous)), ""):
+        return unavailable
+    home, predecessor = data_host(draft, task, image.manifest_digest, anonymous, nodes)
     if home and is_temporarily_cordoned(nodes[home]):
         return f"waits for {nodes[home].meta.name}, which has its data and is in maintenance"
     if home and nodes[home].state == objects.NODE_STATE_DOWN:
-        if not volumes:  # else those decide
+        if not volumes:  # otherwise its named volumes decide the host
             return f"waits for {nodes[home].meta.name}, which has its data and may be back soon"
-    elif before is not None and not wanted(before):
-        return waits_to_inherit(before, nodes)
+    elif predecessor is not None and not wanted(predecessor):
+        return waits_to_inherit(predecessor, nodes)
     node_id = ""
     if is_global(spec_of(task)):
         node_id = next(iter(hosts_of_slots(draft.store, [task.slot], nodes)), "")
@@ -111,12 +111,12 @@ def candidate_of(
         return owner
     for volume in volumes:
         if volume.node_id not in ("", owner.node_id):
-            where, here = (
+            volume_host, owner_host = (
                 nodes[node_id].meta.name if node_id in nodes else "" for node_id in (volume.node_id, owner.node_id)
             )
             return (
-                f"volume {volume.meta.name} is on {where or 'a host that is gone'}, and {owner.meta.name}, whose "
-                f"{format_shared(spec_of(task))} it shares, on {here}"
+                f"volume {volume.meta.name} is on {volume_host or 'a host that is gone'}, and {owner.meta.name}, whose "
+                f"{format_shared(spec_of(task))} it shares, on {owner_host}"
             )
     return Candidate(
         task,
@@ -152,21 +152,30 @@ def unplaced_volumes(volumes: Iterable[objects.Volume]) -> list[objects.Volume]:
 
 
 def _hosts_without_room(
-    draft: Draft, task: objects.Task, volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node], only: str
+    draft: Draft,
+    task: objects.Task,
+    volumes: Sequence[objects.Volume],
+    nodes: Mapping[str, objects.Node],
+    only_node_id: str,
 ) -> Barred:
-    """Returns the hosts without room for the task's spec or new volumes. `only`: the one allowed host, if any."""
-    full = (*hosts_without_room(draft, task, nodes), *_reserved_hosts(draft, task, volumes, nodes))
-    if not (new := unplaced_volumes(volumes)):
-        return full
-    hosts = [only] if only else nodes
-    return (*full, *((node_id, why) for node_id in hosts if (why := draft.pools.refusal(nodes[node_id], new))))
+    """Returns the hosts without room for the task's spec or new volumes. `only_node_id` limits the volume check."""
+    barred = (*hosts_without_room(draft, task, nodes), *_reserved_hosts(draft, task, volumes, nodes))
+    if not (new_volumes := unplaced_volumes(volumes)):
+        return barred
+    hosts = [only_node_id] if only_node_id else nodes
+    return (
+        *barred,
+        *((node_id, refusal) for node_id in hosts if (refusal := draft.pools.refusal(nodes[node_id], new_volumes))),
+    )
 
 
 def _reserved_hosts(
     draft: Draft, task: objects.Task, volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node]
 ) -> Barred:
-    """Returns the hosts whose `max_replicas_per_node` is used up by members that have their data there, although some
-    have no task at the moment. A new member would keep such a one from ever starting again."""
+    """Returns the hosts whose `max_replicas_per_node` is used up by members that have their data there.
+
+    Some of those members have no task at the moment, and a new member would keep them from ever starting again.
+    """
     spec = spec_of(task)
     if not (spec.placement.per_node_max and spec.HasField("stateful") and volumes) or any(
         volume.node_id for volume in volumes
@@ -175,18 +184,20 @@ def _reserved_hosts(
     service = draft.get(objects.Service, task.service_id)
     stem = volumes[0].meta.name.rpartition(".")[0]
     table = draft.store.table(objects.Volume)
-    running = {other.slot for other in draft.tasks_of(task.service_id) if alive(other) and assigned(other)}
-    homes: dict[str, set[int]] = {}
+    running_slots = {other.slot for other in draft.tasks_of(task.service_id) if alive(other) and assigned(other)}
+    slots_by_host: dict[str, set[int]] = {}
     if service is not None:
         for slot in range(1, service.spec.replicas + 1):
             stored = table.unique("name", (task.meta.tenant, task.app, f"{stem}.{slot}"))
             if stored is not None and stored.node_id in nodes and slot != task.slot:
-                homes.setdefault(stored.node_id, set()).add(slot)
+                slots_by_host.setdefault(stored.node_id, set()).add(slot)
     reason = "the data of as many members as one host may have"
     remedy = "raise deploy.placement.max_replicas_per_node, have fewer replicas, or add a host"
-    why = Refusal("reserved", f"has {reason}", f"have {reason}", remedy, hindrance=PER_NODE_MAX)
+    refusal = Refusal("reserved", f"has {reason}", f"have {reason}", remedy, hindrance=PER_NODE_MAX)
     return tuple(
-        (host, why) for host, slots in homes.items() if len(slots) >= spec.placement.per_node_max and slots - running
+        (host, refusal)
+        for host, slots in slots_by_host.items()
+        if len(slots) >= spec.placement.per_node_max and slots - running_slots
     )
 
 
@@ -200,8 +211,8 @@ def assign(
 ) -> None:
     """Assigns the task to the node, with its leased address and these devices."""
     task = candidate.task
-    for held_lease in (lease, *draft.leases.devices(node, devices, task.meta.id)):
-        draft.create(held_lease)
+    for new_lease in (lease, *draft.leases.devices(node, devices, task.meta.id)):
+        draft.create(new_lease)
     for volume in candidate.volumes:
         latest = draft.get(objects.Volume, volume.meta.id) or volume
         if not latest.node_id or (latest.unchanged and not volume.node_id):
@@ -283,10 +294,10 @@ def _waits_for_predecessor(draft: Draft, task: objects.Task, nodes: Mapping[str,
 
 
 def _waits_for_lower_slots(draft: Draft, task: objects.Task) -> str:
-    def is_there(slot: int) -> bool:
+    def is_ready(slot: int) -> bool:
         return any(serving(other) or kept(other) for other in draft.tasks_of(task.service_id, (slot,)))
 
-    missing = next((slot for slot in range(1, task.slot) if not is_there(slot)), None)
+    missing = next((slot for slot in range(1, task.slot) if not is_ready(slot)), None)
     if missing is None:
         return ""
     reason = f"waits until {task.service}.{missing} is ready: its tasks start one after the other"

@@ -23,7 +23,7 @@ from proto.objects_pb2 import NODE_STATE_DOWN, Node, Service, Task, Tenant
 from raft.store import Table
 from raft.view import unfiltered
 
-Taken = tuple[int, int, int, int]  # see `Hosts.take`
+Taken = tuple[int, int, int, int]  # CPU millis, memory bytes, addresses, tasks; see `Hosts.take`
 
 
 class Ledger:
@@ -32,25 +32,25 @@ class Ledger:
     def __init__(self) -> None:
         self._taken: dict[str, Taken] = {}  # by node id
         self._table = HostTable({})
-        self._rows: Numbers = table_of([], 4)  # the same by the rows of `_table`
-        self._behind: set[str] = set()  # nodes whose row is out of date
+        self._rows: Numbers = table_of([], 4)  # `_taken` as an array, in the row order of `_table`
+        self._stale: set[str] = set()  # nodes whose row is out of date
 
     def change(self, identifier: str, before: Task | None, after: Task | None) -> None:
         for task, sign in ((before, -1), (after, 1)):
             if task is None or not (node_id := task.node_id):
                 continue
             amount = _taken_by(task)
-            was = self._taken.pop(node_id, (0, 0, 0, 0))
-            now = (
-                was[0] + sign * amount[0],
-                was[1] + sign * amount[1],
-                was[2] + sign * amount[2],
-                was[3] + sign * amount[3],
+            old_total = self._taken.pop(node_id, (0, 0, 0, 0))
+            new_total = (
+                old_total[0] + sign * amount[0],
+                old_total[1] + sign * amount[1],
+                old_total[2] + sign * amount[2],
+                old_total[3] + sign * amount[3],
             )
-            if any(now):
-                self._taken[node_id] = now
+            if any(new_total):
+                self._taken[node_id] = new_total
             if node_id in self._table.index:
-                self._behind.add(node_id)
+                self._stale.add(node_id)
 
     def hosts(self, nodes: Mapping[str, Node]) -> Hosts:
         """Returns the hosts with all stored tasks counted."""
@@ -59,9 +59,9 @@ class Ledger:
             taken = [self._taken.get(node_id, (0, 0, 0, 0)) for node_id in self._table.index]
             self._rows = table_of(taken, 4)
         else:
-            for node_id in self._behind:
+            for node_id in self._stale:
                 self._rows[self._table.index[node_id]] = self._taken.get(node_id, (0, 0, 0, 0))
-        self._behind.clear()
+        self._stale.clear()
         hosts = Hosts(self._table)
         hosts.take(slice(None), *self._rows.T)
         return hosts
@@ -81,8 +81,8 @@ class OrdinaryTaskIndex:
             if not versions:
                 del self.places[before.service_id]
         if after is not None and _is_ordinary(after):
-            of_version = self.places.setdefault(after.service_id, {}).setdefault(after.generation, {})
-            of_version[identifier] = after.slot, after.node_id
+            generation_tasks = self.places.setdefault(after.service_id, {}).setdefault(after.generation, {})
+            generation_tasks[identifier] = after.slot, after.node_id
 
 
 class TenantUse:
@@ -91,22 +91,22 @@ class TenantUse:
     def __init__(self) -> None:
         self._tenants: dict[str, Use] = {}
         self._services: dict[str, Use] = {}
-        self._behind: dict[str, str] = {}  # service id -> tenant
+        self._stale: dict[str, str] = {}  # service id -> tenant
 
     def change(self, identifier: str, before: Task | None, after: Task | None) -> None:
         for task in (before, after):
             if task is not None:
-                self._behind[task.service_id] = task.meta.tenant
+                self._stale[task.service_id] = task.meta.tenant
 
     def besides(self, table: Table[Task], services: Mapping[str, str]) -> dict[str, Use]:
         """Returns the use by tenant, without that of these services (id -> tenant)."""
-        for service_id, tenant in self._behind.items():
-            was = self._services.pop(service_id, NOTHING)
-            now = used_by_tasks(table.by("service", service_id))
-            self._tenants[tenant] = self._tenants.get(tenant, NOTHING).plus(now.minus(was))
-            if now != NOTHING:
-                self._services[service_id] = now
-        self._behind.clear()
+        for service_id, tenant in self._stale.items():
+            old_use = self._services.pop(service_id, NOTHING)
+            new_use = used_by_tasks(table.by("service", service_id))
+            self._tenants[tenant] = self._tenants.get(tenant, NOTHING).plus(new_use.minus(old_use))
+            if new_use != NOTHING:
+                self._services[service_id] = new_use
+        self._stale.clear()
         used = dict(self._tenants)
         for service_id, tenant in services.items():
             used[tenant] = used.get(tenant, NOTHING).minus(self._services.get(service_id, NOTHING))
@@ -123,7 +123,7 @@ class Census:
         self._table = self._store.table(Task)
         self._changed = draft.changed(Task)
         self._counted: set[str] = set()  # ids of the tasks that the scheduler has counted
-        self._asked: set[Hashable] = set()
+        self._loaded_keys: set[Hashable] = set()
 
     def where(self, matches: Callable[[Task], bool]) -> list[Task]:
         """Works like `Table.where`, with the draft's changes applied."""
@@ -137,25 +137,25 @@ class Census:
         """Returns the slots with a stored task that is not yet gone from its host."""
         versions = self._table.derived(OrdinaryTaskIndex).places.get(service_id, {})
         slots = {slot for places in versions.values() for slot, _ in places.values()}
-        return slots.union(task.slot for task in self._table.grouped(_unusual, service_id) if not gone(task))
+        return slots.union(task.slot for task in self._table.grouped(_non_ordinary_key, service_id) if not gone(task))
 
     @cached_property
     def scheduler(self) -> Scheduler:
         hosts = self._table.derived(Ledger).hosts(self._nodes)
-        waited_for = (
+        awaited_tasks = (
             task
             for task in self._table.where(resumable)
             if (node := self._nodes.get(task.node_id)) is not None and node.state != NODE_STATE_DOWN
         )
-        differing: dict[str, Task | None] = {task.meta.id: task for task in waited_for}
-        differing.update(self._changed)
-        for identifier in differing:
+        corrections: dict[str, Task | None] = {task.meta.id: task for task in awaited_tasks}
+        corrections.update(self._changed)
+        for identifier in corrections:
             stored = self._table.get(identifier)
             if stored is not None and (row := hosts.index.get(stored.node_id)) is not None:
                 hosts.take(row, *(-amount for amount in _taken_by(stored)))
-        self._counted.update(differing)
+        self._counted.update(corrections)
         draft = self._draft
-        tasks = (task for task in differing.values() if task is not None)
+        tasks = (task for task in corrections.values() if task is not None)
         permissions = permissions_of(draft.store)
         isolated = draft.strictness.isolated
         return Scheduler(hosts, tasks, draft.now_unix_ms, permissions, isolated, self._related_tasks)
@@ -163,22 +163,22 @@ class Census:
     def quotas(self, pending: Iterable[Task]) -> Quotas:
         """Returns the quota accounting needed to place these tasks."""
         tenants = [tenant for tenant in self._store.table(Tenant) if tenant.HasField("quota")]
-        bounded = {tenant.meta.name for tenant in tenants}
-        services = {task.service_id: task.meta.tenant for task in pending if task.meta.tenant in bounded}
+        quota_tenants = {tenant.meta.name for tenant in tenants}
+        services = {task.service_id: task.meta.tenant for task in pending if task.meta.tenant in quota_tenants}
         if not services:
             return Quotas(tenants, ())
         for identifier, changed in self._changed.items():
             task = changed or self._table.get(identifier)
-            if task is not None and task.meta.tenant in bounded:
+            if task is not None and task.meta.tenant in quota_tenants:
                 services[task.service_id] = task.meta.tenant
-        besides = self._table.derived(TenantUse).besides(self._table, services)
-        return Quotas(tenants, self.of_services(services), besides)
+        other_use = self._table.derived(TenantUse).besides(self._table, services)
+        return Quotas(tenants, self.of_services(services), other_use)
 
     def _with_draft_changes(self, stored: Iterable[Task], matches: Callable[[Task], bool]) -> list[Task]:
         if not self._changed:
             return list(stored)
-        found = [task for task in stored if task.meta.id not in self._changed]
-        return found + [task for task in self._changed.values() if task is not None and matches(task)]
+        unchanged = [task for task in stored if task.meta.id not in self._changed]
+        return unchanged + [task for task in self._changed.values() if task is not None and matches(task)]
 
     def _related_tasks(self, task: Task) -> Iterator[Related]:
         """Yields the stored tasks that matter to this one, each once per pass."""
@@ -189,30 +189,30 @@ class Census:
         names = (name_in_app(task, affinity.service) for affinity in spec_of(task).placement.affinities)
         ids += [other.meta.id for name in names if (other := self._store.table(Service).unique("name", name))]
         ids += [other.service_id for other in table.grouped(_keeps_away, name_in_app(task, task.service))]
-        found: list[Task] = []
+        related: list[Task] = []
         for service_id in filter(self._is_new, ids):
-            yield from self._ordinary(service_id)
-            found += table.grouped(_unusual, service_id)
+            yield from self._ordinary_tasks(service_id)
+            related += table.grouped(_non_ordinary_key, service_id)
         for port in host_ports(spec_of(task)):
-            found += table.grouped(_ports, port[:2]) if self._is_new(port[:2]) else ()
+            related += table.grouped(_ports, port[:2]) if self._is_new(port[:2]) else ()
         if spec_of(task).resources.devices and self._is_new(_has_devices):
-            found += table.where(_has_devices)
-        for stored_task in found:
+            related += table.where(_has_devices)
+        for stored_task in related:
             if (identifier := stored_task.meta.id) not in self._counted:
                 self._counted.add(identifier)
                 yield stored_task, []
 
-    def _ordinary(self, service_id: str) -> Iterator[Related]:
+    def _ordinary_tasks(self, service_id: str) -> Iterator[Related]:
         rows = self.scheduler.hosts.index
-        told = self._counted
+        counted = self._counted
         for places in self._table.derived(OrdinaryTaskIndex).places.get(service_id, {}).values():
-            ids = [task_id for task_id, (_, node_id) in places.items() if task_id not in told and node_id in rows]
+            ids = [task_id for task_id, (_, node_id) in places.items() if task_id not in counted and node_id in rows]
             if ids and (first := self._table.get(ids[0])) is not None:
                 yield first, [(slot, rows[node_id]) for slot, node_id in map(places.__getitem__, ids[1:])]
 
-    def _is_new(self, question: Hashable) -> bool:
-        new = question not in self._asked
-        self._asked.add(question)
+    def _is_new(self, key: Hashable) -> bool:
+        new = key not in self._loaded_keys
+        self._loaded_keys.add(key)
         return new
 
 
@@ -228,7 +228,7 @@ def _is_ordinary(task: Task) -> bool:
     return assigned(task) and alive(task) and not task.devices and not host_ports(spec_of(task))
 
 
-def _unusual(task: Task) -> tuple[str, ...]:
+def _non_ordinary_key(task: Task) -> tuple[str, ...]:
     return (task.service_id,) if assigned(task) and not _is_ordinary(task) else ()
 
 

@@ -45,8 +45,8 @@ class DeviceInventory:
         """Takes the `offers` of the hosts that have devices."""
         self._rows = {number: _Row(*offer) for number, offer in offers.items()}
         self._held: dict[str, tuple[int, Sequence[objects.AllottedDevice]]] = {}
-        self._possible: dict[tuple[int, RequestsKey], bool] = {}
-        self._now: dict[tuple[int, RequestsKey], tuple[int, list[objects.AllottedDevice] | None]] = {}
+        self._possible_cache: dict[tuple[int, RequestsKey], bool] = {}
+        self._allotment_cache: dict[tuple[int, RequestsKey], tuple[int, list[objects.AllottedDevice] | None]] = {}
 
     @property
     def rows(self) -> Iterable[int]:
@@ -55,25 +55,25 @@ class DeviceInventory:
 
     def hold(self, row: int, task: objects.Task, devices: Sequence[objects.AllottedDevice]) -> None:
         """Records that the task holds these devices."""
-        here = self._rows.setdefault(row, _Row(()))
+        host = self._rows.setdefault(row, _Row(()))
         self._held[task.meta.id] = (row, devices)
-        here.version += 1
+        host.version += 1
         for device in devices:
-            known = here.by_name.get((device.kind, device.name))
+            current_device = host.by_name.get((device.kind, device.name))
             # Its device files may have been renamed since: hold both the old and the current units.
-            for unit in dict.fromkeys([*device.units, *(known.units if known is not None else ())]):
+            for unit in dict.fromkeys([*device.units, *(current_device.units if current_device is not None else ())]):
                 holder = Holder(task.meta.id, task, device.shared)
-                here.holders.setdefault(unit, []).append(holder)
+                host.holders.setdefault(unit, []).append(holder)
 
     def release(self, task_id: str) -> None:
         """Reverses `hold`; does nothing if the task holds no devices."""
         row, _ = self._held.pop(task_id, (-1, ()))
-        here = self._rows.get(row)
-        if here is None:
+        host = self._rows.get(row)
+        if host is None:
             return
-        here.version += 1
-        for unit, holders in list(here.holders.items()):
-            here.holders[unit] = [holder for holder in holders if holder.task_id != task_id]
+        host.version += 1
+        for unit, holders in list(host.holders.items()):
+            host.holders[unit] = [holder for holder in holders if holder.task_id != task_id]
 
     def held_by(self, task_id: str) -> Sequence[objects.AllottedDevice]:
         """Returns the devices that the task holds, whether from this pass or before."""
@@ -81,32 +81,32 @@ class DeviceInventory:
 
     def allot(self, row: int, requests: Requests) -> list[objects.AllottedDevice] | None:
         """Returns the devices that the requests would get there now, or None if some are missing. Reserves nothing."""
-        here = self._rows.get(row)
-        if here is None:
+        host = self._rows.get(row)
+        if host is None:
             return None
         key = (row, key_of(requests))
-        known = self._now.get(key)
-        if known is None or known[0] != here.version:
-            known = self._now[key] = (here.version, _Allotment(here, here.holders).of(requests))
-        return known[1]
+        cached = self._allotment_cache.get(key)
+        if cached is None or cached[0] != host.version:
+            cached = self._allotment_cache[key] = (host.version, _Allotment(host, host.holders).of(requests))
+        return cached[1]
 
     def possible(self, row: int, requests: Requests) -> bool:
         """Returns whether the host could meet the requests if no task held any device."""
-        here = self._rows.get(row)
-        if here is None:
+        host = self._rows.get(row)
+        if host is None:
             return False
         key = (row, key_of(requests))
-        known = self._possible.get(key)
-        if known is None:
-            known = self._possible[key] = _Allotment(here, {}).of(requests) is not None
-        return known
+        cached = self._possible_cache.get(key)
+        if cached is None:
+            cached = self._possible_cache[key] = _Allotment(host, {}).of(requests) is not None
+        return cached
 
     def holders_of(self, row: int, requests: Requests) -> Iterator[tuple[str, list[Holder]]]:
         """Yields the matching devices on that host that are taken, as "kind=name", each with its holders."""
-        here = self._rows[row]
-        allotment = _Allotment(here, here.holders)
+        host = self._rows[row]
+        allotment = _Allotment(host, host.holders)
         for device in allotment.matching(requests):
-            holders = {holder.task_id: holder for unit in device.units for holder in here.holders.get(unit, ())}
+            holders = {holder.task_id: holder for unit in device.units for holder in host.holders.get(unit, ())}
             if holders and not allotment.free(device):
                 yield f"{device.kind}={device.name}", list(holders.values())
 
@@ -118,11 +118,11 @@ def offer_of(node: objects.Node) -> Offer:
 
 def has_devices(node: objects.Node, tasks: Iterable[objects.Task], requests: Requests) -> bool:
     """Returns whether the host can meet the requests while these tasks hold their devices."""
-    stock = DeviceInventory({0: offer_of(node)})
+    inventory = DeviceInventory({0: offer_of(node)})
     for task in tasks:
         if task.devices and not gone(task):
-            stock.hold(0, task, task.devices)
-    return stock.allot(0, requests) is not None
+            inventory.hold(0, task, task.devices)
+    return inventory.allot(0, requests) is not None
 
 
 def key_of(requests: Requests) -> RequestsKey:
@@ -137,8 +137,8 @@ class _Allotment:
     def __init__(self, row: _Row, holders: dict[str, list[Holder]]) -> None:
         self._row = row
         self._holders = holders
-        self._units: set[str] = set()  # that this task has by now
-        self._given: list[objects.HostDevice] = []
+        self._units: set[str] = set()  # the units chosen so far
+        self._chosen: list[objects.HostDevice] = []
 
     def of(self, requests: Requests) -> list[objects.AllottedDevice] | None:
         named = (
@@ -153,7 +153,7 @@ class _Allotment:
             return None
         return [
             objects.AllottedDevice(kind=device.kind, name=device.name, units=device.units, shared=device.shared)
-            for device in self._given
+            for device in self._chosen
         ]
 
     def free(self, device: objects.HostDevice) -> bool:
@@ -168,69 +168,73 @@ class _Allotment:
 
     def matching(self, requests: Requests) -> list[objects.HostDevice]:
         """Returns all devices that match one of the requests, free or not."""
-        found: dict[tuple[str, str], objects.HostDevice] = {}
+        matches: dict[tuple[str, str], objects.HostDevice] = {}
         for request in requests:
             named = [self._row.by_name.get((request.kind, name)) for name in request.names]
-            for device in (
-                [device for device in named if device is not None] if request.names else self._single(request)
-            ):
-                found[(device.kind, device.name)] = device
-        return list(found.values())
+            existing = [device for device in named if device is not None]
+            devices = existing if request.names else self._single_unit_devices(request)
+            for device in devices:
+                matches[(device.kind, device.name)] = device
+        return list(matches.values())
 
-    def _single(self, request: objects.DeviceRequest) -> list[objects.HostDevice]:
+    def _single_unit_devices(self, request: objects.DeviceRequest) -> list[objects.HostDevice]:
         """Returns one single-unit device for each unit that has the requested kind and properties."""
-        wanted = [parsed for text in request.properties if (parsed := parse_property(text)) is not None]
-        found: dict[str, objects.HostDevice] = {}
+        properties = [parsed for text in request.properties if (parsed := parse_property(text)) is not None]
+        devices_by_unit: dict[str, objects.HostDevice] = {}
         for device in self._row.devices:
-            if device.kind == request.kind and len(device.units) == 1 and _has(device, wanted):
-                found.setdefault(device.units[0], device)
-        return list(found.values())
+            if device.kind == request.kind and len(device.units) == 1 and _has_properties(device, properties):
+                devices_by_unit.setdefault(device.units[0], device)
+        return list(devices_by_unit.values())
 
     def _give(self, device: objects.HostDevice | None) -> bool:
         if device is None or not self.free(device) or not self._units.isdisjoint(device.units):
             return False
         self._units.update(device.units)
-        self._given.append(device)
+        self._chosen.append(device)
         return True
 
     def _give_all(self, request: objects.DeviceRequest) -> bool:
-        single = self._single(request)
-        return bool(single) and all(device.units[0] in self._units or self._give(device) for device in single)
+        devices = self._single_unit_devices(request)
+        return bool(devices) and all(device.units[0] in self._units or self._give(device) for device in devices)
 
-    def _give_counted(self, wanted: Sequence[objects.DeviceRequest]) -> bool:
+    def _give_counted(self, requests: Sequence[objects.DeviceRequest]) -> bool:
         """Matches requests to devices by augmenting paths, so none loses a device to one with an alternative."""
-        suiting: list[list[objects.HostDevice]] = []
-        known: dict[int, list[objects.HostDevice]] = {}
-        for request in wanted:
-            if id(request) not in known:
-                left = [
+        candidates: list[list[objects.HostDevice]] = []
+        candidates_by_request: dict[int, list[objects.HostDevice]] = {}
+        for request in requests:
+            if id(request) not in candidates_by_request:
+                free_devices = [
                     device
-                    for device in self._single(request)
+                    for device in self._single_unit_devices(request)
                     if device.units[0] not in self._units and self.free(device)
                 ]
-                known[id(request)] = sorted(left, key=lambda device: len(self._holders.get(device.units[0], ())))
-            suiting.append(known[id(request)])
+                candidates_by_request[id(request)] = sorted(
+                    free_devices, key=lambda device: len(self._holders.get(device.units[0], ()))
+                )
+            candidates.append(candidates_by_request[id(request)])
         chosen: dict[str, tuple[int, objects.HostDevice]] = {}  # by unit
 
-        def seat(number: int, tried: set[str]) -> bool:
-            for device in suiting[number]:
+        def assign(number: int, tried: set[str]) -> bool:
+            for device in candidates[number]:
                 unit = device.units[0]
                 if unit in tried:
                     continue
                 tried.add(unit)
-                if unit not in chosen or seat(chosen[unit][0], tried):
+                if unit not in chosen or assign(chosen[unit][0], tried):
                     chosen[unit] = (number, device)
                     return True
             return False
 
-        if not all(seat(number, set()) for number in range(len(wanted))):
+        if not all(assign(number, set()) for number in range(len(requests))):
             return False
-        order = sorted(chosen.values(), key=lambda choice: (wanted.index(wanted[choice[0]]), _natural_key(choice[1])))
+        order = sorted(
+            chosen.values(), key=lambda choice: (requests.index(requests[choice[0]]), _natural_key(choice[1]))
+        )
         return all(self._give(device) for _, device in order)
 
 
-def _has(device: objects.HostDevice, wanted: Iterable[tuple[str, bool, str]]) -> bool:
-    return all((device.properties.get(key, "") == value) == equal for key, equal, value in wanted)
+def _has_properties(device: objects.HostDevice, properties: Iterable[tuple[str, bool, str]]) -> bool:
+    return all((device.properties.get(key, "") == value) == equal for key, equal, value in properties)
 
 
 def _natural_key(device: objects.HostDevice) -> tuple[str, list[tuple[int, int, str]]]:

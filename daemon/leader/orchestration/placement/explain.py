@@ -32,28 +32,28 @@ HOSTS_SHOWN_MAX = 200  # per task; those with the fewest refusals first
 
 def explain_placement(store: Store, request: why_pb2.WhyRequest, now_unix_ms: int) -> why_pb2.WhyReply:
     """Explains one task, or all wanted tasks of a service, merging equal answers. Raises Refused if there is none."""
-    found = [task for task in lookup.find_tasks(store, request.target) if wanted(task)]
-    store = unfiltered(store)  # the tasks of all tenants take room; the reasons name only those of the task's own
-    found = [store.get(objects.Task, task.meta.id) or task for task in found]
-    found.sort(key=lambda task: (task.app, task.service, task.slot, task.generation))
+    tasks = [task for task in lookup.find_tasks(store, request.target) if wanted(task)]
+    store = unfiltered(store)  # all tenants' tasks take room, but the reasons name only the same tenant's
+    tasks = [store.get(objects.Task, task.meta.id) or task for task in tasks]
+    tasks.sort(key=lambda task: (task.app, task.service, task.slot, task.generation))
     nodes = store.table(objects.Node).by_id()
     draft = Draft(store, now_unix_ms, lambda: "unused")
-    turns = PlacementPass(draft, nodes)
-    found.sort(key=turns.precedences.priority, reverse=True)  # stable
+    placement = PlacementPass(draft, nodes)
+    tasks.sort(key=placement.precedences.priority, reverse=True)  # stable
     reply = why_pb2.WhyReply()
     entries: dict[bytes, why_pb2.WhyTask] = {}
     examined = 0
-    for task in found:
+    for task in tasks:
         if not assigned(task):
             examined += 1
             if examined > PENDING_EXAMINED_MAX:
                 reply.left_out_count += 1
                 continue
-        entry = _entry(draft, turns, task, nodes)
+        entry = _entry(draft, placement, task, nodes)
         key = entry.SerializeToString(deterministic=True)
         entries.setdefault(key, entry).tasks.append(f"{task.app}/{task.meta.name}")
     reply.tasks.extend(entries.values())
-    reply.scaled.extend(_autoscaled_services(store, found))
+    reply.scaled.extend(_autoscaled_services(store, tasks))
     return reply
 
 
@@ -70,7 +70,7 @@ def _autoscaled_services(store: Store, tasks: Iterable[objects.Task]) -> Iterato
 
 
 def _entry(
-    draft: Draft, turns: PlacementPass, task: objects.Task, nodes: Mapping[str, objects.Node]
+    draft: Draft, placement: PlacementPass, task: objects.Task, nodes: Mapping[str, objects.Node]
 ) -> why_pb2.WhyTask:
     entry = why_pb2.WhyTask(state=task.status.state)
     if assigned(task):
@@ -78,7 +78,9 @@ def _entry(
         service = draft.get(objects.Service, task.service_id)
         entry.node = node.meta.name if node is not None else ""
         waits = drain_waits(service, draft.tasks_of(task.service_id), nodes) if service is not None else ()
-        entry.reason = next((why for held, why in waits if held.meta.id == task.meta.id), task.status.message)
+        entry.reason = next(
+            (why for waiting_task, why in waits if waiting_task.meta.id == task.meta.id), task.status.message
+        )
         entry.reason = "; ".join(filter(None, (entry.reason, _may_not_stay(task, nodes))))
         return entry
     if ended(task):
@@ -89,28 +91,28 @@ def _entry(
         entry.reason = "its service is removed"
         return entry
     if task.not_before_unix_ms > draft.now_unix_ms:
-        rest = duration_text(task.not_before_unix_ms - draft.now_unix_ms)
-        entry.reason = f"{task.status.message or 'it waits before the next attempt'} ({rest} more)"
+        remaining = duration_text(task.not_before_unix_ms - draft.now_unix_ms)
+        entry.reason = f"{task.status.message or 'it waits before the next attempt'} ({remaining} more)"
         return entry
-    turns.reserve_ahead(turns.precedences.priority(task))
-    unit = turns.unit_of(task)
+    placement.reserve_ahead(placement.precedences.priority(task))
+    unit = placement.unit_of(task)
     if unit is None:
         return entry
-    attempt = turns.dry_run(unit)
+    attempt = placement.dry_run(unit)
     _describe_attempt(attempt, task, entry)
     entry.reason += _stopped_before(draft, task)
-    begun = started_generations(service, draft.tasks_of(service.meta.id))
-    reason = None if task.generation in begun else dependency_wait(draft, service)
+    started = started_generations(service, draft.tasks_of(service.meta.id))
+    reason = None if task.generation in started else dependency_wait(draft, service)
     candidate = reason if reason is not None else candidate_of(draft, service, task, nodes)
     if not attempt.rooms and not isinstance(candidate, str):
-        _examine(turns.scheduler, candidate, entry)
+        _examine(placement.scheduler, candidate, entry)
     return entry
 
 
 def _may_not_stay(task: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
-    for _, why in misplaced_tasks([task], nodes):
-        tied = "its data is there" if named_volumes(spec_of(task)) else "it moves when another host fits"
-        return f"it may no longer run there: {why}; {tied}"
+    for _, reason in misplaced_tasks([task], nodes):
+        outlook = "its data is there" if named_volumes(spec_of(task)) else "it moves when another host fits"
+        return f"it may no longer run there: {reason}; {outlook}"
     return ""
 
 
@@ -120,9 +122,9 @@ def _describe_attempt(attempt: Attempt, task: objects.Task, entry: why_pb2.WhyTa
     victims = [room for room in attempt.rooms if room.victims]
     if victims:
         hosts = names_text(sorted({room.node.meta.name for room in victims}), "hosts")
-        whom = "it" if len(attempt.rooms) == len(attempt.placed) == 1 else "its group"
+        beneficiary = "it" if len(attempt.rooms) == len(attempt.placed) == 1 else "its group"
         names = names_text(sorted({name for room in victims for name in awaited_task_names(room)}), "tasks")
-        entry.reason = f"the next plan stops {names} on {hosts}, of lower priority, to make room for {whom}"
+        entry.reason = f"the next plan stops {names} on {hosts}, of lower priority, to make room for {beneficiary}"
     elif attempt.reasons:
         entry.reason = attempt.reasons[task.meta.id]
     else:
@@ -132,8 +134,8 @@ def _describe_attempt(attempt: Attempt, task: objects.Task, entry: why_pb2.WhyTa
 
 def _stopped_before(draft: Draft, task: objects.Task) -> str:
     """Returns a clause that names the task that preempted the slot's previous task; empty if none did."""
-    before = [other for other in draft.tasks_of(task.service_id) if other.slot == task.slot and assigned(other)]
-    last = max(before, key=age_key, default=None)
+    earlier_tasks = [other for other in draft.tasks_of(task.service_id) if other.slot == task.slot and assigned(other)]
+    last = max(earlier_tasks, key=age_key, default=None)
     if last is None or not last.HasField("preempted"):
         return ""
     cause = last.preempted
@@ -142,14 +144,14 @@ def _stopped_before(draft: Draft, task: objects.Task) -> str:
 
 def _examine(scheduler: Scheduler, candidate: Candidate, entry: why_pb2.WhyTask) -> None:
     try:
-        found = scheduler.examine(candidate)
+        host_refusals = scheduler.examine(candidate)
     except Refused:
         return  # no host can fit, and the reason already says why
-    found.sort(key=lambda item: len(item[1]))
-    for node, refusals in found[:HOSTS_SHOWN_MAX]:
+    host_refusals.sort(key=lambda item: len(item[1]))
+    for node, refusals in host_refusals[:HOSTS_SHOWN_MAX]:
         host = entry.hosts.add(node=node.meta.name)
         host.against.extend(_format_refusals(node.meta.name, refusals))
-    entry.hosts_left_out_count = max(len(found) - HOSTS_SHOWN_MAX, 0)
+    entry.hosts_left_out_count = max(len(host_refusals) - HOSTS_SHOWN_MAX, 0)
 
 
 def _format_refusals(name: str, refusals: list[Refusal]) -> Iterator[why_pb2.WhyNot]:

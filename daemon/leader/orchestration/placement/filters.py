@@ -57,42 +57,42 @@ class Filter:
 
 def availability_refusals(node: objects.Node) -> tuple[Refusal, ...]:
     """Returns the refusals due to the node itself: its state, availability, conditions and missing features."""
-    found = []
+    refusals = []
     if node.state == objects.NODE_STATE_DOWN:
-        found.append(state_refusal("down", "bring {host} back, or remove it with `fairway host rm {host}`"))
+        refusals.append(state_refusal("down", "bring {host} back, or remove it with `fairway host rm {host}`"))
     elif node.state == objects.NODE_STATE_SILENT:
         verbs = ("is up, but its fairwayd does not respond", "are up, but their fairwayd does not respond")
-        found.append(Refusal("silent", *verbs, "wait for fairwayd on {host}, or start it"))
+        refusals.append(Refusal("silent", *verbs, "wait for fairwayd on {host}, or start it"))
     elif node.state != objects.NODE_STATE_READY:
         verbs = ("has not connected yet", "have not connected yet")
-        found.append(Refusal("unheard", *verbs, "start fairwayd on {host}"))
+        refusals.append(Refusal("unheard", *verbs, "start fairwayd on {host}"))
     elif node.refused_address:
-        found.append(Refusal("moved", *_has("an address that is refused"), "see `fairway doctor`"))
+        refusals.append(Refusal("moved", *_has_verbs("an address that is refused"), "see `fairway doctor`"))
     if node.availability == objects.AVAILABILITY_CORDONED:
-        found.append(state_refusal("cordoned", "`fairway host activate {host}`"))
+        refusals.append(state_refusal("cordoned", "`fairway host activate {host}`"))
     elif node.availability == objects.AVAILABILITY_DRAINING:
-        found.append(state_refusal("draining", "`fairway host activate {host}`"))
+        refusals.append(state_refusal("draining", "`fairway host activate {host}`"))
     for kind in blocking_conditions(node):
         reason, remedy = BLOCKING[kind]
-        found.append(Refusal(kind, *_has(reason), remedy))
+        refusals.append(Refusal(kind, *_has_verbs(reason), remedy))
     missing = node.description.missing_features
     if missing:
         reason = ", ".join(missing)
-        found.append(Refusal(f"lacks {reason}", f"lacks {reason}", f"lack {reason}", f"give {{host}} {reason}"))
-    return tuple(found)
+        refusals.append(Refusal(f"lacks {reason}", f"lacks {reason}", f"lack {reason}", f"give {{host}} {reason}"))
+    return tuple(refusals)
 
 
 def fixed_filters(
-    hosts: Hosts, wanted: Iterable[constraints.Constraint], image: objects.Image, needs: Iterable[str] = ()
+    hosts: Hosts, task_constraints: Iterable[constraints.Constraint], image: objects.Image, needs: Iterable[str] = ()
 ) -> list[Filter]:
     """Returns the filters that stay the same during a pass, except for volumes. Constraints come first: the state of
     a host that they exclude is of no interest. `needs`: required host features (`needs_of`)."""
-    filters = [_constraint_filter(hosts, constraint) for constraint in wanted]
+    filters = [_constraint_filter(hosts, constraint) for constraint in task_constraints]
     column, values = hosts.column("availability", availability_refusals)
     occurring = {refusal for refusals in values for refusal in refusals}
     for refusal in sorted(occurring, key=lambda refusal: (AVAILABILITY_ORDER.get(refusal.kind, 9), refusal.kind)):
-        has = np.array([refusal in refusals for refusals in values], dtype=np.bool_)
-        filters.append(Filter(refusal, has[column]))
+        has_refusal = np.array([refusal in refusals for refusals in values], dtype=np.bool_)
+        filters.append(Filter(refusal, has_refusal[column]))
     for need in needs:
         column, is_missing = hosts.column(f"lacks {need}", partial(_lacks, need))
         if True in is_missing:
@@ -105,9 +105,9 @@ def fixed_filters(
 def pool_filters(hosts: Hosts, tenant: str) -> Iterator[Filter]:
     """Yields filters for the hosts that the tenant may not use."""
     column, reasons = hosts.column(f"pool of {tenant}", partial(host_refusal, tenant=tenant))
-    for number, why in enumerate(reasons):
-        if why:
-            yield Filter(pool_refusal(why), column == number)
+    for number, reason in enumerate(reasons):
+        if reason:
+            yield Filter(pool_refusal(reason), column == number)
 
 
 def listener_filters(hosts: Hosts, ports: Sequence[HostPort]) -> list[Filter]:
@@ -117,7 +117,7 @@ def listener_filters(hosts: Hosts, ports: Sequence[HostPort]) -> list[Filter]:
         column, listening = hosts.column(("listens", port), partial(_listens, port))
         if True in listening:
             reason = f"port {port_text(port)} in use by a program of the host"
-            refusal = Refusal(reason, *_has(reason), f"stop what listens on {port_text(port)} on {{host}}")
+            refusal = Refusal(reason, *_has_verbs(reason), f"stop what listens on {port_text(port)} on {{host}}")
             filters.append(Filter(refusal, column == listening.index(True)))
     return filters
 
@@ -151,20 +151,20 @@ def room_filters(hosts: Hosts, cpu_millis: int, memory_bytes: int, ports: Sequen
         taken[hosts.hosts_with(port)] = True
         reason = f"port {port_text(port)} taken by another task"
         remedy = f"stop the task on {{host}} that publishes {port_text(port)}, or publish another port"
-        yield Filter(Refusal(reason, *_has(reason), remedy, hindrance=PORT_TAKEN), taken, room=True)
+        yield Filter(Refusal(reason, *_has_verbs(reason), remedy, hindrance=PORT_TAKEN), taken, room=True)
     if memory_bytes:
         free = hosts.memory_free_bytes
         reason = f"less than {bytes_text(memory_bytes)} of memory left to reserve"
         remedy = f"have {bytes_text(memory_bytes)} of memory free on {{host}}, or reserve less"
-        yield Filter(Refusal("memory", *_has(reason), remedy), free < memory_bytes, free, room=True)
+        yield Filter(Refusal("memory", *_has_verbs(reason), remedy), free < memory_bytes, free, room=True)
     if cpu_millis:
         free = hosts.cpu_free_millis
         reason = f"less than {cpu_text(cpu_millis)} left to reserve"
         remedy = f"have {cpu_text(cpu_millis)} free on {{host}}, or reserve less"
-        yield Filter(Refusal("cpu", *_has(reason), remedy), free < cpu_millis, free, room=True)
+        yield Filter(Refusal("cpu", *_has_verbs(reason), remedy), free < cpu_millis, free, room=True)
     remedy = "stop tasks on {host}, or add a host"
     full = hosts.addresses_free <= 0
-    yield Filter(Refusal("address", *_has("no address left for another task"), remedy), full, room=True)
+    yield Filter(Refusal("address", *_has_verbs("no address left for another task"), remedy), full, room=True)
 
 
 def explain(hosts: Hosts, filters: Iterable[Filter]) -> tuple[str, Obstacles]:
@@ -172,23 +172,25 @@ def explain(hosts: Hosts, filters: Iterable[Filter]) -> tuple[str, Obstacles]:
     cordoned; 7 hosts have less than ..."), and the obstacles that planners act on."""
     if not hosts.count:
         return "no host fits: the cluster has none", ()
-    left = np.ones(hosts.count, dtype=np.bool_)
+    remaining = np.ones(hosts.count, dtype=np.bool_)
     groups: dict[str, tuple[Refusal, Flags, int | None]] = {}
     for host_filter in filters:
-        here = host_filter.refuses & left
-        if not here.any():
+        refused = host_filter.refuses & remaining
+        if not refused.any():
             continue
-        left &= ~here
-        best = None if host_filter.free is None else max(int(host_filter.free[here].max()), 0)
-        _, before, _ = groups.get(host_filter.refusal.kind, (host_filter.refusal, here, None))
-        groups[host_filter.refusal.kind] = (host_filter.refusal, here | before, best)
+        remaining &= ~refused
+        best = None if host_filter.free is None else max(int(host_filter.free[refused].max()), 0)
+        _, earlier, _ = groups.get(host_filter.refusal.kind, (host_filter.refusal, refused, None))
+        groups[host_filter.refusal.kind] = (host_filter.refusal, refused | earlier, best)
     parts = []
-    for kind, (refusal, here, best) in groups.items():
-        count = int(here.sum())
-        names = hosts.names(here, NAMES_SHOWN_MAX) if count <= NAMES_SHOWN_MAX else [""] * count
+    for kind, (refusal, refused, best) in groups.items():
+        count = int(refused.sum())
+        names = hosts.names(refused, NAMES_SHOWN_MAX) if count <= NAMES_SHOWN_MAX else [""] * count
         verb = refusal.verb_one if count == 1 else refusal.verb_many
-        rest = "" if best is None else f" ({'it has' if count == 1 else 'the most is'} {amount_text(kind, best)})"
-        parts.append((-count, kind, f"{names_text(names, 'hosts', NAMES_SHOWN_MAX)} {verb}{rest}"))
+        amount_suffix = (
+            "" if best is None else f" ({'it has' if count == 1 else 'the most is'} {amount_text(kind, best)})"
+        )
+        parts.append((-count, kind, f"{names_text(names, 'hosts', NAMES_SHOWN_MAX)} {verb}{amount_suffix}"))
     hindrances = {refusal.hindrance for refusal, _, _ in groups.values()} - {objects.HINDRANCE_UNSPECIFIED}
     return f"no host fits: {'; '.join(text for _, _, text in sorted(parts))}", tuple(sorted(hindrances))
 
@@ -199,25 +201,27 @@ def amount_text(kind: str, amount: int) -> str:
 
 
 def _constraint_filter(hosts: Hosts, constraint: constraints.Constraint) -> Filter:
-    why = constraint.refusal()
+    reason = constraint.refusal()
     remedy = "choose other hosts in deploy.placement.constraints"
     if constraint.key.startswith(constraints.LABEL_PREFIX):
         label = constraint.key.removeprefix(constraints.LABEL_PREFIX)
         change = f"{label}={constraint.value}" if constraint.equal else f"{label}-"
         remedy = f"`fairway host label {{host}} {change}`"
-    return Filter(Refusal(why, why, why.replace("does not", "do not", 1), remedy), ~hosts.accepting(constraint))
+    return Filter(
+        Refusal(reason, reason, reason.replace("does not", "do not", 1), remedy), ~hosts.accepting(constraint)
+    )
 
 
-def _architecture_filters(hosts: Hosts, needs: str) -> Iterator[Filter]:
+def _architecture_filters(hosts: Hosts, required: str) -> Iterator[Filter]:
     column, values = hosts.column("architecture", lambda node: node.description.architecture)
-    for number, has in enumerate(values):
-        if has and has != needs:
-            reason = f"the architecture {has} (the image is for {needs})"
-            refusal = Refusal(f"architecture {has}", *_has(reason), f"load an image for {has}")
+    for number, actual in enumerate(values):
+        if actual and actual != required:
+            reason = f"the architecture {actual} (the image is for {required})"
+            refusal = Refusal(f"architecture {actual}", *_has_verbs(reason), f"load an image for {actual}")
             yield Filter(refusal, column == number)
 
 
-def _has(reason: str) -> tuple[str, str]:
+def _has_verbs(reason: str) -> tuple[str, str]:
     return f"has {reason}", f"have {reason}"
 
 
@@ -232,7 +236,7 @@ def _lacks(need: str, node: objects.Node) -> bool:
 
 
 LACKING = {
-    SCTP: Refusal("sctp", *_has("a kernel without SCTP"), "load the kernel module sctp on {host}"),
+    SCTP: Refusal("sctp", *_has_verbs("a kernel without SCTP"), "load the kernel module sctp on {host}"),
     HOST_NETWORK: Refusal(
         "host network",
         "does not let tasks share its network",
@@ -241,14 +245,14 @@ LACKING = {
     ),
     USER_NAMESPACES: Refusal(
         USER_NAMESPACES,
-        *_has("no user namespaces for tasks"),
+        *_has_verbs("no user namespaces for tasks"),
         "give {host} Linux 5.19 or newer and containerd.user_ids_first in its fairwayd.toml; its log says more",
     ),
-    APPARMOR: Refusal(APPARMOR, *_has("a kernel without AppArmor"), "turn AppArmor on in the kernel of {host}"),
+    APPARMOR: Refusal(APPARMOR, *_has_verbs("a kernel without AppArmor"), "turn AppArmor on in the kernel of {host}"),
 }
 
 
-# Why hosts do not take a task for the devices that it asks for: they do not have them, or tasks hold them.
+# Device filters: a host lacks the requested devices, or other tasks hold them.
 
 
 DEVICES_SHOWN_MAX = 4
@@ -266,11 +270,11 @@ def device_filters(hosts: Hosts, requests: Requests, tenant: str) -> Iterator[Fi
     for numbers in by_kind.values():
         of_kind = [requests[number] for number in numbers]
         lacks = _hosts_lacking_devices(hosts, of_kind)
-        yield _filter(of_kind, lacks)
+        yield _missing_device_filter(of_kind, lacks)
         is_missing |= lacks
     if len(by_kind) > 1:  # devices of two kinds may be the same thing
         together = _hosts_lacking_devices(hosts, requests) & ~is_missing
-        yield _filter(requests, together)
+        yield _missing_device_filter(requests, together)
         is_missing |= together
     held = np.zeros(hosts.count, dtype=np.bool_)
     for row in hosts.devices.rows:
@@ -283,7 +287,7 @@ def device_filters(hosts: Hosts, requests: Requests, tenant: str) -> Iterator[Fi
 _REMEDY = "stop a task that uses one, request fewer, or add another to {host}"
 
 
-def _filter(requests: Requests, lacks: Flags) -> Filter:
+def _missing_device_filter(requests: Requests, lacks: Flags) -> Filter:
     reason = f"have {_format_requests(requests)}"
     remedy = "give {host} such a device with a CDI specification (`fairway host show {host}` lists those it has)"
     return Filter(
@@ -304,47 +308,48 @@ def _format_requests(requests: Requests) -> str:
 
 def _with_holders(hosts: Hosts, row: int, requests: Requests, refusal: Refusal, tenant: str) -> Refusal:
     """Returns the refusal extended by which tasks hold the devices on that host, as far as the tenant may know."""
-    found = [
+    descriptions = [
         f"{name} by {names_text([name_for(tenant, holder.task) for holder in holders], 'tasks', HOLDERS_SHOWN_MAX)}"
         for name, holders in hosts.devices.holders_of(row, requests)
     ]
-    more = [f"{len(found) - DEVICES_SHOWN_MAX} more"] if len(found) > DEVICES_SHOWN_MAX else []
-    reason = f"{refusal.verb_one}: {', '.join(found[:DEVICES_SHOWN_MAX] + more)}"
+    more = [f"{len(descriptions) - DEVICES_SHOWN_MAX} more"] if len(descriptions) > DEVICES_SHOWN_MAX else []
+    reason = f"{refusal.verb_one}: {', '.join(descriptions[:DEVICES_SHOWN_MAX] + more)}"
     return replace(refusal, verb_one=reason)
 
 
-# Which hosts lack the runtime that a task asks for by name.
+# Runtime filters.
 
 
 def runtime_filters(hosts: Hosts, container: objects.ContainerSpec) -> Iterator[Filter]:
     """Yields a filter for the hosts that lack the requested runtime, if any do."""
-    wanted = container.isolation.runtime
-    if not wanted:
+    runtime = container.isolation.runtime
+    if not runtime:
         return
-    column, has = hosts.column(f"runtime {wanted}", lambda node: wanted in (node.description.runtimes or (RUNC,)))
-    if False in has:
-        reason = f"no runtime {wanted}"
-        remedy = f"install {wanted} on {{host}}, and name it in containerd.runtimes of its fairwayd.toml"
-        yield Filter(Refusal(reason, f"has {reason}", f"have {reason}", remedy), column == has.index(False))
+    column, values = hosts.column(f"runtime {runtime}", lambda node: runtime in (node.description.runtimes or (RUNC,)))
+    if False in values:
+        reason = f"no runtime {runtime}"
+        remedy = f"install {runtime} on {{host}}, and name it in containerd.runtimes of its fairwayd.toml"
+        yield Filter(Refusal(reason, f"has {reason}", f"have {reason}", remedy), column == values.index(False))
 
 
-# Which hosts do not allow what a task asks of them.
+# Permission filters.
 
 
 def permission_filters(
     hosts: Hosts, task: objects.Task, permissions: Sequence[objects.Permission], isolated: bool
 ) -> Iterator[Filter]:
     """Yields a filter for each permission that the task needs and some host does not grant."""
-    asked = required_access(spec_of(task).container)
-    if not asked:
+    required = required_access(spec_of(task).container)
+    if not required:
         return
     requester = replace(Requester.of(task), scope=TENANT_SCOPE if isolated else ANY_SCOPE)
-    key = (*asked, requester, *(permission.SerializeToString(deterministic=True) for permission in permissions))
-    column, is_missing = hosts.column(key, lambda node: frozenset(denied_on_node(node, asked, requester, permissions)))
-    for access in dict.fromkeys(
-        host_access for refused in is_missing for host_access in asked if host_access in refused
-    ):
-        refuses = np.array([access in refused for refused in is_missing], dtype=np.bool_)[column]
+    key = (*required, requester, *(permission.SerializeToString(deterministic=True) for permission in permissions))
+    column, denied_sets = hosts.column(
+        key, lambda node: frozenset(denied_on_node(node, required, requester, permissions))
+    )
+    ever_denied = dict.fromkeys(access for denied in denied_sets for access in required if access in denied)
+    for access in ever_denied:
+        refuses = np.array([access in denied for denied in denied_sets], dtype=np.bool_)[column]
         reason = f"let it {access.description}"
         remedy = f"`{access.command(requester, '{host}')}`"
         yield Filter(Refusal(reason, f"does not {reason}", f"do not {reason}", remedy), refuses)

@@ -25,11 +25,12 @@ def settle_host_pools(draft: Draft, nodes: dict[str, objects.Node], ids: Set[str
         node = nodes[node_id]
         closed_to = []
         reserved_for = []
-        for tenant, needed in pools:
-            if needed is None or constraints.first_refusal(needed, node) is not None:
+        for tenant, pool_constraints in pools:
+            if pool_constraints is None or constraints.first_refusal(pool_constraints, node) is not None:
                 closed_to.append(tenant.meta.name)
             elif tenant.exclusive_hosts:
                 reserved_for.append(tenant.meta.name)
         if node.closed_to != closed_to or node.reserved_for != reserved_for:
             edited = nodes[node_id] = draft.edit(node)
-            edited.closed_to[:], edited.reserved_for[:] = closed_to, reserved_for
+            edited.closed_to[:] = closed_to
+            edited.reserved_for[:] = reserved_for

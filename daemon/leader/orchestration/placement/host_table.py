@@ -21,7 +21,7 @@ class HostTable:
     def __init__(self, nodes: dict[str, objects.Node], before: HostTable | None = None) -> None:
         self.by_id = nodes
         self._values: dict[Hashable, dict[str, Any]] = {}
-        self._made: dict[Hashable, Any] = {}
+        self._results: dict[Hashable, Any] = {}
         if before is not None:
             self._values = before._values
             before._values = {}
@@ -38,22 +38,22 @@ class HostTable:
     def of(cls, nodes: Iterable[objects.Node]) -> HostTable:
         return cls({node.meta.id: node for node in nodes})
 
-    def values(self, key: Hashable, of: Callable[[objects.Node], V]) -> list[V]:
-        """Returns `of` for each row, cached by `key` and node; the key must cover all else that `of` depends on."""
+    def values(self, key: Hashable, compute: Callable[[objects.Node], V]) -> list[V]:
+        """Returns `compute(node)` for each row, cached by `key` and node. The key must cover its other inputs."""
         if key not in self._values and len(self._values) >= KEPT_MAX:
             self._values.clear()
-        known = self._values.setdefault(key, {})
-        if len(known) < len(self._ids):
-            known.update({node_id: of(self.by_id[node_id]) for node_id in self._ids if node_id not in known})
-        return list(map(known.__getitem__, self._ids))
+        cache = self._values.setdefault(key, {})
+        if len(cache) < len(self._ids):
+            cache.update({node_id: compute(self.by_id[node_id]) for node_id in self._ids if node_id not in cache})
+        return list(map(cache.__getitem__, self._ids))
 
     def once(self, key: Hashable, make: Callable[[], V]) -> V:
         """Returns the result of `make`, cached by key for this table. Do not modify it."""
-        if key not in self._made:
-            if len(self._made) >= KEPT_MAX:
-                self._made.clear()
-            self._made[key] = make()
-        cached: V = self._made[key]
+        if key not in self._results:
+            if len(self._results) >= KEPT_MAX:
+                self._results.clear()
+            self._results[key] = make()
+        cached: V = self._results[key]
         return cached
 
 

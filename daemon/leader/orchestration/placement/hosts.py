@@ -50,7 +50,7 @@ class Hosts:
         self.devices = DeviceInventory(table.once("devices", self._offers))
         self._cpu_divisor = np.maximum(self.cpu_millis, 1)
         self._memory_divisor = np.maximum(self.memory_bytes, 1)
-        self._ports: dict[tuple[str, int], dict[HostPort, Counter[int]]] = {}  # with how often each row has it
+        self._ports: dict[tuple[str, int], dict[HostPort, Counter[int]]] = {}  # counts its uses by row
 
     def zeros(self) -> Numbers:
         return np.zeros(self.count, dtype=np.int64)
@@ -111,16 +111,18 @@ class Hosts:
         """Returns `fullness` for one row."""
         return round(sum(self._reserved_at(host, 0, 0)) * LOAD_PARTS)
 
-    def amounts(self, key: str, of: Callable[[objects.Node], int]) -> Numbers:
+    def amounts(self, key: str, compute: Callable[[objects.Node], int]) -> Numbers:
         """Returns a cached array with one number per host; see `HostTable.values`. Do not modify it."""
-        return self._table.once(key, lambda: self._numbers(self._table.values(key, of)))
+        return self._table.once(key, lambda: self._numbers(self._table.values(key, compute)))
 
-    def column(self, key: Hashable, of: Callable[[objects.Node], V]) -> tuple[Numbers, Sequence[V]]:
+    def column(self, key: Hashable, compute: Callable[[objects.Node], V]) -> tuple[Numbers, Sequence[V]]:
         """Returns a host property encoded as small integers, and the value of each code; see `HostTable.values`."""
 
         def make() -> tuple[Numbers, Sequence[V]]:
             numbers: dict[V, int] = {}
-            column = self._numbers(numbers.setdefault(value, len(numbers)) for value in self._table.values(key, of))
+            column = self._numbers(
+                numbers.setdefault(value, len(numbers)) for value in self._table.values(key, compute)
+            )
             return column, list(numbers)
 
         return self._table.once(key, make)
@@ -194,7 +196,7 @@ class ServiceTasks:
         self._hosts = hosts
         self.log: list[int] = []  # the host of each task, in the order in which they came
         self.by_host = hosts.zeros()
-        self.slots_by_host = hosts.zeros()  # two tasks of a slot, one replacing the other, are one
+        self.slots_by_host = hosts.zeros()  # a task and its replacement count once
         self.failures: Numbers | None = None
         self._by_group: dict[tuple[str, ...], Numbers] = {}
         self._hosts_of_slot: dict[int, list[int]] = {}
@@ -214,15 +216,15 @@ class ServiceTasks:
         if not places:
             return
         hosts = [host for _, host in places]
-        of_new_slots = []
+        new_slot_hosts = []
         for slot, host in places:
             rows = self._hosts_of_slot.setdefault(slot, [])
             if host not in rows:
-                of_new_slots.append(host)
+                new_slot_hosts.append(host)
             rows.append(host)
         self.log += hosts
         np.add.at(self.by_host, hosts, 1)
-        np.add.at(self.slots_by_host, of_new_slots, 1)
+        np.add.at(self.slots_by_host, new_slot_hosts, 1)
         for keys, counts in self._by_group.items():
             np.add.at(counts, self._hosts.groups(keys)[0][hosts], 1)
 
@@ -260,12 +262,12 @@ class ServiceTasks:
 
     def by_group(self, keys: tuple[str, ...]) -> Numbers:
         """Returns the task count of each host group."""
-        known = self._by_group.get(keys)
-        if known is None:
+        counts = self._by_group.get(keys)
+        if counts is None:
             groups, count = self._hosts.groups(keys)
-            known = np.bincount(groups, weights=self.by_host, minlength=count).astype(np.int64)
-            self._by_group[keys] = known
-        return known
+            counts = np.bincount(groups, weights=self.by_host, minlength=count).astype(np.int64)
+            self._by_group[keys] = counts
+        return counts
 
     def has_slot(self, slot: int) -> bool:
         """Returns whether a task of that slot is counted."""
@@ -277,7 +279,7 @@ class ServiceTasks:
         if not rows:
             return self.slots_by_host
         counts = self.slots_by_host.copy()
-        counts[rows] -= 1  # once, where a host is named twice
+        counts[rows] -= 1  # subtracts once even if a host is listed twice
         return counts
 
     def others_by_group(self, slot: int, keys: tuple[str, ...]) -> Numbers:

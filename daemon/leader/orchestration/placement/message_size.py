@@ -16,7 +16,7 @@ from daemon.state.tasks import gone
 from proto import objects_pb2 as objects
 
 LARGE_TASK_BYTES = 64 << 10  # smaller ones are not counted
-LARGE_TASKS_BYTES_MAX = 40 << 20  # of one host, out of the 64 MiB of a message
+LARGE_TASKS_BYTES_MAX = 40 << 20  # the total for one host, out of the 64 MiB of a message
 
 _FULL = Refusal(
     "large tasks",

@@ -18,7 +18,7 @@ from raft.view import unfiltered
 class PendingTask(NamedTuple):
     """Holds a pending task with the fields that a pass reads for thousands of them."""
 
-    age: tuple[int, str]  # sorts them, and differs between any two
+    age: tuple[int, str]  # a unique sort key
     task: Task
     not_before_unix_ms: int
     slot: int
@@ -59,9 +59,9 @@ class Queue:
         for task in self._changed.values():
             if task is not None and pending(task):
                 self._new.setdefault(task.service_id, []).append(PendingTask.of(task))
-        firsts = {service_id: line.rows[0] for service_id, line in self._stored.items()}
-        firsts.update((service_id, line[0]) for service_id, line in self._new.items())
-        self.samples = [first.task for service_id, first in firsts.items() if is_known(service_id)]
+        first_entries = {service_id: entries.rows[0] for service_id, entries in self._stored.items()}
+        first_entries.update((service_id, entries[0]) for service_id, entries in self._new.items())
+        self.samples = [first.task for service_id, first in first_entries.items() if is_known(service_id)]
         self._settled: dict[str, Callable[[PendingTask], bool]] = {}
 
     def pass_over(self, service_id: str, settled: Callable[[PendingTask], bool]) -> None:
@@ -74,27 +74,29 @@ class Queue:
         for task in self.samples:
             levels.setdefault(self._precedences.priority(task), {}).setdefault(task.meta.tenant, []).append(task)
         for priority in sorted(levels, reverse=True):
-            tenants = [self._of_tenant(samples) for samples in levels[priority].values()]
+            tenants = [self._tenant_units(samples) for samples in levels[priority].values()]
             while turn := [(first, rest) for rest in tenants if (first := next(rest, None)) is not None]:
                 turn.sort(key=lambda units: units[0][0].age)
                 tenants = [rest for _, rest in turn]
                 yield from (self._precedences.unit([candidate.task for candidate in first]) for first, _ in turn)
 
-    def _of_tenant(self, samples: list[Task]) -> Iterator[list[PendingTask]]:
+    def _tenant_units(self, samples: list[Task]) -> Iterator[list[PendingTask]]:
         """Yields one tenant's units, oldest first; a group is as old as its oldest task."""
-        alone: list[Iterator[list[PendingTask]]] = []
+        ungrouped: list[Iterator[list[PendingTask]]] = []
         groups: dict[tuple[str, str], list[PendingTask]] = {}
         for task in samples:
             if group := self._precedences.of(task).group:
                 groups.setdefault((task.app, group), []).extend(self._due_tasks(task.service_id))
             else:
-                alone.append([candidate] for candidate in self._due_tasks(task.service_id))
-        return heapq.merge(*alone, sorted(map(sorted, filter(None, groups.values()))))
+                ungrouped.append([candidate] for candidate in self._due_tasks(task.service_id))
+        return heapq.merge(*ungrouped, sorted(map(sorted, filter(None, groups.values()))))
 
     def _due_tasks(self, service_id: str) -> Iterator[PendingTask]:
         stored = self._stored[service_id].rows if service_id in self._stored else ()
-        kept: Iterator[PendingTask] = (candidate for candidate in stored if candidate.age[1] not in self._changed)
-        for candidate in heapq.merge(kept, sorted(self._new[service_id])) if service_id in self._new else kept:
+        unchanged: Iterator[PendingTask] = (candidate for candidate in stored if candidate.age[1] not in self._changed)
+        for candidate in (
+            heapq.merge(unchanged, sorted(self._new[service_id])) if service_id in self._new else unchanged
+        ):
             if candidate.not_before_unix_ms > self._draft.now_unix_ms:
                 self._draft.wake_at(candidate.not_before_unix_ms)
             elif (settled := self._settled.get(service_id)) is None or not settled(candidate):

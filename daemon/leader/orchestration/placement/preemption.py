@@ -26,8 +26,8 @@ from daemon.state.task_spec import spec_of
 from daemon.state.tasks import age_key, assigned, ended, gone, named_volumes, serving, wanted
 from proto import objects_pb2 as objects
 
-HOSTS_EXAMINED_MAX = 50  # that are examined task by task: those with the smallest shortfall
-ENDING = -(1 << 40)  # below every priority
+HOSTS_EXAMINED_MAX = 50  # how many hosts are examined task by task: those with the smallest shortfall
+ENDING = -(1 << 40)  # the priority of tasks that are ending anyway; below every real one
 
 
 @dataclass(frozen=True)
@@ -60,8 +60,8 @@ class Amount(NamedTuple):
     def minus(self, other: Amount) -> Amount:
         return Amount(self[0] - other[0], self[1] - other[1], self[2] - other[2])
 
-    def covers(self, short: Amount) -> bool:
-        return self[0] >= short[0] and self[1] >= short[1] and self[2] >= short[2]
+    def covers(self, shortfall: Amount) -> bool:
+        return self[0] >= shortfall[0] and self[1] >= shortfall[1] and self[2] >= shortfall[2]
 
 
 @dataclass(frozen=True)
@@ -89,7 +89,7 @@ class Preemption:
         spare: Callable[[str], Spare],
     ) -> None:
         self._scheduler = scheduler
-        self._all = tasks
+        self._all_tasks = tasks
         self._precedences = precedences
         self._spare_of = spare
         self._spares: dict[str, Spare] = {}
@@ -116,21 +116,23 @@ class Preemption:
         if precedence.never_preempts or precedence.priority <= self._precedences.lowest:
             return None
         hosts = self._scheduler.hosts
-        asked = spec_of(candidate.task).resources
+        resources = spec_of(candidate.task).resources
         fits = self._scheduler.fits_but_for_room(candidate)
-        fits &= (hosts.cpu_millis >= asked.cpu_reserved_millis) & (hosts.memory_bytes >= asked.memory_reserved_bytes)
+        fits &= (hosts.cpu_millis >= resources.cpu_reserved_millis) & (
+            hosts.memory_bytes >= resources.memory_reserved_bytes
+        )
         if not fits.any():
             return None
-        there = self._occupant_table()
-        for level in [ENDING, *there.levels_below(precedence.priority)]:
-            found = self._best_victims(candidate.task, fits, level)
-            if found is not None:
-                return self._promise(candidate.task, *found)
+        occupants = self._occupant_table()
+        for level in [ENDING, *occupants.levels_below(precedence.priority)]:
+            choice = self._best_victims(candidate.task, fits, level)
+            if choice is not None:
+                return self._promise(candidate.task, *choice)
         return None
 
     def _occupant_table(self) -> _OccupantTable:
         if self._occupants is None:
-            self._occupants = _OccupantTable(self._scheduler, self._all, self._precedences)
+            self._occupants = _OccupantTable(self._scheduler, self._all_tasks, self._precedences)
         return self._occupants
 
     def _best_victims(self, task: objects.Task, fits: Flags, level: int) -> tuple[int, list[Occupant]] | None:
@@ -149,106 +151,112 @@ class Preemption:
         """Returns the hosts where the task fits once all tasks up to that priority are gone, ignoring ports and
         devices. If there are too many, returns those with the smallest shortfall."""
         hosts = self._scheduler.hosts
-        asked = spec_of(task).resources
+        resources = spec_of(task).resources
         cpu, memory, addresses = self._occupant_table().freed(level)
-        cpu_short = asked.cpu_reserved_millis - hosts.cpu_free_millis
-        memory_short = asked.memory_reserved_bytes - hosts.memory_free_bytes
-        if not asked.cpu_reserved_millis:
+        cpu_short = resources.cpu_reserved_millis - hosts.cpu_free_millis
+        memory_short = resources.memory_reserved_bytes - hosts.memory_free_bytes
+        if not resources.cpu_reserved_millis:
             cpu_short = hosts.zeros()
-        if not asked.memory_reserved_bytes:
+        if not resources.memory_reserved_bytes:
             memory_short = hosts.zeros()
         enough = (cpu >= cpu_short) & (memory >= memory_short) & (addresses + hosts.addresses_free > 0)
         rows = np.flatnonzero(fits & enough)
         if len(rows) <= HOSTS_EXAMINED_MAX:
             return rows
-        parts = np.maximum(
+        shortfall_shares = np.maximum(
             cpu_short[rows] / np.maximum(hosts.cpu_millis[rows], 1),
             memory_short[rows] / np.maximum(hosts.memory_bytes[rows], 1),
         )
-        return rows[np.argsort(parts, kind="stable")[:HOSTS_EXAMINED_MAX]]
+        return rows[np.argsort(shortfall_shares, kind="stable")[:HOSTS_EXAMINED_MAX]]
 
     def _pick(self, task: objects.Task, row: int, level: int) -> list[Occupant] | None:
         """Returns the tasks to stop on that host so that the task fits, or None if that cannot make it fit."""
         hosts = self._scheduler.hosts
-        asked = spec_of(task).resources
-        short = Amount(
-            asked.cpu_reserved_millis - hosts.cpu_free_millis.item(row) if asked.cpu_reserved_millis else 0,
-            asked.memory_reserved_bytes - hosts.memory_free_bytes.item(row) if asked.memory_reserved_bytes else 0,
+        resources = spec_of(task).resources
+        shortfall = Amount(
+            resources.cpu_reserved_millis - hosts.cpu_free_millis.item(row) if resources.cpu_reserved_millis else 0,
+            resources.memory_reserved_bytes - hosts.memory_free_bytes.item(row)
+            if resources.memory_reserved_bytes
+            else 0,
             1 - hosts.addresses_free.item(row),
         )
         ending = [occupant for occupant in self._occupant_table().on(row) if self._ends(occupant)]
         others = self._possible_victims(task, row, level)
-        needed = self._holders(task, row, ending, others)
-        if needed is None:
+        port_holder_ids = self._port_holders(task, row, ending, others)
+        if port_holder_ids is None:
             return None
         freed = Amount(0, 0, 0)
         for occupant in [*ending, *others]:
             freed = freed.plus(occupant.amount)
-        if not freed.covers(short):
+        if not freed.covers(shortfall):
             return None
         with _ReleasedDevices(self._scheduler, row, task, [*ending, *others]) as devices:
             if not devices.enough():
                 return None
             victims = []
             for occupant in others:
-                without = freed.minus(occupant.amount)
+                remaining = freed.minus(occupant.amount)
                 if (
-                    occupant.task.meta.id in needed
-                    or not without.covers(short)
+                    occupant.task.meta.id in port_holder_ids
+                    or not remaining.covers(shortfall)
                     or not devices.enough_with(occupant.task)
                 ):
                     victims.append(occupant)
                 else:
-                    freed = without
+                    freed = remaining
         return victims
 
-    def _ends(self, held: Occupant) -> bool:
-        return held.ends or held.task.meta.id in self._victim_ids
+    def _ends(self, occupant: Occupant) -> bool:
+        return occupant.ends or occupant.task.meta.id in self._victim_ids
 
     def _possible_victims(self, task: objects.Task, row: int, level: int) -> list[Occupant]:
         """Returns the possible victims up to that priority, most worth keeping first. Leaves out those beyond a
         disruption budget and those that the task has a required affinity to."""
-        near = {
+        affinity_services = {
             affinity.service
             for affinity in spec_of(task).placement.affinities
             if affinity.required and not affinity.anti
         }
-        found = [
+        candidates = [
             occupant
             for occupant in self._occupant_table().on(row)
             if occupant.priority <= level
             and not self._ends(occupant)
             and not (
-                near
+                affinity_services
                 and (occupant.task.meta.tenant, occupant.task.app) == (task.meta.tenant, task.app)
-                and occupant.task.service in near
+                and occupant.task.service in affinity_services
             )
         ]
-        found.sort(key=self._kept_key)
-        taken: dict[str, int] = {}
-        kept: set[str] = set()
-        for occupant in reversed(found):
+        candidates.sort(key=self._keep_order_key)
+        victim_counts: dict[str, int] = {}
+        protected_ids: set[str] = set()
+        for occupant in reversed(candidates):
             spare = self._spare(occupant.task.service_id)
             if occupant.serving and spare.bound:
-                taken[occupant.task.service_id] = taken.get(occupant.task.service_id, 0) + 1
-                if taken[occupant.task.service_id] > spare.count:
-                    kept.add(occupant.task.meta.id)
-        return [occupant for occupant in found if occupant.task.meta.id not in kept] if kept else found
+                victim_counts[occupant.task.service_id] = victim_counts.get(occupant.task.service_id, 0) + 1
+                if victim_counts[occupant.task.service_id] > spare.count:
+                    protected_ids.add(occupant.task.meta.id)
+        return (
+            [occupant for occupant in candidates if occupant.task.meta.id not in protected_ids]
+            if protected_ids
+            else candidates
+        )
 
-    def _holders(
+    def _port_holders(
         self, task: objects.Task, row: int, ending: Sequence[Occupant], others: Sequence[Occupant]
     ) -> set[str] | None:
         """Returns the ids of those of `others` whose ports the task needs, or None if some other task holds one."""
-        needed: set[str] = set()
+        holder_ids: set[str] = set()
         for port in self._scheduler.ports_of(task):
-            held = sum(self._clashes(occupant.task, port) for occupant in ending if not ended(occupant.task))
+            freed_count = sum(self._clashes(occupant.task, port) for occupant in ending if not ended(occupant.task))
             for other in others:
                 if count := self._clashes(other.task, port):
-                    held += count
-                    needed.add(other.task.meta.id)
-            if held < self._scheduler.hosts.count_port(row, port):
+                    freed_count += count
+                    holder_ids.add(other.task.meta.id)
+            if freed_count < self._scheduler.hosts.count_port(row, port):
                 return None
-        return needed
+        return holder_ids
 
     def _clashes(self, task: objects.Task, port: HostPort) -> int:
         return sum(clash(port, taken) for taken in self._scheduler.ports_of(task))
@@ -268,11 +276,19 @@ class Preemption:
             sum(victim.serving for victim in victims),
         )
 
-    def _kept_key(self, held: Occupant) -> tuple[object, ...]:
+    def _keep_order_key(self, occupant: Occupant) -> tuple[object, ...]:
         """Returns a key that sorts the tasks most worth keeping first."""
-        last = held.serving and self._spare(held.task.service_id).count <= 0
-        cpu_millis, memory_bytes, _ = held.amount
-        return (-held.priority, not held.costly, not last, not held.serving, memory_bytes, cpu_millis, held.age)
+        is_last_ready = occupant.serving and self._spare(occupant.task.service_id).count <= 0
+        cpu_millis, memory_bytes, _ = occupant.amount
+        return (
+            -occupant.priority,
+            not occupant.costly,
+            not is_last_ready,
+            not occupant.serving,
+            memory_bytes,
+            cpu_millis,
+            occupant.age,
+        )
 
     def _promise(self, task: objects.Task, row: int, victims: list[Occupant]) -> PreemptionPlan:
         for victim in victims:
@@ -284,58 +300,58 @@ class Preemption:
         with _ReleasedDevices(self._scheduler, row, task, ending):
             self._scheduler.promise(row, task)
         stopped = [victim.task for victim in victims]
-        before = [occupant.task for occupant in ending if all(occupant is not victim for victim in victims)]
+        already_ending = [occupant.task for occupant in ending if all(occupant is not victim for victim in victims)]
         if victims:  # what else ends there may be for others
-            before = [other for other in before if other.preempted.task_id == task.meta.id]
-        return PreemptionPlan(task, self._scheduler.hosts.nodes[row], stopped, before)
+            already_ending = [other for other in already_ending if other.preempted.task_id == task.meta.id]
+        return PreemptionPlan(task, self._scheduler.hosts.nodes[row], stopped, already_ending)
 
     def _spare(self, service_id: str) -> Spare:
-        known = self._spares.get(service_id)
-        if known is None:
-            known = self._spares[service_id] = self._spare_of(service_id)
-        return known
+        spare = self._spares.get(service_id)
+        if spare is None:
+            spare = self._spares[service_id] = self._spare_of(service_id)
+        return spare
 
     def _take_spare(self, task: objects.Task, count: int) -> None:
         if serving(task):
-            known = self._spare(task.service_id)
-            self._spares[task.service_id] = Spare(known.count - count, known.bound)
+            spare = self._spare(task.service_id)
+            self._spares[task.service_id] = Spare(spare.count - count, spare.bound)
 
 
 class _ReleasedDevices:
     """Releases the devices of these tasks for the length of a `with` block; `enough_with` may return some earlier."""
 
     def __init__(self, scheduler: Scheduler, row: int, task: objects.Task, tasks: Sequence[Occupant]) -> None:
-        self._stock = scheduler.hosts.devices
+        self._inventory = scheduler.hosts.devices
         self._row = row
-        self._asked = spec_of(task).resources.devices
-        self._tasks = [occupant.task for occupant in tasks] if self._asked else ()
-        self._held: dict[str, Sequence[objects.AllottedDevice]] = {}
+        self._requests = spec_of(task).resources.devices
+        self._tasks = [occupant.task for occupant in tasks] if self._requests else ()
+        self._released: dict[str, Sequence[objects.AllottedDevice]] = {}
 
     def __enter__(self) -> _ReleasedDevices:
         for task in self._tasks:
-            if devices := self._stock.held_by(task.meta.id):
-                self._held[task.meta.id] = devices
-                self._stock.release(task.meta.id)
+            if devices := self._inventory.held_by(task.meta.id):
+                self._released[task.meta.id] = devices
+                self._inventory.release(task.meta.id)
         return self
 
     def __exit__(self, *_: object) -> None:
         for task in self._tasks:
-            if task.meta.id in self._held:
-                self._stock.hold(self._row, task, self._held.pop(task.meta.id))
+            if task.meta.id in self._released:
+                self._inventory.hold(self._row, task, self._released.pop(task.meta.id))
 
     def enough(self) -> bool:
         """Returns whether the task would get all the devices that it requests."""
-        return not self._asked or self._stock.allot(self._row, self._asked) is not None
+        return not self._requests or self._inventory.allot(self._row, self._requests) is not None
 
     def enough_with(self, task: objects.Task) -> bool:
         """Returns whether the devices still suffice if `task` keeps its own, and if so gives them back to it."""
-        if task.meta.id not in self._held:
+        if task.meta.id not in self._released:
             return True
-        self._stock.hold(self._row, task, self._held[task.meta.id])
+        self._inventory.hold(self._row, task, self._released[task.meta.id])
         if self.enough():
-            del self._held[task.meta.id]
+            del self._released[task.meta.id]
             return True
-        self._stock.release(task.meta.id)
+        self._inventory.release(task.meta.id)
         return False
 
 
@@ -347,7 +363,7 @@ class _OccupantTable:
         self._count = hosts.count
         self._precedences = precedences
         self._tasks: dict[int, list[objects.Task]] = {}
-        self._held: dict[int, list[Occupant]] = {}
+        self._occupants: dict[int, list[Occupant]] = {}
         self._rows: dict[str, int] = {}
         columns: list[tuple[int, int, int, int]] = []
         for task in tasks:
@@ -362,10 +378,10 @@ class _OccupantTable:
         self._host, self._cpu, self._memory, self._priority = (table[:, number].copy() for number in range(4))
 
     def on(self, host: int) -> Sequence[Occupant]:
-        known = self._held.get(host)
-        if known is None:
-            known = self._held[host] = [self._occupant_of(task) for task in self._tasks.get(host, ())]
-        return known
+        occupants = self._occupants.get(host)
+        if occupants is None:
+            occupants = self._occupants[host] = [self._occupant_of(task) for task in self._tasks.get(host, ())]
+        return occupants
 
     def set_priority(self, task: objects.Task, priority: int) -> None:
         self._priority[self._rows[task.meta.id]] = priority
@@ -380,17 +396,17 @@ class _OccupantTable:
         rows = self._host[chosen]
 
         def total(weights: Numbers) -> Numbers:
-            found = np.zeros(self._count, dtype=np.int64)
-            np.add.at(found, rows, weights)
-            return found
+            sums = np.zeros(self._count, dtype=np.int64)
+            np.add.at(sums, rows, weights)
+            return sums
 
         return total(self._cpu[chosen]), total(self._memory[chosen]), total(np.ones_like(rows))
 
     def _occupant_of(self, task: objects.Task) -> Occupant:
         precedence = self._precedences.of(task)
         spec = spec_of(task)
-        tied = named_volumes(spec) or spec.HasField("stateful") or is_global(spec) or is_companion(spec)
-        costly = precedence.group or tied
+        is_pinned = named_volumes(spec) or spec.HasField("stateful") or is_global(spec) or is_companion(spec)
+        costly = precedence.group or is_pinned
         return Occupant(
             task, precedence.priority, _freed_amount(task), _ends(task), serving(task), bool(costly), age_key(task)
         )

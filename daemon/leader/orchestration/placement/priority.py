@@ -35,24 +35,24 @@ class Precedences:
     ) -> None:
         self._ceilings = {tenant.meta.name: tenant.priority_max for tenant in tenants if tenant.isolated}
         self._find = find
-        self._known: dict[str, objects.Precedence] = {}
+        self._cache: dict[str, objects.Precedence] = {}
         self._services = services
         self._lowest: int | None = None
 
     def of(self, task: objects.Task) -> objects.Precedence:
-        known = self._known.get(task.service_id)
-        if known is None:
+        precedence = self._cache.get(task.service_id)
+        if precedence is None:
             service = self._find(task.service_id)
-            known = self._known[task.service_id] = self.of_service(service) if service is not None else NONE
-        return known
+            precedence = self._cache[task.service_id] = self.of_service(service) if service is not None else NONE
+        return precedence
 
     def of_service(self, service: objects.Service) -> objects.Precedence:
         """Returns the service's precedence, capped at its tenant's ceiling; a lowered ceiling applies at once."""
-        asked = service.spec.precedence
-        ceiling = self._ceilings.get(service.meta.tenant, asked.priority)
-        if asked.priority <= ceiling:
-            return asked
-        return objects.Precedence(priority=ceiling, never_preempts=asked.never_preempts, group=asked.group)
+        requested = service.spec.precedence
+        ceiling = self._ceilings.get(service.meta.tenant, requested.priority)
+        if requested.priority <= ceiling:
+            return requested
+        return objects.Precedence(priority=ceiling, never_preempts=requested.never_preempts, group=requested.group)
 
     def priority(self, task: objects.Task) -> int:
         return self.of(task).priority

@@ -41,14 +41,14 @@ from proto import objects_pb2 as objects
 from spec.formatting import names_text
 from spec.placement import GROUP_TASKS_MAX
 
-STARTING_A_HOST_MAX = 50  # however many hosts are lost at once, those that are left are not overrun
-STARTING_SHARE_MIN = 0.1  # of that, which a tenant gets however many tasks the others are starting
+STARTING_A_HOST_MAX = 50  # starting tasks per host, so that losing many hosts does not overrun the rest
+STARTING_SHARE_MIN = 0.1  # a tenant's share of that limit, however many tasks the others are starting
 STARTING_MS_MAX = 60_000  # a task that takes longer no longer counts as starting
-TURN_MS = 1_000
-VICTIMS_PER_PASS_MAX = 64  # beyond, no further unit preempts in this plan
-UNITS_AHEAD_MAX = 200  # that `why` simulates ahead of the task that it explains
-PASS_WEIGHT_MAX = 400  # the unit is a new reason for a task, some 30 µs
-TASK_WEIGHT = 4  # of one that is placed
+TURN_MS = 1_000  # the retry delay for tasks that wait because of that limit
+VICTIMS_PER_PASS_MAX = 64  # after this many victims, no further unit preempts in this pass
+UNITS_AHEAD_MAX = 200  # how many units `fairway why` simulates ahead of the task that it explains
+PASS_WEIGHT_MAX = 400  # the work limit of a pass; storing one task's pending reason weighs 1, about 30 µs
+TASK_WEIGHT = 4  # the weight of placing a task
 HOSTS_PER_WEIGHT = 200  # all hosts are ranked once for each service
 _NOT_YET = f"waits for its turn: {STARTING_A_HOST_MAX} tasks are already starting on each host"
 
@@ -59,24 +59,24 @@ def place_pending(draft: Draft, nodes: Mapping[str, objects.Node]) -> bool:
     tasks."""
     if draft.full:
         return False
-    turns = PlacementPass(draft, nodes)
-    if turns.first is None:
+    placement_pass = PlacementPass(draft, nodes)
+    if placement_pass.first is None:
         return False
-    starts = _StartLimiter(draft, turns)
+    limiter = _StartLimiter(draft, placement_pass)
     weight = 0
     service_ids = set()
-    for unit in turns.in_turn():
+    for unit in placement_pass.in_turn():
         if weight >= PASS_WEIGHT_MAX:
             return True
         if draft.full or (len(unit.tasks) > 1 and not draft.has_room(_size_bytes(unit))):
             draft.wake_at(draft.now_unix_ms)
             break
         first = unit.tasks[0]
-        before = turns.mark()
-        unit_weight = draft.isolate(first.service_id, _place_unit, draft, turns, starts, unit)
+        checkpoint = placement_pass.mark()
+        unit_weight = draft.isolate(first.service_id, _place_unit, draft, placement_pass, limiter, unit)
         if unit_weight is None:
-            turns.undo(before)
-            turns.queue.pass_over(first.service_id, lambda _: True)
+            placement_pass.undo(checkpoint)
+            placement_pass.queue.pass_over(first.service_id, lambda _: True)
         elif unit_weight:
             weight += unit_weight
             weight += 0 if first.service_id in service_ids else TASK_WEIGHT + len(nodes) // HOSTS_PER_WEIGHT
@@ -84,27 +84,31 @@ def place_pending(draft: Draft, nodes: Mapping[str, objects.Node]) -> bool:
     return False
 
 
-def _place_unit(draft: Draft, turns: PlacementPass, starts: _StartLimiter, unit: Unit) -> int:
-    """Returns the weight of the changes."""
+def _place_unit(draft: Draft, placement_pass: PlacementPass, limiter: _StartLimiter, unit: Unit) -> int:
+    """Tries to place a unit, writes the outcome to the draft, and returns the weight of the changes."""
     first = unit.tasks[0]
-    if starts.allow(first.meta.tenant):
-        found = turns.attempt(unit)
-        turns.skip_refused(first)
+    if limiter.allow(first.meta.tenant):
+        outcome = placement_pass.attempt(unit)
+        placement_pass.skip_refused(first)
     else:
         draft.wake_at(draft.now_unix_ms + TURN_MS)
-        found = Attempt(reasons=_reasons(unit, first, _NOT_YET))
-        turns.queue.pass_over(first.service_id, lambda candidate: candidate.reason == (_NOT_YET, ()))
-    starts.count(first.meta.tenant, len(found.placed))
-    return len(unit.tasks) * (TASK_WEIGHT if found.placed else 1) if found.into(draft, turns.precedences) else 0
+        outcome = Attempt(reasons=_reasons(unit, first, _NOT_YET))
+        placement_pass.queue.pass_over(first.service_id, lambda candidate: candidate.reason == (_NOT_YET, ()))
+    limiter.count(first.meta.tenant, len(outcome.placed))
+    return (
+        len(unit.tasks) * (TASK_WEIGHT if outcome.placed else 1)
+        if outcome.into(draft, placement_pass.precedences)
+        else 0
+    )
 
 
 class _StartLimiter:
     """Limits how many tasks are starting, by tenant. Stored tasks are counted only when the limit is near."""
 
-    def __init__(self, draft: Draft, turns: PlacementPass) -> None:
+    def __init__(self, draft: Draft, placement_pass: PlacementPass) -> None:
         self._draft = draft
-        self._max = STARTING_A_HOST_MAX * int(turns.scheduler.hosts.amounts("takes tasks", takes_tasks).sum())
-        self._uncounted = turns.census.where(_is_starting)
+        self._max = STARTING_A_HOST_MAX * int(placement_pass.scheduler.hosts.amounts("takes tasks", takes_tasks).sum())
+        self._uncounted = placement_pass.census.where(_is_starting)
         self._counts: Counter[str] = Counter()
 
     def allow(self, tenant: str) -> bool:
@@ -131,7 +135,7 @@ class Attempt:
 
     def into(self, draft: Draft, precedences: Precedences) -> bool:
         """Writes the outcome to the draft. Returns whether that changed anything."""
-        changes = not (self.rooms or self.reasons) or any(room.victims for room in self.rooms)
+        has_changes = not (self.rooms or self.reasons) or any(room.victims for room in self.rooms)
         for room in self.rooms:
             for victim in room.victims:
                 _preempt(draft, victim, room.task, precedences)
@@ -145,8 +149,8 @@ class Attempt:
             status = draft.edit(task).status
             status.message = reason
             status.hindrances[:] = self.hindrances
-            changes = True
-        return changes
+            has_changes = True
+        return has_changes
 
 
 class PlacementPass:
@@ -162,11 +166,12 @@ class PlacementPass:
         self.first = next(self._units, None)
         self._quotas = self.census.quotas(self.queue.samples if self.first is not None else ())
         self._passed_over: dict[str, tuple[object, ...]] = {}  # by service: the version and the reason
-        self._held: dict[str, tuple[str | None, frozenset[int]]] = {}  # by service: why, and versions that have begun
+        # By service: why it waits for a dependency, and the generations that have started.
+        self._dependency_waits: dict[str, tuple[str | None, frozenset[int]]] = {}
         # By service version: the `mark` at which a task was refused, and why. Valid for all until the next placement.
         self._refused: dict[tuple[str, int, str, str], tuple[tuple[int, int, int], str, Obstacles]] = {}
         self._ahead = 0  # units that `reserve_ahead` has counted
-        self._nowhere: set[tuple[object, ...]] = set()  # shapes that preemption cannot help in this pass
+        self._hopeless_shapes: set[tuple[object, ...]] = set()  # shapes that preemption cannot help in this pass
 
     def in_turn(self) -> Iterator[Unit]:
         """Yields the units in order. Call it only once, and instead of `units`."""
@@ -182,14 +187,14 @@ class PlacementPass:
 
     @cached_property
     def _preemption(self) -> Preemption:
-        return Preemption(self.scheduler, self._in_the_way(), self.precedences, self._spare)
+        return Preemption(self.scheduler, self._preemption_candidates(), self.precedences, self._spare)
 
     def _one_of_each_priority(self) -> Iterator[objects.Service]:
         table = self._draft.store.table(objects.Service)
         for key in table.group_keys(_priority):
             yield table.grouped(_priority, key)[0]
 
-    def _in_the_way(self) -> Iterator[objects.Task]:
+    def _preemption_candidates(self) -> Iterator[objects.Task]:
         """Yields the tasks that are ending anyway, and those of lower priority than the first unit."""
         assert self.first is not None
         table = self._draft.store.table(objects.Service)
@@ -205,53 +210,53 @@ class PlacementPass:
 
     def attempt(self, unit: Unit) -> Attempt:
         """Tries to place the unit and reserves its resources; reserves nothing unless the whole unit fits."""
-        before = self.mark()
+        checkpoint = self.mark()
         first = unit.tasks[0]
         key = (first.service_id, first.generation, first.image_digest, first.zone)
-        plain = not unit.precedence.group and begins_afresh(self._draft, first)
-        if plain and (known := self._refused.get(key)) is not None and known[0] == before:
-            return Attempt(reasons={first.meta.id: known[1]}, hindrances=known[2])
+        is_cacheable = not unit.precedence.group and begins_afresh(self._draft, first)
+        if is_cacheable and (cached := self._refused.get(key)) is not None and cached[0] == checkpoint:
+            return Attempt(reasons={first.meta.id: cached[1]}, hindrances=cached[2])
         may_preempt = self._preemption.victim_count < VICTIMS_PER_PASS_MAX
-        found = Attempt()
+        outcome = Attempt()
         failed = unit.tasks[0]
         reason = _too_large(unit)
         if not reason:
             for task in unit.tasks:
                 failed = task
-                reason = self._step(task, found, len(unit.tasks) == 1, may_preempt)
+                reason = self._step(task, outcome, len(unit.tasks) == 1, may_preempt)
                 if reason:
                     break
-        if reason and plain and ignores_slots(spec_of(first)):
-            self._refused[key] = (before, reason, found.hindrances)
-        if not reason and not found.rooms:
-            failed, reason = self._lease(found)
+        if reason and is_cacheable and ignores_slots(spec_of(first)):
+            self._refused[key] = (checkpoint, reason, outcome.hindrances)
+        if not reason and not outcome.rooms:
+            failed, reason = self._lease(outcome)
         if reason:
-            self.undo(before)
+            self.undo(checkpoint)
             if not may_preempt:
                 self._draft.wake_at(self._draft.now_unix_ms)
-            return Attempt(reasons=_reasons(unit, failed, reason), hindrances=found.hindrances)
-        for room in found.rooms:
+            return Attempt(reasons=_reasons(unit, failed, reason), hindrances=outcome.hindrances)
+        for room in outcome.rooms:
             failed = room.task
-            reason = _waits(room)
-            found.reasons.update(_reasons(unit, failed, reason))
-        for room in found.rooms:
-            found.reasons[room.task.meta.id] = _waits(room)
-        return found
+            reason = _wait_reason(room)
+            outcome.reasons.update(_reasons(unit, failed, reason))
+        for room in outcome.rooms:
+            outcome.reasons[room.task.meta.id] = _wait_reason(room)
+        return outcome
 
     def skip_refused(self, task: objects.Task) -> None:
         """If the task's version was just refused, skips its remaining tasks that already show that reason."""
         service_id = task.service_id
         version = (task.generation, task.image_digest, task.zone)
-        known = self._refused.get((service_id, *version))
-        if known is None or known[0] != self.mark() or self._passed_over.get(service_id) == (version, known[1:]):
+        cached = self._refused.get((service_id, *version))
+        if cached is None or cached[0] != self.mark() or self._passed_over.get(service_id) == (version, cached[1:]):
             return
-        self._passed_over[service_id] = version, known[1:]
-        reason = known[1], tuple(known[2])
-        held = self.census.slots_on_hosts(service_id)
+        self._passed_over[service_id] = version, cached[1:]
+        reason = cached[1], tuple(cached[2])
+        occupied_slots = self.census.slots_on_hosts(service_id)
         self.queue.pass_over(
             service_id,
             lambda candidate: (
-                candidate.version == version and candidate.reason == reason and candidate.slot not in held
+                candidate.version == version and candidate.reason == reason and candidate.slot not in occupied_slots
             ),
         )
 
@@ -270,53 +275,53 @@ class PlacementPass:
 
     def dry_run(self, unit: Unit) -> Attempt:
         """Returns what `attempt` would, but reserves nothing."""
-        before = self.mark()
-        found = self.attempt(unit)
-        self.undo(before)
-        return found
+        checkpoint = self.mark()
+        outcome = self.attempt(unit)
+        self.undo(checkpoint)
+        return outcome
 
     def mark(self) -> tuple[int, int, int]:
         return self.scheduler.placed_count, self._preemption.victim_count, self._quotas.taken_count
 
-    def undo(self, before: tuple[int, int, int]) -> None:
-        placed_count, victim_count, taken_count = before
+    def undo(self, checkpoint: tuple[int, int, int]) -> None:
+        placed_count, victim_count, taken_count = checkpoint
         self.scheduler.undo(placed_count)
         self._preemption.undo(victim_count)
         self._quotas.undo(taken_count)
 
-    def _step(self, task: objects.Task, found: Attempt, alone: bool, may_preempt: bool) -> str:
+    def _step(self, task: objects.Task, outcome: Attempt, alone: bool, may_preempt: bool) -> str:
         """Places one task of a unit or makes room for it. Returns why it could not; empty on success."""
         service = self._service(task.service_id)
         if service is None:
             return "its service is removed"
-        if service.meta.id not in self._held:
-            held = dependency_wait(self._draft, service)
-            tasks = self._draft.tasks_of(service.meta.id) if held is not None else ()
-            self._held[service.meta.id] = held, started_generations(service, tasks)
-        held, begun = self._held[service.meta.id]
-        held = None if task.generation in begun else held
-        candidate = held if held is not None else candidate_of(self._draft, service, task, self._nodes)
+        if service.meta.id not in self._dependency_waits:
+            wait_reason = dependency_wait(self._draft, service)
+            tasks = self._draft.tasks_of(service.meta.id) if wait_reason is not None else ()
+            self._dependency_waits[service.meta.id] = wait_reason, started_generations(service, tasks)
+        wait_reason, started = self._dependency_waits[service.meta.id]
+        wait_reason = None if task.generation in started else wait_reason
+        candidate = wait_reason if wait_reason is not None else candidate_of(self._draft, service, task, self._nodes)
         if isinstance(candidate, str):
             return candidate
-        candidate = _with_volumes_of(candidate, found)
-        if over := self._quotas.refusal(task):
-            return over
+        candidate = _with_volumes_of(candidate, outcome)
+        if quota_problem := self._quotas.refusal(task):
+            return quota_problem
         placement = self._place(candidate)
         if placement.node is not None:
             self._quotas.take(task)
-            found.placed.append((candidate, placement.node, objects.Lease(), ""))
+            outcome.placed.append((candidate, placement.node, objects.Lease(), ""))
             return ""
         key = _shape(candidate)
-        if may_preempt and not is_move(task) and key not in self._nowhere:
+        if may_preempt and not is_move(task) and key not in self._hopeless_shapes:
             room = self._preemption.make_room(candidate)
             if room is not None:
                 self._quotas.take(task)
-                found.placed.append((candidate, room.node, objects.Lease(), ""))
-                found.rooms.append(room)
+                outcome.placed.append((candidate, room.node, objects.Lease(), ""))
+                outcome.rooms.append(room)
                 return ""
-            if alone:  # else there may be more when the rest of its group has given back what it took
-                self._nowhere.add(key)
-        found.hindrances = placement.hindrances
+            if alone:  # in a group, there may be room once the other members release theirs
+                self._hopeless_shapes.add(key)
+        outcome.hindrances = placement.hindrances
         return placement.reason
 
     def _place(self, candidate: Candidate) -> Placement:
@@ -327,10 +332,10 @@ class PlacementPass:
                 return at_home
         return self.scheduler.place(candidate)
 
-    def _lease(self, found: Attempt) -> tuple[objects.Task, str]:
+    def _lease(self, outcome: Attempt) -> tuple[objects.Task, str]:
         """Gets addresses, devices and pool space for the unit before any assignment. Returns what failed and why."""
         volumes: dict[str, list[objects.Volume]] = {}  # by node id
-        for number, (candidate, node, _, _) in enumerate(found.placed):
+        for number, (candidate, node, _, _) in enumerate(outcome.placed):
             if new := unplaced_volumes(candidate.volumes):
                 volumes[node.meta.id] = [*volumes.get(node.meta.id, ()), *new]
                 if refusal := self._draft.pools.refusal(node, volumes[node.meta.id]):
@@ -341,8 +346,8 @@ class PlacementPass:
                 lease, address = self._draft.leases.task_address(node, candidate.task.meta.id)
             except Refused as refused:
                 return candidate.task, refused.message
-            found.placed[number] = (candidate, node, lease, address)
-            found.devices[candidate.task.meta.id] = devices
+            outcome.placed[number] = (candidate, node, lease, address)
+            outcome.devices[candidate.task.meta.id] = devices
         return objects.Task(), ""
 
     def _spare(self, service_id: str) -> Spare:
@@ -376,14 +381,14 @@ def _is_ending(task: objects.Task) -> bool:
 
 def _preempt(draft: Draft, victim: objects.Task, task: objects.Task, precedences: Precedences) -> None:
     priority = precedences.priority(task)
-    own = precedences.priority(victim)
+    victim_priority = precedences.priority(victim)
     name = name_for(victim.meta.tenant, task)
-    stop_task(draft, victim, f"makes room for {name}, whose priority is {priority}; its own is {own}")
+    stop_task(draft, victim, f"makes room for {name}, whose priority is {priority}; its own is {victim_priority}")
     edited = draft.edit(victim)
     edited.preempted.task_id = task.meta.id
     edited.preempted.task = name
     edited.preempted.priority = priority
-    edited.preempted.own_priority = own
+    edited.preempted.own_priority = victim_priority
 
 
 def _too_large(unit: Unit) -> str:
@@ -412,29 +417,29 @@ def _reasons(unit: Unit, failed: objects.Task, reason: str) -> dict[str, str]:
 
 def awaited_task_names(room: PreemptionPlan) -> list[str]:
     """Returns the names of the tasks whose end makes that room."""
-    for_it = [task for task in room.ending if task.preempted.task_id == room.task.meta.id]
-    return sorted(name_for(room.task.meta.tenant, task) for task in [*room.victims, *(for_it or room.ending)])
+    preempted = [task for task in room.ending if task.preempted.task_id == room.task.meta.id]
+    return sorted(name_for(room.task.meta.tenant, task) for task in [*room.victims, *(preempted or room.ending)])
 
 
-def _waits(room: PreemptionPlan) -> str:
+def _wait_reason(room: PreemptionPlan) -> str:
     names = awaited_task_names(room)
     verb = "has" if len(names) == 1 else "have"
     return f"waits until {names_text(names, 'tasks')} on {room.node.meta.name} {verb} ended, which makes room for it"
 
 
-def _with_volumes_of(candidate: Candidate, found: Attempt) -> Candidate:
+def _with_volumes_of(candidate: Candidate, outcome: Attempt) -> Candidate:
     """Returns the candidate with its volumes bound to the hosts where earlier tasks of its unit will create them."""
-    where = {
+    hosts_by_volume = {
         volume.meta.id: node.meta.id
-        for other, node, _, _ in (found.placed if candidate.volumes else ())
+        for other, node, _, _ in (outcome.placed if candidate.volumes else ())
         for volume in other.volumes
     }
-    if not where:
+    if not hosts_by_volume:
         return candidate
     volumes = []
     for volume in candidate.volumes:
         bound = deepcopy(volume)
-        bound.node_id = volume.node_id or where.get(volume.meta.id, "")
+        bound.node_id = volume.node_id or hosts_by_volume.get(volume.meta.id, "")
         volumes.append(bound)
     return replace(candidate, volumes=volumes)
 
@@ -442,6 +447,14 @@ def _with_volumes_of(candidate: Candidate, found: Attempt) -> Candidate:
 def _shape(candidate: Candidate) -> tuple[object, ...]:
     """Returns a key that is equal for tasks that fit the same hosts."""
     task = candidate.task
-    tied = tuple(volume.meta.id for volume in candidate.volumes)
+    volume_ids = tuple(volume.meta.id for volume in candidate.volumes)
     slot = task.slot if spec_of(task).HasField("placement") else 0
-    return (task.service_id, task.generation, candidate.image.manifest_digest, candidate.node_id, tied, slot, task.zone)
+    return (
+        task.service_id,
+        task.generation,
+        candidate.image.manifest_digest,
+        candidate.node_id,
+        volume_ids,
+        slot,
+        task.zone,
+    )

@@ -24,7 +24,9 @@ from proto import objects_pb2 as objects
 
 FAILURES_TOLERATED = 2  # so many failures of a service on a host within the window count against it
 ZONE_KEYS = (constraints.LABEL_PREFIX + ZONE_LABEL,)
-IMAGE_LEAD_TASKS_MAX = 3  # over the emptiest host, or the first hosts of a common image would get all tasks
+# A host is preferred for having the image only until it has this many more tasks than the emptiest one. Otherwise the
+# first hosts of a common image would get all tasks.
+IMAGE_LEAD_TASKS_MAX = 3
 COARSE_PARTS = LOAD_PARTS // 10
 
 # Bit widths of the fields of `_policy`. Counts are relative to the smallest and leave HEADROOM for placements until the
@@ -67,10 +69,10 @@ class HostRanking:
         self._devices = spec_of(task).resources.devices
         self._ports = ports
         self._rules = rules
-        self._own = rules.own
+        self._service_tasks = rules.own
         self._pack = spec_of(task).placement.pack
         self._allowed = allowed
-        self._absent = image_absent if image_absent is not None else hosts.zeros()
+        self._image_absent = image_absent if image_absent is not None else hosts.zeros()
         self._crowded_tasks = 1 << 62  # from so many tasks on, having the image does not count
         if image_absent is not None and allowed.any():
             self._crowded_tasks = int(hosts.task_count[allowed].min()) + IMAGE_LEAD_TASKS_MAX
@@ -92,23 +94,25 @@ class HostRanking:
 
     def _build(self) -> None:
         hosts = self._hosts
-        own = self._own
+        service_tasks = self._service_tasks
         rules = self._rules
-        self._seen, self._own_seen, self._built_at = len(self._log), len(own.log), rules.version()
-        self._own_at_build = self._own_seen
+        self._log_position = len(self._log)
+        self._service_log_position = len(service_tasks.log)
+        self._rules_version = rules.version()
+        self._service_tasks_at_build = self._service_log_position
         fits = self._allowed.copy()
         for host_filter in self._filters():
             fits &= ~host_filter.refuses
         fields: list[tuple[Numbers, int]] = []
-        failures = hosts.zeros() if own.failures is None else own.failures // FAILURES_TOLERATED
+        failures = hosts.zeros() if service_tasks.failures is None else service_tasks.failures // FAILURES_TOLERATED
         fields.append((np.minimum(failures, (1 << FAILURE_BITS) - 1), FAILURE_BITS))
-        liked = rules.preference_scores()
-        fields.append((np.clip(PREFERENCE_ZERO - liked, 0, 2 * PREFERENCE_ZERO - 1), PREFERENCE_BITS))
+        preference = rules.preference_scores()
+        fields.append((np.clip(PREFERENCE_ZERO - preference, 0, 2 * PREFERENCE_ZERO - 1), PREFERENCE_BITS))
         for keys, bits in self._keys:
             if keys is None:
-                counts = own.by_host if not self._pack else hosts.zeros()
+                counts = service_tasks.by_host if not self._pack else hosts.zeros()
             else:
-                counts = own.by_group(keys)[hosts.groups(keys)[0]]
+                counts = service_tasks.by_group(keys)[hosts.groups(keys)[0]]
             fields.append((_above_least(counts, fits, bits), bits))
         self._policy = hosts.zeros()
         for values, bits in fields:
@@ -127,49 +131,49 @@ class HostRanking:
         hosts = self._hosts
         load = np.minimum(hosts.load(rows, self._cpu_millis, self._memory_bytes), LOAD_MAX)
         coarse = np.minimum(load // COARSE_PARTS, COARSE_MAX)
-        room = (coarse << 1) + (self._absent[rows] | (hosts.task_count[rows] >= self._crowded_tasks))
+        room = (coarse << 1) + (self._image_absent[rows] | (hosts.task_count[rows] >= self._crowded_tasks))
         if self._pack:
             fullness = np.clip(hosts.fullness(rows), 0, FULLNESS_MAX)
             room += (FULLNESS_MAX - fullness) << 6
-        found: Numbers = (((room << 22) + load) << 12) + np.minimum(hosts.task_count[rows], TASKS_MAX)
-        return found
+        scores: Numbers = (((room << 22) + load) << 12) + np.minimum(hosts.task_count[rows], TASKS_MAX)
+        return scores
 
     def _room_at(self, host: int) -> int:
         """Returns `_room_of` for one host; scalars are several times faster than one-element arrays."""
         hosts = self._hosts
         load = min(hosts.load_at(host, self._cpu_millis, self._memory_bytes), LOAD_MAX)
-        absent = bool(self._absent[host] or hosts.task_count[host] >= self._crowded_tasks)
+        absent = bool(self._image_absent[host] or hosts.task_count[host] >= self._crowded_tasks)
         room = (min(load // COARSE_PARTS, COARSE_MAX) << 1) + absent
         if self._pack:
             room += (FULLNESS_MAX - min(max(hosts.fullness_at(host), 0), FULLNESS_MAX)) << 6
         return (((room << 22) + load) << 12) + min(int(hosts.task_count[host]), TASKS_MAX)
 
     def _catch_up(self) -> None:
-        fresh = len(self._log) - self._seen
+        new_count = len(self._log) - self._log_position
         version = self._rules.version()
-        if not fresh and version == self._built_at:
+        if not new_count and version == self._rules_version:
             return
-        own_fresh = len(self._own.log) - self._own_seen
+        new_service_count = len(self._service_tasks.log) - self._service_log_position
         if (
-            fresh > REFRESHED_MAX
-            or version != self._built_at
-            or (own_fresh > 1 and self._rules.about_itself)
-            or len(self._own.log) - self._own_at_build >= HEADROOM
+            new_count > REFRESHED_MAX
+            or version != self._rules_version
+            or (new_service_count > 1 and self._rules.about_itself)
+            or len(self._service_tasks.log) - self._service_tasks_at_build >= HEADROOM
         ):
             self._build()
             return
-        for host in self._own.log[self._own_seen :]:
-            self._count_own(host)
-        self._own_seen = len(self._own.log)
-        rows = dict.fromkeys(self._log[self._seen :])
-        self._seen = len(self._log)
+        for host in self._service_tasks.log[self._service_log_position :]:
+            self._count_service_task(host)
+        self._service_log_position = len(self._service_tasks.log)
+        rows = dict.fromkeys(self._log[self._log_position :])
+        self._log_position = len(self._log)
         for host in rows:
             if self._has_room(host):
                 self._room[host] = self._room_at(host)
             else:
                 self._policy[host] = UNFIT
 
-    def _count_own(self, host: int) -> None:
+    def _count_service_task(self, host: int) -> None:
         for keys, step in self._steps:
             if keys is None:
                 self._policy[host] += step

@@ -49,7 +49,7 @@ from spec.formatting import names_text
 FAILURE_WINDOW_MS = 300_000
 
 Barred = tuple[tuple[str, Refusal], ...]  # node id, and why it cannot take the task's new volumes or its large spec
-# A task; and the slots and rows of others of its version, which like it are alive and hold no port or device.
+# A task, and the slots and rows of other tasks of its version. If there are any, all are alive without port or device.
 Related = tuple[objects.Task, list[tuple[int, int]]]
 
 
@@ -108,25 +108,29 @@ class Scheduler:
         self._fixed: dict[tuple[str, int, str, Barred, str], FixedFilters] = {}
         self._ports: dict[tuple[str, int], tuple[HostPort, ...]] = {}
         self._log: list[int] = []  # the host of each task that was placed
-        self._placed: list[objects.Task] = []  # these tasks
+        self._placed: list[objects.Task] = []  # the tasks that were placed, in the same order
         self._rankings: dict[tuple[object, ...], HostRanking] = {}
         self._explanations: dict[tuple[object, ...], tuple[int, tuple[str, Obstacles]]] = {}
-        self._where = TaskLocations(self.hosts, self._rankings.clear)
+        self._locations = TaskLocations(self.hosts, self._rankings.clear)
         for task in tasks:
             self._count(task)
 
     def place(self, candidate: Candidate) -> Placement:
         """Chooses a host and counts the task as placed there."""
-        tied = self._tied_to(candidate)
-        if isinstance(tied, Placement):
-            return tied
+        pinned_host = self._pinned_host(candidate)
+        if isinstance(pinned_host, Placement):
+            return pinned_host
         try:
             fixed = self._fixed_of(candidate)
         except Refused as error:
             return Placement(None, error.message)
-        best = self._tied_place(candidate.task, fixed, tied) if tied is not None else self._best_host(candidate, fixed)
+        best = (
+            self._check_pinned_host(candidate.task, fixed, pinned_host)
+            if pinned_host is not None
+            else self._best_host(candidate, fixed)
+        )
         if best is None:
-            return Placement(None, *self._explain(candidate, tied, fixed))
+            return Placement(None, *self._explain(candidate, pinned_host, fixed))
         self.promise(best, candidate.task)
         return Placement(self.hosts.nodes[best])
 
@@ -134,8 +138,8 @@ class Scheduler:
         """Counts the task as placed on that row, whether or not there is room yet."""
         self._load_related(task)
         self._add(host, task)
-        if asked := spec_of(task).resources.devices:
-            self.hosts.devices.hold(host, task, self.hosts.devices.allot(host, asked) or ())
+        if requests := spec_of(task).resources.devices:
+            self.hosts.devices.hold(host, task, self.hosts.devices.allot(host, requests) or ())
         self._log.append(host)
         self._placed.append(task)
 
@@ -157,7 +161,7 @@ class Scheduler:
             self.hosts.remove(host, cpu, memory, self.ports_of(task))
             self.hosts.devices.release(task.meta.id)
             if wanted(task):
-                self._where.of(task.service_id).remove_last(task.slot)
+                self._locations.of(task.service_id).remove_last(task.slot)
         self._rankings.clear()  # they assume that free room only shrinks
         self._explanations.clear()
 
@@ -172,11 +176,11 @@ class Scheduler:
     def preference_scores(self, task: objects.Task) -> Numbers:
         """Returns, by host, the score of the task's preferred affinities."""
         self._load_related(task)
-        return self._where.rules(task).preference_scores()
+        return self._locations.rules(task).preference_scores()
 
     def tasks_of(self, service_id: str) -> ServiceTasks:
         """Returns where the tasks of a service are, including those placed in this pass."""
-        return self._where.of(service_id)
+        return self._locations.of(service_id)
 
     def move(self, task: objects.Task, source: int, target: int) -> None:
         """Counts a task that is on one row as being on another one."""
@@ -185,20 +189,20 @@ class Scheduler:
         amounts = (resources.cpu_reserved_millis, resources.memory_reserved_bytes, ports)
         self.hosts.remove(source, *amounts)
         self.hosts.add(target, *amounts)
-        self._where.of(task.service_id).move(task.slot, source, target)
+        self._locations.of(task.service_id).move(task.slot, source, target)
         self._rankings.clear()
         self._explanations.clear()
 
     def _fits(self, candidate: Candidate, with_room: bool) -> Flags:
-        tied = self._tied_to(candidate)
+        pinned_host = self._pinned_host(candidate)
         fits = np.zeros(self.hosts.count, dtype=np.bool_)
-        if isinstance(tied, Placement):
+        if isinstance(pinned_host, Placement):
             return fits
         try:
             filters = self._filters(candidate.task, self._fixed_of(candidate))
         except Refused:
             return fits
-        fits[slice(None) if tied is None else tied] = True
+        fits[slice(None) if pinned_host is None else pinned_host] = True
         for host_filter in filters:
             if with_room or not host_filter.room:
                 fits &= ~host_filter.refuses
@@ -209,20 +213,22 @@ class Scheduler:
     ) -> list[tuple[objects.Node, list[Refusal]]]:
         """Returns all hosts by name, or those in `among`, each with all its refusals of the task (none if it fits).
         Places nothing. Raises Refused if the task cannot run regardless of hosts."""
-        tied = self._tied_to(candidate)
-        if isinstance(tied, Placement):
-            raise Refused(tied.reason)
+        pinned = self._pinned_host(candidate)
+        if isinstance(pinned, Placement):
+            raise Refused(pinned.reason)
         filters = self._filters(candidate.task, self._fixed_of(candidate))
-        found = []
+        results = []
         for host in range(self.hosts.count) if among is None else map(self.hosts.index.__getitem__, among):
             refusals = list(dict.fromkeys(host_filter.of(host) for host_filter in filters if host_filter.refuses[host]))
-            if candidate.node_id and host != tied:
+            if candidate.node_id and host != pinned:
                 refusals.insert(0, Refusal("other", "has a task of its own", "have tasks of their own"))
-            elif tied is not None and host != tied:
-                reason = f"not hold volume {self._volumes_text(candidate)}, as {self.hosts.nodes[tied].meta.name} does"
+            elif pinned is not None and host != pinned:
+                reason = (
+                    f"not hold volume {self._volumes_text(candidate)}, as {self.hosts.nodes[pinned].meta.name} does"
+                )
                 refusals.insert(0, Refusal("volume", f"does {reason}", f"do {reason}"))
-            found.append((self.hosts.nodes[host], refusals))
-        return found
+            results.append((self.hosts.nodes[host], refusals))
+        return results
 
     def _count(self, task: objects.Task, taken: bool = False) -> None:
         """Counts an existing task on its host. `taken`: `hosts` already includes its resources."""
@@ -236,9 +242,9 @@ class Scheduler:
             self._add(host, task, taken)
             return
         self.hosts.addresses_free[host] -= not (taken or gone(task))
-        lately = task.meta.updated_unix_ms > self._failed_since_unix_ms
-        if task.status.state == objects.TASK_STATE_FAILED and lately and not task.status.end_unseen:
-            self._where.of(task.service_id).add_failure(host)
+        is_recent = task.meta.updated_unix_ms > self._failed_since_unix_ms
+        if task.status.state == objects.TASK_STATE_FAILED and is_recent and not task.status.end_unseen:
+            self._locations.of(task.service_id).add_failure(host)
 
     def _add(self, host: int, task: objects.Task, taken: bool = False) -> None:
         if not taken:
@@ -246,35 +252,34 @@ class Scheduler:
             self.hosts.take(host, resources.cpu_reserved_millis, resources.memory_reserved_bytes, 1, 1)
         self.hosts.add_ports(host, self.ports_of(task))
         if wanted(task):
-            self._where.add(host, task)
+            self._locations.add(host, task)
 
     def _load_related(self, task: objects.Task) -> None:
         for other, alike in self._related(task):
             self._count(other, taken=True)
             if alike:
-                self._where.add_alike(other.service_id, alike)
+                self._locations.add_alike(other.service_id, alike)
 
     def ports_of(self, task: objects.Task) -> tuple[HostPort, ...]:
         """Returns the task's host ports, cached by service version."""
         key = (task.service_id, task.generation)
-        known = self._ports.get(key)
-        if known is None:
-            known = self._ports[key] = host_ports(spec_of(task))
-        return known
+        ports = self._ports.get(key)
+        if ports is None:
+            ports = self._ports[key] = host_ports(spec_of(task))
+        return ports
 
     def _fixed_of(self, candidate: Candidate) -> FixedFilters:
         task = candidate.task
         self._load_related(task)
         key = (task.service_id, task.generation, candidate.image.manifest_digest, candidate.barred, task.zone)
-        known = self._fixed.get(key)
-        if known is None:
+        fixed = self._fixed.get(key)
+        if fixed is None:
             wanted_constraints = constraints.of_task(task)
             filters = [*pool_filters(self.hosts, task.meta.tenant)]
             filters += fixed_filters(self.hosts, wanted_constraints, candidate.image, needs_of(spec_of(task)))
             if spec_of(task).job.once and any(volume.node_id for volume in candidate.volumes):
-                filters = [
-                    placement_filter for placement_filter in filters if placement_filter.refusal.kind != DISK
-                ]  # it may be there to free space
+                # A one-off job may run on a full disk, since its purpose may be to free space.
+                filters = [placement_filter for placement_filter in filters if placement_filter.refusal.kind != DISK]
             filters += runtime_filters(self.hosts, spec_of(task).container)
             filters += listener_filters(self.hosts, self.ports_of(task))
             filters += permission_filters(self.hosts, task, self._permissions, task.meta.tenant in self._isolated)
@@ -282,11 +287,11 @@ class Scheduler:
             allowed = np.ones(self.hosts.count, dtype=np.bool_)
             for host_filter in filters:
                 allowed &= ~host_filter.refuses
-            known = self._fixed[key] = FixedFilters(filters, allowed, self.hosts.without(candidate.image))
-        return known
+            fixed = self._fixed[key] = FixedFilters(filters, allowed, self.hosts.without(candidate.image))
+        return fixed
 
     def _filters(self, task: objects.Task, fixed: FixedFilters) -> list[Filter]:
-        return [*fixed.filters, *self._dynamic_filters(task, self._where.rules(task))]
+        return [*fixed.filters, *self._dynamic_filters(task, self._locations.rules(task))]
 
     def _dynamic_filters(self, task: objects.Task, rules: AffinityRules) -> list[Filter]:
         """Returns the filters that change as other tasks are placed."""
@@ -296,9 +301,9 @@ class Scheduler:
         devices = device_filters(self.hosts, resources.devices, task.meta.tenant)
         return [*rules.filters(), *devices, *room_filters(self.hosts, cpu, memory, self.ports_of(task))]
 
-    def _tied_place(self, task: objects.Task, fixed: FixedFilters, host: int) -> int | None:
+    def _check_pinned_host(self, task: objects.Task, fixed: FixedFilters, host: int) -> int | None:
         if not fixed.allowed[host] or any(
-            host_filter.refuses[host] for host_filter in self._dynamic_filters(task, self._where.rules(task))
+            host_filter.refuses[host] for host_filter in self._dynamic_filters(task, self._locations.rules(task))
         ):
             return None
         return host
@@ -306,25 +311,25 @@ class Scheduler:
     def _best_host(self, candidate: Candidate, fixed: FixedFilters) -> int | None:
         task = candidate.task
         resources = spec_of(task).resources
-        asked = (resources.cpu_reserved_millis, resources.memory_reserved_bytes)
+        reservations = (resources.cpu_reserved_millis, resources.memory_reserved_bytes)
         key = (
             task.service_id,
             task.generation,
             candidate.image.manifest_digest,
-            *asked,
+            *reservations,
             candidate.barred,
             task.zone,
-            len(self._where.guards_against(task)),
+            len(self._locations.guards_against(task)),
         )
-        if spec_of(task).HasField("placement") and self._where.of(task.service_id).has_slot(task.slot):
+        if spec_of(task).HasField("placement") and self._locations.of(task.service_id).has_slot(task.slot):
             return self._new_ranking(task, fixed).best()  # the rules ignore its own slot, so it needs its own ranking
-        board = self._rankings.get(key)
-        if board is None:
-            board = self._rankings[key] = self._new_ranking(task, fixed)
-        return board.best()
+        ranking = self._rankings.get(key)
+        if ranking is None:
+            ranking = self._rankings[key] = self._new_ranking(task, fixed)
+        return ranking.best()
 
     def _new_ranking(self, task: objects.Task, fixed: FixedFilters) -> HostRanking:
-        rules = self._where.rules(task)
+        rules = self._locations.rules(task)
         return HostRanking(
             self.hosts,
             task,
@@ -336,7 +341,7 @@ class Scheduler:
             self._log,
         )
 
-    def _tied_to(self, candidate: Candidate) -> int | Placement | None:
+    def _pinned_host(self, candidate: Candidate) -> int | Placement | None:
         """Returns the only allowed host's row, a failed `Placement` if volumes allow none, or None if untied."""
         by_node: dict[str, list[str]] = {}
         if candidate.node_id:
@@ -347,15 +352,15 @@ class Scheduler:
         if not by_node:
             return None
         if len(by_node) > 1:
-            where = "; ".join(
+            locations_text = "; ".join(
                 f"{names_text(names, 'volumes')} on {self._node_name(node_id)}"
                 for node_id, names in sorted(by_node.items())
             )
-            *_, other, most = sorted(by_node, key=lambda node_id: (len(by_node[node_id]), node_id))
-            volume = next(volume for volume in candidate.volumes if volume.node_id == other)
-            move = f"fairway volume move {volume.app}/{volume.meta.name} {self._node_name(most)}"
+            *_, source_id, target_id = sorted(by_node, key=lambda node_id: (len(by_node[node_id]), node_id))
+            volume = next(volume for volume in candidate.volumes if volume.node_id == source_id)
+            move = f"fairway volume move {volume.app}/{volume.meta.name} {self._node_name(target_id)}"
             return Placement(
-                None, f"its volumes are on different hosts: {where}; bring them together, as with `{move}`"
+                None, f"its volumes are on different hosts: {locations_text}; bring them together, as with `{move}`"
             )
         ((node_id, names),) = by_node.items()
         host = self.hosts.index.get(node_id)
@@ -366,12 +371,14 @@ class Scheduler:
             )
         return host
 
-    def _explain(self, candidate: Candidate, tied: int | None, fixed: FixedFilters) -> tuple[str, Obstacles]:
+    def _explain(self, candidate: Candidate, pinned_host: int | None, fixed: FixedFilters) -> tuple[str, Obstacles]:
         task = candidate.task
-        if tied is not None:
-            name = self.hosts.nodes[tied].meta.name
+        if pinned_host is not None:
+            name = self.hosts.nodes[pinned_host].meta.name
             refusal = next(
-                host_filter.of(tied) for host_filter in self._filters(task, fixed) if host_filter.refuses[tied]
+                host_filter.of(pinned_host)
+                for host_filter in self._filters(task, fixed)
+                if host_filter.refuses[pinned_host]
             )
             hindrances = (refusal.hindrance,) if refusal.hindrance else ()
             if candidate.node_id:
@@ -379,10 +386,10 @@ class Scheduler:
             volumes = self._volumes_text(candidate)
             return f"bound to {name} by volume {volumes}; {name} {refusal.verb_one}", hindrances
         resources = spec_of(task).resources
-        asked = (resources.cpu_reserved_millis, resources.memory_reserved_bytes)
-        slot = task.slot if spec_of(task).HasField("placement") else 0  # else all its tasks are refused alike
+        reservations = (resources.cpu_reserved_millis, resources.memory_reserved_bytes)
+        slot = task.slot if spec_of(task).HasField("placement") else 0  # otherwise the slot makes no difference
         version = (task.service_id, task.generation, candidate.image.manifest_digest)
-        key = (*version, slot, task.zone, *asked, candidate.barred)
+        key = (*version, slot, task.zone, *reservations, candidate.barred)
         placed, explanation = self._explanations.get(key, (-1, ("", ())))
         if placed != len(self._log):
             explanation = explain(self.hosts, self._filters(task, fixed))

@@ -13,18 +13,20 @@ Name = tuple[str, str, str]  # tenant, app, service
 
 
 class TaskLocations:
-    """Tracks task locations by service. It calls `outdated` when rules that it returned earlier know a service under
-    another id, or as having no tasks."""
+    """Tracks task locations by service.
+
+    It calls `outdated` when rules that it returned earlier have become wrong, because a service that they refer to got
+    its first task or another id.
+    """
 
     def __init__(self, hosts: Hosts, outdated: Callable[[], None]) -> None:
         self._hosts = hosts
         self._outdated = outdated
         self._services: dict[str, ServiceTasks] = {}
-        self._uncounted: dict[
-            str, list[tuple[int, int]]
-        ] = {}  # slot and host, of services that nobody has asked for yet
+        # The slot and host of each task, for services that `of` has not been called for yet.
+        self._uncounted: dict[str, list[tuple[int, int]]] = {}
         self._ids: dict[Name, str] = {}
-        self._asked_for: set[Name] = set()  # by the rules of others
+        self._referenced_names: set[Name] = set()  # services that another service's rules refer to
         self._guards: dict[Name, dict[tuple[str, tuple[str, ...]], ReverseAntiAffinity]] = {}
         self._guarded: set[tuple[str, int]] = set()  # versions of services whose tasks were checked for guards
 
@@ -41,7 +43,7 @@ class TaskLocations:
         self._guarded.add((service_id, task.generation))
         name = name_in_app(task, task.service)
         if self._ids.get(name) != service_id:
-            if name in self._asked_for:
+            if name in self._referenced_names:
                 self._outdated()
             self._ids[name] = service_id
         for affinity in anti_affinities(task):
@@ -58,11 +60,11 @@ class TaskLocations:
             self._uncounted.setdefault(service_id, []).extend(places)
 
     def of(self, service_id: str) -> ServiceTasks:
-        known = self._services.get(service_id)
-        if known is None:
-            known = self._services[service_id] = ServiceTasks(self._hosts)
-            known.add_all(self._uncounted.pop(service_id, ()))
-        return known
+        service_tasks = self._services.get(service_id)
+        if service_tasks is None:
+            service_tasks = self._services[service_id] = ServiceTasks(self._hosts)
+            service_tasks.add_all(self._uncounted.pop(service_id, ()))
+        return service_tasks
 
     def guards_against(self, task: objects.Task) -> list[ReverseAntiAffinity]:
         return list(self._guards.get(name_in_app(task, task.service), {}).values()) if self._guards else []
@@ -70,12 +72,14 @@ class TaskLocations:
     def rules(self, task: objects.Task) -> AffinityRules:
         def find(service: str) -> ServiceTasks:
             name = name_in_app(task, service)
-            self._asked_for.add(name)
+            self._referenced_names.add(name)
             return self.of(self._ids.get(name, ""))
 
-        own = self.of(task.service_id)
-        others = [guard for guard in self.guards_against(task) if guard.tasks is not own]
-        return AffinityRules(self._hosts, task, task.slot if own.has_slot(task.slot) else 0, own, find, others)
+        service_tasks = self.of(task.service_id)
+        guards = [guard for guard in self.guards_against(task) if guard.tasks is not service_tasks]
+        return AffinityRules(
+            self._hosts, task, task.slot if service_tasks.has_slot(task.slot) else 0, service_tasks, find, guards
+        )
 
 
 def anti_affinities(task: objects.Task) -> Iterator[objects.Affinity]:

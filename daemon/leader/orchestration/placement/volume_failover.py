@@ -28,8 +28,8 @@ from proto.storage_pb2 import Claim, VolumeCopy
 from spec.volumes.storage import INTERVAL_MS_DEFAULT, MEMORY, DriverCapability, capabilities, fails_over, is_incremental
 from spec.volumes.trash import in_trash
 
-COPY_WAIT_MS = 600_000  # for a copy that fails or whose host is down, before another one is made
-FAILING_COPIES_MAX = 2  # that are replaced at a time: the fault may be the sender's
+COPY_WAIT_MS = 600_000  # how long a copy may fail, or its host be down, before another one is made
+FAILING_COPIES_MAX = 2  # how many failing copies are replaced at a time: the fault may be the sender's
 MOVE_RETRY_MS = 30_000
 
 
@@ -66,10 +66,10 @@ class VolumePlacement:
         """Returns the volumes that may need a step. A new reason must also be added to the index in raft/schema.py."""
         table = self._draft.store.table(Volume)
         stored = (volume for volume_id in ids if (volume := table.get(volume_id)) is not None)
-        found = (
+        volumes = (
             volume for volume in stored if not all(map(self._is_host_usable, table.kind.indexes["rests_on"](volume)))
         )
-        return sorted(found, key=lambda volume: (volume.meta.created_unix_ms, volume.meta.id))
+        return sorted(volumes, key=lambda volume: (volume.meta.created_unix_ms, volume.meta.id))
 
     def _is_host_usable(self, node_id: object) -> bool:
         node = self._nodes.get(str(node_id))
@@ -89,24 +89,24 @@ class VolumePlacement:
     def refusals(self, group: Group, failover: bool, among: Iterable[str] | None = None) -> dict[str, str]:
         """Returns, for each other host (or those in `among`), why it cannot take the group; empty if it can. Each
         reason is a phrase that follows the host's name."""
-        found = {}
+        reasons = {}
         for node in self._nodes.values() if among is None else filter(None, map(self._nodes.get, among)):
             if node.meta.id != group.node_id:
-                why = next(iter(availability_refusals(node)), None) or self._draft.pools.refusal(node, group.volumes)
-                found[node.meta.id] = why.verb_one if why else _lacks_data(group, node) if failover else ""
-        if "" in found.values():
+                reason = next(iter(availability_refusals(node)), None) or self._draft.pools.refusal(node, group.volumes)
+                reasons[node.meta.id] = reason.verb_one if reason else _lacks_data(group, node) if failover else ""
+        if "" in reasons.values():
             for candidate in self._candidates(group):
-                for node, against in self._scheduler.examine(
-                    candidate, [node_id for node_id, why in found.items() if not why]
+                for node, host_refusals in self._scheduler.examine(
+                    candidate, [node_id for node_id, reason in reasons.items() if not reason]
                 ):
-                    if against:
-                        found[node.meta.id] = f"{against[0].verb_one}, for {candidate.task.meta.name}"
-        return found
+                    if host_refusals:
+                        reasons[node.meta.id] = f"{host_refusals[0].verb_one}, for {candidate.task.meta.name}"
+        return reasons
 
     def runs_on(self, group: Group, node_id: str) -> bool:
         """Returns whether that host would take the group's tasks, if it had their data."""
         verdicts = (self._scheduler.examine(candidate, [node_id]) for candidate in self._candidates(group))
-        is_refused = any(against for verdict in verdicts for _, against in verdict)
+        is_refused = any(host_refusals for verdict in verdicts for _, host_refusals in verdict)
         return not is_refused and not availability_refusals(self._nodes[node_id])
 
     @cached_property
@@ -123,11 +123,13 @@ class VolumePlacement:
 
         def rank(node_id: str) -> tuple[int, int, str]:
             copies = [claims.copy_on(volume, node_id) or VolumeCopy() for volume in group.volumes]
-            held = len(self._draft.store.table(Volume).by("node", node_id))
-            return -min(copy.taken_unix_ms for copy in copies), held, self._nodes[node_id].meta.name
+            volume_count = len(self._draft.store.table(Volume).by("node", node_id))
+            return -min(copy.taken_unix_ms for copy in copies), volume_count, self._nodes[node_id].meta.name
 
         best = min(
-            (node_id for node_id, why in self.refusals(group, failover).items() if not why), key=rank, default=None
+            (node_id for node_id, reason in self.refusals(group, failover).items() if not reason),
+            key=rank,
+            default=None,
         )
         if best is None:
             return None
@@ -147,21 +149,21 @@ class VolumePlacement:
     def _change_host(self, volume: Volume, seen: set[str]) -> None:
         if not volume.node_id or volume.meta.id in seen:
             return
-        home = self._nodes.get(volume.node_id)
+        current_host = self._nodes.get(volume.node_id)
         state = volume.claim.state
-        down = home is None or home.state == objects.NODE_STATE_DOWN
-        drains = home is not None and home.availability == objects.AVAILABILITY_DRAINING
-        troubled = volume.problem or volume.claim.revoked or state == Claim.STATE_EXPIRED
-        if not (down or drains or troubled or volume.HasField("move")):
+        down = current_host is None or current_host.state == objects.NODE_STATE_DOWN
+        drains = current_host is not None and current_host.availability == objects.AVAILABILITY_DRAINING
+        has_problem = volume.problem or volume.claim.revoked or state == Claim.STATE_EXPIRED
+        if not (down or drains or has_problem or volume.HasField("move")):
             return
         group = Group(self._draft, volume, self._nodes)
-        waited_for = any(alive(task) and not task.node_id for task in group.tasks)
-        if waited_for and any(map(resumable, group.holders)) and volume.storage.driver == MEMORY:
+        has_pending_task = any(alive(task) and not task.node_id for task in group.tasks)
+        if has_pending_task and any(map(resumable, group.holders)) and volume.storage.driver == MEMORY:
             # Its task may still be running, and keeps it unless it can be replaced elsewhere.
             stateful = any(spec_of(task).HasField("stateful") for task in group.holders)
-            waited_for = not stateful and "" in self.refusals(group, failover=False).values()
+            has_pending_task = not stateful and "" in self.refusals(group, failover=False).values()
         empty = volume.storage.driver == MEMORY or not (volume.created or volume.HasField("source"))
-        if empty and (home is None or (waited_for and (down or (drains and not group.holders)))):
+        if empty and (current_host is None or (has_pending_task and (down or (drains and not group.holders)))):
             if not volume.created:
                 for task in group.holders:
                     self._draft.edit(task).fenced = True  # it never started: no task does before its volumes exist
@@ -239,27 +241,29 @@ class VolumePlacement:
     def _recover(self, group: Group) -> None:
         """Fails over or grants the claims again after a lease has expired or the host was removed."""
         draft = self._draft
-        home = group.home
+        current_host = group.home
         volumes = group.volumes
-        up = home is not None and home.state == objects.NODE_STATE_READY
-        ended = not any(map(claims.is_leased, volumes))
+        is_up = current_host is not None and current_host.state == objects.NODE_STATE_READY
+        leases_ended = not any(map(claims.is_leased, volumes))
         revoked = any(volume.claim.revoked for volume in volumes)
-        if home is None:
+        if current_host is None:
             lost = [volume for volume in volumes if not _survives_host_loss(volume)]
             if not lost and group.why_pinned(by_itself=False):
                 lost = [volume for volume in volumes if volume.copies]
-            for volume in map(draft.edit, lost if ended else ()):
+            for volume in map(draft.edit, lost if leases_ended else ()):
                 volume.ClearField("copies")  # forgotten, not deleted: they may be all that is left
                 claims.unbind(volume, draft.new_id)
-            needed = not lost
+            is_needed = not lost
         else:
-            needed = (revoked or not up) and _is_needed(group) and draft.now_unix_ms >= home.awaited_until_unix_ms
-        if ended and needed and (target := self._target(group, failover=True)) is not None:
+            is_needed = (
+                (revoked or not is_up) and _is_needed(group) and draft.now_unix_ms >= current_host.awaited_until_unix_ms
+            )
+        if leases_ended and is_needed and (target := self._target(group, failover=True)) is not None:
             group.fail_over(target)
-        elif up and home is not None and not revoked:
+        elif is_up and current_host is not None and not revoked:
             for volume in volumes:
                 if volume.claim.state == Claim.STATE_EXPIRED:
-                    claims.grant(draft.edit(volume), home, volume.pool)
+                    claims.grant(draft.edit(volume), current_host, volume.pool)
 
     def _undo_move(self, group: Group) -> None:
         """Undoes a move whose target failed before any task used the volumes there."""
@@ -267,31 +271,31 @@ class VolumePlacement:
         if all(volume.claim.state == Claim.STATE_GRANTED and not volume.claim.lease_ms for volume in volumes):
             target = self._target(group, failover=True) if all(map(_survives_host_loss, volumes)) else None
             if target is not None:
-                why = next((volume.problem for volume in volumes if volume.problem), "the target is down")
+                reason = next((volume.problem for volume in volumes if volume.problem), "the target is down")
                 group.fail_over(target)
                 for volume in map(self._draft.edit, volumes):
                     volume.failover.loss_ms = 0
-                    claims.note_failure(volume, f"it was not moved: {why}", self._draft.now_unix_ms)
+                    claims.note_failure(volume, f"it was not moved: {reason}", self._draft.now_unix_ms)
 
     def _keep_copies(self, volume: Volume) -> None:
         """Adds and discards copies of a healthy volume. One is discarded only when enough better ones are complete."""
         draft = self._draft
-        wanted = volume.storage.copies
-        home = self._nodes.get(volume.node_id)
-        if in_trash(volume) and wanted:  # it keeps those that it has until its host has confirmed its data
+        wanted_count = volume.storage.copies
+        current_host = self._nodes.get(volume.node_id)
+        if in_trash(volume) and wanted_count:  # it keeps those that it has until its host has confirmed its data
             return
-        if not (wanted or volume.copies) or volume.claim.state != Claim.STATE_ACTIVE or volume.HasField("move"):
+        if not (wanted_count or volume.copies) or volume.claim.state != Claim.STATE_ACTIVE or volume.HasField("move"):
             return
-        if volume.removing or volume.problem or home is None or home.state != objects.NODE_STATE_READY:
+        if volume.removing or volume.problem or current_host is None or current_host.state != objects.NODE_STATE_READY:
             return
-        lasting = [copy for copy in claims.retained_copies(volume) if self._lasts(volume, copy)]
-        whole = sorted((copy for copy in lasting if copy.taken_unix_ms), key=self._keep_rank)
-        spare = len(claims.retained_copies(volume)) < wanted + FAILING_COPIES_MAX
-        if len(whole) >= wanted:
-            if len(claims.retained_copies(volume)) > wanted:
+        viable_copies = [copy for copy in claims.retained_copies(volume) if self._is_viable(volume, copy)]
+        complete = sorted((copy for copy in viable_copies if copy.taken_unix_ms), key=self._keep_rank)
+        may_add = len(claims.retained_copies(volume)) < wanted_count + FAILING_COPIES_MAX
+        if len(complete) >= wanted_count:
+            if len(claims.retained_copies(volume)) > wanted_count:
                 for copy in draft.edit(volume).copies:
-                    copy.discard = copy not in whole[:wanted]
-        elif len(lasting) < wanted and spare and (node := self._host_for_copy(volume)) is not None:
+                    copy.discard = copy not in complete[:wanted_count]
+        elif len(viable_copies) < wanted_count and may_add and (node := self._host_for_copy(volume)) is not None:
             pool = draft.pools.reserve(node, volume)
             draft.edit(volume).copies.add(id=draft.new_id(), node_id=node.meta.id, pool=pool)
 
@@ -299,7 +303,7 @@ class VolumePlacement:
         node = self._nodes[copy.node_id]
         return bool(availability_refusals(node)), node.meta.name
 
-    def _lasts(self, volume: Volume, copy: VolumeCopy) -> bool:
+    def _is_viable(self, volume: Volume, copy: VolumeCopy) -> bool:
         node = self._nodes[copy.node_id]
         if host_refusal(node, volume.meta.tenant):  # it could not take over there
             return False
@@ -314,23 +318,31 @@ class VolumePlacement:
     def _host_for_copy(self, volume: Volume) -> Node | None:
         """Returns a host for a new copy, ideally fitting its tasks, beside their other copies, in another zone."""
         draft = self._draft
-        taken = {volume.node_id, *(copy.node_id for copy in volume.copies)}
-        free = [node for node in self._nodes.values() if node.meta.id not in taken and not availability_refusals(node)]
-        free = [node for node in free if draft.pools.refusal(node, [volume]) is None]
-        if not free:
+        used_hosts = {volume.node_id, *(copy.node_id for copy in volume.copies)}
+        candidates = [
+            node for node in self._nodes.values() if node.meta.id not in used_hosts and not availability_refusals(node)
+        ]
+        candidates = [node for node in candidates if draft.pools.refusal(node, [volume]) is None]
+        if not candidates:
             self._waiting.add(volume.meta.id)
             return None
         group = Group(draft, volume, self._nodes)
         fits = [self._scheduler.fits_but_for_room(candidate) for candidate in self._candidates(group)]
-        beside = {copy.node_id for other in group.volumes for copy in claims.retained_copies(other)}
-        zones = {self._nodes[node_id].meta.labels.get(ZONE_LABEL) for node_id in taken}
+        sibling_copy_hosts = {copy.node_id for other in group.volumes for copy in claims.retained_copies(other)}
+        zones = {self._nodes[node_id].meta.labels.get(ZONE_LABEL) for node_id in used_hosts}
 
         def rank(node: Node) -> tuple[int, bool, bool, int, str]:
             misfits = sum(not fit_by_host[self._scheduler.hosts.index[node.meta.id]] for fit_by_host in fits)
-            left = sum(draft.pools.left_bytes(node.meta.id, pool) for pool in node.description.storage.pools)
-            return misfits, node.meta.id not in beside, node.meta.labels.get(ZONE_LABEL) in zones, -left, node.meta.name
+            free_bytes = sum(draft.pools.left_bytes(node.meta.id, pool) for pool in node.description.storage.pools)
+            return (
+                misfits,
+                node.meta.id not in sibling_copy_hosts,
+                node.meta.labels.get(ZONE_LABEL) in zones,
+                -free_bytes,
+                node.meta.name,
+            )
 
-        return min(free, key=rank)
+        return min(candidates, key=rank)
 
 
 def why_busy(draft: Draft, group: Group) -> str:

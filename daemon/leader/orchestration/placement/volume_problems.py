@@ -33,9 +33,9 @@ ERROR = VolumeProblem.LEVEL_ERROR
 LAG_INTERVALS_MAX = 1.5  # the problem begins above this lag and ends within one interval, so it does not flap
 SETBACK_MS = 86_400_000  # for how long a disk that has gone back in time is a problem of its volumes
 FENCED_MS = 3_600_000  # for how long a kill by the fence is a problem of the volume
-# Sound volumes have these for a moment, as after a deploy or a move. They count only when they last.
+# Healthy volumes have these for a moment, as after a deploy or a move. They count only when they last.
 TRANSIENT_KINDS = frozenset({"copies-missing", "copy-lags", "no-takeover"})
-EXAMINED_MAX = 20  # volumes at a time for which the scheduler is asked whether a copy can take over
+EXAMINED_MAX = 20  # how many volumes per poll are checked for whether a copy can take over
 
 
 class VolumeContext:
@@ -55,29 +55,31 @@ class VolumeContext:
         """Returns the volumes that have a stored problem, or for which a check may find one."""
         store = self.draft.store
         table = self.draft.store.table(Volume)
-        found = [
+        volumes = [
             *table.where(_is_suspect),
             *filter(None, map(table.get, (*self.fence_kills, *self.unused, *self.newer, *self.left_behind))),
         ]
-        found += (volume for node in store.table(Node).where(_is_troubled) for volume in table.by("node", node.meta.id))
-        return list({volume.meta.id: volume for volume in found}.values())
+        volumes += (
+            volume for node in store.table(Node).where(_is_troubled) for volume in table.by("node", node.meta.id)
+        )
+        return list({volume.meta.id: volume for volume in volumes}.values())
 
     def examine_takeovers(self, boundary: FaultBoundary = NO_BOUNDARY) -> None:
         """Updates `takeovers` for the next few volumes in turn; a thousand at once would stall the leader."""
-        copied = {volume.meta.id: volume for volume in self.draft.store.table(Volume).where(_is_copied)}
-        for volume_id in self.takeovers.keys() - copied.keys():
+        copied_volumes = {volume.meta.id: volume for volume in self.draft.store.table(Volume).where(_is_copied)}
+        for volume_id in self.takeovers.keys() - copied_volumes.keys():
             del self.takeovers[volume_id]
-        in_turn = [*(volume_id for volume_id in copied if volume_id not in self.takeovers), *self.takeovers]
-        for volume_id in in_turn[:EXAMINED_MAX]:
+        queue = [*(volume_id for volume_id in copied_volumes if volume_id not in self.takeovers), *self.takeovers]
+        for volume_id in queue[:EXAMINED_MAX]:
             self.takeovers.pop(volume_id, None)
-            self.takeovers[volume_id] = boundary.run(volume_id, _why_no_takeover, copied[volume_id], self) or ""
+            self.takeovers[volume_id] = boundary.run(volume_id, _why_no_takeover, copied_volumes[volume_id], self) or ""
 
     @cached_property
     def fence_kills(self) -> dict[str, objects.Task]:
         """Returns, by volume id, the last task that fencing killed recently."""
         killed = self.draft.store.table(objects.Task).where(_was_fenced)
-        lately = (task for task in killed if self.draft.now_unix_ms < task.status.finished_unix_ms + FENCED_MS)
-        return {task.status.fenced_volume_id: task for task in sorted(lately, key=age_key)}
+        recent = (task for task in killed if self.draft.now_unix_ms < task.status.finished_unix_ms + FENCED_MS)
+        return {task.status.fenced_volume_id: task for task in sorted(recent, key=age_key)}
 
     @cached_property
     def unused(self) -> dict[str, list[unused_data.Found]]:
@@ -87,34 +89,34 @@ class VolumeContext:
     def newer(self) -> dict[str, Entry]:
         """Returns, by volume id, a copy in the trash that was ahead of that volume's present data."""
         table = self.draft.store.table(Volume)
-        found = {}
+        entries = {}
         for copy in sorted(table.where(_is_ahead), key=lambda volume: (volume.trash.since_unix_ms, volume.meta.id)):
             volume = table.unique("name", (copy.meta.tenant, copy.app, copy.settings.name))
             if volume is not None and not copy.trash.foreign:
-                found[volume.meta.id] = whole_entry(copy)
-        return found
+                entries[volume.meta.id] = whole_entry(copy)
+        return entries
 
     @cached_property
     def left_behind(self) -> dict[str, Entry]:
-        """Returns, by the id of an anonymous volume, the oldest data that its slot has lost by a change of hosts."""
+        """Returns, by anonymous volume id, the oldest trash entry that its slot left behind on another host."""
         table = self.draft.store.table(Volume)
-        found: dict[str, Entry] = {}
+        entries: dict[str, Entry] = {}
         for old in sorted(table.where(is_left_behind), key=lambda volume: (volume.trash.since_unix_ms, volume.meta.id)):
             volume = table.unique("name", (old.meta.tenant, old.app, old.settings.name))
             if volume is not None and old.trash.displaced:
-                found.setdefault(volume.meta.id, whole_entry(old))
-        return found
+                entries.setdefault(volume.meta.id, whole_entry(old))
+        return entries
 
     def name_of(self, node_id: str) -> str:
         return self.nodes[node_id].meta.name if node_id in self.nodes else "a removed host"
 
 
-def problems_of(volume: Volume, around: VolumeContext) -> list[VolumeProblem]:
+def problems_of(volume: Volume, context: VolumeContext) -> list[VolumeProblem]:
     """Returns the volume's problems, worst first and at most one of each kind."""
     if volume.removing or not is_listed(volume):
         return []
     return sorted(
-        (problem for check in _CHECKS for problem in check(volume, around)), key=lambda problem: -problem.level
+        (problem for check in _CHECKS for problem in check(volume, context)), key=lambda problem: -problem.level
     )
 
 
@@ -148,11 +150,11 @@ def _was_fenced(task: objects.Task) -> bool:
     return bool(task.status.fenced_volume_id)
 
 
-def _has(volume: Volume, kind: str) -> bool:
+def _has_problem(volume: Volume, kind: str) -> bool:
     return any(problem.kind == kind for problem in volume.problems)
 
 
-def _failures(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
+def _failures(volume: Volume, context: VolumeContext) -> Iterator[VolumeProblem]:
     if volume.problem:
         yield VolumeProblem(kind="unusable", level=ERROR, message=volume.problem, failure=True)
     if volume.grow_problem:
@@ -164,8 +166,8 @@ def _failures(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
         yield VolumeProblem(kind="set-aside", level=NOTE, message="set aside by a failover")
 
 
-def _space(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
-    home = around.nodes.get(volume.node_id)
+def _space(volume: Volume, context: VolumeContext) -> Iterator[VolumeProblem]:
+    home = context.nodes.get(volume.node_id)
     if home is None or in_trash(volume):
         return
     if volume.full:
@@ -193,19 +195,19 @@ def _space(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
             )
 
 
-def _copies(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
-    whole = claims.complete_copies(volume)
-    wanted = volume.storage.copies
-    if not wanted or not volume.created:
+def _copies(volume: Volume, context: VolumeContext) -> Iterator[VolumeProblem]:
+    complete = claims.complete_copies(volume)
+    wanted_count = volume.storage.copies
+    if not wanted_count or not volume.created:
         return
-    if len(whole) < wanted:
-        yield VolumeProblem(kind="copies-missing", level=WARNING, message=f"{len(whole)} of {wanted} copies")
+    if len(complete) < wanted_count:
+        yield VolumeProblem(kind="copies-missing", level=WARNING, message=f"{len(complete)} of {wanted_count} copies")
     interval_ms = volume.storage.interval_ms or INTERVAL_MS_DEFAULT
-    limit_ms = interval_ms * (1 if _has(volume, "copy-lags") else LAG_INTERVALS_MAX)
-    late = [copy for copy in whole if (lag_ms(copy, around.draft.now_unix_ms) or 0) > limit_ms]
-    if late and len(whole) - len(late) < wanted:
-        hosts = " and ".join(sorted(around.name_of(copy.node_id) for copy in late))
-        lag = f"copies on {hosts} lag" if len(late) > 1 else f"copy on {hosts} lags"
+    limit_ms = interval_ms * (1 if _has_problem(volume, "copy-lags") else LAG_INTERVALS_MAX)
+    lagging = [copy for copy in complete if (lag_ms(copy, context.draft.now_unix_ms) or 0) > limit_ms]
+    if lagging and len(complete) - len(lagging) < wanted_count:
+        hosts = " and ".join(sorted(context.name_of(copy.node_id) for copy in lagging))
+        lag = f"copies on {hosts} lag" if len(lagging) > 1 else f"copy on {hosts} lags"
         yield VolumeProblem(
             kind="copy-lags",
             level=WARNING,
@@ -215,52 +217,52 @@ def _copies(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
         )
 
 
-def _takeover(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
+def _takeover(volume: Volume, context: VolumeContext) -> Iterator[VolumeProblem]:
     if not volume.storage.copies or not claims.complete_copies(volume):
         return
-    if (why := around.takeovers.get(volume.meta.id)) is None:  # this leader has not examined it yet
+    if (reason := context.takeovers.get(volume.meta.id)) is None:  # this leader has not examined it yet
         yield from (problem for problem in volume.problems if problem.kind == "no-takeover")
-    elif why:
-        home = around.nodes.get(volume.node_id)
+    elif reason:
+        home = context.nodes.get(volume.node_id)
         lost = volume.claim.state == Claim.STATE_EXPIRED and (home is None or home.state == objects.NODE_STATE_DOWN)
         level = ERROR if lost else WARNING
-        yield VolumeProblem(kind="no-takeover", level=level, message=f"no copy can take over: {why}")
+        yield VolumeProblem(kind="no-takeover", level=level, message=f"no copy can take over: {reason}")
 
 
-def _why_no_takeover(volume: Volume, around: VolumeContext) -> str:
+def _why_no_takeover(volume: Volume, context: VolumeContext) -> str:
     """Returns why the volume would not fail over if its host were lost now; empty if it would."""
-    group = Group(around.draft, volume, around.nodes)
-    if why := group.why_pinned(by_itself=True) or why_no_majority_without(volume.node_id, around.nodes):
+    group = Group(context.draft, volume, context.nodes)
+    if why := group.why_pinned(by_itself=True) or why_no_majority_without(volume.node_id, context.nodes):
         return why
     hosts = [copy.node_id for copy in claims.complete_copies(volume)]
-    refusals = around.placement.refusals(group, failover=True, among=hosts)
+    refusals = context.placement.refusals(group, failover=True, among=hosts)
     if "" in refusals.values():
         return ""
     return "; ".join(
-        sorted(f"{around.name_of(node_id)} {refusals[node_id]}" for node_id in hosts if node_id in refusals)
+        sorted(f"{context.name_of(node_id)} {refusals[node_id]}" for node_id in hosts if node_id in refusals)
     )
 
 
-def _fence(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
-    if (task := around.fence_kills.get(volume.meta.id)) is not None:
+def _fence(volume: Volume, context: VolumeContext) -> Iterator[VolumeProblem]:
+    if (task := context.fence_kills.get(volume.meta.id)) is not None:
         yield VolumeProblem(kind="fenced", level=WARNING, message=f"task {task.meta.name} was {task.status.message}")
 
 
-def _unused_data_problems(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
-    if found := around.unused.get(volume.meta.id):
-        yield unused_data.problem_of(volume, found)
+def _unused_data_problems(volume: Volume, context: VolumeContext) -> Iterator[VolumeProblem]:
+    if folders := context.unused.get(volume.meta.id):
+        yield unused_data.problem_of(volume, folders)
 
 
-def _setback(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
-    setback = around.nodes.get(volume.node_id, Node()).disk_setback
-    home = around.name_of(volume.node_id)
+def _setback(volume: Volume, context: VolumeContext) -> Iterator[VolumeProblem]:
+    setback = context.nodes.get(volume.node_id, Node()).disk_setback
+    home = context.name_of(volume.node_id)
     is_on_disk = is_in_default_pool(volume) and not volume.storage.copies
-    is_recent = around.draft.now_unix_ms < setback.noticed_unix_ms + SETBACK_MS
-    if (entry := around.newer.get(volume.meta.id)) is not None:
+    is_recent = context.draft.now_unix_ms < setback.noticed_unix_ms + SETBACK_MS
+    if (entry := context.newer.get(volume.meta.id)) is not None:
         yield VolumeProblem(
             kind="went-back",
             level=ERROR,
-            message=f"its data have gone back in time; its copy on {around.name_of(entry.volume.node_id)} had newer "
+            message=f"its data have gone back in time; its copy on {context.name_of(entry.volume.node_id)} had newer "
             "ones, which are in the trash",
             advice=f"to use the newer data: `{undo_command(entry.id)}`; to keep the present ones: "
             f"`fairway trash rm {entry.id}`",
@@ -275,22 +277,22 @@ def _setback(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
         )
 
 
-def _started_anew(volume: Volume, around: VolumeContext) -> Iterator[VolumeProblem]:
+def _started_anew(volume: Volume, context: VolumeContext) -> Iterator[VolumeProblem]:
     if volume.anonymous.target == LAYER_TARGET:
         yield VolumeProblem(
             kind="started-anew",
             level=WARNING,
-            message=f"its service runs without these files, which a task on {around.name_of(volume.node_id)} had "
+            message=f"its service runs without these files, which a task on {context.name_of(volume.node_id)} had "
             "written outside volumes",
             advice=f"save them with `fairway volume export {full_name(volume)} files.tar`, and then run "
             f"`fairway volume rm {full_name(volume)}`. A named volume keeps a task with its data",
         )
-    elif (entry := around.left_behind.get(volume.meta.id)) is not None:
+    elif (entry := context.left_behind.get(volume.meta.id)) is not None:
         yield VolumeProblem(
             kind="started-anew",
             level=WARNING,
-            message=f"its task has left {around.name_of(entry.volume.node_id)} and started without its data, which are "
-            "in the trash there",
+            message=f"its task has left {context.name_of(entry.volume.node_id)} and started without its data, "
+            "which are in the trash there",
             advice=f"to get them back: `{undo_command(entry.id)}`; if they are not needed: "
             f"`fairway trash rm {entry.id}`. A named volume keeps a task with its data",
         )
@@ -306,5 +308,5 @@ _CHECKS: tuple[Callable[[Volume, VolumeContext], Iterator[VolumeProblem]], ...] 
     _unused_data_problems,
     _setback,
     _started_anew,
-    lambda volume, around: backups.volume_problems(volume, around.draft.now_unix_ms),
+    lambda volume, context: backups.volume_problems(volume, context.draft.now_unix_ms),
 )

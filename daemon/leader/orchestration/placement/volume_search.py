@@ -39,15 +39,15 @@ def follow_search(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> No
 
 
 def _newest(volume: Volume, finds: Mapping[str, VolumeFind]) -> str | None:
-    def counts(node_id: str, find: VolumeFind) -> bool:
+    def is_usable(node_id: str, find: VolumeFind) -> bool:
         if find.kind != VolumeFind.KIND_DATA:
             return False
         if node_id == volume.node_id:
             return volume.search.restored  # otherwise its report ends the search
         return find.claim > volume.claim.number or not (volume.node_id or volume.claim.number)
 
-    found = sorted(node_id for node_id, find in finds.items() if counts(node_id, find))
-    return max(found, key=lambda node_id: finds[node_id].claim, default=None)
+    node_ids = sorted(node_id for node_id, find in finds.items() if is_usable(node_id, find))
+    return max(node_ids, key=lambda node_id: finds[node_id].claim, default=None)
 
 
 def _may_have_taken_over(volume: Volume) -> set[str]:
@@ -111,9 +111,9 @@ def explain_search(volume: Volume, nodes: Mapping[str, Node]) -> list[str]:
     name = full_name(volume)
     finds = volume.search.finds
     lines = []
-    if silent := sorted(node.meta.name for node_id, node in nodes.items() if node_id not in finds):
+    if awaited_hosts := sorted(node.meta.name for node_id, node in nodes.items() if node_id not in finds):
         lines.append(
-            f"The cluster looks for its data on all hosts, and waits for {names_text(silent, 'hosts', 10)}. "
+            f"The cluster looks for its data on all hosts, and waits for {names_text(awaited_hosts, 'hosts', 10)}. "
             "Start or join each, or remove it: fairway host rm --force HOST"
         )
     lines += [

@@ -37,19 +37,19 @@ class History:
     """Holds the recent recommendations for one service, in the leader's memory only."""
 
     began_ms: int
-    asked: deque[tuple[int, int]] = field(default_factory=deque)  # (when, tasks), oldest first
+    asked: deque[tuple[int, int]] = field(default_factory=deque)  # recommendations as (time, tasks), oldest first
 
     def note(self, now_ms: int, tasks: int, keep_ms: int) -> None:
         self.asked.append((now_ms, tasks))
         while self.asked[0][0] < now_ms - keep_ms:
             self.asked.popleft()
 
-    def within(self, now_ms: int, window_ms: int, before: int, choose: Callable[[Sequence[int]], int]) -> int:
-        """Returns `choose` of the recommendations in the window; `before` stands in for the time before `began_ms`."""
-        found = [tasks for at_ms, tasks in self.asked if at_ms >= now_ms - window_ms]
+    def within(self, now_ms: int, window_ms: int, initial_count: int, choose: Callable[[Sequence[int]], int]) -> int:
+        """Applies `choose` to the recommendations in the window, with `initial_count` for times before `began_ms`."""
+        counts = [tasks for at_ms, tasks in self.asked if at_ms >= now_ms - window_ms]
         if self.began_ms > now_ms - window_ms:
-            found.append(before)
-        return choose(found) if found else before
+            counts.append(initial_count)
+        return choose(counts) if counts else initial_count
 
 
 @dataclass(frozen=True)
@@ -62,6 +62,8 @@ class Recommendation:
 
 @dataclass(frozen=True)
 class Decision:
+    """Holds the replica count that the autoscaler has chosen, with the status to show."""
+
     replicas: int
     state: Autoscaling.State.ValueType
     message: str
@@ -69,103 +71,105 @@ class Decision:
 
 def needed_replicas(values: Sequence[float | None], target: float) -> int | None:
     """Returns the number of tasks that a load needs, or None if it is unknown. `values` has one entry per slot."""
-    known = [value for value in values if value is not None]
-    if not known or target <= 0:
+    known_values = [value for value in values if value is not None]
+    if not known_values or target <= 0:
         return None
-    present = len(values)
-    total = sum(known)
-    if total > present * target * (1 + TOLERANCE):
+    current_count = len(values)
+    total = sum(known_values)
+    if total > current_count * target * (1 + TOLERANCE):
         return math.ceil(total / target - _ROUNDING)
-    total += (present - len(known)) * target
-    if total < present * target * (1 - TOLERANCE):
+    total += (current_count - len(known_values)) * target
+    if total < current_count * target * (1 - TOLERANCE):
         return max(math.ceil(total / target - _ROUNDING), 1)
-    return present
+    return current_count
 
 
-def ask(loads: Sequence[Load], present: int) -> Recommendation:
+def ask(loads: Sequence[Load], current_count: int) -> Recommendation:
     """Returns the recommendation of all metrics together. If one is unknown, it is never below the current count."""
-    found = [(needed_replicas(load.values, load.measure.target), load) for load in loads]
-    known = [(tasks, load) for tasks, load in found if tasks is not None]
-    if not known:
+    needs = [(needed_replicas(load.values, load.measure.target), load) for load in loads]
+    known_needs = [(tasks, load) for tasks, load in needs if tasks is not None]
+    if not known_needs:
         problem = next((load.problem for load in loads if load.problem), "")
         return Recommendation(None, "no load of its tasks is known" + (f": {problem}" if problem else ""))
-    tasks, load = max(known, key=lambda item: item[0])
-    if len(known) < len(found):
-        unknown = next(load for tasks, load in found if tasks is None)
-        if tasks < present:
-            why = f": {unknown.problem}" if unknown.problem else ""
-            return Recommendation(present, f"no value of {unknown.measure.what} is known{why}, so no tasks are removed")
+    tasks, load = max(known_needs, key=lambda item: item[0])
+    if len(known_needs) < len(needs):
+        unknown = next(load for tasks, load in needs if tasks is None)
+        if tasks < current_count:
+            detail = f": {unknown.problem}" if unknown.problem else ""
+            return Recommendation(
+                current_count, f"no value of {unknown.measure.what} is known{detail}, so no tasks are removed"
+            )
     return Recommendation(tasks, _describe_load(load))
 
 
-def decide(service: objects.Service, asked: Recommendation, history: History, now_ms: int) -> Decision:
-    """Returns how many replicas the service should have now. `asked` is the newest entry of `history`."""
+def decide(service: objects.Service, recommendation: Recommendation, history: History, now_ms: int) -> Decision:
+    """Returns how many replicas the service should have now. `recommendation` is the newest entry of `history`."""
     scale = service.spec.autoscale
-    present = service.spec.replicas
+    current = service.spec.replicas
     low = max(scale.replicas_min, 1)
     high = max(scale.replicas_max, 1)
-    if not low <= present <= high:
-        wanted = min(max(present, low), high)
-        return Decision(wanted, Autoscaling.STATE_SCALED, f"its file allows {low} to {high}")
-    if asked.tasks is None:
-        return Decision(present, Autoscaling.STATE_UNKNOWN, asked.because)
-    wanted = min(max(asked.tasks, low), high)
-    because = f"{asked.because}: {asked.tasks} {'is' if asked.tasks == 1 else 'are'} needed"
-    if wanted > present:
-        wanted = max(history.within(now_ms, scale.up_stabilisation_ms, present, min), present)
-        wanted = min(wanted, high, max(present * GROWTH_FACTOR, present + GROWTH_TASKS))
-        if wanted > present:
-            return Decision(wanted, Autoscaling.STATE_SCALED, because)
-        rest = f"it waits until that has been so for {duration_text(scale.up_stabilisation_ms)}"
-        return Decision(present, Autoscaling.STATE_WAITING, f"{because}; {rest}")
-    if wanted < present:
+    if not low <= current <= high:
+        target = min(max(current, low), high)
+        return Decision(target, Autoscaling.STATE_SCALED, f"its file allows {low} to {high}")
+    if recommendation.tasks is None:
+        return Decision(current, Autoscaling.STATE_UNKNOWN, recommendation.because)
+    target = min(max(recommendation.tasks, low), high)
+    reason = f"{recommendation.because}: {recommendation.tasks} {'is' if recommendation.tasks == 1 else 'are'} needed"
+    if target > current:
+        target = max(history.within(now_ms, scale.up_stabilisation_ms, current, min), current)
+        target = min(target, high, max(current * GROWTH_FACTOR, current + GROWTH_TASKS))
+        if target > current:
+            return Decision(target, Autoscaling.STATE_SCALED, reason)
+        wait_text = f"it waits until that has been so for {duration_text(scale.up_stabilisation_ms)}"
+        return Decision(current, Autoscaling.STATE_WAITING, f"{reason}; {wait_text}")
+    if target < current:
         if is_rolling_out(service):
-            return Decision(present, Autoscaling.STATE_HELD, f"{because}; not during a rollout")
+            return Decision(current, Autoscaling.STATE_HELD, f"{reason}; not during a rollout")
         window_ms = scale.stabilisation_ms or STABILISATION_MS_DEFAULT
-        wanted = min(max(history.within(now_ms, window_ms, present, max), low), present)
-        if wanted < present:
-            return Decision(wanted, Autoscaling.STATE_SCALED, because)
-        rest = f"it waits until no more have been for {duration_text(window_ms)}"
-        return Decision(present, Autoscaling.STATE_WAITING, f"{because}; {rest}")
-    if asked.tasks > high:
-        return Decision(present, Autoscaling.STATE_AT_MAX, f"{because}; the maximum is {high}")
-    if asked.tasks < low:
-        return Decision(present, Autoscaling.STATE_AT_MIN, f"{because}; the minimum is {low}")
-    return Decision(present, Autoscaling.STATE_STEADY, asked.because)
+        target = min(max(history.within(now_ms, window_ms, current, max), low), current)
+        if target < current:
+            return Decision(target, Autoscaling.STATE_SCALED, reason)
+        wait_text = f"it waits until no more have been for {duration_text(window_ms)}"
+        return Decision(current, Autoscaling.STATE_WAITING, f"{reason}; {wait_text}")
+    if recommendation.tasks > high:
+        return Decision(current, Autoscaling.STATE_AT_MAX, f"{reason}; the maximum is {high}")
+    if recommendation.tasks < low:
+        return Decision(current, Autoscaling.STATE_AT_MIN, f"{reason}; the minimum is {low}")
+    return Decision(current, Autoscaling.STATE_STEADY, recommendation.because)
 
 
 def is_rolling_out(service: objects.Service) -> bool:
     """Returns whether a rollout of the service is in progress or stopped halfway."""
     if service.HasField("traffic"):
         return True
-    over = (objects.Rollout.STATE_UNSPECIFIED, objects.Rollout.STATE_DONE)
-    return service.rollout.generation == service.generation and service.rollout.state not in over
+    finished_states = (objects.Rollout.STATE_UNSPECIFIED, objects.Rollout.STATE_DONE)
+    return service.rollout.generation == service.generation and service.rollout.state not in finished_states
 
 
 def apply_decision(
     service: objects.Service, decision: Decision, loads: Sequence[Load], now_ms: int
 ) -> objects.Service | None:
     """Returns a copy of the service with the decision applied, or None if nothing needs to be stored now."""
-    known = service.autoscaling
+    stored_status = service.autoscaling
     if decision.replicas == service.spec.replicas:
-        age_ms = now_ms - known.looked_unix_ms
-        other = decision.state != known.state
-        if age_ms < (STATUS_INTERVAL_MS_MIN if other else STATUS_REFRESH_MS):
+        age_ms = now_ms - stored_status.looked_unix_ms
+        state_changed = decision.state != stored_status.state
+        if age_ms < (STATUS_INTERVAL_MS_MIN if state_changed else STATUS_REFRESH_MS):
             return None
-        if not other and _as_shown(known.loads) == _as_shown(format_loads(loads)):
+        if not state_changed and _as_shown(stored_status.loads) == _as_shown(format_loads(loads)):
             return None
     after = deepcopy(service)
-    note = after.autoscaling
-    note.state = decision.state
-    note.message = decision.message
-    note.looked_unix_ms = now_ms
-    del note.loads[:]
-    note.loads.extend(format_loads(loads))
+    status = after.autoscaling
+    status.state = decision.state
+    status.message = decision.message
+    status.looked_unix_ms = now_ms
+    del status.loads[:]
+    status.loads.extend(format_loads(loads))
     if decision.replicas != service.spec.replicas:
-        note.replicas_before = service.spec.replicas
-        note.replicas_after = decision.replicas
-        note.changed_unix_ms = now_ms
-        note.changed_message = decision.message
+        status.replicas_before = service.spec.replicas
+        status.replicas_after = decision.replicas
+        status.changed_unix_ms = now_ms
+        status.changed_message = decision.message
         after.spec.replicas = decision.replicas
     return after
 
@@ -195,8 +199,8 @@ def _percent(load: Load) -> int:
 
 def _describe_load(load: Load) -> str:
     average = load.average or 0.0
-    known = sum(value is not None for value in load.values)
+    known_count = sum(value is not None for value in load.values)
     format_value = load.measure.format_value
     text = f"{load.measure.what} of a task is {format_value(average)}"
     text += f", {_percent(load)}% of the target {format_value(load.measure.target)}"
-    return text if known == len(load.values) else f"{text} (known of {known} of {len(load.values)})"
+    return text if known_count == len(load.values) else f"{text} (known of {known_count} of {len(load.values)})"

@@ -43,8 +43,8 @@ class Load:
 
     @property
     def average(self) -> float | None:
-        known = [value for value in self.values if value is not None]
-        return sum(known) / len(known) if known else None
+        known_values = [value for value in self.values if value is not None]
+        return sum(known_values) / len(known_values) if known_values else None
 
 
 class LoadSmoother:
@@ -65,39 +65,45 @@ class LoadSmoother:
         return self._values
 
 
-def _blend_loads(before: TaskLoad | None, now: TaskLoad, weight: float) -> TaskLoad:
+def _blend_loads(before: TaskLoad | None, latest: TaskLoad, weight: float) -> TaskLoad:
     if before is None:
-        return now
-    mixed = deepcopy(now)
-    if before.cpu_known and now.cpu_known:
-        mixed.cpu_millis = round(before.cpu_millis + weight * (now.cpu_millis - before.cpu_millis))
-    known = {value.metric: value.value for value in before.scraped if value.known}
-    for value in mixed.scraped:
-        if value.known and value.metric in known and objects.ScrapedMetric.FromString(value.metric).per_second:
-            value.value = known[value.metric] + weight * (value.value - known[value.metric])
-    return mixed
+        return latest
+    blended = deepcopy(latest)
+    if before.cpu_known and latest.cpu_known:
+        blended.cpu_millis = round(before.cpu_millis + weight * (latest.cpu_millis - before.cpu_millis))
+    previous_values = {value.metric: value.value for value in before.scraped if value.known}
+    for value in blended.scraped:
+        if (
+            value.known
+            and value.metric in previous_values
+            and objects.ScrapedMetric.FromString(value.metric).per_second
+        ):
+            value.value = previous_values[value.metric] + weight * (value.value - previous_values[value.metric])
+    return blended
 
 
 def measures_of(spec: objects.ServiceSpec) -> list[Measure]:
     """Returns all metrics that the service is scaled by."""
     scale = spec.autoscale
     resources = spec.resources
-    found = []
+    measures = []
     cpu_millis = resources.cpu_reserved_millis or resources.cpu_limit_millis
     if scale.cpu_percent and cpu_millis:
-        found.append(Measure("cpu", cpu_millis * scale.cpu_percent / 100, _cpu, lambda value: cpu_text(round(value))))
+        measures.append(
+            Measure("cpu", cpu_millis * scale.cpu_percent / 100, _cpu, lambda value: cpu_text(round(value)))
+        )
     memory_bytes = resources.memory_reserved_bytes or resources.memory_limit_bytes
     if scale.memory_percent and memory_bytes:
         target = memory_bytes * scale.memory_percent / 100
-        found.append(Measure("memory", target, _memory, lambda value: bytes_text(round(value))))
+        measures.append(Measure("memory", target, _memory, lambda value: bytes_text(round(value))))
     if scale.connections:
-        found.append(Measure("connections", float(scale.connections), _connections, number_text))
+        measures.append(Measure("connections", float(scale.connections), _connections, number_text))
     if scale.HasField("metric"):
         metric = scale.metric
         name = metric.name + (" a second" if metric.per_second else "")
         target = metric.target_thousandths / 1000
-        found.append(Measure(name, target, lambda load: value_in(load, metric), number_text, metric))
-    return found
+        measures.append(Measure(name, target, lambda load: value_in(load, metric), number_text, metric))
+    return measures
 
 
 def loads_of(service: objects.Service, tasks: Sequence[objects.Task], loads: Mapping[str, TaskLoad]) -> list[Load]:
@@ -106,12 +112,14 @@ def loads_of(service: objects.Service, tasks: Sequence[objects.Task], loads: Map
     Starting tasks count as unknown, since their use is not representative. Tasks that are no longer ready do count,
     since overload may be the cause. A task and its replacement in the same slot count as one.
     """
-    counted = [task for task in tasks if alive(task) and gets_traffic(service, task) and _has_meaningful_load(task)]
-    found = []
+    counted_tasks = [
+        task for task in tasks if alive(task) and gets_traffic(service, task) and _has_meaningful_load(task)
+    ]
+    results = []
     for measure in measures_of(service.spec):
         slots: dict[int, float | None] = {}
         problem = ""
-        for task in counted:
+        for task in counted_tasks:
             load = loads.get(task.meta.id)
             value = None if load is None else measure.read(load)
             if value is None and load is not None and measure.metric is not None:
@@ -119,13 +127,13 @@ def loads_of(service: objects.Service, tasks: Sequence[objects.Task], loads: Map
             if value is not None:
                 slots[task.slot] = (slots.get(task.slot) or 0.0) + value
         values = [slots.get(slot) for slot in range(1, service.spec.replicas + 1)]
-        found.append(Load(measure, values, problem))
-    return found
+        results.append(Load(measure, values, problem))
+    return results
 
 
 def _has_meaningful_load(task: objects.Task) -> bool:
-    lost = task.status.state == objects.TASK_STATE_RUNNING and task.status.health == objects.HEALTH_NOT_READY
-    return serving(task) or lost
+    lost_readiness = task.status.state == objects.TASK_STATE_RUNNING and task.status.health == objects.HEALTH_NOT_READY
+    return serving(task) or lost_readiness
 
 
 def _cpu(load: TaskLoad) -> float | None:

@@ -16,17 +16,15 @@ from proto import objects_pb2 as objects
 from proto.host_pb2 import ScrapedValue, TaskLoad
 from spec.rollout import MILLION
 
-# Reading the metrics that hosts scraped from tasks.
-
 
 def value_in(load: TaskLoad, metric: objects.ScrapedMetric) -> float | None:
-    found = _scraped_value(load.scraped, metric_key(metric))
-    return found.value if found is not None and found.known and math.isfinite(found.value) else None
+    scraped = _scraped_value(load.scraped, metric_key(metric))
+    return scraped.value if scraped is not None and scraped.known and math.isfinite(scraped.value) else None
 
 
 def problem_in(load: TaskLoad, metric: objects.ScrapedMetric) -> str:
-    found = _scraped_value(load.scraped, metric_key(metric))
-    return found.problem if found is not None else ""
+    scraped = _scraped_value(load.scraped, metric_key(metric))
+    return scraped.problem if scraped is not None else ""
 
 
 def _scraped_value(values: Iterable[ScrapedValue], key: bytes) -> ScrapedValue | None:
@@ -44,25 +42,27 @@ def evaluate_canary(
 ) -> CanaryVerdict:
     """Returns the verdict on the service's new tasks. `loads` is keyed by task id."""
     check = service.spec.rollout.check
-    fresh = [task for task in tasks if serving(task) and task.generation == service.generation]
-    known = [loads[task.meta.id] for task in fresh if task.meta.id in loads]
-    values = [value for load in known if (value := value_in(load, check.metric)) is not None]
+    new_tasks = [task for task in tasks if serving(task) and task.generation == service.generation]
+    task_loads = [loads[task.meta.id] for task in new_tasks if task.meta.id in loads]
+    values = [value for load in task_loads if (value := value_in(load, check.metric)) is not None]
     name = check.metric.name + (" a second" if check.metric.per_second else "")
-    if not values or len(values) < len(fresh):
-        return _unknown(known, check.metric, f"{name} is known of {len(values)} of {len(fresh)} new tasks")
+    if not values or len(values) < len(new_tasks):
+        return _unknown(task_loads, check.metric, f"{name} is known of {len(values)} of {len(new_tasks)} new tasks")
     if not check.HasField("of"):
         average = sum(values) / len(values)
-        most = check.max_millionths / MILLION
-        message = f"{name} of a new task is {average:.3g}, and may be {most:.3g}"
-        return CanaryVerdict(objects.CHECK_STATE_BAD if average > most else objects.CHECK_STATE_GOOD, message)
-    wholes = [value for load in known if (value := value_in(load, check.of)) is not None]
-    if len(wholes) < len(fresh):
-        return _unknown(known, check.of, f"{check.of.name} is known of {len(wholes)} of {len(fresh)} new tasks")
-    if sum(wholes) <= 0:
+        limit = check.max_millionths / MILLION
+        message = f"{name} of a new task is {average:.3g}, and may be {limit:.3g}"
+        return CanaryVerdict(objects.CHECK_STATE_BAD if average > limit else objects.CHECK_STATE_GOOD, message)
+    totals = [value for load in task_loads if (value := value_in(load, check.of)) is not None]
+    if len(totals) < len(new_tasks):
+        return _unknown(
+            task_loads, check.of, f"{check.of.name} is known of {len(totals)} of {len(new_tasks)} new tasks"
+        )
+    if sum(totals) <= 0:
         return CanaryVerdict(
             objects.CHECK_STATE_UNSPECIFIED, f"{check.of.name} of the new tasks is 0: they have nothing to do"
         )
-    share = sum(values) / sum(wholes)
+    share = sum(values) / sum(totals)
     message = f"{name} of the new tasks is {100 * share:.3g}% of {check.of.name}"
     message += f", and may be {100 * check.max_millionths / MILLION:.3g}%"
     return CanaryVerdict(
@@ -70,6 +70,6 @@ def evaluate_canary(
     )
 
 
-def _unknown(known: Sequence[TaskLoad], metric: objects.ScrapedMetric, message: str) -> CanaryVerdict:
-    problem = next((found for load in known if (found := problem_in(load, metric))), "")
+def _unknown(task_loads: Sequence[TaskLoad], metric: objects.ScrapedMetric, message: str) -> CanaryVerdict:
+    problem = next((text for load in task_loads if (text := problem_in(load, metric))), "")
     return CanaryVerdict(objects.CHECK_STATE_UNSPECIFIED, message + (f": {problem}" if problem else ""))

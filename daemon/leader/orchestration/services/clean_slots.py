@@ -42,7 +42,7 @@ class Completed(NamedTuple):
     """Describes a clean slot of a job."""
 
     run: int
-    runs: frozenset[int]  # of which it has tasks
+    runs: frozenset[int]  # the runs of which the slot has tasks
 
 
 @dataclass
@@ -61,31 +61,31 @@ class SlotPartition(Generic[R]):
 class _CleanSlotIndex(Generic[R]):
     """Caches, via `Table.derived`, the slots that are clean judging by their tasks alone, for the services queried."""
 
-    def __init__(self, judge: Callable[[list[objects.Task]], R | None]) -> None:
-        self._classify = judge
+    def __init__(self, classify: Callable[[list[objects.Task]], R | None]) -> None:
+        self._classify = classify
         self._services: dict[str, SlotPartition[R]] = {}
 
     def change(self, identifier: str, before: objects.Task | None, after: objects.Task | None) -> None:
         if self._services:
             for task in (before, after):
-                if task is not None and (known := self._services.get(task.service_id)) is not None:
-                    known.mark_dirty([task.slot])
-                    if not known.clean:
+                if task is not None and (partition := self._services.get(task.service_id)) is not None:
+                    partition.mark_dirty([task.slot])
+                    if not partition.clean:
                         del self._services[task.service_id]
 
     def of(self, table: Table[objects.Task], service_id: str) -> SlotPartition[R]:
-        known = self._services.get(service_id) or SlotPartition(
+        partition = self._services.get(service_id) or SlotPartition(
             others={task.slot for task in table.by("service", service_id)}
         )
-        for slot in list(known.others):
+        for slot in list(partition.others):
             tasks = table.grouped(slot_of, (service_id, slot))
             if tasks and (clean := self._classify(tasks)) is not None:
-                known.clean[slot] = clean
-            if not tasks or slot in known.clean:
-                known.others.remove(slot)
-        if known.clean:
-            self._services[service_id] = known
-        return SlotPartition(dict(known.clean), set(known.others))
+                partition.clean[slot] = clean
+            if not tasks or slot in partition.clean:
+                partition.others.remove(slot)
+        if partition.clean:
+            self._services[service_id] = partition
+        return SlotPartition(dict(partition.clean), set(partition.others))
 
 
 def partition_replicas(
@@ -95,43 +95,46 @@ def partition_replicas(
     if (
         is_companion(service.spec)
         or service.spec.zones.slots
-        or (found := _partition(draft, service, _serving_task)) is None
+        or (partition := _partition(draft, service, _serving_task)) is None
     ):
         return None
     hosts = draft.store.table(objects.Node)
     now_unix_ms = draft.now_unix_ms
-    to_leave = {node.meta.id for node in hosts.where(_is_to_be_left)}
-    in_pools = {node.meta.id for node in hosts.where(_is_in_a_pool)}.union(draft.changed(objects.Node))
+    hosts_to_leave = {node.meta.id for node in hosts.where(_is_to_be_left)}
+    pooled_hosts = {node.meta.id for node in hosts.where(_is_in_a_pool)}.union(draft.changed(objects.Node))
     dirty = []
-    doubtful = []
-    for slot, clean_slot in found.clean.items():
+    tasks_to_check = []
+    for slot, clean_slot in partition.clean.items():
         if (
             clean_slot.settled_at_unix_ms > now_unix_ms
-            or clean_slot.node_id in to_leave
+            or clean_slot.node_id in hosts_to_leave
             or clean_slot.node_id not in nodes
         ):
             dirty.append(slot)
-        elif clean_slot.constrained or clean_slot.node_id in in_pools:
-            doubtful.append(clean_slot.task)
-    found.mark_dirty([*dirty, *(task.slot for task, _ in misplaced_tasks(doubtful, nodes))])
-    return found
+        elif clean_slot.constrained or clean_slot.node_id in pooled_hosts:
+            tasks_to_check.append(clean_slot.task)
+    partition.mark_dirty([*dirty, *(task.slot for task, _ in misplaced_tasks(tasks_to_check, nodes))])
+    return partition
 
 
 def partition_job(draft: Draft, service: objects.Service) -> SlotPartition[Completed] | None:
-    """Does the same for a job, but only while the latest run alone is active and has the current version."""
+    """Returns a job's slots split into clean and others.
+
+    Returns None if all must be planned, as they must unless only the latest run is active and has the current version.
+    """
     if [(run.number, run.generation) for run in active_runs(service)] != [(service.run_count, service.generation)]:
         return None
-    if (found := _partition(draft, service, _completed_slot)) is not None:
+    if (partition := _partition(draft, service, _completed_slot)) is not None:
         latest = service.run_count
-        kept = {run.number for run in service.runs}
-        found.mark_dirty(
+        kept_runs = {run.number for run in service.runs}
+        partition.mark_dirty(
             [
                 slot
-                for slot, clean_slot in found.clean.items()
-                if clean_slot.run != latest or not clean_slot.runs <= kept
+                for slot, clean_slot in partition.clean.items()
+                if clean_slot.run != latest or not clean_slot.runs <= kept_runs
             ]
         )
-    return found
+    return partition
 
 
 def changed_slots(draft: Draft, service_id: str) -> set[int]:
@@ -140,19 +143,19 @@ def changed_slots(draft: Draft, service_id: str) -> set[int]:
 
 
 def _partition(
-    draft: Draft, service: objects.Service, judge: Callable[[list[objects.Task]], R | None]
+    draft: Draft, service: objects.Service, classify: Callable[[list[objects.Task]], R | None]
 ) -> SlotPartition[R] | None:
     table = draft.store.table(objects.Task)
     if len(table.ids_by("service", service.meta.id)) < TASKS_MIN:
         return None
-    found: SlotPartition[R] = table.derived(_CleanSlotIndex, judge).of(table, service.meta.id)
-    found.mark_dirty(changed_slots(draft, service.meta.id))
-    return found
+    partition: SlotPartition[R] = table.derived(_CleanSlotIndex, classify).of(table, service.meta.id)
+    partition.mark_dirty(changed_slots(draft, service.meta.id))
+    return partition
 
 
 def _serving_task(tasks: list[objects.Task]) -> ServingTask | None:
-    present = [task for task in tasks if not (is_history(task) and gone(task))]
-    if len(present) != 1 or (at_unix_ms := settled_at_unix_ms(task := present[0])) is None:
+    current_tasks = [task for task in tasks if not (is_history(task) and gone(task))]
+    if len(current_tasks) != 1 or (at_unix_ms := settled_at_unix_ms(task := current_tasks[0])) is None:
         return None
     if len(tasks) > 1 + HISTORY_PER_SLOT_MAX or task.status.health == objects.HEALTH_UNHEALTHY:
         return None

@@ -17,26 +17,27 @@ from daemon.state.task_steps import create_task, stop_task
 from daemon.state.tasks import age_key, alive, assigned, ended, serving, settled, succeeded, wanted
 from proto import objects_pb2 as objects
 
-FOLLOW_OWNER_MS_MAX = 30_000  # for a replacement to be ready beside the newer task
-OWNER_REPORT_MS_MAX = 1_000  # from the report of a sharer's end to that of its owner's
-KILLED = 137  # as the kernel ends all of a process id namespace with its first process (pid_namespaces(7))
+FOLLOW_OWNER_MS_MAX = 30_000  # how long a sharer's replacement may take to be ready beside the new owner
+OWNER_REPORT_MS_MAX = 1_000  # the longest gap between the reports of a sharer's end and its owner's
+# The exit code after SIGKILL, which all processes of a PID namespace get when its first one ends (pid_namespaces(7)).
+KILLED = 137
 
 
 def follow_owners(draft: Draft, service: objects.Service, slots: Iterable[int] | None) -> None:
     """Replaces the service's tasks whose owners have ended or been replaced. Runs before the service's other steps."""
-    joined = [task for task in draft.tasks_of(service.meta.id, slots) if task.shares_with]
-    for task in sorted(joined, key=age_key):
+    sharers = [task for task in draft.tasks_of(service.meta.id, slots) if task.shares_with]
+    for task in sorted(sharers, key=age_key):
         if draft.full:
             return
         if not wanted(task) or _needs_no_successor(task):
             continue
-        here = list(filter(wanted, draft.tasks_of(service.meta.id, (task.slot,))))
+        slot_tasks = list(filter(wanted, draft.tasks_of(service.meta.id, (task.slot,))))
         like = None if task.generation == service.generation else task
-        if why := leave_reason(draft, task):
-            stop_task(draft, task, why)
-            if not any(other.meta.id != task.meta.id and not ended(other) for other in here):
+        if reason := leave_reason(draft, task):
+            stop_task(draft, task, reason)
+            if not any(other.meta.id != task.meta.id and not ended(other) for other in slot_tasks):
                 create_task(draft, service, task.slot, like=like, attempt=task.attempt)
-        elif len(here) == 1 and owner_was_replaced(draft, task):
+        elif len(slot_tasks) == 1 and owner_was_replaced(draft, task):
             create_task(draft, service, task.slot, like=like)
 
 
@@ -46,8 +47,12 @@ def owner_was_replaced(draft: Draft, task: objects.Task) -> bool:
     owner = owner_service(draft, task) if task.shares_with and alive(task) else None
     if owner is None or owner.HasField("traffic"):
         return False
-    there = newest_running(iter(draft.tasks_of(owner.meta.id, (task.slot,))))
-    return there is not None and there.meta.id != task.shares_with and settled(there, draft.now_unix_ms)
+    newest_owner = newest_running(iter(draft.tasks_of(owner.meta.id, (task.slot,))))
+    return (
+        newest_owner is not None
+        and newest_owner.meta.id != task.shares_with
+        and settled(newest_owner, draft.now_unix_ms)
+    )
 
 
 def kept_for_sharers(

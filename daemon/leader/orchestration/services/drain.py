@@ -49,7 +49,7 @@ def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
         if not tied:
             continue
         moving = [volume for volume in draft.volumes() if volume.node_id == node.meta.id and volume.HasField("move")]
-        # The others stop when most of their data have moved.
+        # Tasks whose volumes are moving stop later, when most of their data have moved.
         due = {task.meta.id: task for task in tied if not any(uses(task, volume) for volume in moving)}
         for task in sorted(due.values(), key=age_key):
             draft.isolate(task.service_id, _stop_tied_task, draft, task, nodes, due)
@@ -81,16 +81,16 @@ def stop_overdue_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
     by a replacement that never becomes ready."""
     if draft.strictness.isolated:
         for node in _draining_nodes(draft, nodes):
-            began = [
+            start_times = [
                 cordon.since_unix_ms
                 for cordon in cordons_of(node)
                 if cordon.availability == objects.AVAILABILITY_DRAINING
             ]
-            if not any(began):
+            if not any(start_times):
                 continue
             for stored in sorted(draft.store.table(objects.Task).by("node", node.meta.id), key=age_key):
                 draft.isolate(
-                    stored.service_id, _stop_if_overdue, draft, stored.meta.id, node, min(filter(None, began))
+                    stored.service_id, _stop_if_overdue, draft, stored.meta.id, node, min(filter(None, start_times))
                 )
 
 
@@ -115,8 +115,8 @@ def _draining_nodes(draft: Draft, nodes: Mapping[str, objects.Node]) -> list[obj
 
 
 def _drains(node: objects.Node) -> bool:
-    asked = (node.availability, *(cordon.availability for cordon in cordons_of(node)))
-    return objects.AVAILABILITY_DRAINING in asked and node.state != objects.NODE_STATE_DOWN
+    availabilities = (node.availability, *(cordon.availability for cordon in cordons_of(node)))
+    return objects.AVAILABILITY_DRAINING in availabilities and node.state != objects.NODE_STATE_DOWN
 
 
 def _inherits(task: objects.Task, node: objects.Node) -> str:

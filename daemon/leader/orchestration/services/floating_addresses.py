@@ -34,48 +34,56 @@ def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) ->
     The current holder keeps an address while it is fit. Otherwise it goes to the host with the most ready tasks of
     its services, then with the fewest addresses. Without a fit host it stays where it is. A rehearsal assigns none.
     """
-    of_cluster = {address.ip: address for address in draft.store.table(ClusterAddress) if address.ip}
-    wanted = (
-        {} if is_rehearsal(draft.store) else {**_requested_addresses(draft), **{address: [] for address in of_cluster}}
+    cluster_addresses = {address.ip: address for address in draft.store.table(ClusterAddress) if address.ip}
+    requested = (
+        {}
+        if is_rehearsal(draft.store)
+        else {**_requested_addresses(draft), **{address: [] for address in cluster_addresses}}
     )
-    held = {
+    leases = {
         lease.meta.name.removeprefix(FLOATING_PREFIX): lease
         for lease in draft.store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS)
     }
-    for address in sorted(held.keys() - wanted.keys()):
-        draft.delete(held[address])
-    counts = Counter(held[address].holder_id for address in held.keys() & wanted.keys())
+    for address in sorted(leases.keys() - requested.keys()):
+        draft.delete(leases[address])
+    counts = Counter(leases[address].holder_id for address in leases.keys() & requested.keys())
     stretched = any(map(is_stretched, draft.store.table(objects.Cluster)))
 
     def place(address: str) -> None:
-        lease = held.get(address)
-        services = list(filter(None, (draft.store.get(objects.Service, service_id) for service_id in wanted[address])))
+        lease = leases.get(address)
+        services = list(
+            filter(None, (draft.store.get(objects.Service, service_id) for service_id in requested[address]))
+        )
         routed = any(service.spec.http.routes for service in services)
         holder = nodes.get(lease.holder_id) if lease is not None else None
-        if (own := of_cluster.get(address)) is not None:
-            allowed = allowed_hosts(own)
-            in_site = _any_node if own.hook or not stretched else _site_of(address, holder, nodes, own.constraints)
-            able = _best_for_cluster(draft, allowed, in_site, holder)
+        if (cluster_address := cluster_addresses.get(address)) is not None:
+            allowed = allowed_hosts(cluster_address)
+            in_site = (
+                _any_node
+                if cluster_address.hook or not stretched
+                else _site_of(address, holder, nodes, cluster_address.constraints)
+            )
+            candidates = _best_for_cluster(draft, allowed, in_site, holder)
         else:
-            needed = [text for service in services for text in service.spec.constraints]
-            in_site = _site_of(address, holder, nodes, needed) if stretched else _any_node
-            if holder is not None and _may_keep(draft, holder, routed, wanted[address]) and in_site(holder):
+            host_constraints = [text for service in services for text in service.spec.constraints]
+            in_site = _site_of(address, holder, nodes, host_constraints) if stretched else _any_node
+            if holder is not None and _may_keep(draft, holder, routed, requested[address]) and in_site(holder):
                 return
-            able = [node_id for node_id, node in nodes.items() if _fit(node, routed) and in_site(node)]
-        if not able or (holder is not None and holder.meta.id in able):
+            candidates = [node_id for node_id, node in nodes.items() if _fit(node, routed) and in_site(node)]
+        if not candidates or (holder is not None and holder.meta.id in candidates):
             return
-        ready = _ready_tasks(draft, wanted[address])
-        best = min(able, key=lambda node_id: (-ready.get(node_id, 0), counts[node_id], nodes[node_id].meta.name))
+        ready = _ready_tasks(draft, requested[address])
+        best = min(candidates, key=lambda node_id: (-ready.get(node_id, 0), counts[node_id], nodes[node_id].meta.name))
         counts[best] += 1
         if lease is not None:
             draft.edit(lease).holder_id = best
         else:
-            fresh = draft.leases.floating_address(address, best)
-            assert fresh is not None
-            draft.create(fresh)
+            new_lease = draft.leases.floating_address(address, best)
+            assert new_lease is not None
+            draft.create(new_lease)
 
-    for address in sorted(wanted):
-        owner_id = of_cluster[address].meta.id if address in of_cluster else wanted[address][0]
+    for address in sorted(requested):
+        owner_id = cluster_addresses[address].meta.id if address in cluster_addresses else requested[address][0]
         draft.isolate(owner_id, place, address)
 
 
@@ -84,40 +92,42 @@ def _any_node(_node: objects.Node) -> bool:
 
 
 def _site_of(
-    address: str, holder: objects.Node | None, nodes: Mapping[str, objects.Node], needed: Iterable[str]
+    address: str, holder: objects.Node | None, nodes: Mapping[str, objects.Node], host_constraints: Iterable[str]
 ) -> HostTest:
-    """Returns a test for the site that may hold the address, since ARP moves it only within one, even if others use
-    the same range. Among the sites with a host that meets `needed`, that is the holder's, or else those whose host
-    addresses share the longest prefix with it."""
-    parsed = constraints.parse_all(needed)
+    """Returns a test for the site that may hold the address.
+
+    ARP moves an address only within one site, even if others use the same range. Among the sites with a host that meets
+    the constraints, this chooses the holder's, or else those whose host addresses share the longest prefix with it.
+    """
+    parsed = constraints.parse_all(host_constraints)
     hosts = [node for node in nodes.values() if all(constraint.allows(node) for constraint in parsed)] or list(
         nodes.values()
     )
     if holder is not None and any(zone_of(node) == zone_of(holder) for node in hosts):
         zones = {zone_of(holder)}
     else:
-        alike = [(_shared_bits(address, node.address), zone_of(node)) for node in hosts]
-        most = max((bits for bits, _ in alike), default=0)
-        zones = {zone for bits, zone in alike if bits == most}
+        prefix_lengths = [(_shared_bits(address, node.address), zone_of(node)) for node in hosts]
+        longest = max((bits for bits, _ in prefix_lengths), default=0)
+        zones = {zone for bits, zone in prefix_lengths if bits == longest}
     return lambda node: zone_of(node) in zones
 
 
-def _shared_bits(one: str, other: str) -> int:
+def _shared_bits(first: str, second: str) -> int:
     """Returns the length of the addresses' common prefix, capped at the usual prefix length of a LAN."""
-    if not other or (":" in one) != (":" in other):
+    if not second or (":" in first) != (":" in second):
         return 0
-    bits, lan_bits = (128, 64) if ":" in one else (32, 24)
-    return min(bits - (int(ip_address(one)) ^ int(ip_address(other))).bit_length(), lan_bits)
+    bits, lan_bits = (128, 64) if ":" in first else (32, 24)
+    return min(bits - (int(ip_address(first)) ^ int(ip_address(second))).bit_length(), lan_bits)
 
 
 def _best_for_cluster(draft: Draft, allowed: HostTest, in_site: HostTest, holder: objects.Node | None) -> list[str]:
     """Returns the best hosts for a cluster address: voters (for the API) with ingress, else ingress, else voters."""
     table = draft.store.table(objects.Node)
-    for kind in (_serves_both, _serves_routes, _serves_api):
-        if holder is not None and kind(holder) and allowed(holder) and in_site(holder):
+    for serves in (_serves_both, _serves_routes, _serves_api):
+        if holder is not None and serves(holder) and allowed(holder) and in_site(holder):
             return [holder.meta.id]
-        if found := [node.meta.id for node in table.where(kind) if allowed(node) and in_site(node)]:
-            return found
+        if node_ids := [node.meta.id for node in table.where(serves) if allowed(node) and in_site(node)]:
+            return node_ids
     return []
 
 
@@ -135,14 +145,14 @@ def _serves_api(node: objects.Node) -> bool:
 
 def _requested_addresses(draft: Draft) -> dict[str, list[str]]:
     """Returns the ids of the services that request each address."""
-    found: dict[str, list[str]] = {}
-    for stored in draft.store.table(objects.Service).where(_asks):
+    services_by_address: dict[str, list[str]] = {}
+    for stored in draft.store.table(objects.Service).where(_has_floating_addresses):
         for address in stored.spec.floating_addresses:
-            found.setdefault(address, []).append(stored.meta.id)
-    return found
+            services_by_address.setdefault(address, []).append(stored.meta.id)
+    return services_by_address
 
 
-def _asks(service: objects.Service) -> bool:
+def _has_floating_addresses(service: objects.Service) -> bool:
     return bool(service.spec.floating_addresses) and not service.removing
 
 
@@ -161,8 +171,8 @@ def _fit(node: objects.Node, routed: bool) -> bool:
 
 
 def _is_up(node: objects.Node, routed: bool) -> bool:
-    well = node.state == objects.NODE_STATE_READY and node.availability != objects.AVAILABILITY_DRAINING
-    return well and (not routed or serves_ingress(node))
+    is_available = node.state == objects.NODE_STATE_READY and node.availability != objects.AVAILABILITY_DRAINING
+    return is_available and (not routed or serves_ingress(node))
 
 
 def _ready_tasks(draft: Draft, service_ids: list[str]) -> dict[str, int]:

@@ -10,7 +10,7 @@ from daemon.state.tasks import succeeded
 from proto import objects_pb2 as objects
 from proto.rules.cron import Cron, CronError, parse
 
-KEEP_DEFAULT = 3  # runs that have ended
+KEEP_DEFAULT = 3  # how many ended runs are kept
 LATE_MS_MAX = 60_000  # a scheduled time that is noticed later than this counts as missed
 
 
@@ -74,8 +74,8 @@ def has_timely_run(service: objects.Service, now_unix_ms: int) -> bool:
     """Returns whether a scheduled job has a run in progress that has not lasted beyond the next two starts."""
     if (cron := schedule_of(service)) is None:
         return False
-    following = filter(None, (cron.next_after(run.started_unix_ms) for run in active_runs(service)))
-    return any(now_unix_ms < (cron.next_after(due_unix_ms) or due_unix_ms) for due_unix_ms in following)
+    next_starts = filter(None, (cron.next_after(run.started_unix_ms) for run in active_runs(service)))
+    return any(now_unix_ms < (cron.next_after(due_unix_ms) or due_unix_ms) for due_unix_ms in next_starts)
 
 
 def begin_scheduled(service: objects.Service, now_unix_ms: int, held: bool = False) -> None:

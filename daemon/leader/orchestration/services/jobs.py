@@ -29,7 +29,7 @@ from proto import objects_pb2 as objects
 from spec.formatting import duration_text
 
 REPLACED = "another run takes its place"
-ONCE_KEPT_MS = 600_000  # a job of `fairway run` is removed so long after its end, if nobody has done so
+ONCE_KEPT_MS = 600_000  # a `fairway run` job is removed this long after its end, unless it is gone already
 _RUN_FIELDS = FieldMask(paths=["runs", "run_count", "scheduled_to_unix_ms", "next_run_unix_ms"])
 
 
@@ -37,16 +37,16 @@ _RUN_FIELDS = FieldMask(paths=["runs", "run_count", "scheduled_to_unix_ms", "nex
 class Run:
     """Holds one run with its tasks, oldest first."""
 
-    of: objects.JobRun
+    of: objects.JobRun  # the run's stored record
     tasks: list[objects.Task] = field(default_factory=list)
     clean: Collection[int] = ()  # slots that are done, and whose tasks are left out
 
     @cached_property
     def _by_slot(self) -> dict[int, list[objects.Task]]:
-        found: dict[int, list[objects.Task]] = {}
+        tasks_by_slot: dict[int, list[objects.Task]] = {}
         for task in self.tasks:
-            found.setdefault(task.slot, []).append(task)
-        return found
+            tasks_by_slot.setdefault(task.slot, []).append(task)
+        return tasks_by_slot
 
     def of_slot(self, slot: int) -> list[objects.Task]:
         return self._by_slot.get(slot, [])
@@ -59,19 +59,21 @@ class Run:
 def plan_job(draft: Draft, stored: objects.Service, nodes: Mapping[str, objects.Node]) -> None:
     """Plans all steps for one job that is not being removed."""
     service = draft.edit(stored)
-    if not service.spec.HasField("schedule") or (kept := kept_version(draft.store, service)) is None:
+    if not service.spec.HasField("schedule") or (old_version := kept_version(draft.store, service)) is None:
         _plan_version(draft, service, nodes)
         return
-    _plan_version(draft, kept, nodes)
-    _RUN_FIELDS.MergeMessage(kept, service, replace_repeated_field=True)
+    _plan_version(draft, old_version, nodes)
+    _RUN_FIELDS.MergeMessage(old_version, service, replace_repeated_field=True)
 
 
 def _plan_version(draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node]) -> None:
     if service.spec.HasField("schedule"):
-        held = is_rehearsal(draft.store) or service.schedule_paused or _is_off(service) or _is_held(draft, service)
-        if service.runs and not held and _is_superseded(draft, service, service.runs[-1]):
+        is_suspended = (
+            is_rehearsal(draft.store) or service.schedule_paused or _is_off(service) or _is_held(draft, service)
+        )
+        if service.runs and not is_suspended and _is_superseded(draft, service, service.runs[-1]):
             job_runs.begin_run(service, draft.now_unix_ms, service.runs[-1].moment_unix_ms)
-        job_runs.begin_scheduled(service, draft.now_unix_ms, held)
+        job_runs.begin_scheduled(service, draft.now_unix_ms, is_suspended)
         if service.next_run_unix_ms:
             draft.wake_at(service.next_run_unix_ms)
     elif job_runs.is_run_due(service) and not earlier_migration(draft, service):
@@ -85,10 +87,10 @@ def _plan_version(draft: Draft, service: objects.Service, nodes: Mapping[str, ob
     for task in by_run.pop(0, ()):  # from before the service became a job
         stop_task(draft, task, "replaced by a newer version")
     latest = service.run_count
-    several = service.spec.schedule.overlap == objects.Schedule.OVERLAP_ALLOW and service.spec.HasField("schedule")
-    for going in job_runs.active_runs(service):
-        run = Run(going, by_run.get(going.number, []), slots.clean if slots is not None else ())
-        if going.number != latest and (not several or _is_superseded(draft, service, going)):
+    may_overlap = service.spec.schedule.overlap == objects.Schedule.OVERLAP_ALLOW and service.spec.HasField("schedule")
+    for active_run in job_runs.active_runs(service):
+        run = Run(active_run, by_run.get(active_run.number, []), slots.clean if slots is not None else ())
+        if active_run.number != latest and (not may_overlap or _is_superseded(draft, service, active_run)):
             _end(draft, run, objects.JobRun.OUTCOME_STOPPED, REPLACED)
         else:
             _plan_run(draft, service, run, nodes)
@@ -107,7 +109,9 @@ def _is_superseded(draft: Draft, service: objects.Service, run: objects.JobRun) 
 
 
 def _is_off(service: objects.Service) -> bool:
-    """Returns whether the job is new and its release has not switched yet, or retires and has switched."""
+    """Returns whether a release in progress keeps the job from running: it is new and the release has not switched jobs
+    yet, or it is retiring and the release has.
+    """
     transition = service.transition
     if transition.HasField("kept_generation"):
         return transition.kept_generation != service.generation
@@ -126,15 +130,16 @@ def _is_held(draft: Draft, service: objects.Service) -> bool:
 def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[str, objects.Node]) -> None:
     deadline_ms = service.spec.job.deadline_ms
     if deadline_ms:
-        ends = run.of.started_unix_ms + deadline_ms
-        if ends <= draft.now_unix_ms:
+        deadline_unix_ms = run.of.started_unix_ms + deadline_ms
+        if deadline_unix_ms <= draft.now_unix_ms:
             why = f"it did not finish within its deadline of {duration_text(deadline_ms)}"
             _end(draft, run, objects.JobRun.OUTCOME_FAILED, why)
             return
-        draft.wake_at(ends)
+        draft.wake_at(deadline_unix_ms)
     done = {task.slot for task in run.tasks if job_runs.completed(task)}.union(run.clean)
     slots = _slots(service, run, nodes, done)
-    run.of.wanted, run.of.succeeded = len(slots), len(done)
+    run.of.wanted = len(slots)
+    run.of.succeeded = len(done)
     if len(done) == len(slots) and (slots or not is_global(service.spec)):
         _end(draft, run, objects.JobRun.OUTCOME_SUCCEEDED, "")
         return
@@ -171,11 +176,11 @@ def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[s
 
 def _is_rolled_back(draft: Draft, service: objects.Service, run: Run) -> bool:
     """Returns whether a rollback has left the run's version. A task at work may finish, since it may be a migration."""
-    at_work = (
+    is_working = (
         task.status.state == objects.TASK_STATE_RUNNING or is_migrating(draft, task)
         for task in filter(alive, run.tasks)
     )
-    return service.skipped and run.of.generation != service.generation and not any(at_work)
+    return service.skipped and run.of.generation != service.generation and not any(is_working)
 
 
 def _is_about_to_report(task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
@@ -247,25 +252,25 @@ def _end(draft: Draft, run: Run, outcome: objects.JobRun.Outcome.ValueType, why:
 
 def _forget_tasks(draft: Draft, service: objects.Service, slots: Collection[int] | None) -> None:
     """Stops the tasks of ended runs (the last run's ended ones stay wanted) and deletes history that is not kept."""
-    kept = {run.number for run in service.runs}
-    going = {run.number for run in job_runs.active_runs(service)}
+    kept_runs = {run.number for run in service.runs}
+    active_numbers = {run.number for run in job_runs.active_runs(service)}
     counts: dict[tuple[int, int], int] = {}
     for task in sorted(draft.tasks_of(service.meta.id, slots), key=age_key, reverse=True):
-        if task.run not in going and (alive(task) or task.run != service.run_count):
+        if task.run not in active_numbers and (alive(task) or task.run != service.run_count):
             stop_task(draft, task, "" if ended(task) else "its run has ended")
         if not ended(task):
             continue
         key = (task.run, task.slot)
         counts[key] = counts.get(key, 0) + 1
-        if gone(task) and (task.run not in kept or counts[key] > HISTORY_PER_SLOT_MAX):
+        if gone(task) and (task.run not in kept_runs or counts[key] > HISTORY_PER_SLOT_MAX):
             draft.delete(task)
 
 
 def _remove_when_over(draft: Draft, service: objects.Service) -> None:
     if not service.spec.job.once or job_runs.active_runs(service) or not service.runs:
         return
-    until = max(run.finished_unix_ms for run in service.runs) + ONCE_KEPT_MS
-    if until <= draft.now_unix_ms:
+    remove_unix_ms = max(run.finished_unix_ms for run in service.runs) + ONCE_KEPT_MS
+    if remove_unix_ms <= draft.now_unix_ms:
         service.removing = True
     else:
-        draft.wake_at(until)
+        draft.wake_at(remove_unix_ms)

@@ -43,19 +43,21 @@ from proto.rules.levels import STALL_LEVEL
 from proto.storage_pb2 import Claim
 from raft.cluster_level import feature_level_of
 
-REPORT_WAIT_MS_MAX = 60_000  # from a host's return
+REPORT_WAIT_MS_MAX = 60_000  # how long after its return a host may take to report a lost task
 
 
 def plan_absences(draft: Draft, tasks: Iterable[objects.Task], nodes: Mapping[str, objects.Node]) -> None:
     """Updates or resumes the lost tasks of one service. Runs before the service's other steps."""
-    relief: dict[bool, bool] = {}  # what `_is_relieved` gave, by whether the lost task was the primary
+    relieved_cache: dict[bool, bool] = {}  # caches `_is_relieved`, by whether the lost task was the primary
     for task in sorted((task for task in tasks if task.HasField("absence")), key=age_key):
         if draft.full:
             return
-        _plan_absence(draft, task, nodes.get(task.node_id), relief)
+        _plan_absence(draft, task, nodes.get(task.node_id), relieved_cache)
 
 
-def _plan_absence(draft: Draft, task: objects.Task, node: objects.Node | None, relief: dict[bool, bool]) -> None:
+def _plan_absence(
+    draft: Draft, task: objects.Task, node: objects.Node | None, relieved_cache: dict[bool, bool]
+) -> None:
     service = draft.get(objects.Service, task.service_id)
     if (
         node is None
@@ -69,30 +71,31 @@ def _plan_absence(draft: Draft, task: objects.Task, node: objects.Node | None, r
         return
     if task.absence.kept and _is_given_up(node):
         task = draft.edit(task)
-        task.absence.kept, task.status.message = False, task.status.message.removesuffix(KEPT_SUFFIX)
-    of_slot = draft.tasks_of(task.service_id, (task.slot,))
-    in_slot = [other for other in of_slot if other.run == task.run and other.meta.id != task.meta.id]
-    back = node.state != objects.NODE_STATE_DOWN
-    may_resume = resumable(task) and _has_place(draft, task, service, in_slot)
+        task.absence.kept = False
+        task.status.message = task.status.message.removesuffix(KEPT_SUFFIX)
+    slot_tasks = draft.tasks_of(task.service_id, (task.slot,))
+    other_tasks = [other for other in slot_tasks if other.run == task.run and other.meta.id != task.meta.id]
+    host_is_back = node.state != objects.NODE_STATE_DOWN
+    may_resume = resumable(task) and _has_place(draft, task, service, other_tasks)
     if resumable(task) and not may_resume and is_job(service.spec):
         stop_task(draft, task, "its run has ended")
-    if may_resume and back:
+    if may_resume and host_is_back:
         if _is_accounted_for(draft, task):
-            _resume(draft, task, service, in_slot)
-            relief.clear()
+            _resume(draft, task, service, other_tasks)
+            relieved_cache.clear()
             return
         until_unix_ms = node.state_since_unix_ms + REPORT_WAIT_MS_MAX
         may_resume = draft.now_unix_ms < until_unix_ms and not task.absence.reported.end_unseen
         if may_resume:
             draft.wake_at(until_unix_ms)
-    if (relieved := relief.get(task.status.primary)) is None:
-        relieved = relief[task.status.primary] = _is_relieved(draft, service, task.status.primary)
+    if (relieved := relieved_cache.get(task.status.primary)) is None:
+        relieved = relieved_cache[task.status.primary] = _is_relieved(draft, service, task.status.primary)
     if relieved and task.status.primary:  # for good, or it would get the clients back when the new primary fails
         task = draft.edit(task)
         task.status.primary = False
-    stands_in = task.absence.reachable and not back and not relieved and _is_in_range(task, service)
-    over = gone(task) and not (task.absence.kept and may_resume)  # its host reports that before it counts as back
-    if over or not (may_resume or stands_in):
+    still_serves = task.absence.reachable and not host_is_back and not relieved and _is_in_range(task, service)
+    is_over = gone(task) and not (task.absence.kept and may_resume)  # its host reports that before it counts as back
+    if is_over or not (may_resume or still_serves):
         draft.edit(task).ClearField("absence")
     elif (may_resume, relieved) != (task.absence.resumable, task.absence.relieved):
         absence = draft.edit(task).absence
@@ -102,8 +105,8 @@ def _plan_absence(draft: Draft, task: objects.Task, node: objects.Node | None, r
 
 def _is_relieved(draft: Draft, service: objects.Service, was_primary: bool) -> bool:
     """Returns whether a task of the service can take the traffic of a lost one."""
-    takers = (task for task in draft.tasks_of(service.meta.id) if serving(task) and gets_traffic(service, task))
-    return any(successor.status.primary or not was_primary for successor in takers)
+    successors = (task for task in draft.tasks_of(service.meta.id) if serving(task) and gets_traffic(service, task))
+    return any(successor.status.primary or not was_primary for successor in successors)
 
 
 def _is_given_up(node: objects.Node) -> bool:
@@ -126,9 +129,9 @@ def _is_in_range(task: objects.Task, service: objects.Service) -> bool:
     return is_global(service.spec) or task.slot <= service.spec.replicas
 
 
-def _has_place(draft: Draft, task: objects.Task, service: objects.Service, in_slot: list[objects.Task]) -> bool:
+def _has_place(draft: Draft, task: objects.Task, service: objects.Service, other_tasks: list[objects.Task]) -> bool:
     """Returns whether the service still needs the task and no other task has taken over from it."""
-    rivals = filter(wanted, in_slot) if kept(task) else in_slot  # a failed rollout may have left newer ones
+    rivals = filter(wanted, other_tasks) if kept(task) else other_tasks  # a failed rollout may have left newer ones
     if any(_has_replaced(draft, rival, task) for rival in _successors(task, rivals)):
         return False
     if task.shares_with:
@@ -140,12 +143,12 @@ def _has_place(draft: Draft, task: objects.Task, service: objects.Service, in_sl
         if run is None or not run.finished_unix_ms:
             return run is not None
         return wanted(task) and run.number == service.run_count and run.outcome != objects.JobRun.OUTCOME_STOPPED
-    versions = {service.generation, *(other.generation for other in in_slot if wanted(other))}
+    versions = {service.generation, *(other.generation for other in other_tasks if wanted(other))}
     return _is_in_range(task, service) and (wanted(task) or task.generation in versions)
 
 
-def _successors(task: objects.Task, in_slot: Iterable[objects.Task]) -> list[objects.Task]:
-    return [other for other in in_slot if assigned(other) and age_key(other) > age_key(task)]
+def _successors(task: objects.Task, other_tasks: Iterable[objects.Task]) -> list[objects.Task]:
+    return [other for other in other_tasks if assigned(other) and age_key(other) > age_key(task)]
 
 
 def _has_replaced(draft: Draft, successor: objects.Task, lost: objects.Task) -> bool:
@@ -165,13 +168,13 @@ def _is_accounted_for(draft: Draft, task: objects.Task) -> bool:
     return status.state == objects.TASK_STATE_RUNNING and (owner is None or alive(owner))
 
 
-def _resume(draft: Draft, task: objects.Task, service: objects.Service, in_slot: list[objects.Task]) -> None:
-    for other in in_slot:
+def _resume(draft: Draft, task: objects.Task, service: objects.Service, other_tasks: list[objects.Task]) -> None:
+    for other in other_tasks:
         if not assigned(other):
             draft.delete(other)
     if is_job(service.spec):
         reopen_run(draft.edit(service), task.run)
-    replacements = [other for other in _successors(task, in_slot) if other.generation == task.generation]
+    replacements = [other for other in _successors(task, other_tasks) if other.generation == task.generation]
     for replacement in replacements:
         stop_task(draft, replacement, "not needed: the task that it was to replace is back")
     resumed = draft.edit(task)

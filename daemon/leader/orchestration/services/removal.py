@@ -32,14 +32,16 @@ def remove_service(draft: Draft, service: objects.Service, nodes: Mapping[str, o
     mark_lost_tasks(draft, draft.tasks_of(service.meta.id), nodes)
     running = False
     tasks = draft.tasks_of(service.meta.id)
-    lowest = 0
+    lowest_slot_to_stop = 0
     if is_ordered(service.spec):
-        lowest = max((task.slot for task in tasks if assigned(task) and not _is_finished(draft, task)), default=0)
+        lowest_slot_to_stop = max(
+            (task.slot for task in tasks if assigned(task) and not _is_finished(draft, task)), default=0
+        )
     has_turn = not waits_for_dependants(draft, service, lambda other, _: other.removing)
     for task in tasks:
         if draft.full:
             return
-        if (has_turn and task.slot >= lowest) or not assigned(task):
+        if (has_turn and task.slot >= lowest_slot_to_stop) or not assigned(task):
             stop_task(draft, task, "its service is removed")
         running = running or not _is_finished(draft, task)
     if running or not has_turn or not trash_with_service(draft, service):
@@ -70,8 +72,8 @@ def remove_empty_apps(draft: Draft, apps: Iterable[AppName]) -> set[AppName]:
     """Deletes those of these apps that have no service, with their networks and releases, once none of their volumes is
     being removed. A preview stays until its volumes are gone, and takes its images along. Returns the empty apps
     that have to stay."""
-    used = cache(lambda: external_ids(draft.store, lambda service: draft.get(objects.Service, service.meta.id)))
-    staying = set()
+    used_ids = cache(lambda: external_ids(draft.store, lambda service: draft.get(objects.Service, service.meta.id)))
+    remaining_apps = set()
     for key in sorted(apps):
         if draft.full:
             break
@@ -79,15 +81,15 @@ def remove_empty_apps(draft: Draft, apps: Iterable[AppName]) -> set[AppName]:
         services = draft.store.table(objects.Service).ids_by("app", key)
         if app is None or any(draft.get(objects.Service, service_id) is not None for service_id in services):
             continue
-        if not draft.isolate(app.meta.id, _remove_app, draft, app, used):
-            staying.add(key)
-    return staying
+        if not draft.isolate(app.meta.id, _remove_app, draft, app, used_ids):
+            remaining_apps.add(key)
+    return remaining_apps
 
 
-def _remove_app(draft: Draft, app: objects.App, used: Callable[[], Collection[str]]) -> bool:
-    """Returns whether the app is gone."""
+def _remove_app(draft: Draft, app: objects.App, used_ids: Callable[[], Collection[str]]) -> bool:
+    """Deletes an empty app with its networks and releases, if nothing blocks that. Returns whether it is gone."""
     key = app.meta.tenant, app.meta.name
-    if _parts_used(draft, key, used()):
+    if _is_used_by_others(draft, key, used_ids()):
         return False  # an app that uses them keeps this one
     for network in draft.store.table(objects.Network).by("app", key):
         _remove_network(draft, network)
@@ -118,47 +120,49 @@ def _is_awaiting_removal(draft: Draft, app: objects.App, volume: objects.Volume)
     return (volume.removing or expires) and draft.get(objects.Volume, volume.meta.id) is not None
 
 
-def _parts_used(draft: Draft, app: tuple[str, str], used: Collection[str]) -> bool:
+def _is_used_by_others(draft: Draft, app: tuple[str, str], used_ids: Collection[str]) -> bool:
     """Returns whether another app uses a network of this app, or one of its volumes that is being removed."""
     networks = draft.store.table(objects.Network).by("app", app)
     volumes = draft.store.table(objects.Volume).by("app", app)
-    return any(network.meta.id in used for network in networks) or any(
-        volume.removing and volume.meta.id in used for volume in volumes
+    return any(network.meta.id in used_ids for network in networks) or any(
+        volume.removing and volume.meta.id in used_ids for volume in volumes
     )
 
 
 def remove_unused_networks(draft: Draft, apps: Iterable[AppName]) -> set[AppName]:
     """Deletes the networks of these apps that no task is on and no service names, or would name after a failed
     rollout. Returns the apps with a network that only tasks or other apps keep."""
-    staying = set()
+    remaining_apps = set()
     for key in sorted(apps):
         if draft.full:
             break
         app = draft.store.table(objects.App).unique("name", key) or objects.App()
         if draft.isolate(app.meta.id, _remove_unused_networks, draft, key):
-            staying.add(key)
-    return staying
+            remaining_apps.add(key)
+    return remaining_apps
 
 
 def _remove_unused_networks(draft: Draft, app: AppName) -> bool:
-    """Returns whether an unused network has to stay for now."""
+    """Deletes one app's unused networks. Returns whether one of them has to stay for now."""
 
     def latest(service: objects.Service) -> objects.Service | None:
         return draft.get(objects.Service, service.meta.id)  # it may have been rolled back in this pass
 
-    unnamed = {network.meta.name: network for network in draft.store.table(objects.Network).by("app", app)}
+    unreferenced = {network.meta.name: network for network in draft.store.table(objects.Network).by("app", app)}
     has_services = stays = False
     for service in filter(None, map(latest, draft.store.table(objects.Service).by("app", app))):
         has_services = True
         for name in (name for spec in _versions(service) for name in _own_networks(spec)):
-            unnamed.pop(name, None)
-        if not unnamed:
+            unreferenced.pop(name, None)
+        if not unreferenced:
             break
     if has_services:
-        for network in unnamed.values():
+        for network in unreferenced.values():
             tasks = draft.store.table(objects.Task).grouped(_networks, network.meta.id)
-            now = (draft.get(objects.Task, task.meta.id) for task in tasks)
-            if any(task and not gone(task) for task in now) or network.meta.id in external_ids(draft.store, latest):
+            latest_tasks = (draft.get(objects.Task, task.meta.id) for task in tasks)
+            if any(task and not gone(task) for task in latest_tasks) or network.meta.id in external_ids(
+                draft.store, latest
+            ):
                 stays = True
             else:
                 _remove_network(draft, network)
@@ -237,14 +241,14 @@ def _used_volumes(draft: Draft, apps: Collection[AppName]) -> tuple[set[Name], s
     table = draft.store.table(objects.Service)
     tasks = draft.store.table(objects.Task)
     stored = [*table.where(uses_external), *(service for app in apps for service in table.by("app", app))]
-    present = [*tasks.where(_has_external_volumes), *(task for app in apps for task in tasks.by("app", app))]
+    stored_tasks = [*tasks.where(_has_external_volumes), *(task for app in apps for task in tasks.by("app", app))]
     services = [
         service
         for stored_service in stored
         if (service := draft.get(objects.Service, stored_service.meta.id)) is not None
     ]
     users: list[objects.Service | objects.Task] = [*services]
-    users += [task for task in present if not gone(task) and not task.fenced]
+    users += [task for task in stored_tasks if not gone(task) and not task.fenced]
     for user in users:
         spec = spec_of_any(user)
         external.update(spec.external_volumes.values())
@@ -264,5 +268,5 @@ def _name(volume: objects.Volume) -> Name:
 
 def _template(name: Name) -> Name:
     """Returns the name of the template of a per-slot volume: `data` for `data.2`."""
-    tenant, app, own = name
-    return tenant, app, own.rpartition(".")[0]
+    tenant, app, volume_name = name
+    return tenant, app, volume_name.rpartition(".")[0]

@@ -96,30 +96,30 @@ from proto import objects_pb2 as objects
 from proto.rules.primary import has_primary_probe
 from spec.volumes.anonymous import writable_files
 
-DRAINS_AT_ONCE_MAX = 4  # slots of a service that are being moved
-IMAGE_WAIT_MS_MAX = 120_000  # from a rollout's start, for a host that fetches the new image
+DRAINS_AT_ONCE_MAX = 4  # how many slots of a service may be moving at once
+IMAGE_WAIT_MS_MAX = 120_000  # how long after its start a rollout waits for a host to fetch the new image
 
 
 def plan_service(
     draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node], only: Set[int] | None = None
 ) -> None:
     """Plans one service that is not being removed. `only` limits it to these slots, as steady_state.py allows."""
-    rest = partition_replicas(draft, service, nodes) if only is None else None
-    planned = only if rest is None else rest.others  # which grows with each slot that is marked dirty
+    partition = partition_replicas(draft, service, nodes) if only is None else None
+    planned = only if partition is None else partition.others  # grows as slots are marked dirty
     mark_lost_tasks(draft, draft.tasks_of(service.meta.id, planned), nodes)
     if service.spec.HasField("stateful"):
         expire_hand_overs(draft, draft.tasks_of(service.meta.id, planned))
     follow_owners(draft, service, planned)
     _follow_zones(draft, service, planned)
     service = begin_rollout(draft, service)
-    held = False
+    is_held_back = False
     if rollout_unfinished(service):
         service = draft.edit(service)
-        held = waits_for_migration(draft, service) or waits_for_dependencies(draft, service)
-    if rest is not None:
-        rest.mark_dirty(changed_slots(draft, service.meta.id))
-    slots = observe_slots(draft, service, planned, rest or SlotPartition())
-    slots.held_back = held
+        is_held_back = waits_for_migration(draft, service) or waits_for_dependencies(draft, service)
+    if partition is not None:
+        partition.mark_dirty(changed_slots(draft, service.meta.id))
+    slots = observe_slots(draft, service, planned, partition or SlotPartition())
+    slots.held_back = is_held_back
     slots.misfits = reasons_to_move(slots.tasks, nodes)
     hosts = nodes if only is None or not is_global(service.spec) else hosts_of_slots(draft.store, only, nodes)
     clean = slots.rest.clean
@@ -128,10 +128,10 @@ def plan_service(
     if only is not None:
         filled = {slot for slot in only if slot in filled}
     remembered = filled
-    away = {slot for slot in kept_slots(slots.tasks) if slot in filled}
-    if away:
-        filled = set(filled) - away
-        slots.wanted = {slot: tasks for slot, tasks in slots.wanted.items() if slot not in away}
+    disconnected_slots = {slot for slot in kept_slots(slots.tasks) if slot in filled}
+    if disconnected_slots:
+        filled = set(filled) - disconnected_slots
+        slots.wanted = {slot: tasks for slot, tasks in slots.wanted.items() if slot not in disconnected_slots}
     slots.limits = limits_of_rollout(service, len(filled))
     if handle_failures(draft, service, slots.limits, len(filled), slots.failed):
         return
@@ -139,23 +139,25 @@ def plan_service(
     if slots.limits.has_failure_action:
         slots.halted = False
     remember_hostnames(draft, service, slots.tasks, remembered)
-    in_turn = is_ordered(service.spec) and any(slot not in filled for slot in slots.stopping)
+    waits_for_higher_slot = is_ordered(service.spec) and any(slot not in filled for slot in slots.stopping)
     for slot in sorted(slots.wanted, reverse=True):
         if slot not in filled:
             leaving = slots.wanted.pop(slot)
-            if in_turn or draft.full:
+            if waits_for_higher_slot or draft.full:
                 continue  # the one above it is not gone yet, or the next pass does it
             for task in leaving:
-                if may_disrupt(draft, task, nodes) if _is_draining(task, nodes) else _may_remove(draft, service, task):
+                is_draining = _is_draining(task, nodes)
+                may_stop = may_disrupt(draft, task, nodes) if is_draining else _may_remove(draft, service, task)
+                if may_stop:
                     stop_task(
                         draft, task, slot_removal_reason(service, slot, hosts_of_slots(draft.store, [slot], nodes))
                     )
-            in_turn = is_ordered(service.spec)
+            waits_for_higher_slot = is_ordered(service.spec)
     for slot in sorted(slot for slot in filled if slot not in clean):
         if draft.full:
             break
         _plan_slot(draft, slots, slot, nodes)
-    if filled or not away:  # else its rollout would be done before any task has tried the new version
+    if filled or not disconnected_slots:  # else its rollout would be done before any task has tried the new version
         _update(draft, slots, len(filled), closed_slots(service, hosts))
     _drain(draft, slots, nodes)
     give_up_layers(draft, draft.tasks_of(service.meta.id, planned))
@@ -183,8 +185,8 @@ def _follow_zones(draft: Draft, service: objects.Service, only: Set[int] | None)
 
 def _plan_slot(draft: Draft, slots: Slots, slot: int, nodes: Mapping[str, objects.Node]) -> None:
     """Brings one slot to one live wanted task, or to two during a surge."""
-    wanted_here = slots.wanted.get(slot, [])
-    if not wanted_here:
+    slot_tasks = slots.wanted.get(slot, [])
+    if not slot_tasks:
         if (slots.stop_first or slots.service.stopped_generation) and slot in slots.stopping:
             slots.gaps.add(slot)
         else:
@@ -198,9 +200,9 @@ def _plan_slot(draft: Draft, slots: Slots, slot: int, nodes: Mapping[str, object
                 )
             ]
         return
-    newest = wanted_here[-1]
-    older = wanted_here[:-1]
-    older = _older_that_live(draft, slots, slot, older)
+    newest = slot_tasks[-1]
+    older = slot_tasks[:-1]
+    older = _live_older_tasks(draft, slots, slot, older)
     if abandon_failed_move(draft, newest, older):
         slots.wanted[slot] = older
         return
@@ -214,39 +216,43 @@ def _plan_slot(draft: Draft, slots: Slots, slot: int, nodes: Mapping[str, object
 
 def _inherits_from(slots: Slots, slot: int) -> str:
     """Returns the id of the task whose anonymous volumes the slot's next task may inherit."""
-    before = slots.last_started.get(slot)
-    return (before.inherits or before.meta.id) if before is not None and before.status.keeps_data else ""
+    predecessor = slots.last_started.get(slot)
+    return (
+        (predecessor.inherits or predecessor.meta.id)
+        if predecessor is not None and predecessor.status.keeps_data
+        else ""
+    )
 
 
-def _older_that_live(draft: Draft, slots: Slots, slot: int, older: Sequence[objects.Task]) -> list[objects.Task]:
+def _live_older_tasks(draft: Draft, slots: Slots, slot: int, older: Sequence[objects.Task]) -> list[objects.Task]:
     """Returns the live tasks that the newest is to replace, and retires the ended ones. While the old version is
     needed, its last ended task gets a successor of that version."""
     live = [task for task in older if not ended(task)]
-    over = [task for task in older if ended(task)]
-    if over and not live and slots.needs_old and not slots.current(over[-1]):
-        follower = _successor_of(draft, slots, slot, over.pop())
-        live = [follower]
-    for task in over:
+    ended_tasks = [task for task in older if ended(task)]
+    if ended_tasks and not live and slots.needs_old and not slots.current(ended_tasks[-1]):
+        successor = _successor_of(draft, slots, slot, ended_tasks.pop())
+        live = [successor]
+    for task in ended_tasks:
         stop_task(draft, task, "")
     return [task for task in live if not ended(task)]
 
 
-def _successor_of(draft: Draft, slots: Slots, slot: int, over: objects.Task) -> objects.Task:
+def _successor_of(draft: Draft, slots: Slots, slot: int, ended_task: objects.Task) -> objects.Task:
     """Returns the successor of an ended task, or the task itself if it is not restarted."""
-    if not (slots.current(over) or slots.in_doubt or slots.at_limit or slots.must_empty(slot)):
+    if not (slots.current(ended_task) or slots.in_doubt or slots.at_limit or slots.must_empty(slot)):
         # The new version takes over, without the restart back-off of the old one.
-        stop_task(draft, over, "replaced by a newer version")
+        stop_task(draft, ended_task, "replaced by a newer version")
         return create_task(draft, slots.service, slot, inherits=_inherits_from(slots, slot))
-    restart = restart_plan.next_restart(over, draft.now_unix_ms)
-    if restart is None or may_have_ended_with_owner(draft, over):
-        return over
-    stop_task(draft, over, "")
+    restart = restart_plan.next_restart(ended_task, draft.now_unix_ms)
+    if restart is None or may_have_ended_with_owner(draft, ended_task):
+        return ended_task
+    stop_task(draft, ended_task, "")
     return create_task(
         draft,
         slots.service,
         slot,
         inherits=_inherits_from(slots, slot),
-        like=None if slots.current(over) else over,
+        like=None if slots.current(ended_task) else ended_task,
         not_before_unix_ms=restart.not_before_unix_ms,
         attempt=restart.attempt,
         message=restart.message,
@@ -264,49 +270,53 @@ def _finish_surge(
     if slots.before_switch and slots.current(newest):
         return [*older, newest]
     if settled(newest, draft.now_unix_ms):
-        stay = _kept_tasks(draft, slots, older, nodes) or kept_for_sharers(draft, older, newest, nodes)
+        remaining = _kept_tasks(draft, slots, older, nodes) or kept_for_sharers(draft, older, newest, nodes)
         for task in older:
-            if task not in stay:
+            if task not in remaining:
                 stop_task(draft, task, _why_replaced(slots, task, newest, nodes))
-        return [*stay, newest]
-    at = settled_at_unix_ms(newest)
-    if at is not None:
-        draft.wake_at(at)
+        return [*remaining, newest]
+    settle_unix_ms = settled_at_unix_ms(newest)
+    if settle_unix_ms is not None:
+        draft.wake_at(settle_unix_ms)
     for task in older:
-        needed = _leaves(slots, task, nodes) or is_move(newest) or owner_was_replaced(draft, task)
-        if task.generation == newest.generation and serving(task) and not needed:
+        must_move = _leaves(slots, task, nodes) or is_move(newest) or owner_was_replaced(draft, task)
+        if task.generation == newest.generation and serving(task) and not must_move:
             # Stop those on draining hosts too, or they would get another replacement that is just as needless.
             needless = [newest, *(other for other in older if _leaves(slots, other, nodes))]
             for other in needless:
                 stop_task(draft, other, "not needed: the task that it was to replace may stay")
             return [other for other in older if other not in needless]
-    stay = []
+    remaining = []
     for task in older:
         # A task that is not serving may hold what the new task needs; a volume or a port must be released first.
-        holds = _stops_first(slots, task, _leaves(slots, task, nodes) or is_move(newest)) or _holds_port(
+        blocks_new_task = _stops_first(slots, task, _leaves(slots, task, nodes) or is_move(newest)) or _holds_port(
             task, newest, nodes
         )
-        holds = holds or _holds_devices(draft, task, newest, nodes) or _may_hold_address(slots, task, newest)
-        in_the_way = not assigned(newest) and (not serving(task) or holds)
+        blocks_new_task = (
+            blocks_new_task or _holds_devices(draft, task, newest, nodes) or _may_hold_address(slots, task, newest)
+        )
+        in_the_way = not assigned(newest) and (not serving(task) or blocks_new_task)
         # While the new version does not work, the old one starts again after a crash or the loss of its host.
-        stands_in = not holds and task.generation < newest.generation and slots.needs_old
+        stands_in = not blocks_new_task and task.generation < newest.generation and slots.needs_old
         if not stands_in and (in_the_way or not assigned(task)):
             stop_task(draft, task, _why_replaced(slots, task, newest, nodes))
         else:
-            stay.append(task)
-    return [*stay, newest]
+            remaining.append(task)
+    return [*remaining, newest]
 
 
 def _kept_tasks(
     draft: Draft, slots: Slots, older: Sequence[objects.Task], nodes: Mapping[str, objects.Node]
 ) -> list[objects.Task]:
     """Returns the old tasks that stay for a while after a blue/green switch."""
-    until = slots.kept_until_unix_ms
-    if until is None or until <= draft.now_unix_ms:
+    until_unix_ms = slots.kept_until_unix_ms
+    if until_unix_ms is None or until_unix_ms <= draft.now_unix_ms:
         return []
-    draft.wake_at(until)
-    split = slots.service.traffic.generation
-    return [task for task in older if task.generation < split and serving(task) and not _is_draining(task, nodes)]
+    draft.wake_at(until_unix_ms)
+    split_generation = slots.service.traffic.generation
+    return [
+        task for task in older if task.generation < split_generation and serving(task) and not _is_draining(task, nodes)
+    ]
 
 
 def _template_task(draft: Draft, slots: Slots, slot: int) -> objects.Task | None:
@@ -334,55 +344,57 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
     _mark_next_to_update_dirty(draft, slots, closed)
     outdated = []
     unsettled = len(slots.gaps)
-    skipped_count = set(slots.service.rollout.failed_slots) if slots.limits.has_failure_action else set()
+    skipped_slots = set(slots.service.rollout.failed_slots) if slots.limits.has_failure_action else set()
     for slot, tasks in sorted(slots.wanted.items()):
         newest = tasks[-1]
         if slots.current(newest):
-            at = settled_at_unix_ms(newest)
-            if not settled(newest, draft.now_unix_ms) and not done_well(newest) and slot not in skipped_count:
+            settle_unix_ms = settled_at_unix_ms(newest)
+            if not settled(newest, draft.now_unix_ms) and not done_well(newest) and slot not in skipped_slots:
                 unsettled += 1
-                if at is not None:
-                    draft.wake_at(at)
+                if settle_unix_ms is not None:
+                    draft.wake_at(settle_unix_ms)
         else:
             outdated.append(slot)
-    kept = [slot for slot in outdated if slot in closed and _leaves_a_gap(slots, slot)]
+    blocked_slots = [slot for slot in outdated if slot in closed and _leaves_a_gap(slots, slot)]
     if is_global(slots.service.spec):
-        set_waiting_message(draft, slots.service, f"waits until {closed[kept[0]]} accepts tasks" if kept else "")
+        set_waiting_message(
+            draft, slots.service, f"waits until {closed[blocked_slots[0]]} accepts tasks" if blocked_slots else ""
+        )
     elif any(map(has_primary_probe, (slots.service.spec, *(spec_of(slots.wanted[slot][-1]) for slot in outdated)))):
         set_waiting_message(draft, slots.service, "")
     fetching = {slot for slot in outdated if _waits_for_image(draft, slots, slots.wanted[slot][-1])}
     if fetching and len(fetching) == len(outdated):
         return
-    counts = _counts(draft, slots, slot_count, len(outdated), unsettled, skipped_count)
+    counts = _counts(draft, slots, slot_count, len(outdated), unsettled, skipped_slots)
     slots.limits = limits_of_rollout(slots.service, slot_count)  # a traffic split may just have ended
     settled_unix_ms = slots.service.rollout.settled_unix_ms or draft.now_unix_ms
     if not advance(draft, slots.service, slots.limits, counts) or slots.halted:
         return
     room = limits_of_rollout(slots.service, slot_count).limit - counts.fresh - len(slots.gaps)
-    claiming = sum(claims_role(slots.wanted[slot][-1]) for slot in outdated)
+    primary_count = sum(claims_role(slots.wanted[slot][-1]) for slot in outdated)
 
-    def turn(slot: int) -> tuple[bool, bool, bool, int]:
+    def update_order(slot: int) -> tuple[bool, bool, bool, int]:
         return slot in closed, claims_role(slots.wanted[slot][-1]), _costs_a_ready_task(slots, slot), slot
 
     def hold_delay() -> None:
         if not unsettled and rollout_unfinished(slots.service):  # nothing has begun, so `delay` has still passed
             draft.edit(slots.service).rollout.settled_unix_ms = settled_unix_ms
 
-    outdated.sort(key=turn)
+    outdated.sort(key=update_order)
     if _waits_for_scans(draft, slots, outdated[: max(min(room, slots.limits.at_once - unsettled), 0)]):
         hold_delay()
         return
     for slot in outdated:
         if draft.full or room <= 0:
             return
-        if slot in fetching or slot in kept:
+        if slot in fetching or slot in blocked_slots:
             continue
         old = slots.wanted[slot][-1]
         if _costs_a_ready_task(slots, slot) and unsettled >= slots.limits.at_once:
             return
-        has_turn = not claims_role(old) or counts.outdated <= claiming
-        if why := update_wait(draft, slots.service, old) if has_turn else "waits until the standbys are updated":
-            set_waiting_message(draft, slots.service, why)
+        has_turn = not claims_role(old) or counts.outdated <= primary_count
+        if reason := update_wait(draft, slots.service, old) if has_turn else "waits until the standbys are updated":
+            set_waiting_message(draft, slots.service, reason)
             hold_delay()
             return
         unsettled += 1
@@ -391,7 +403,7 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
 
 
 def _waits_for_scans(draft: Draft, slots: Slots, due: Iterable[int]) -> bool:
-    """Returns whether it is still open if the tasks that are replaced next have data, and so must stop first."""
+    """Returns whether hosts have yet to say if the tasks that are replaced next have data, and so must stop first."""
     waits = False
     for old in (slots.wanted[slot][-1] for slot in due):
         may_hand_over = _is_restarted(slots, old) or writable_files(spec_of(old).container.mounts)
@@ -408,11 +420,11 @@ def _mark_next_to_update_dirty(draft: Draft, slots: Slots, closed: Mapping[int, 
         return
     generation = service.generation
     dirty = []
-    left = min(slots.limits.at_once, CHANGES_MAX) + 1  # the update stops at the last, before the closed slots
+    remaining = min(slots.limits.at_once, CHANGES_MAX) + 1  # the update stops at the last, before the closed slots
     for slot in sorted(slot for slot, clean_slot in clean.items() if clean_slot.generation != generation):
-        if slot in closed or left:
+        if slot in closed or remaining:
             dirty.append(slot)
-            left -= slot not in closed and not _waits_for_image(draft, slots, clean[slot].task)
+            remaining -= slot not in closed and not _waits_for_image(draft, slots, clean[slot].task)
     mark_dirty(draft, slots, dirty)
     until_unix_ms = service.rollout.started_unix_ms + IMAGE_WAIT_MS_MAX
     if slots.clean_fresh < len(clean) and draft.now_unix_ms < until_unix_ms:
@@ -432,12 +444,12 @@ def _costs_a_ready_task(slots: Slots, slot: int) -> bool:
 
 
 def _counts(
-    draft: Draft, slots: Slots, slot_count: int, outdated: int, unsettled: int, skipped_count: Set[int]
+    draft: Draft, slots: Slots, slot_count: int, outdated: int, unsettled: int, skipped_slots: Set[int]
 ) -> RolloutProgress:
-    back = bool(slots.service.rollout.back_to)  # a rollback: its tasks have served before
+    is_rollback = bool(slots.service.rollout.back_to)  # a rollback: its tasks have served before
     newest = [tasks[-1] for tasks in slots.wanted.values()]
     ready = slots.clean_fresh + sum(
-        slots.current(task) and (settled(task, draft.now_unix_ms) or done_well(task) or (back and serving(task)))
+        slots.current(task) and (settled(task, draft.now_unix_ms) or done_well(task) or (is_rollback and serving(task)))
         for task in newest
     )
     split = slots.service.traffic.generation if slots.service.HasField("traffic") else 0
@@ -449,7 +461,7 @@ def _counts(
         outdated=outdated + len(slots.rest.clean) - slots.clean_fresh,
         unsettled=unsettled,
         replacing=sum(
-            len(tasks) > 1 and slots.current(tasks[-1]) and slot not in skipped_count and not slots.kept_until_unix_ms
+            len(tasks) > 1 and slots.current(tasks[-1]) and slot not in skipped_slots and not slots.kept_until_unix_ms
             for slot, tasks in slots.wanted.items()
         ),
         all_ready=ready == slot_count,
@@ -494,14 +506,16 @@ def _replace(
             stop_task(draft, task, why)
         slots.gaps.add(slot)
         return
-    fresh = create_task(draft, slots.service, slot, like=like, inherits="" if leaves else _inherits_from(slots, slot))
+    new_task = create_task(
+        draft, slots.service, slot, like=like, inherits="" if leaves else _inherits_from(slots, slot)
+    )
     piled_up = len(slots.wanted[slot]) > 1 and not serving(old)  # an older one serves, or will
     stands_in = slots.in_doubt and like is None and not slots.current(old)
     if _stops_first(slots, old, leaves) or not (assigned(old) or stands_in) or ended(old) or piled_up:
         stop_task(draft, old, why)
-        slots.wanted[slot] = [*slots.wanted[slot][:-1], fresh]
+        slots.wanted[slot] = [*slots.wanted[slot][:-1], new_task]
     else:
-        slots.wanted[slot] = [*slots.wanted[slot], fresh]
+        slots.wanted[slot] = [*slots.wanted[slot], new_task]
 
 
 def _stops_first(slots: Slots, old: objects.Task, leaves: bool = False) -> bool:

@@ -26,9 +26,9 @@ from daemon.state.volumes import spec_of_slot
 from proto import objects_pb2 as objects
 from raft.store import Store
 
-REVISIONS_MAX = 10  # of a service, besides the present one
+REVISIONS_MAX = 10  # per service, besides the current one
 REVISIONS_BYTES_MAX = 256 << 10
-REVISIONS_TOGETHER_BYTES_MAX = 1 << 20  # of services that one transaction changes
+REVISIONS_TOGETHER_BYTES_MAX = 1 << 20  # the total for all services that one transaction changes
 REASON_CHARACTERS_MAX = 300
 Rollout = objects.Rollout
 
@@ -95,22 +95,22 @@ def rollback_config(before: objects.Service, after: objects.Service) -> objects.
 
 def keep_revision(before: objects.Service, after: objects.Service, bytes_max: int = REVISIONS_BYTES_MAX) -> None:
     """Records `before` as a revision in `after`, dropping the oldest revisions to make room."""
-    known = before.rollout if before.rollout.generation == before.generation else Rollout()
+    rollout = before.rollout if before.rollout.generation == before.generation else Rollout()
     after.revisions.add(
         generation=before.generation,
         spec=before.spec,
         image_digest=before.image_digest,
-        started_unix_ms=known.started_unix_ms or before.meta.created_unix_ms,
-        reason=known.reason,
-        failed=known.state not in (Rollout.STATE_UNSPECIFIED, Rollout.STATE_DONE),
-        back_to=known.back_to,
-        actor=known.actor if known.generation else before.actor,
+        started_unix_ms=rollout.started_unix_ms or before.meta.created_unix_ms,
+        reason=rollout.reason,
+        failed=rollout.state not in (Rollout.STATE_UNSPECIFIED, Rollout.STATE_DONE),
+        back_to=rollout.back_to,
+        actor=rollout.actor if rollout.generation else before.actor,
     )
     if before.spec.http.routes:
-        after.revisions[-1].spec.http.ClearField("routes")  # a rollback keeps those of the present
+        after.revisions[-1].spec.http.ClearField("routes")  # a rollback keeps the current routes
     while len(after.revisions) > REVISIONS_MAX:
         del after.revisions[int(after.revisions[0].generation == after.transition.kept_generation)]
-    if after.ByteSize() > bytes_max:  # one call, and seldom true
+    if after.ByteSize() > bytes_max:  # a cheap first check that is seldom true
         while len(after.revisions) > 1 and sum(revision.ByteSize() for revision in after.revisions) > bytes_max:
             del after.revisions[0]
 
@@ -178,27 +178,29 @@ def plan_revert(
     return after, changes
 
 
-def _keep_routes(present: objects.ServiceSpec, earlier: objects.ServiceSpec) -> None:
+def _keep_routes(current: objects.ServiceSpec, earlier: objects.ServiceSpec) -> None:
     """Keeps the current routes, so no open route or expired certificate returns. Only port and protocol roll back."""
-    was = deepcopy(earlier.http)
+    old_http = deepcopy(earlier.http)
     earlier.ClearField("http")
-    if present.HasField("http"):
-        earlier.http.CopyFrom(present.http)
-        if was.port and present.http.port:
-            earlier.http.port = was.port
-            earlier.http.http2 = was.http2
+    if current.HasField("http"):
+        earlier.http.CopyFrom(current.http)
+        if old_http.port and current.http.port:
+            earlier.http.port = old_http.port
+            earlier.http.http2 = old_http.http2
             earlier.http.ClearField("backend_tls")
-            if was.HasField("backend_tls"):
-                earlier.http.backend_tls.CopyFrom(was.backend_tls)
+            if old_http.HasField("backend_tls"):
+                earlier.http.backend_tls.CopyFrom(old_http.backend_tls)
 
 
 def missing_parts(store: Store, service: objects.Service, networks: Container[str] = ()) -> list[str]:
     """Returns descriptions of the networks, volumes and files that the spec names and the store lacks. `networks`:
     those of its app that are about to be created if they are missing."""
-    needed = (name for name in service.spec.networks if name not in networks or name in service.spec.external_networks)
-    place = (store, service.meta.tenant, service.app, service.spec)
+    required_networks = (
+        name for name in service.spec.networks if name not in networks or name in service.spec.external_networks
+    )
+    lookup_args = (store, service.meta.tenant, service.app, service.spec)
     return [
-        *(f"network {name}" for name in needed if network_of(*place, name) is None),
-        *(f"volume {name}" for name in named_volumes(service.spec) if volume_of(*place, name) is None),
+        *(f"network {name}" for name in required_networks if network_of(*lookup_args, name) is None),
+        *(f"volume {name}" for name in named_volumes(service.spec) if volume_of(*lookup_args, name) is None),
         *missing_files(store, service.spec),
     ]

@@ -28,26 +28,26 @@ def begin_rollout(draft: Draft, service: objects.Service) -> objects.Service:
     if service.rollout.generation != service.generation or service.rollout.begun:
         return service
     tasks = [task for task in draft.tasks_of(service.meta.id) if wanted(task)]
-    served = {task.meta.id for task in tasks if serving(task) and gets_traffic(service, task)}
+    serving_ids = {task.meta.id for task in tasks if serving(task) and gets_traffic(service, task)}
     had_split = service.HasField("traffic")
-    outside = {task.meta.id for task in tasks if not gets_traffic(service, task)}
-    present: list[objects.Task] = []
-    older: list[objects.Task] = []
-    is_right = _comparer(service)
+    idle_ids = {task.meta.id for task in tasks if not gets_traffic(service, task)}
+    current_tasks: list[objects.Task] = []
+    older_tasks: list[objects.Task] = []
+    matches_service = _comparer(service)
     for task in tasks:
-        if task.generation != service.generation and alive(task) and is_right(task):
+        if task.generation != service.generation and alive(task) and matches_service(task):
             draft.edit(task).generation = service.generation
-            present.append(task)
+            current_tasks.append(task)
         else:
-            (present if task.generation == service.generation else older).append(task)
-    for task in older:
-        if task.meta.id in outside:  # the idle side of a superseded blue/green change
+            (current_tasks if task.generation == service.generation else older_tasks).append(task)
+    for task in older_tasks:
+        if task.meta.id in idle_ids:  # the idle side of a superseded blue/green change
             stop_task(draft, task, "its version is not wanted any more")
     started = draft.edit(service)
     started.rollout.begun = True
     blue_green = service.spec.rollout.strategy == objects.RolloutSpec.STRATEGY_BLUE_GREEN
-    if older and (blue_green or had_split):
-        switched = any(task.meta.id in served for task in present)
+    if older_tasks and (blue_green or had_split):
+        switched = any(task.meta.id in serving_ids for task in current_tasks)
         started.traffic.CopyFrom(
             objects.TrafficSplit(
                 generation=service.generation,
@@ -62,17 +62,17 @@ def begin_rollout(draft: Draft, service: objects.Service) -> objects.Service:
 
 def _comparer(service: objects.Service) -> Callable[[objects.Task], bool]:
     """Returns `same_tasks` for this service, cached for tasks that are alike."""
-    known: dict[tuple[object, ...], bool] = {}
+    cache: dict[tuple[object, ...], bool] = {}
     by_slot = has_own_volumes(service.spec)
 
-    def is_right(task: objects.Task) -> bool:
+    def matches_service(task: objects.Task) -> bool:
         spec = task.revision_id or spec_of(task).SerializeToString(deterministic=True)
         key = (task.image_digest, spec, task.spec_restarted, by_slot and task.slot)
-        if key not in known:
-            known[key] = same_tasks(task, service)
-        return known[key]
+        if key not in cache:
+            cache[key] = same_tasks(task, service)
+        return cache[key]
 
-    return is_right
+    return matches_service
 
 
 def waits_for_migration(draft: Draft, service: objects.Service) -> bool:
@@ -93,14 +93,14 @@ def waits_for_dependencies(draft: Draft, service: objects.Service) -> bool:
     rollout = service.rollout
     if rollout.released or rollout.back_to or rollout.reverting:
         return False
-    held = dependency_wait(draft, service)
+    wait_reason = dependency_wait(draft, service)
     if rollout.state == objects.Rollout.STATE_GOING:
-        rollout.message = held or ""
-    rollout.released = held is None and bool(all_dependencies(service))
+        rollout.message = wait_reason or ""
+    rollout.released = wait_reason is None and bool(all_dependencies(service))
     if 0 < service.stopped_generation < service.generation:
         return False  # it was changed while no version ran
     # If no version has ever run, there is none to keep running: tasks of the new one wait in their slots.
-    return held is not None and bool(started_generations(service, draft.tasks_of(service.meta.id)))
+    return wait_reason is not None and bool(started_generations(service, draft.tasks_of(service.meta.id)))
 
 
 # The progress of a rollout: how many tasks at once, how far, and when it continues, fails, switches and is done.
@@ -135,7 +135,7 @@ class RolloutProgress:
     """Counts the progress of a rollout, in slots."""
 
     slots: int
-    fresh: int  # whose newest task is of the newest version
+    fresh: int  # slots whose newest task has the newest version
     outdated: int
     unsettled: int  # fresh ones that have not settled yet
     replacing: int  # fresh ones that have an older task still
@@ -187,17 +187,17 @@ def handle_failures(
         return True
     if not rollout_unfinished(service) or limits.stopped or not limits.has_failure_action:
         return False
-    found = {task.slot: task for task in failed}
-    news = sorted(found.keys() - set(service.rollout.failed_slots))
-    if not news:
+    failed_by_slot = {task.slot: task for task in failed}
+    new_slots = sorted(failed_by_slot.keys() - set(service.rollout.failed_slots))
+    if not new_slots:
         return False
     edited = draft.edit(service)
-    edited.rollout.failed_slots.extend(news)
+    edited.rollout.failed_slots.extend(new_slots)
     count = len(edited.rollout.failed_slots)
     action = limits.config.failure_action
     if action == objects.FAILURE_ACTION_CONTINUE or count * MILLION <= limits.config.max_failure_millionths * slots:
         return False
-    message = f"{count} of {slots} new tasks failed: {restart_plan.end_reason(found[news[0]])}"
+    message = f"{count} of {slots} new tasks failed: {restart_plan.end_reason(failed_by_slot[new_slots[0]])}"
     if action == objects.FAILURE_ACTION_ROLLBACK and not edited.rollout.back_to:
         edited.rollout.reverting = True
         edited.rollout.message = message
@@ -248,8 +248,8 @@ def advance(draft: Draft, service: objects.Service, limits: RolloutLimits, count
 
 def end_split(draft: Draft, service: objects.Service, older: int) -> None:
     """Ends the traffic split once the unused side is gone, so that every ready task gets traffic again."""
-    until = kept_until_unix_ms(service) if service.HasField("traffic") else None
-    if until is not None and not older:
+    until_unix_ms = kept_until_unix_ms(service) if service.HasField("traffic") else None
+    if until_unix_ms is not None and not older:
         draft.edit(service).ClearField("traffic")
 
 

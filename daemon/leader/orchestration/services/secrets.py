@@ -38,8 +38,8 @@ def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
     """Deletes those of these versions that no task mounts, no service uses and no rollback needs: any that belong
     to an app, but an operator's only once superseded. Returns those that only tasks or volumes still keep."""
     store = draft.store
-    staying = set[str]()
-    changed = cache(
+    retained_ids = set[str]()
+    drafted_file_ids = cache(
         lambda: {
             file_id for service in draft.changed(objects.Service).values() if service for file_id in files_of(service)
         }
@@ -50,23 +50,23 @@ def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
         if file is None or file.in_trash or not ((file.app and not file.outlives_app) or _is_superseded(store, file)):
             return
         if file.generated and _supersedes(store, file):
-            return  # the next deploy takes it
+            return  # the next deploy will use it
         services = store.table(objects.Service).grouped(files_of, identifier)
         if file.generated and not file.outlives_app and any(service.app != file.app for service in services):
             draft.edit(file).outlives_app = True  # it may unlock that app's data now
             return
         if (
             any(draft.get(objects.Service, service.meta.id) is service for service in services)
-            or identifier in changed()
+            or identifier in drafted_file_ids()
         ):
             return
         releases = store.table(Release).grouped(files_of_release, identifier)
         if any(release.app == file.app and draft.get(Release, release.meta.id) is not None for release in releases):
             return
         tasks = store.table(objects.Task).grouped(mounted_files, identifier)
-        mounted = (mounted_files(now) for task in tasks if (now := draft.get(objects.Task, task.meta.id)))
+        mounted = (mounted_files(latest) for task in tasks if (latest := draft.get(objects.Task, task.meta.id)))
         if draft.full or any(mounted) or _unlocks_data(draft, file):
-            staying.add(identifier)
+            retained_ids.add(identifier)
         elif _may_have_moved(store, file):
             draft.edit(file).outlives_app = True
         elif keeps_secret(draft, identifier) and has_trash(store):
@@ -77,13 +77,13 @@ def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
 
     for identifier in sorted(ids):
         draft.isolate(identifier, remove, identifier)
-    return staying
+    return retained_ids
 
 
 def files_of(service: objects.Service) -> set[str]:
     """Returns the ids of the file versions that the service uses or could roll back to."""
-    present = (*all_files(service.spec), *proxy_files(service.transition.kept_http))
-    return _ids(present).union(*(_ids(revision.spec.container.files) for revision in service.revisions))
+    current_mounts = (*all_files(service.spec), *proxy_files(service.transition.kept_http))
+    return _ids(current_mounts).union(*(_ids(revision.spec.container.files) for revision in service.revisions))
 
 
 def files_of_release(release: Release) -> set[str]:

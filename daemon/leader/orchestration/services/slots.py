@@ -29,15 +29,15 @@ class Slots:
     in_doubt: bool = False  # a task of the newest version has failed, is late, or has no image yet
     failed: list[objects.Task] = field(default_factory=list)  # wanted tasks of the newest version that have failed
     stopping: set[int] = field(default_factory=set)  # slots with a task that has been told to stop and has not ended
-    gaps: set[int] = field(default_factory=set)  # slots that wait for that
+    gaps: set[int] = field(default_factory=set)  # slots that stay empty until their stopping task has ended
     limits: RolloutLimits = field(default_factory=lambda: limits_of_rollout(objects.Service(), 0))
-    kept_until_unix_ms: int | None = None  # of a blue/green change that has switched
+    kept_until_unix_ms: int | None = None  # how long old tasks stay after a blue/green switch
     has_older: bool = False  # a wanted task may be of an older version
     held_back: bool = False  # the new version waits for a service that it depends on
     misfits: Mapping[str, str] = field(default_factory=dict)  # id of a task that must move -> the reason
     last_started: dict[int, objects.Task] = field(default_factory=dict)  # by slot: the last that was started
-    rest: SlotPartition[ServingTask] = field(default_factory=SlotPartition)  # its clean slots are in none of the above
-    clean_fresh: int = 0  # of those, with the newest version
+    rest: SlotPartition[ServingTask] = field(default_factory=SlotPartition)  # its clean slots are not listed above
+    clean_fresh: int = 0  # how many of the clean slots have the newest version
 
     @property
     def before_switch(self) -> bool:
@@ -99,21 +99,21 @@ def mark_dirty(draft: Draft, slots: Slots, clean: list[int]) -> None:
     _add_tasks(draft, slots, draft.tasks_of(slots.service.meta.id, clean))
 
 
-def _add_tasks(draft: Draft, slots: Slots, of_new_slots: Iterable[objects.Task]) -> None:
-    new: dict[int, list[objects.Task]] = {}
-    for task in sorted(of_new_slots, key=age_key):
+def _add_tasks(draft: Draft, slots: Slots, new_tasks: Iterable[objects.Task]) -> None:
+    wanted_by_slot: dict[int, list[objects.Task]] = {}
+    for task in sorted(new_tasks, key=age_key):
         slots.tasks.append(task)
         if task.status.started_unix_ms:
             slots.last_started[task.slot] = task
         if wanted(task):
-            new.setdefault(task.slot, []).append(task)
+            wanted_by_slot.setdefault(task.slot, []).append(task)
             slots.has_older = slots.has_older or not slots.current(task)
             if slots.current(task) and _has_failed(task) and not may_have_ended_with_owner(draft, task):
                 slots.failed.append(task)
         elif assigned(task) and not ended(task):
             slots.stopping.add(task.slot)
-    slots.wanted.update(new)
-    for tasks in new.values():
+    slots.wanted.update(wanted_by_slot)
+    for tasks in wanted_by_slot.values():
         # By generation first: a retry of an old version may be younger than the new version's task.
         tasks.sort(key=lambda task: (task.generation, *age_key(task)))
         newest = tasks[-1]
@@ -128,4 +128,4 @@ def _has_failed(task: objects.Task) -> bool:
     """Returns whether the task failed or became unhealthy on its own, rather than being lost with its host."""
     if ended(task):
         return task.status.state != objects.TASK_STATE_LOST and not task.status.end_unseen and not done_well(task)
-    return task.status.health == objects.HEALTH_UNHEALTHY and not task.status.ready  # else it is kept
+    return task.status.health == objects.HEALTH_UNHEALTHY and not task.status.ready  # a ready one stays

@@ -67,26 +67,28 @@ def pending_work_of(
     job = is_job(service.spec)
     dependent = {task.slot for task, _ in misplaced_tasks(tasks, nodes)}
     self_contained: set[int] = set()
-    taken: set[int] = set()
+    seen_slots: set[int] = set()
     for task in tasks:
         if task.hand_over_unix_ms and wanted(task):
             dependent.add(task.slot)
         elif task.HasField("absence"):
             (dependent if task.shares_with or wanted(task) else self_contained).add(task.slot)
         elif wanted(task) and not (job and ended(task)):
-            if task.slot in taken or task.generation != service.generation or _may_move(task, nodes):
+            if task.slot in seen_slots or task.generation != service.generation or _may_move(task, nodes):
                 dependent.add(task.slot)
             elif serving(task) and not settled(task, draft.now_unix_ms):
                 self_contained.add(task.slot)
-            taken.add(task.slot)
+            seen_slots.add(task.slot)
     is_self_contained = bool(self_contained) and not dependent
     return PendingWork(frozenset(dependent | self_contained), wake_at_unix_ms, is_self_contained)
 
 
 def _is_busy(service: objects.Service) -> bool:
-    begins = service.rollout.generation == service.generation and not service.rollout.begun
-    rolls = not is_job(service.spec) and (begins or rollout_unfinished(service) or service.HasField("traffic"))
-    return rolls or service.removing or bool(service.stopped_generation) or not service.image_digest
+    is_about_to_begin = service.rollout.generation == service.generation and not service.rollout.begun
+    is_rolling_out = not is_job(service.spec) and (
+        is_about_to_begin or rollout_unfinished(service) or service.HasField("traffic")
+    )
+    return is_rolling_out or service.removing or bool(service.stopped_generation) or not service.image_digest
 
 
 def _may_move(task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:

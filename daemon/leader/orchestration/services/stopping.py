@@ -24,10 +24,10 @@ def stop_service(draft: Draft, service: Service, nodes: Mapping[str, Node]) -> N
     continues its run at the next start, since others may wait for it."""
     mark_lost_tasks(draft, draft.tasks_of(service.meta.id), nodes)
     tasks = draft.tasks_of(service.meta.id)
-    lowest = 0
+    lowest_slot_to_stop = 0
     running = [task for task in tasks if assigned(task) and not ended(task)]
     if is_ordered(service.spec):
-        lowest = max((task.slot for task in running), default=0)
+        lowest_slot_to_stop = max((task.slot for task in running), default=0)
     waits = bool(running) and waits_for_dependants(draft, service, lambda other, _: other.stopped or other.removing)
     for task in tasks:
         if draft.full:
@@ -35,7 +35,7 @@ def stop_service(draft: Draft, service: Service, nodes: Mapping[str, Node]) -> N
         if ended(task):
             if not (is_job(service.spec) or done_well(task)):
                 _stop(draft, task)
-        elif not assigned(task) or (not waits and task.slot >= lowest):
+        elif not assigned(task) or (not waits and task.slot >= lowest_slot_to_stop):
             _stop(draft, task)
     if service.spec.HasField("schedule") and active_runs(service):
         for run in active_runs(draft.edit(service)):
@@ -58,7 +58,8 @@ def finish_start(draft: Draft, service: Service) -> Service:
     has_run = any(wanted(task) and task.status.started_unix_ms for task in tasks)
     is_stopping = not all(wanted(task) or ended(task) for task in tasks)
     if (is_idle or has_run) and not is_stopping and not restores_older_tasks(service, tasks):
-        (service := draft.edit(service)).stopped_generation = 0
+        service = draft.edit(service)
+        service.stopped_generation = 0
     return service
 
 
@@ -76,9 +77,9 @@ def older_task_at_stop(service: Service, tasks: Iterable[Task], slot: int) -> Ta
     version again, or a start would spread a canary or a version that fails."""
     if service.stopped_generation != service.generation or not rollout_unfinished(service):
         return None
-    of_slot = [task for task in tasks if task.slot == slot]
-    older = max((task for task in of_slot if task.generation != service.generation), key=age_key, default=None)
+    slot_tasks = [task for task in tasks if task.slot == slot]
+    older = max((task for task in slot_tasks if task.generation != service.generation), key=age_key, default=None)
     if older is None or not older.by_service_stop:
         return None
-    is_of_earlier_stop = any(task.meta.created_unix_ms > older.meta.updated_unix_ms for task in of_slot)
+    is_of_earlier_stop = any(task.meta.created_unix_ms > older.meta.updated_unix_ms for task in slot_tasks)
     return None if is_of_earlier_stop else older
