@@ -21,7 +21,7 @@ from proto.process.grpc_trio import call
 
 logger = logging.getLogger(__name__)
 
-POLL_INTERVAL_S = 1.0  # after a change, during which another one may have been missed
+POLL_INTERVAL_S = 1.0  # the poll interval after a change, during which another one may have been missed
 POLL_INTERVAL_S_MIN = 0.1
 NOTIFY_TIMEOUT_S = 1.0
 PARALLEL_NOTIFIES_MAX = 32
@@ -33,16 +33,16 @@ async def follow_own_address(
     moved: Callable[[str], Awaitable[None]],
 ) -> None:
     """Calls `moved` with each new address until cancelled. `wait_for_event` returns when it may have changed."""
-    known = address()
+    last_address = address()
     period_s = POLL_INTERVAL_S
     while True:
         with trio.move_on_at(ticker.next_tick(period_s)) as timeout:
             await wait_for_event()
         current = address()
-        period_s = ticker.IDLE_INTERVAL_S if timeout.cancelled_caught and current == known else POLL_INTERVAL_S
-        if current != known:
-            logger.warning("this host has the address %s now, before it had %s", current, known)
-            known = current
+        period_s = ticker.IDLE_INTERVAL_S if timeout.cancelled_caught and current == last_address else POLL_INTERVAL_S
+        if current != last_address:
+            logger.warning("this host has the address %s now, before it had %s", current, last_address)
+            last_address = current
             await moved(current)
         if not timeout.cancelled_caught:
             await trio.sleep(POLL_INTERVAL_S_MIN)
@@ -53,7 +53,7 @@ async def notify_leader_moved(peers: Peers, nodes: Iterable[objects.Node], addre
     limit = trio.CapacityLimiter(PARALLEL_NOTIFIES_MAX)
     request = LeaderMovedRequest(address=address, api_port=api_port)
 
-    async def tell(node: objects.Node) -> None:
+    async def notify(node: objects.Node) -> None:
         async with limit:
             stub = peers.host(node.meta.id, node.address, node.api_port)
             try:
@@ -63,4 +63,4 @@ async def notify_leader_moved(peers: Peers, nodes: Iterable[objects.Node], addre
 
     async with trio.open_nursery() as nursery:
         for node in nodes:
-            nursery.start_soon(tell, node)
+            nursery.start_soon(notify, node)

@@ -12,11 +12,11 @@ from proto.process import clock, ticker
 logger = logging.getLogger(__name__)
 
 TICK_S = 1.0
-GAP_TICKS_MAX = 1.2  # between two readings; a longer gap means that this process was stalled
+GAP_TICKS_MAX = 1.2  # a longer gap between two readings means that this process was stalled
 SLEPT_TICKS = 0.5  # what such a gap counts for
-LATE_S_MIN = 0.25  # for a tick to count as late
-LATE_TICKS_MIN = 2  # in a row, before this process is behind
-PUNCTUAL_TICKS_MIN = 2  # in a row, before it has caught up
+LATE_S_MIN = 0.25  # a tick counts as late from this delay
+LATE_TICKS_MIN = 2  # after this many late ticks in a row, the process is behind
+PUNCTUAL_TICKS_MIN = 2  # after this many punctual ticks in a row, it has caught up
 
 
 class ProcessClock:

@@ -1,4 +1,4 @@
-"""Tracks whether a call has had an effect yet. One that has had none can go on to the next leader."""
+"""Tracks whether a call has changed anything yet. A call that has not can be retried at the next leader."""
 
 from __future__ import annotations
 

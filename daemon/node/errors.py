@@ -30,7 +30,7 @@ class Refused(Exception):
         self.message = message
         self.kind = kind
         self.code = code
-        self.path: Path = ()  # of the key in a Compose file that it is about; the client knows file and line
+        self.path: Path = ()  # the Compose key that the refusal is about; the client adds file and line
 
 
 @contextlib.contextmanager

@@ -154,8 +154,8 @@ async def _read(request: Request, response: httpx.Response, host: str) -> Respon
     body = bytearray()
     complete = False
     with trio.move_on_after(request.response_s_max) as reading, contextlib.suppress(OSError, httpx.HTTPError):
-        async for piece in response.aiter_raw():
-            body += piece
+        async for chunk in response.aiter_raw():
+            body += chunk
             if len(body) > request.response_bytes_max:
                 reading.cancel()  # unlike `break`, this ends all of httpx's nested generators
         complete = len(body) <= request.response_bytes_max

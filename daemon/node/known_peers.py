@@ -32,12 +32,12 @@ def has_voter_role(node: objects.Node) -> bool:
 
 async def sync_raft_peers(member: Member) -> None:
     """Follows the nodes until cancelled. A host that changed its address is dialled at the new one."""
-    told: dict[str, Peer] = {}
+    announced: dict[str, Peer] = {}
     async with member.store.watch() as changes:
-        _update_peers(member, told)
+        _update_peers(member, announced)
         async for batch in changes:
             if batch.resync or any(change.table == NODES for change in batch.changes):
-                _update_peers(member, told)
+                _update_peers(member, announced)
 
 
 def adopt_session_peers(member: Member, view: HostView, adopted: set[str]) -> None:
@@ -46,27 +46,27 @@ def adopt_session_peers(member: Member, view: HostView, adopted: set[str]) -> No
 
     `adopted` holds their ids between calls. A view from disk may be older than the store, so it only adds nodes.
     """
-    own = voter_peers(member.store)
+    stored_peers = voter_peers(member.store)
     if member.status().quorum:
         if member.store.revision < view.revision:
             return
-        for node_id in adopted & own.keys():
-            member.update_peer_address(own[node_id])
+        for node_id in adopted & stored_peers.keys():
+            member.update_peer_address(stored_peers[node_id])
         adopted.clear()
         return
     for node in filter(has_voter_role, view.nodes):
-        stored = own.get(node.meta.id)
+        stored = stored_peers.get(node.meta.id)
         if node.address and stored != peer_of(node) and (view.complete or stored is None):
             member.update_peer_address(peer_of(node))
             adopted.add(node.meta.id)
 
 
-def _update_peers(member: Member, told: dict[str, Peer]) -> None:
-    wanted = voter_peers(member.store)
-    for node_id, peer in wanted.items():
-        if told.get(node_id) != peer:
+def _update_peers(member: Member, announced: dict[str, Peer]) -> None:
+    peers = voter_peers(member.store)
+    for node_id, peer in peers.items():
+        if announced.get(node_id) != peer:
             member.update_peer_address(peer)
-    for node_id in told.keys() - wanted.keys():
+    for node_id in announced.keys() - peers.keys():
         member.forget_peer(node_id)
-    told.clear()
-    told.update(wanted)
+    announced.clear()
+    announced.update(peers)

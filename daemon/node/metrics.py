@@ -16,7 +16,7 @@ import trio
 # The limit per metric, enough for several label sets for each of 5,000 hosts. Further ones are counted together
 # under OTHER, and left out of a gauge.
 LABEL_SETS_MAX = 32_768
-LINES_AT_ONCE_MAX = 1_000  # are written before the event loop gets a turn
+LINES_AT_ONCE_MAX = 1_000  # how many lines are written before the event loop gets a turn
 OTHER = "other"
 LATENCY_BUCKETS_SECONDS = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0)
 
@@ -170,7 +170,8 @@ class Registry:
     def _lines(self, visible: Visible) -> Iterator[str]:
         sees_all = visible(Owner())
         # All are collected first: what they read may change while the lines are written.
-        for metric_family in [metric_family for collector in self._collectors for metric_family in collector()]:
+        families = [metric_family for collector in self._collectors for metric_family in collector()]
+        for metric_family in families:
             samples = (
                 metric_family.samples
                 if sees_all
@@ -190,13 +191,13 @@ class Registry:
         self._names.add(name)
 
 
-def _lines(of: Family, samples: Sequence[Sample]) -> Iterator[str]:
-    help_text = of.help.replace("\\", "\\\\").replace("\n", "\\n")
-    yield f"# HELP {of.name} {help_text}\n# TYPE {of.name} {of.kind}\n"
+def _lines(metric_family: Family, samples: Sequence[Sample]) -> Iterator[str]:
+    help_text = metric_family.help.replace("\\", "\\\\").replace("\n", "\\n")
+    yield f"# HELP {metric_family.name} {help_text}\n# TYPE {metric_family.name} {metric_family.kind}\n"
     for sample in samples:
         pairs = ",".join([f'{name}="{_escaped(value)}"' for name, value in sample.labels.items()])
         labels = f"{{{pairs}}}" if pairs else ""
-        yield f"{of.name}{sample.suffix}{labels} {_number(sample.value)}\n"
+        yield f"{metric_family.name}{sample.suffix}{labels} {_number(sample.value)}\n"
 
 
 def _escaped(value: str) -> str:

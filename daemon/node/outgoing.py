@@ -14,7 +14,7 @@ import trio
 from proto.process.tls import client_context
 
 ADDRESSES_MAX = 3  # tried per name
-CONNECT_S_MAX = 3.0  # for each but the last
+CONNECT_S_MAX = 3.0  # the connect timeout for each address but the last
 Guard = Callable[[str], str]  # returns why an address is refused, or ""
 
 
@@ -22,19 +22,19 @@ class AddressRefused(Exception):
     """A `Guard` has refused the address."""
 
 
-async def addresses_of(host: str, port: int, refused: Guard) -> list[str]:
+async def addresses_of(host: str, port: int, guard: Guard) -> list[str]:
     """Returns the allowed addresses to try, in order. Raises AddressRefused, OSError.
 
     Connect to these rather than to the name, which may resolve differently a moment later.
     """
     # Not one of the daemon's shared threads, which name servers that never answer would use up.
     resolve = functools.partial(socket.getaddrinfo, host.encode(), port, type=socket.SOCK_STREAM)
-    found = await trio.to_thread.run_sync(resolve, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1))
-    first, *others = dict.fromkeys(str(address_info[4][0]) for address_info in found)
-    if problem := refused(first):
+    results = await trio.to_thread.run_sync(resolve, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1))
+    first, *others = dict.fromkeys(str(address_info[4][0]) for address_info in results)
+    if problem := guard(first):
         raise AddressRefused(problem)
     others.sort(key=lambda other: (":" in other) == (":" in first))  # IPv6 may be broken where IPv4 works
-    return [first, *(other for other in others[: ADDRESSES_MAX - 1] if not refused(other))]
+    return [first, *(other for other in others[: ADDRESSES_MAX - 1] if not guard(other))]
 
 
 def is_public(address: str) -> bool:

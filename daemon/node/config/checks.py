@@ -105,11 +105,11 @@ def _address_ranges(ranges: tuple[str, ...]) -> str | None:
 
 
 def _device_names(names: tuple[str, ...]) -> str | None:
-    wrong = next((name for name in names if not is_kind(name) and split_name(name) is None), None)
+    invalid = next((name for name in names if not is_kind(name) and split_name(name) is None), None)
     return (
         None
-        if wrong is None
-        else f"{wrong!r} is neither a kind of device (vendor.com/class) nor one (vendor.com/class=name)"
+        if invalid is None
+        else f"{invalid!r} is neither a kind of device (vendor.com/class) nor one (vendor.com/class=name)"
     )
 
 
@@ -123,8 +123,8 @@ def parse_labels(texts: tuple[str, ...]) -> dict[str, str]:
 
 
 def _own_labels(texts: tuple[str, ...]) -> str | None:
-    wrong = next((text for text in texts if "=" not in text), None)
-    return own_labels_error(parse_labels(texts)) if wrong is None else f"{wrong!r} is not NAME=VALUE"
+    invalid = next((text for text in texts if "=" not in text), None)
+    return own_labels_error(parse_labels(texts)) if invalid is None else f"{invalid!r} is not NAME=VALUE"
 
 
 def _pools(pools: tuple[Any, ...]) -> str | None:
@@ -149,7 +149,7 @@ address_or_empty = _as_metadata(lambda text: address_error(text) if text else No
 unicast_address_or_empty = _as_metadata(lambda text: unicast_address_error(text) if text else None)
 public_address_or_empty = _as_metadata(lambda text: public_address_error(text) if text else None)
 node_name_or_empty = _as_metadata(lambda text: node_name_error(text) if text else None)
-either = _as_metadata(lambda _value: None)
+either = _as_metadata(lambda _value: None)  # accepts any value of the field's type
 port = between(1, 65_535)
 absolute_path = _as_metadata(_absolute)
 absolute_path_or_empty = _as_metadata(lambda text: _absolute(text) if text else None)

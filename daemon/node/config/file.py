@@ -25,25 +25,25 @@ def load(path: Path | None = None) -> Config:
 
     Raises ConfigError if `path` is missing, or for invalid TOML, unknown tables or keys, and wrong types or ranges.
     """
-    chosen = path if path is not None else DEFAULT_PATH
+    config_path = path if path is not None else DEFAULT_PATH
     try:
-        text = read_text(chosen, FILE_BYTES_MAX)
+        text = read_text(config_path, FILE_BYTES_MAX)
     except FileNotFoundError:
         if path is None:
             return Config()
         raise ConfigError(
-            f"{chosen}: there is no such file; write it, or start without --config for the defaults"
+            f"{config_path}: there is no such file; write it, or start without --config for the defaults"
         ) from None
     except NotText as error:
-        where = f"{chosen}:{error.line}" if error.line else f"{chosen}"
-        raise ConfigError(f"{where}: {error}") from None
+        location = f"{config_path}:{error.line}" if error.line else f"{config_path}"
+        raise ConfigError(f"{location}: {error}") from None
     except OSError as error:
-        raise ConfigError(f"{chosen}: cannot be read: {error}") from error
+        raise ConfigError(f"{config_path}: cannot be read: {error}") from error
     try:
         document = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        raise ConfigError(f"{chosen}: is not valid TOML: {error}") from error
-    return _Reader(chosen, text).config(document)
+        raise ConfigError(f"{config_path}: is not valid TOML: {error}") from error
+    return _Reader(config_path, text).config(document)
 
 
 class _Reader:
@@ -55,7 +55,7 @@ class _Reader:
         tables: dict[str, Any] = {}
         for name, content in document.items():
             if name not in _TABLES:
-                self._unknown("", name, f"[{name}]" if isinstance(content, dict) else name, _TABLES)
+                self._fail_unknown("", name, f"[{name}]" if isinstance(content, dict) else name, _TABLES)
             if not isinstance(content, dict):
                 self._fail("", name, f"{name!r} must be a table: write [{name}] on a line of its own")
             tables[name] = self._table(name, _TABLES[name], content)
@@ -66,7 +66,7 @@ class _Reader:
         config = Config(**tables)
         if config.join.token_file != Config().join.token_file and not config.join.addresses:
             self._fail("join", "token_file", "token_file is of no use without addresses in [join]")
-        self._check_together(config)
+        self._check_consistency(config)
         return config
 
     def _table(self, table: str, kind: type[Any], content: dict[str, Any]) -> Any:
@@ -75,7 +75,7 @@ class _Reader:
         values: dict[str, Any] = {}
         for key, raw in content.items():
             if key not in fields:
-                self._unknown(table, key, f"{key!r} in [{table}]", fields)
+                self._fail_unknown(table, key, f"{key!r} in [{table}]", fields)
             value = self._convert_value(table, key, hints[key], raw)
             error = fields[key].metadata[CHECK](value)
             if error is not None:
@@ -93,18 +93,18 @@ class _Reader:
             return raw
         if kind is Path and isinstance(raw, str):
             return Path(raw)
-        listed = typing.get_origin(kind) is tuple
-        if listed and (entry := typing.get_args(kind)[0]) is not str:
+        is_list = typing.get_origin(kind) is tuple
+        if is_list and (entry := typing.get_args(kind)[0]) is not str:
             if not isinstance(raw, list) or not all(isinstance(item, dict) for item in raw):
                 self._fail(table, key, f"{key} in [{table}] must be tables: begin each with [[{table}.{key}]]")
             return tuple(self._table(f"{table}.{key}", entry, item) for item in raw)
-        if listed and isinstance(raw, list) and all(isinstance(item, str) for item in raw):
+        if is_list and isinstance(raw, list) and all(isinstance(item, str) for item in raw):
             return tuple(raw)
-        wanted = 'a list of texts, as in ["one", "two"]' if listed else _TYPE_NAMES[kind]
-        self._fail(table, key, f"{key} in [{table}] must be {wanted}, not {raw!r}")
+        expected = 'a list of texts, as in ["one", "two"]' if is_list else _TYPE_NAMES[kind]
+        self._fail(table, key, f"{key} in [{table}] must be {expected}, not {raw!r}")
         raise AssertionError("not reached")
 
-    def _check_together(self, config: Config) -> None:
+    def _check_consistency(self, config: Config) -> None:
         ports: dict[int, str] = {}
         for table, port in (("api", config.api.port), ("raft", config.raft.port), ("join", config.join.port)):
             if port in ports:
@@ -143,16 +143,16 @@ class _Reader:
         if backup.passphrase_file and not backup.folder:
             self._fail("backup", "passphrase_file", "passphrase_file is of no use without folder in [backup]")
 
-    def _unknown(self, table: str, key: str, shown: str, known: typing.Iterable[str]) -> typing.NoReturn:
-        names = list(known)
-        near = difflib.get_close_matches(key, names, 1)
-        hint = f"did you mean {near[0]!r}?" if near else f"known are: {', '.join(names)}"
+    def _fail_unknown(self, table: str, key: str, shown: str, valid_names: typing.Iterable[str]) -> typing.NoReturn:
+        names = list(valid_names)
+        suggestions = difflib.get_close_matches(key, names, 1)
+        hint = f"did you mean {suggestions[0]!r}?" if suggestions else f"known are: {', '.join(names)}"
         self._fail(table, key, f"{shown} is not known; {hint}")
 
     def _fail(self, table: str, key: str, message: str) -> typing.NoReturn:
         line = self._line_of(table, key)
-        where = f"{self._path}:{line}" if line else f"{self._path}"
-        raise ConfigError(f"{where}: {message}")
+        location = f"{self._path}:{line}" if line else f"{self._path}"
+        raise ConfigError(f"{location}: {message}")
 
     def _line_of(self, table: str, key: str) -> int | None:
         """Returns the number of the line that sets `key` in `table`, else that of the table's header, else None.
@@ -168,12 +168,12 @@ class _Reader:
                 if current == (table or key):
                     header = header or number
                 continue
-            assigned = re.match(r"\s*([A-Za-z0-9_.\-\"']+)\s*=", line)
-            if assigned is None:
+            assignment = re.match(r"\s*([A-Za-z0-9_.\-\"']+)\s*=", line)
+            if assignment is None:
                 continue
-            name = assigned[1].replace('"', "").replace("'", "")
+            name = assignment[1].replace('"', "").replace("'", "")
             dotted = f"{current}.{name}" if current else name
-            below = header is None and not table and dotted.startswith(f"{key}.")
-            if below or dotted == (f"{table}.{key}" if table else key):
+            is_subkey = header is None and not table and dotted.startswith(f"{key}.")
+            if is_subkey or dotted == (f"{table}.{key}" if table else key):
                 return number
         return header

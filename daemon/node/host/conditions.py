@@ -51,17 +51,18 @@ BLOCKING = {
 # Conditions that also call for moving running tasks away.
 EVICTING = frozenset({MEMORY, DISK, PIDS, READ_ONLY, FAILING, CONTAINERD, UNREACHABLE})
 
-MEMORY_FRACTION = 0.04  # available
+# Each condition starts at its first threshold, and ends at the one named `_ENDS`.
+MEMORY_FRACTION = 0.04  # the share of memory that is available
 MEMORY_FRACTION_ENDS = 0.07
 MEMORY_STALLED = 0.25  # PSI "full", over a minute
 MEMORY_STALLED_ENDS = 0.10
 CPU_STALLED = 0.90  # PSI "some", over five minutes
 CPU_STALLED_ENDS = 0.75
-DISK_FRACTION = 0.04  # free; inodes likewise
+DISK_FRACTION = 0.04  # the share of space, or of inodes, that is free
 DISK_FRACTION_ENDS = 0.07
-PIDS_FRACTION = 0.90  # used
+PIDS_FRACTION = 0.90  # the share of process ids in use
 PIDS_FRACTION_ENDS = 0.80
-STEADY_FRACTION = 0.25  # of memory, disks and processes is free
+STEADY_FRACTION = 0.25  # with more than this share of memory, disks and processes free, polls can be rare
 CONTAINERD_SILENT_S = 10.0  # longer than a restart takes
 CLOCK_SKEW_MS = 5_000
 CLOCK_SKEW_ENDS_MS = 3_000
@@ -91,36 +92,36 @@ class Readings:
     containerd_silent_s: float = 0.0
 
 
-def conditions_of(readings: Readings, holding: Collection[str]) -> list[NodeCondition]:
-    """Returns the current conditions, at most one per kind. `holding` has the kinds found by the previous poll."""
+def conditions_of(readings: Readings, active_kinds: Collection[str]) -> list[NodeCondition]:
+    """Returns the current conditions, at most one per kind. `active_kinds` has the kinds found by the previous poll."""
 
-    def beyond(kind: str, value: float, begins: float, ends: float) -> bool:
-        return value >= (ends if kind in holding else begins)
+    def above(kind: str, value: float, start_at: float, end_at: float) -> bool:
+        return value >= (end_at if kind in active_kinds else start_at)
 
-    def below(kind: str, value: float, begins: float, ends: float) -> bool:
-        return value <= (ends if kind in holding else begins)
+    def below(kind: str, value: float, start_at: float, end_at: float) -> bool:
+        return value <= (end_at if kind in active_kinds else start_at)
 
-    found: dict[str, str] = {}
+    messages: dict[str, str] = {}
     if below(MEMORY, readings.memory_available, MEMORY_FRACTION, MEMORY_FRACTION_ENDS):
-        found[MEMORY] = "hardly any memory is available"
-    elif beyond(MEMORY, readings.memory_stalled, MEMORY_STALLED, MEMORY_STALLED_ENDS):
-        found[MEMORY] = "programs wait for memory much of the time"
-    if beyond(CPU, readings.cpu_stalled, CPU_STALLED, CPU_STALLED_ENDS):
-        found[CPU] = "programs wait for a CPU nearly all of the time"
-    if beyond(PIDS, readings.pids_used, PIDS_FRACTION, PIDS_FRACTION_ENDS):
-        found[PIDS] = "the kernel has hardly any process or thread left to give"
+        messages[MEMORY] = "hardly any memory is available"
+    elif above(MEMORY, readings.memory_stalled, MEMORY_STALLED, MEMORY_STALLED_ENDS):
+        messages[MEMORY] = "programs wait for memory much of the time"
+    if above(CPU, readings.cpu_stalled, CPU_STALLED, CPU_STALLED_ENDS):
+        messages[CPU] = "programs wait for a CPU nearly all of the time"
+    if above(PIDS, readings.pids_used, PIDS_FRACTION, PIDS_FRACTION_ENDS):
+        messages[PIDS] = "the kernel has hardly any process or thread left to give"
     for file_system in readings.file_systems:
         if below(DISK, file_system.free, DISK_FRACTION, DISK_FRACTION_ENDS):
-            found.setdefault(DISK, f"{file_system.where} is nearly full")
+            messages.setdefault(DISK, f"{file_system.where} is nearly full")
         if below(DISK, file_system.inodes_free, DISK_FRACTION, DISK_FRACTION_ENDS):
-            found.setdefault(DISK, f"{file_system.where} has hardly any inodes left")
+            messages.setdefault(DISK, f"{file_system.where} has hardly any inodes left")
         if file_system.read_only:
-            found.setdefault(READ_ONLY, f"{file_system.where} cannot be written to")
+            messages.setdefault(READ_ONLY, f"{file_system.where} cannot be written to")
         elif file_system.error:
-            found.setdefault(FAILING, f"{file_system.where}: {file_system.error}")
+            messages.setdefault(FAILING, f"{file_system.where}: {file_system.error}")
     if readings.containerd_error and readings.containerd_silent_s >= CONTAINERD_SILENT_S:
-        found[CONTAINERD] = "containerd does not answer"
-    return [NodeCondition(kind=kind, message=message) for kind, message in found.items()]
+        messages[CONTAINERD] = "containerd does not answer"
+    return [NodeCondition(kind=kind, message=message) for kind, message in messages.items()]
 
 
 def is_clean(readings: Readings) -> bool:
@@ -138,18 +139,20 @@ def is_clean(readings: Readings) -> bool:
 
 def pool_conditions(pools: Sequence[Pool], csi_problems: Sequence[str]) -> list[NodeCondition]:
     """Returns the conditions of pools and CSI drivers. They block only new volumes, not other tasks."""
-    found = {
+    messages_by_kind = {
         POOL_FAILING: [f"pool {pool.name}: {pool.problem}" for pool in pools if pool.problem],
         POOL_FULL: [f"the disk of pool {pool.name} is full" for pool in pools if not (pool.free_bytes or pool.problem)],
         CSI_DRIVER: csi_problems,
     }
-    return [NodeCondition(kind=kind, message="; ".join(messages)) for kind, messages in found.items() if messages]
+    return [
+        NodeCondition(kind=kind, message="; ".join(messages)) for kind, messages in messages_by_kind.items() if messages
+    ]
 
 
-def clock_condition(ahead_ms: float, uncertain_ms: float, holding: bool) -> list[NodeCondition]:
+def clock_condition(ahead_ms: float, uncertain_ms: float, is_active: bool) -> list[NodeCondition]:
     """Returns the skew condition, if any, of a clock that is `ahead_ms` ± `uncertain_ms` ahead of the leader's."""
     least_ms = abs(ahead_ms) - uncertain_ms
-    if least_ms < (CLOCK_SKEW_ENDS_MS if holding else CLOCK_SKEW_MS):
+    if least_ms < (CLOCK_SKEW_ENDS_MS if is_active else CLOCK_SKEW_MS):
         return []
     direction = "ahead of" if ahead_ms > 0 else "behind"
     return [NodeCondition(kind=CLOCK, message=f"the clock is seconds or more {direction} the leader's")]

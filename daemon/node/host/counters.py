@@ -14,7 +14,7 @@ from runtime.cgroups import kernel_text
 from runtime.inside.usage import Pressure, Traffic, host_pressure, interfaces_of
 
 CPU_MODES = ("user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal")
-_SECTOR_BYTES = 512  # in these statistics, whatever the device's own are
+_SECTOR_BYTES = 512  # /proc/diskstats uses this size, whatever the device's sector size is
 
 
 class DeviceCounters(NamedTuple):
@@ -80,9 +80,11 @@ def uplinks(text: str, own_prefix: str) -> Iterator[tuple[str, Traffic]]:
 
     Container interfaces come and go, and their external traffic is also counted on another interface.
     """
-    left_out = (own_prefix, "veth", "docker", "br-", "cali", "cni")
+    container_prefixes = (own_prefix, "veth", "docker", "br-", "cali", "cni")
     return (
-        (name, counters) for name, counters in interfaces_of(text) if name != "lo" and not name.startswith(left_out)
+        (name, counters)
+        for name, counters in interfaces_of(text)
+        if name != "lo" and not name.startswith(container_prefixes)
     )
 
 
@@ -92,10 +94,12 @@ def block_devices(text: str, folder: Path = Path("/sys/block")) -> Iterator[tupl
         if len(fields) < 13 or fields[2].startswith("loop"):
             continue
         if (folder / fields[2].replace("/", "!") / "device").exists():
-            reads, read, writes, written, busy_ms = (int(fields[at]) for at in (3, 5, 7, 9, 12))
+            reads, read_sectors, writes, written_sectors, busy_ms = (int(fields[index]) for index in (3, 5, 7, 9, 12))
             yield (
                 fields[2],
-                DeviceCounters(reads, read * _SECTOR_BYTES, writes, written * _SECTOR_BYTES, busy_ms / 1000),
+                DeviceCounters(
+                    reads, read_sectors * _SECTOR_BYTES, writes, written_sectors * _SECTOR_BYTES, busy_ms / 1000
+                ),
             )
 
 

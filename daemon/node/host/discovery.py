@@ -21,10 +21,10 @@ class Discovery:
     async def resolve(self, name: str) -> list[str]:
         """Returns all addresses of `name`. Raises OSError."""
         try:
-            found = await trio.socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
+            results = await trio.socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
         except UnicodeError:
             raise OSError("it is not a valid name") from None
-        return [str(place[0]) for *_, place in found]
+        return [str(socket_address[0]) for *_, socket_address in results]
 
     async def run(self, argv: Sequence[str]) -> bytes:
         """Returns the program's output. Raises OSError, or ValueError with a message to put after its name."""
@@ -36,12 +36,12 @@ class Discovery:
         Raises OSError if no IP version can be queried.
         """
         versions = [ipaddress.ip_address(address).version] if address else [4, 6]
-        found: list[tuple[str, int]] = []
+        join_ports: list[tuple[str, int]] = []
         errors: list[OSError] = []
 
         async def ask(version: int) -> None:
             try:
-                found.extend(await trio.to_thread.run_sync(lambda: _mdns().ask(version, address)))
+                join_ports.extend(await trio.to_thread.run_sync(lambda: _mdns().ask(version, address)))
             except OSError as error:
                 errors.append(error)
 
@@ -50,7 +50,7 @@ class Discovery:
                 nursery.start_soon(ask, version)
         if len(errors) == len(versions):
             raise errors[0]
-        return found
+        return join_ports
 
     @contextlib.asynccontextmanager
     async def announced(self, node_id: str, address: str, port: int) -> AsyncIterator[None]:

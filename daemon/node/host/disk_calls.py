@@ -23,13 +23,13 @@ class DiskCalls:
 
     def __init__(self) -> None:
         self._threads = trio.CapacityLimiter(THREADS_MAX)
-        self._late: dict[Hashable, threading.Lock] = {}  # each is held until its call returns
+        self._hung_calls: dict[Hashable, threading.Lock] = {}  # each is held until its call returns
 
     async def ask(self, key: Hashable, call: Callable[[], T]) -> T | None:
         """Returns the result of `call`, or None if it fails or times out."""
-        if key in self._late and self._late[key].locked():
+        if key in self._hung_calls and self._hung_calls[key].locked():
             return None
-        self._late.pop(key, None)
+        self._hung_calls.pop(key, None)
         running = threading.Lock()
 
         def run() -> T | None:
@@ -39,5 +39,5 @@ class DiskCalls:
 
         with trio.move_on_after(ANSWER_S_MAX):
             return await trio.to_thread.run_sync(run, abandon_on_cancel=True, limiter=self._threads)
-        self._late[key] = running
+        self._hung_calls[key] = running
         return None

@@ -30,8 +30,8 @@ class ImageSpace:
                 status = self._statvfs(folder)
             except OSError:
                 continue
-            used, whole = used_and_total_bytes(status)
-            if 100 * (used + UNPACKED_TIMES * size_bytes) > percent * whole:
+            used, total = used_and_total_bytes(status)
+            if 100 * (used + UNPACKED_TIMES * size_bytes) > percent * total:
                 return False
         return True
 
@@ -47,4 +47,4 @@ def used_and_total_bytes(status: os.statvfs_result) -> tuple[int, int]:
     return used, used + status.f_bavail * status.f_frsize
 
 
-CONDITION = "disk use"  # of a host whose disk stays above its high watermark
+CONDITION = "disk use"  # the condition of a host whose disk stays above its high watermark

@@ -1,4 +1,4 @@
-"""Holds the endpoints of a host's view, and derives from the leader's version which of them get traffic from here."""
+"""Holds the endpoints in a host's view, and derives which of them this host sends traffic to."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Endpoints:
         self.shown: dict[str, HostItem] = {}  # the same, with the readiness that holds on this host
         self.is_ready: Callable[[Endpoint], bool] | None = None  # overrides the leader's readiness
         self._keys: dict[str, set[str]] = {}  # by service id
-        self._unreachable: set[str] = set()  # keys
+        self._unreachable: set[str] = set()  # the keys of the endpoints on unreachable hosts
         self._due: set[str] = set()  # ids of the services to derive again
         self._preferred: set[str] = set()  # the keys of this host's endpoints, while it is unreachable
 
@@ -43,20 +43,20 @@ class Endpoints:
             self._due.update(self._keys)
         self.is_ready = is_ready
 
-    def derive(self, own: set[str]) -> set[str]:
-        """Brings `shown` up to date, and returns the keys that changed. `own` has the keys for this host's tasks."""
-        preferred = own if any(map(self._is_wanted, own & self._unreachable)) else set()
-        everything = self.is_ready is not None or bool(preferred) != bool(self._preferred)
+    def derive(self, local_keys: set[str]) -> set[str]:
+        """Updates `shown`, and returns the keys that changed. `local_keys` are those of this host's tasks."""
+        preferred = local_keys if any(map(self._is_reported_ready, local_keys & self._unreachable)) else set()
+        derive_all = self.is_ready is not None or bool(preferred) != bool(self._preferred)
         self._due.update(self.told[key].endpoint.service_id for key in preferred ^ self._preferred if key in self.told)
-        due = self._keys if everything else self._due
+        due = self._keys if derive_all else self._due
         self._due = set()
         self._preferred = preferred
         return {key for service_id in due for key in self._derive_service(service_id)}
 
     def _derive_service(self, service_id: str) -> list[str]:
         keys = self._keys.get(service_id, set())
-        wanted = set(filter(self._is_wanted, keys))
-        usable = (wanted & self._preferred if self._preferred else wanted - self._unreachable) or wanted
+        ready_keys = set(filter(self._is_reported_ready, keys))
+        usable = (ready_keys & self._preferred if self._preferred else ready_keys - self._unreachable) or ready_keys
         changed = [key for key in keys if self.shown[key].endpoint.ready != (key in usable)]
         for key in changed:
             self.shown[key] = HostItem(key=key, endpoint=self.told[key].endpoint)
@@ -64,7 +64,7 @@ class Endpoints:
             self.shown[key].endpoint.suspended &= key not in usable
         return changed
 
-    def _is_wanted(self, key: str) -> bool:
+    def _is_reported_ready(self, key: str) -> bool:
         endpoint = self.told[key].endpoint
         return endpoint.ready if self.is_ready is None else self.is_ready(endpoint)
 

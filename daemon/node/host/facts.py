@@ -47,17 +47,20 @@ def disk_folders(config: Config) -> list[tuple[Path, str]]:
 
 def disks(places: Sequence[tuple[Path, str]]) -> list[Disk]:
     """Returns the distinct file systems that hold `places`."""
-    found: dict[int, Disk] = {}
-    for path, what in places:
+    disks_by_device: dict[int, Disk] = {}
+    for path, purpose in places:
         try:
-            device, status = path.stat().st_dev, os.statvfs(path)
+            device = path.stat().st_dev
+            status = os.statvfs(path)
         except OSError:
             continue
         size = status.f_frsize
         free = status.f_bavail * size
-        whole = status.f_blocks * size
-        found.setdefault(device, Disk(str(path), what, free, whole, status.f_favail, status.f_files, device))
-    return list(found.values())
+        total = status.f_blocks * size
+        disks_by_device.setdefault(
+            device, Disk(str(path), purpose, free, total, status.f_favail, status.f_files, device)
+        )
+    return list(disks_by_device.values())
 
 
 def containerd_error(config: Config) -> str:
@@ -73,12 +76,12 @@ def containerd_error(config: Config) -> str:
 
 def runtime_vulnerabilities() -> list[Finding]:
     """Returns the known vulnerabilities of the installed runc and containerd."""
-    found = []
+    findings = []
     for program in ("runc", "containerd"):
         path = shutil.which(program)
         if path is not None:
-            found += known_vulnerabilities(program, _version_of(path, Path(path).stat().st_mtime_ns))
-    return found
+            findings += known_vulnerabilities(program, _version_of(path, Path(path).stat().st_mtime_ns))
+    return findings
 
 
 @functools.lru_cache(maxsize=8)
@@ -101,10 +104,10 @@ def proxy_error(program: Path) -> str:
 
 @functools.lru_cache(maxsize=1)
 def _proxy_error(program: Path, _changed_ns: int) -> str:
-    done = subprocess.run([program, "--version"], capture_output=True, errors="replace", timeout=VERSION_SECONDS_MAX)
-    if done.returncode == 0:
+    result = subprocess.run([program, "--version"], capture_output=True, errors="replace", timeout=VERSION_SECONDS_MAX)
+    if result.returncode == 0:
         return ""
-    return " ".join(done.stderr.split())[:PROXY_ERROR_CHARACTERS_MAX] or f"exit status {done.returncode}"
+    return " ".join(result.stderr.split())[:PROXY_ERROR_CHARACTERS_MAX] or f"exit status {result.returncode}"
 
 
 def memory_bytes() -> tuple[int, int]:
@@ -120,13 +123,13 @@ def memory_bytes() -> tuple[int, int]:
 def descriptors() -> tuple[int, int, int, int]:
     """Returns file descriptor counts: (this process's, its limit, the system's, the system's limit)."""
     try:
-        own = len(os.listdir("/proc/self/fd"))  # noqa: PTH208 - a Path for each of thousands would cost more
+        process_count = len(os.listdir("/proc/self/fd"))  # noqa: PTH208 - a Path for each of thousands would cost more
     except OSError:
-        own = 0
+        process_count = 0
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     numbers = text_or_empty("/proc/sys/fs/file-nr").split()
-    used, most = (int(numbers[0]), int(numbers[2])) if len(numbers) == 3 else (0, 0)
-    return own, 0 if limit == resource.RLIM_INFINITY else limit, used, most
+    used, system_max = (int(numbers[0]), int(numbers[2])) if len(numbers) == 3 else (0, 0)
+    return process_count, 0 if limit == resource.RLIM_INFINITY else limit, used, system_max
 
 
 def clock_unsynchronised() -> bool:
@@ -200,13 +203,13 @@ def stall_fraction(text: str, line: str, window: str) -> float:
 
 def _threads_used() -> float:
     """Returns the fraction of the kernel's thread limit in use (proc_loadavg(5), proc_sys_kernel(5))."""
-    total = text_or_empty("/proc/loadavg").split()
+    loadavg_fields = text_or_empty("/proc/loadavg").split()
     limits = [
         int(text) for text in map(text_or_empty, ("/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max")) if text
     ]
-    if len(total) < 4 or not limits:
+    if len(loadavg_fields) < 4 or not limits:
         return 0.0
-    return int(total[3].partition("/")[2]) / min(limits)
+    return int(loadavg_fields[3].partition("/")[2]) / min(limits)
 
 
 def text_or_empty(path: str) -> str:
@@ -219,9 +222,9 @@ def text_or_empty(path: str) -> str:
 @dataclass(frozen=True)
 class Disk:
     path: str
-    what: str  # "state", "images", "logs"
+    what: str  # what it is used for, such as "state", "images" or "logs"
     free_bytes: int
     size_bytes: int
     free_inodes: int
     inodes: int  # 0: the file system does not count them
-    device: int = 0  # its number
+    device: int = 0  # the device number

@@ -11,7 +11,7 @@ from net.tasks.listeners import LISTENERS_MAX, Listener
 from proto import objects_pb2 as objects
 
 THE_KERNEL = "the kernel"  # the owner of sockets such as VXLAN's and WireGuard's
-_EVERY = ("0.0.0.0", "::")  # noqa: S104 - compared with, not bound to
+_WILDCARD_ADDRESSES = ("0.0.0.0", "::")  # noqa: S104 - compared with, not bound to
 
 
 class HostListeners:
@@ -34,18 +34,18 @@ class HostListeners:
         if not inodes <= self._owners.keys():
             self._owners = owners(inodes)
             self._owners.update((inode, Owner("", "")) for inode in inodes - self._owners.keys())
-        found: dict[tuple[int, str, str], objects.HostListener] = {}
+        by_port: dict[tuple[int, str, str], objects.HostListener] = {}
         for listener in listeners:
             owner = self._owners.get(listener.inode, Owner("", ""))
-            address = "" if listener.address in _EVERY else listener.address
-            found[listener.port, listener.protocol, address] = objects.HostListener(
+            address = "" if listener.address in _WILDCARD_ADDRESSES else listener.address
+            by_port[listener.port, listener.protocol, address] = objects.HostListener(
                 protocol=listener.protocol,
                 address=address,
                 port=listener.port,
                 program=owner.program,
                 container_id=self._container(owner.cgroups),
             )
-        return [found[key] for key in sorted(found)[:LISTENERS_MAX]]
+        return [by_port[key] for key in sorted(by_port)[:LISTENERS_MAX]]
 
     def _container(self, cgroups: str) -> str:
         """Returns the container id in proc_pid_cgroup(5) lines (NUMBER:CONTROLLERS:PATH), or ""."""

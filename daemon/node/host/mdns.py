@@ -17,7 +17,7 @@ SERVICE = "_fairway._tcp.local."
 ANSWERS_MAX = 64
 _LISTEN_S = 1.5  # a responder waits a second before it repeats an answer
 
-# Else it logs a traceback for each interface that has no route for multicast, such as loopback.
+# Otherwise zeroconf logs a traceback for each interface that has no route for multicast, such as loopback.
 logging.getLogger("zeroconf").setLevel(logging.ERROR)
 
 
@@ -28,13 +28,13 @@ def query_join_ports(version: int, address: str) -> list[tuple[str, int]]:
         browser = ServiceBrowser(mdns, SERVICE, handlers=[lambda name, **_: names.add(name)])
         time.sleep(_LISTEN_S)
         browser.cancel()
-        found: list[tuple[str, int]] = []
+        join_ports: list[tuple[str, int]] = []
         for name in itertools.islice(names, ANSWERS_MAX):
             with contextlib.suppress(Error):  # a name that is not valid
                 service = ServiceInfo(SERVICE, name)
                 if service.load_from_cache(mdns) and service.port:
-                    found += [(candidate, service.port) for candidate in service.parsed_addresses()[:1]]
-        return found
+                    join_ports += [(candidate, service.port) for candidate in service.parsed_addresses()[:1]]
+        return join_ports
 
 
 def announce(node_id: str, address: str, port: int) -> Zeroconf:

@@ -34,14 +34,14 @@ _ETC = Path("/etc")
 class OtherPrograms:
     """Lists the possible conflicts, each as text for messages."""
 
-    ports_taken: tuple[str, ...] = ()  # that fairwayd would need, on a host without a cluster
-    networks_hidden: tuple[str, ...] = ()  # by the cluster's pools, or by the default ones
+    ports_taken: tuple[str, ...] = ()  # ports that fairwayd would need; only on a host without a cluster
+    networks_hidden: tuple[str, ...] = ()  # networks inside the cluster's address pools, or the default ones
     networks_partly_hidden: tuple[str, ...] = ()
     saved_firewalls: tuple[str, ...] = ()  # files that hold our table in a form that nft cannot load
     stale_firewalls: tuple[str, ...] = ()  # files that hold our table, on a host without a cluster
     locked_firewalls: tuple[str, ...] = ()  # tables that drop packets of tasks and that only their owner may change
     programs: Mapping[Program, Sequence[str]] = field(default_factory=dict)  # with their interfaces or processes
-    overlay_port_owner: str = ""  # of the default port, on a host without a cluster
+    overlay_port_owner: str = ""  # the program on the default VXLAN port; only on a host without a cluster
     metrics_port_taken: tuple[str, ...] = ()
     closed_inputs: tuple[str, ...] = ()  # chains that drop connections from outside, unless their owner allows them
 
@@ -50,8 +50,8 @@ def find_other_programs(config: Config, pools: Collection[str]) -> OtherPrograms
     """Returns the conflicts that can be detected. `pools` are the cluster's, or empty without one. Blocks."""
     try:
         networks = host_networks(config.network.interface_prefix)
-        taken = () if pools else own_ports_taken(config)
-        of_metrics = _taken_ports(config, {("tcp", metrics_port(config))})
+        ports_taken = () if pools else own_ports_taken(config)
+        metrics_port_taken = _taken_ports(config, {("tcp", metrics_port(config))})
         locked_firewalls = locked_tables(config.network.interface_prefix)
         inputs = closed_inputs(config.network.interface_prefix)
         programs = other_programs(config.network.interface_prefix)
@@ -59,39 +59,39 @@ def find_other_programs(config: Config, pools: Collection[str]) -> OtherPrograms
     except KernelError as error:
         logger.warning("look at the host's networks, ports and firewalls: %s", error)
         networks = []
-        taken = ()
+        ports_taken = ()
         locked_firewalls = []
         programs = {}
         owner = ""
-        of_metrics = ()
+        metrics_port_taken = ()
         inputs = []
-    known = pools or (HOST_POOL, VIP_POOL)
+    checked_pools = pools or (HOST_POOL, VIP_POOL)
     unloadable, loadable = saved_firewalls(table_name(config.network.interface_prefix))
     return OtherPrograms(
-        taken,
-        tuple(f"{network_text(network)} in {pool}" for network, pool in cut_off(known, networks)),
-        tuple(f"{network_text(network)} around {pool}" for network, pool in partly_hidden(known, networks)),
+        ports_taken,
+        tuple(f"{network_text(network)} in {pool}" for network, pool in cut_off(checked_pools, networks)),
+        tuple(f"{network_text(network)} around {pool}" for network, pool in partly_hidden(checked_pools, networks)),
         tuple(unloadable),
         () if pools else tuple(loadable),
         tuple(locked_firewalls),
         programs,
         owner,
-        of_metrics,
+        metrics_port_taken,
         tuple(inputs),
     )
 
 
 def udp_port_owner(config: Config, port: int) -> str:
     """Returns the program on the port, THE_KERNEL for a tunnel, or "" if it is free. Raises KernelError."""
-    found = [listener for listener in listening("udp") if listener.port == port]
-    described = HostListeners(config.containerd.cgroup_parent).describe(found)
+    listeners = [listener for listener in listening("udp") if listener.port == port]
+    described = HostListeners(config.containerd.cgroup_parent).describe(listeners)
     return next((listener.program or THE_KERNEL for listener in described), "")
 
 
 def own_ports(config: Config) -> set[tuple[str, int]]:
     """Returns the (protocol, port) pairs that fairwayd listens on."""
-    wanted = {("tcp", port) for port in (config.api.port, config.raft.port, config.join.port)}
-    return wanted | {("udp", PROBE_PORT), ("udp", PORT_BEHIND_RULES), ("tcp", PORT_BEHIND_RULES)}
+    tcp_ports = {("tcp", port) for port in (config.api.port, config.raft.port, config.join.port)}
+    return tcp_ports | {("udp", PROBE_PORT), ("udp", PORT_BEHIND_RULES), ("tcp", PORT_BEHIND_RULES)}
 
 
 def own_ports_taken(config: Config) -> tuple[str, ...]:
@@ -99,14 +99,14 @@ def own_ports_taken(config: Config) -> tuple[str, ...]:
     return _taken_ports(config, own_ports(config))
 
 
-def _taken_ports(config: Config, wanted: Collection[tuple[str, int]]) -> tuple[str, ...]:
-    own = own_sockets()  # still open from a cluster membership that is just ending
-    found = [
+def _taken_ports(config: Config, ports: Collection[tuple[str, int]]) -> tuple[str, ...]:
+    own_inodes = own_sockets()  # still open from a cluster membership that is just ending
+    listeners = [
         listener
         for listener in listening("tcp") | listening("udp")
-        if (listener.protocol, listener.port) in wanted and listener.inode not in own
+        if (listener.protocol, listener.port) in ports and listener.inode not in own_inodes
     ]
-    described = HostListeners(config.containerd.cgroup_parent).describe(found)
+    described = HostListeners(config.containerd.cgroup_parent).describe(listeners)
     return tuple(f"{listener.port}/{listener.protocol} ({listener.program or THE_KERNEL})" for listener in described)
 
 

@@ -33,8 +33,8 @@ def policy_of_service(policy: objects.ServicePolicy, service_id: str, tenant: st
 
 def as_standalone(service: objects.Service) -> objects.Policy:
     """Returns a service's policy as a standalone policy. `service` must have one."""
-    own = service.spec.policy
-    found = objects.Policy(
+    service_policy = service.spec.policy
+    policy = objects.Policy(
         meta=objects.Meta(
             id=service.meta.id,
             name=f"{service.app}/{service.meta.name}",
@@ -44,19 +44,19 @@ def as_standalone(service: objects.Service) -> objects.Policy:
             updated_unix_ms=service.meta.updated_unix_ms,
         ),
         selects=objects.PolicySelector(app=service.app, service=service.meta.name),
-        dry_run=own.dry_run,
+        dry_run=service_policy.dry_run,
     )
-    if own.HasField("ingress"):
-        found.ingress.CopyFrom(own.ingress)
-    if own.HasField("egress"):
-        found.egress.CopyFrom(own.egress)
-    for rules in (found.ingress, found.egress):
+    if service_policy.HasField("ingress"):
+        policy.ingress.CopyFrom(service_policy.ingress)
+    if service_policy.HasField("egress"):
+        policy.egress.CopyFrom(service_policy.egress)
+    for rules in (policy.ingress, policy.egress):
         for rule in rules.rules:
             for peer in rule.peers:
-                named = peer.remote if peer.HasField("remote") else peer.services
-                if not peer.cidr and not named.tenant and not named.app:
-                    named.app = service.app
-    return found
+                selector = peer.remote if peer.HasField("remote") else peer.services
+                if not peer.cidr and not selector.tenant and not selector.app:
+                    selector.app = service.app
+    return policy
 
 
 def _rules(rules: objects.PolicyRules, tenant: str, app: str) -> tuple[PolicyRule, ...]:

@@ -1,4 +1,4 @@
-"""Reads stored objects for a host's planners. One that cannot be read becomes a value that allows nothing. Pure."""
+"""Converts stored objects for a host's planners. An unreadable object becomes a value that allows nothing. Pure."""
 
 from __future__ import annotations
 
@@ -23,8 +23,10 @@ class SafeValues:
 
     def policy(self, policy: objects.Policy) -> Policy:
         def closed() -> Policy:
-            named = policy.selects
-            selects = Selector(policy.meta.tenant, named.app, named.service, tuple(sorted(named.labels.items())))
+            selector = policy.selects
+            selects = Selector(
+                policy.meta.tenant, selector.app, selector.service, tuple(sorted(selector.labels.items()))
+            )
             return _without_rules(policy, policy.meta.id, policy.meta.name, selects)
 
         return self.boundary.plan(policy.meta.id, lambda: policy_value(policy), closed)
@@ -42,7 +44,7 @@ class SafeValues:
 
 def _bare_frontend(frontend: objects.Frontend) -> model.Frontend:
     """Returns a frontend without address or ports, which policies still select."""
-    own = Selector(frontend.tenant, frontend.app, frontend.service)
+    selector = Selector(frontend.tenant, frontend.app, frontend.service)
     return model.Frontend(
         frontend.service_id,
         frontend.service,
@@ -51,7 +53,7 @@ def _bare_frontend(frontend: objects.Frontend) -> model.Frontend:
         vip="",
         networks=tuple(frontend.networks),
         labels=tuple(sorted(frontend.labels.items())),
-        policy=_without_rules(frontend.policy, frontend.service_id, f"{frontend.app}/{frontend.service}", own),
+        policy=_without_rules(frontend.policy, frontend.service_id, f"{frontend.app}/{frontend.service}", selector),
     )
 
 

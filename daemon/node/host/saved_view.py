@@ -70,9 +70,9 @@ class SavedView:
                     self._append, [self._sealed(HostState.FromString(change)) for change in changes]
                 )
             else:
-                whole = self._sealed(view.to_state())
-                self._journal_free_bytes = len(whole) if len(whole) > SMALL_BYTES_MAX else 0
-                await trio.to_thread.run_sync(self._replace, whole)
+                snapshot = self._sealed(view.to_state())
+                self._journal_free_bytes = len(snapshot) if len(snapshot) > SMALL_BYTES_MAX else 0
+                await trio.to_thread.run_sync(self._replace, snapshot)
         except BaseException:
             self._journal_free_bytes = 0
             raise
@@ -82,9 +82,9 @@ class SavedView:
             self._cipher.seal(state, "")
         return state.SerializeToString()
 
-    def _replace(self, whole: bytes) -> None:
-        durable.write(self._snapshot, whole)
-        self._checksum = zlib.crc32(whole)
+    def _replace(self, snapshot: bytes) -> None:
+        durable.write(self._snapshot, snapshot)
+        self._checksum = zlib.crc32(snapshot)
         self._journal.unlink(missing_ok=True)
 
     def _append(self, changes: list[bytes]) -> None:
@@ -100,9 +100,9 @@ class SavedView:
     def load(self) -> list[HostState]:
         """Returns the snapshot followed by its changes, or nothing if they cannot be read. Blocks."""
         try:
-            whole = self._snapshot.read_bytes()
+            snapshot = self._snapshot.read_bytes()
             journal = self._journal.read_bytes() if self._journal.exists() else b""
-            states = (HostState.FromString(chunk) for chunk in (whole, *_changes(journal, zlib.crc32(whole))))
+            states = (HostState.FromString(chunk) for chunk in (snapshot, *_changes(journal, zlib.crc32(snapshot))))
             return [self._cipher.opened(state) for state in states]
         except FileNotFoundError:
             return []
@@ -113,10 +113,10 @@ class SavedView:
 
 def _changes(journal: bytes, checksum: int) -> Iterator[bytes]:
     """Yields the journal's records up to the first that was torn by a power cut."""
-    at = _RECORD.size
-    while at <= len(journal):
-        size_bytes, wanted = _RECORD.unpack_from(journal, at - _RECORD.size)
-        if not size_bytes or zlib.crc32(change := journal[at : at + size_bytes], checksum) != wanted:
+    offset = _RECORD.size
+    while offset <= len(journal):
+        size_bytes, expected_crc = _RECORD.unpack_from(journal, offset - _RECORD.size)
+        if not size_bytes or zlib.crc32(change := journal[offset : offset + size_bytes], checksum) != expected_crc:
             return
         yield change
-        at += size_bytes + _RECORD.size
+        offset += size_bytes + _RECORD.size

@@ -21,14 +21,16 @@ def state_advice(status: RaftStatus, identity: Identity, view: HostView) -> str:
     """Returns how to recover if this voter lacks the cluster's state, else ""."""
     if not status.lacks_state:
         return ""
-    known = {node.meta.id for node in view.nodes if node.role == NODE_ROLE_VOTER}
-    if (known | {node.node_id for node in identity.membership.nodes}) - {identity.node_id}:
+    voter_ids = {node.meta.id for node in view.nodes if node.role == NODE_ROLE_VOTER}
+    if (voter_ids | {node.node_id for node in identity.membership.nodes}) - {identity.node_id}:
         return (
             "it fetches the state by itself when the other voters have a leader: start those that are down. If most "
             f"voters have lost their state, run `fairway raft recover` on one that has not. If all have, {_RESTORE}"
         )
-    rest = "`fairway raft recover` goes on with the state if it can still be read. If not, " if status.damaged else ""
-    return f"no other voter has the state: {_RESTORE}. Without a backup, {rest}{_START_OVER}"
+    recover_hint = (
+        "`fairway raft recover` goes on with the state if it can still be read. If not, " if status.damaged else ""
+    )
+    return f"no other voter has the state: {_RESTORE}. Without a backup, {recover_hint}{_START_OVER}"
 
 
 def with_advice(problem: str, advice: str) -> str:

@@ -10,7 +10,7 @@ import zlib
 from proto.host_pb2 import HostItem, HostState
 
 COMMON_PARTS = tuple(str(number) for number in range(256))
-OWN = ""  # the part without a digest: each session begins with all of it
+OWN = ""  # the per-host part, which has no digest: each session begins with all of it
 OWN_KINDS = frozenset({"task", "log", "ahead", "volume", "copy"})
 
 

@@ -78,7 +78,7 @@ class System:
         self._config = config
         self._prefix = config.network.interface_prefix
 
-    # ---- what the host is ----------------------------------------------------------------------------
+    # Identity and features.
 
     def hostname(self) -> str:
         return socket.gethostname()
@@ -119,7 +119,7 @@ class System:
         """Returns whether the tasks must stop with the daemon."""
         return is_being_uninstalled() or await is_shutting_down()
 
-    # ---- ports ---------------------------------------------------------------------------------------
+    # Ports.
 
     def listeners(self) -> HostListeners:
         """Returns a new HostListeners, which is not thread-safe."""
@@ -131,7 +131,7 @@ class System:
     def udp_port_owner(self, port: int) -> str:
         return programs.udp_port_owner(self._config, port)
 
-    # ---- how it is doing -----------------------------------------------------------------------------
+    # Health and resource usage.
 
     def statvfs(self, path: Path) -> os.statvfs_result:
         return os.statvfs(path)
@@ -189,7 +189,7 @@ class System:
     async def silent_upstreams(self, servers: Sequence[str]) -> list[str]:
         return await facts.silent_upstreams(servers)
 
-    # ---- updates -------------------------------------------------------------------------------------
+    # Package updates.
 
     def packages_stamp(self) -> tuple[int, ...]:
         return updates.packages_stamp()

@@ -25,8 +25,8 @@ class RebootNeeds:
 
     running_kernel: str
     newer_kernel: str = ""  # empty: the newest one is running
-    libraries: tuple[str, ...] = ()  # that were replaced, and that programs still use
-    requested: bool = False  # by a package
+    libraries: tuple[str, ...] = ()  # libraries that were replaced, and that programs still use
+    requested: bool = False  # a package has asked for a reboot
 
     @property
     def reasons(self) -> list[str]:
@@ -43,8 +43,8 @@ class RebootNeeds:
 
 def reboot_needs(running_kernel: str, root: Path = _ROOT) -> RebootNeeds:
     installed = [path.name.partition("-")[2] for path in (root / "boot").glob("vmlinu[xz]-*")]
-    alike = [release for release in installed if _FLAVOUR.findall(release) == _FLAVOUR.findall(running_kernel)]
-    newest = max([running_kernel, *alike], key=_version_numbers)
+    same_flavour = [release for release in installed if _FLAVOUR.findall(release) == _FLAVOUR.findall(running_kernel)]
+    newest = max([running_kernel, *same_flavour], key=_version_numbers)
     libraries = {name for process in (root / "proc").glob("[0-9]*") for name in replaced_libraries(process, root)}
     return RebootNeeds(
         running_kernel,
@@ -60,7 +60,7 @@ def _version_numbers(release: str) -> list[int]:
 
 def replaced_libraries(process: Path, root: Path = _ROOT) -> list[str]:
     """Returns the replaced libraries of the host that a process still uses. `process` is its folder in /proc."""
-    with contextlib.suppress(OSError):  # it has ended
+    with contextlib.suppress(OSError):  # the process has ended
         if (process / "root").samefile(root):  # those of containers come with their images
             maps = (process / "maps").read_bytes()
             paths = _REPLACED.findall(maps) if b"(deleted)" in maps else []
@@ -104,7 +104,7 @@ def held_packages() -> list[str]:
 def query_packages(*argv: str, check: bool = True) -> str:
     """Returns the output of a command of apt or dpkg that changes nothing. Raises OSError, SubprocessError."""
     environment = {"PATH": os.defpath, "LC_ALL": "C"}
-    done = subprocess.run(
+    result = subprocess.run(
         argv, stdin=subprocess.DEVNULL, capture_output=True, env=environment, timeout=APT_S_MAX, check=check
     )
-    return done.stdout.decode(errors="replace")
+    return result.stdout.decode(errors="replace")

@@ -23,7 +23,7 @@ class HostView:
     def __init__(self) -> None:
         self.revision = 0
         self.complete = False  # a leader's complete state was seen since this daemon started
-        self.names_logs = False  # and it names all logs that are to be kept: an older leader's does not
+        self.names_logs = False  # that state names all logs to keep; an older leader's does not
         self.digests: dict[str, int] = {}  # of its parts, for the next session (state_parts.py)
         self.status_watchers: list[Callable[[Task, TaskStatus], None]] = []  # get a task as it was, and its new status
         self.position = 0  # for `changed_since`
@@ -37,9 +37,9 @@ class HostView:
 
     def apply(self, state: HostState) -> set[str]:
         """Applies a complete state or a delta. Returns the affected kinds of item ("task", "endpoint", ...)."""
-        touched = set()
+        changed_kinds = set()
         if state.complete:
-            touched = self._drop_replaced(state)
+            changed_kinds = self._drop_replaced(state)
             self.complete = True
             self.names_logs = state.names_logs
         follow_digests(self.digests, state)
@@ -48,13 +48,13 @@ class HostView:
         for key in state.removed_keys:
             self._remove(key)
         changed_keys = {item.key for item in state.put}.union(state.removed_keys)
-        touched.update(map(kind_of, changed_keys))
-        for kind in touched:
+        changed_kinds.update(map(kind_of, changed_keys))
+        for kind in changed_kinds:
             self._versions[kind] = self.version(kind) + 1
         self.revision = max(state.revision, self.revision) if not state.complete else state.revision
         self._note_withdrawn(None if state.complete else changed_keys)
         self._note_changed(None if state.complete else changed_keys)
-        return touched | {"endpoint"} if self._derive_endpoints() else touched
+        return changed_kinds | {"endpoint"} if self._derive_endpoints() else changed_kinds
 
     @property
     def corrects_endpoints(self) -> bool:
@@ -94,14 +94,14 @@ class HostView:
     def _drop_replaced(self, state: HostState) -> set[str]:
         """Drops the items that a complete state replaces, and returns their kinds."""
         replaced = {OWN, *state.digests}
-        touched = set()
+        changed_kinds = set()
         for kind, items in self._items.items():
             dropped = [key for key, item in items.items() if not state.resumed or part_of(item) in replaced]
             for key in dropped:
                 self._remove(key)
             if dropped or (kind in self._versions and not state.resumed):
-                touched.add(kind)
-        return touched
+                changed_kinds.add(kind)
+        return changed_kinds
 
     def _note_withdrawn(self, changed_keys: set[str] | None) -> None:
         """Records the revision at which each local task's endpoint was withdrawn.
@@ -226,9 +226,9 @@ class HostView:
     @property
     def used_volume_ids(self) -> set[str]:
         """Returns the ids of the pool folders that are, or are about to be, volumes or copies of this host."""
-        known = [*self.volumes, *self.copies]
-        return {volume.meta.id for volume in known} | {
-            volume.source.volume_id for volume in known if not volume.created
+        volumes = [*self.volumes, *self.copies]
+        return {volume.meta.id for volume in volumes} | {
+            volume.source.volume_id for volume in volumes if not volume.created
         }
 
     @property

@@ -44,29 +44,31 @@ def known_vulnerabilities(program: str, version_text: str) -> list[Finding]:
     if match is None:
         return []
     version = (int(match[1]), int(match[2]), int(match[3]))
-    open_ones = [
-        hole for hole in _VULNERABILITIES if hole.program == program and not _is_fixed(hole, version, version_text)
+    unfixed = [
+        vulnerability
+        for vulnerability in _VULNERABILITIES
+        if vulnerability.program == program and not _is_fixed(vulnerability, version, version_text)
     ]
-    if not open_ones:
+    if not unfixed:
         return []
-    what = "; ".join(f"it {hole.what} ({hole.names})" for hole in open_ones)
-    least = ", ".join(".".join(map(str, version)) for version in open_ones[0].fixed)
+    effects = "; ".join(f"it {vulnerability.what} ({vulnerability.names})" for vulnerability in unfixed)
+    fixed_versions = ", ".join(".".join(map(str, version)) for version in unfixed[0].fixed)
     project = {"runc": "opencontainers/runc", "containerd": "containerd/containerd"}[program]
-    place = " as /usr/local/sbin/runc" if program == "runc" else ""  # which comes first in the PATH of containerd
+    path_hint = " as /usr/local/sbin/runc" if program == "runc" else ""  # which comes first in the PATH of containerd
     return [
         Finding(
             level=FINDING_LEVEL_WARNING,
             check="security",
-            message=f"{program} {match[0]} has known security holes: {what}",
-            advice=f"install the updates of the host's distribution, or {program} {least} or later from "
-            f"https://github.com/{project}/releases{place}",
+            message=f"{program} {match[0]} has known security holes: {effects}",
+            advice=f"install the updates of the host's distribution, or {program} {fixed_versions} or later from "
+            f"https://github.com/{project}/releases{path_hint}",
         )
     ]
 
 
-def _is_fixed(hole: _Vulnerability, version: tuple[int, int, int], version_text: str) -> bool:
-    for release, update in hole.debian:
-        if any(found[1] == release and int(found[2]) >= update for found in _DEBIAN.finditer(version_text)):
+def _is_fixed(vulnerability: _Vulnerability, version: tuple[int, int, int], version_text: str) -> bool:
+    for release, update in vulnerability.debian:
+        if any(match[1] == release and int(match[2]) >= update for match in _DEBIAN.finditer(version_text)):
             return True
-    of_line = next((fixed for fixed in hole.fixed if fixed[:2] == version[:2]), None)
-    return version >= of_line if of_line is not None else version > hole.fixed[-1]
+    first_fixed = next((fixed for fixed in vulnerability.fixed if fixed[:2] == version[:2]), None)
+    return version >= first_fixed if first_fixed is not None else version > vulnerability.fixed[-1]

@@ -29,18 +29,18 @@ class RoutedNetwork(Protocol):
     def device(self) -> str: ...
 
 
-def free_pools(host_pool: str, vip_pool: str, reached: Collection[RoutedNetwork], address: str) -> tuple[str, str]:
+def free_pools(host_pool: str, vip_pool: str, routes: Collection[RoutedNetwork], address: str) -> tuple[str, str]:
     """Returns (host pool, VIP pool), filling in each empty one with the first free candidate.
 
     A candidate is free if it overlaps no route of the host and not its address. Raises Refused if none is.
     """
-    taken = [IPv4Network(network.cidr) for network in reached]
+    taken = [IPv4Network(network.cidr) for network in routes]
     if ":" not in address:
         taken.append(IPv4Network(address))
     taken += [IPv4Network(pool) for pool in (host_pool, vip_pool) if pool]
     for host, vip in CANDIDATES:
-        wanted = ([] if host_pool else [host]) + ([] if vip_pool else [vip])
-        if not any(pool.overlaps(other) for pool in wanted for other in taken):
+        new_pools = ([] if host_pool else [host]) + ([] if vip_pool else [vip])
+        if not any(pool.overlaps(other) for pool in new_pools for other in taken):
             return host_pool or str(host), vip_pool or str(vip)
     raise Refused(
         "this host has routes to all private networks that Fairway would take for tasks and services: name two that "
@@ -49,16 +49,16 @@ def free_pools(host_pool: str, vip_pool: str, reached: Collection[RoutedNetwork]
     )
 
 
-def cut_off(pools: Collection[str], reached: Collection[RoutedNetwork]) -> Iterator[tuple[RoutedNetwork, str]]:
+def cut_off(pools: Collection[str], routes: Collection[RoutedNetwork]) -> Iterator[tuple[RoutedNetwork, str]]:
     """Yields (network, pool) for each network inside a pool, which the host could no longer reach."""
-    for network, pool in _overlapping_routes(pools, reached):
+    for network, pool in _overlapping_routes(pools, routes):
         if IPv4Network(network.cidr).subnet_of(pool):
             yield network, str(pool)
 
 
-def partly_hidden(pools: Collection[str], reached: Collection[RoutedNetwork]) -> Iterator[tuple[RoutedNetwork, str]]:
+def partly_hidden(pools: Collection[str], routes: Collection[RoutedNetwork]) -> Iterator[tuple[RoutedNetwork, str]]:
     """Yields (network, pool) for each network larger than a pool, which would hide a part of it."""
-    for network, pool in _overlapping_routes(pools, reached):
+    for network, pool in _overlapping_routes(pools, routes):
         if not IPv4Network(network.cidr).subnet_of(pool):
             yield network, str(pool)
 
@@ -69,12 +69,12 @@ def network_text(network: RoutedNetwork) -> str:
 
 
 def _overlapping_routes(
-    pools: Collection[str], reached: Collection[RoutedNetwork]
+    pools: Collection[str], routes: Collection[RoutedNetwork]
 ) -> Iterator[tuple[RoutedNetwork, IPv4Network]]:
-    known = [IPv4Network(pool) for pool in pools if pool]
-    for route in reached:
+    pool_networks = [IPv4Network(pool) for pool in pools if pool]
+    for route in routes:
         network = IPv4Network(route.cidr)
-        for pool in known:
+        for pool in pool_networks:
             if network.overlaps(pool):
                 yield route, pool
                 break

@@ -224,12 +224,12 @@ def check_issued_by(leaf: x509.Certificate, ca: x509.Certificate, now_unix_ms: i
         leaf.verify_directly_issued_by(ca)
     except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm) as error:
         raise ValueError("the certificate was not signed by this cluster's CA") from error
-    for certificate, what in ((leaf, "the certificate"), (ca, "the CA's certificate")):
-        begins, ends = validity_unix_ms(certificate)
-        if now_unix_ms < begins:
-            raise ValueError(f"{what} is not valid before {_date(begins)}: compare the clocks of the hosts")
-        if now_unix_ms >= ends:
-            raise ValueError(f"{what} has expired at {_date(ends)}")
+    for certificate, label in ((leaf, "the certificate"), (ca, "the CA's certificate")):
+        start_unix_ms, end_unix_ms = validity_unix_ms(certificate)
+        if now_unix_ms < start_unix_ms:
+            raise ValueError(f"{label} is not valid before {_date(start_unix_ms)}: compare the clocks of the hosts")
+        if now_unix_ms >= end_unix_ms:
+            raise ValueError(f"{label} has expired at {_date(end_unix_ms)}")
 
 
 def validity_unix_ms(certificate: x509.Certificate) -> tuple[int, int]:

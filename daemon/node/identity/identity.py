@@ -84,7 +84,7 @@ class Identity:
         self.authorities = x509.load_pem_x509_certificates(ca_pem)
         self.ca_pem = ca_pem
         self.cluster_key = cluster_key
-        self._require_own(certificate)
+        self._require_own_certificate(certificate)
         self.certificate = certificate
         self.generation = 0  # counts changes of the certificate and the CAs since the daemon started
         self._spare_lock = threading.Lock()  # `remember` runs in a thread
@@ -175,7 +175,7 @@ class Identity:
         """
         certificate = certificates.load_certificate(certificate_pem)
         certificates.check_issued_by(certificate, self.issuer_of(certificate) or self.ca_certificate, now_unix_ms)
-        self._require_own(certificate)
+        self._require_own_certificate(certificate)
         # The key never changes, so that one rename is the whole swap.
         durable.write(self.certificate_path, certificate_pem, 0o644)
         self.certificate = certificate
@@ -203,7 +203,7 @@ class Identity:
     def change_role(self, cluster_key: bytes | None) -> None:
         """Makes this the identity of a voter with the prepared key, or with None that of a worker. Raises OSError.
 
-        One rename is the whole change, so a crash leaves the one or the other.
+        One rename is the whole change, so a crash leaves either the old role or the new one.
         """
         changed = replace(self.membership, voter=cluster_key is not None)
         self._write_membership(changed)
@@ -234,7 +234,7 @@ class Identity:
             (self.folder / name).unlink(missing_ok=True)
         durable.sync(self.folder)
 
-    def _require_own(self, certificate: x509.Certificate) -> None:
+    def _require_own_certificate(self, certificate: x509.Certificate) -> None:
         peer = certificates.parse_peer(certificates.certificate_der(certificate), self.cluster_id)
         if peer != certificates.PeerIdentity(certificates.PeerKind.NODE, self.node_id):
             raise ValueError(f"the certificate is for {peer.actor}, not for node/{self.node_id}")

@@ -27,9 +27,11 @@ def public_key_der(key: PublicKey) -> bytes:
 def wrap(cluster_key: bytes, node: objects.Node) -> bytes:
     """Returns the value for Node.wrapped_cluster_key. Raises ValueError if the node's public key is not stored."""
     recipient = require_p256(serialization.load_der_public_key(node.public_key))
-    once = new_private_key()
-    point = once.public_key().public_bytes(serialization.Encoding.X962, serialization.PublicFormat.CompressedPoint)
-    return point + seal(_shared_key(once, recipient, point), cluster_key, f"{_CONTEXT}/{node.meta.id}")
+    ephemeral_key = new_private_key()
+    point = ephemeral_key.public_key().public_bytes(
+        serialization.Encoding.X962, serialization.PublicFormat.CompressedPoint
+    )
+    return point + seal(_shared_key(ephemeral_key, recipient, point), cluster_key, f"{_CONTEXT}/{node.meta.id}")
 
 
 def unwrap(node: objects.Node, key: PrivateKey) -> bytes:
@@ -48,5 +50,7 @@ def cluster_key_for(store: Store, identity: Identity) -> bytes:
     return required_key(identity.cluster_key)
 
 
-def _shared_key(own: PrivateKey, other: PublicKey, point: bytes) -> bytes:
-    return HKDF(hashes.SHA256(), KEY_BYTES, point, _CONTEXT.encode()).derive(own.exchange(ec.ECDH(), other))
+def _shared_key(private_key: PrivateKey, public_key: PublicKey, point: bytes) -> bytes:
+    return HKDF(hashes.SHA256(), KEY_BYTES, point, _CONTEXT.encode()).derive(
+        private_key.exchange(ec.ECDH(), public_key)
+    )

@@ -24,46 +24,45 @@ _MTU_BYTES_MIN = 1280  # RFC 8200's minimum
 _MTU_BYTES_MAX = 65_485  # 65535 minus the tunnel's 50
 _TRUSTED_MAX = 64
 NO_IPV6 = "none"
-_IPV6_PREFIX_BITS = 96  # and then the 32 bits of an IPv4 address
+_IPV6_PREFIX_BITS = 96  # the remaining 32 bits hold an IPv4 address
 _DOMAIN = re.compile(r"(?:[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?\.)*[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")
 
 Network = ipaddress.IPv4Network
 
 
 def complete(
-    chosen: objects.NetworkSettings, host_address: str, cluster_id: str, reached: Collection[RoutedNetwork] = ()
+    requested: objects.NetworkSettings, host_address: str, cluster_id: str, routes: Collection[RoutedNetwork] = ()
 ) -> objects.NetworkSettings:
-    """Returns `chosen` with defaults for its empty fields. The IPv6 prefix "none" becomes empty.
+    """Returns `requested` with defaults for its empty fields. The IPv6 prefix "none" becomes empty.
 
-    Raises Refused if the settings conflict with each other, with `host_address` or with the routes in `reached`.
+    Raises Refused if the settings conflict with each other, with `host_address` or with `routes`.
     """
-    host_pool = read_pool("host pool", chosen.host_pool) if chosen.host_pool else None
-    vip_pool = read_pool("VIP pool", chosen.vip_pool) if chosen.vip_pool else None
-    check_routes([str(pool) for pool in (host_pool, vip_pool) if pool], reached, "make a cluster with these pools")
-    free_host_pool, free_vip_pool = free_pools(str(host_pool or ""), str(vip_pool or ""), reached, host_address)
+    host_pool = read_pool("host pool", requested.host_pool) if requested.host_pool else None
+    vip_pool = read_pool("VIP pool", requested.vip_pool) if requested.vip_pool else None
+    check_routes([str(pool) for pool in (host_pool, vip_pool) if pool], routes, "make a cluster with these pools")
+    free_host_pool, free_vip_pool = free_pools(str(host_pool or ""), str(vip_pool or ""), routes, host_address)
     host_pool = Network(free_host_pool)
     vip_pool = Network(free_vip_pool)
     settings = objects.NetworkSettings(
         host_pool=free_host_pool,
-        host_prefix_bits=chosen.host_prefix_bits or HOST_PREFIX_BITS,
+        host_prefix_bits=requested.host_prefix_bits or HOST_PREFIX_BITS,
         vip_pool=free_vip_pool,
-        vxlan_id=chosen.vxlan_id or VXLAN_ID,
-        vxlan_port=chosen.vxlan_port or VXLAN_PORT,
-        mtu_bytes=chosen.mtu_bytes,
-        dns_domain=(chosen.dns_domain or DNS_DOMAIN).lower().rstrip("."),
-        encryption=chosen.encryption,
-        key_age_ms_max=chosen.key_age_ms_max,
-        wireguard_port=chosen.wireguard_port,
-        ipv6_prefix=_ipv6_prefix(chosen.ipv6_prefix or unique_local_prefix(cluster_id)),
+        vxlan_id=requested.vxlan_id or VXLAN_ID,
+        vxlan_port=requested.vxlan_port or VXLAN_PORT,
+        mtu_bytes=requested.mtu_bytes,
+        dns_domain=(requested.dns_domain or DNS_DOMAIN).lower().rstrip("."),
+        encryption=requested.encryption,
+        key_age_ms_max=requested.key_age_ms_max,
+        wireguard_port=requested.wireguard_port,
+        ipv6_prefix=_ipv6_prefix(requested.ipv6_prefix or unique_local_prefix(cluster_id)),
     )
-    trusted = [_parse_trusted_source(text) for text in chosen.trusted_cidrs[: _TRUSTED_MAX + 1]]
+    trusted = [_parse_trusted_source(text) for text in requested.trusted_cidrs[: _TRUSTED_MAX + 1]]
     settings.trusted_cidrs.extend(str(network) for network in trusted)
     _check_numbers(settings, host_pool)
-    for (what, one), (other_what, other) in combinations(
-        [("host pool", host_pool), ("VIP pool", vip_pool), ("the pool of WireGuard's devices", Network(INNER_POOL))], 2
-    ):
-        if one.overlaps(other):
-            raise Refused(f"{what} {one} and {other_what} {other} overlap; choose two that do not")
+    pools = [("host pool", host_pool), ("VIP pool", vip_pool), ("the pool of WireGuard's devices", Network(INNER_POOL))]
+    for (name, network), (other_name, other) in combinations(pools, 2):
+        if network.overlaps(other):
+            raise Refused(f"{name} {network} and {other_name} {other} overlap; choose two that do not")
     check_outside_pools(settings, host_address)
     return settings
 
@@ -77,19 +76,19 @@ def unique_local_prefix(cluster_id: str) -> str:
 def check_outside_pools(settings: objects.NetworkSettings, address: str) -> None:
     """Raises Refused where a host's own `address` lies in the addresses of tasks or services."""
     pools = (("host pool", settings.host_pool), ("VIP pool", settings.vip_pool), ("IPv6 prefix", settings.ipv6_prefix))
-    for what, pool in pools:
+    for name, pool in pools:
         if pool and ipaddress.ip_address(address) in ipaddress.ip_network(pool):
             raise Refused(
-                f"the host's own address {address} lies in the {what} {pool}; choose another pool at "
+                f"the host's own address {address} lies in the {name} {pool}; choose another pool at "
                 "`fairway init`, or another address for the host"
             )
 
 
-def check_routes(pools: Collection[str], reached: Collection[RoutedNetwork], what: str) -> None:
+def check_routes(pools: Collection[str], routes: Collection[RoutedNetwork], action: str) -> None:
     """Raises Refused where a pool would cut a host off from a network that it reaches."""
-    for network, pool in cut_off(pools, reached):
+    for network, pool in cut_off(pools, routes):
         raise Refused(
-            f"cannot {what}: this host reaches {network_text(network)}, which lies in the pool {pool} and would be "
+            f"cannot {action}: this host reaches {network_text(network)}, which lies in the pool {pool} and would be "
             "cut off. Give that network other addresses, or choose another pool at `fairway init` (--address-pool, "
             "--vip-pool); the pools of an existing cluster can only grow",
             Kind.CONFLICT,
@@ -114,11 +113,11 @@ def _check_numbers(settings: objects.NetworkSettings, host_pool: Network) -> Non
         raise Refused(f"{settings.dns_domain!r} is not a DNS domain, as {DNS_DOMAIN} is")
 
 
-def read_pool(what: str, text: str) -> Network:
-    network = _cidr(what, text)
+def read_pool(name: str, text: str) -> Network:
+    network = _cidr(name, text)
     unusable = network.is_loopback or network.is_multicast or network.is_link_local or network.is_unspecified
     if unusable or network.prefixlen > 28 or network.prefixlen < 4:
-        raise Refused(f"{what} {text} cannot be used: choose a private network of /4 to /28, as {HOST_POOL}")
+        raise Refused(f"{name} {text} cannot be used: choose a private network of /4 to /28, as {HOST_POOL}")
     return network
 
 
@@ -147,8 +146,8 @@ def _parse_trusted_source(text: str) -> IpNetwork:
         raise Refused(f"trusted source {text!r} is not a network: {error}; write it as {HOST_POOL}") from error
 
 
-def _cidr(what: str, text: str) -> Network:
+def _cidr(name: str, text: str) -> Network:
     try:
         return ipaddress.IPv4Network(text)
     except ValueError as error:
-        raise Refused(f"{what} {text!r} is not an IPv4 network: {error}; write it as {HOST_POOL}") from error
+        raise Refused(f"{name} {text!r} is not an IPv4 network: {error}; write it as {HOST_POOL}") from error

@@ -1,4 +1,4 @@
-"""Keeps the admins whose certificates this host has signed on disk until the cluster has recorded them."""
+"""Stores on disk the admins whose certificates this host has signed, until the cluster has recorded them."""
 
 from __future__ import annotations
 
@@ -44,16 +44,16 @@ def remember(identity: Identity, name: str, key: PublicKey, now_unix_ms: int) ->
 
 
 def unrecorded(identity: Identity) -> list[RecordAdminRequest]:
-    found = []
+    admins = []
     for path in sorted(_folder(identity).glob("admin-*")):
         try:
-            found.append(RecordAdminRequest.FromString(path.read_bytes()))
+            admins.append(RecordAdminRequest.FromString(path.read_bytes()))
         except FileNotFoundError:
             continue
         except (OSError, DecodeError):
-            found.append(RecordAdminRequest())
-        found[-1].name = path.name
-    return found
+            admins.append(RecordAdminRequest())
+        admins[-1].name = path.name
+    return admins
 
 
 def forget(identity: Identity, name: str) -> None:

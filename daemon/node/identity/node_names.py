@@ -46,11 +46,13 @@ def labels_error(labels: Mapping[str, str]) -> str | None:
 
 def own_labels_error(labels: Mapping[str, str], strict: bool = False) -> str | None:
     """Returns an error message unless a host may assign `labels` to itself."""
-    refused = (key for key in labels if key.startswith(TRUSTED_PREFIX) or (strict and not key.startswith(OWN_PREFIX)))
-    taken = next(refused, None)
-    if taken is not None:
+    forbidden_keys = (
+        key for key in labels if key.startswith(TRUSTED_PREFIX) or (strict and not key.startswith(OWN_PREFIX))
+    )
+    forbidden_key = next(forbidden_keys, None)
+    if forbidden_key is not None:
         return (
-            f"a host cannot give itself the label {taken!r}: use `fairway host token create --label`, or "
+            f"a host cannot give itself the label {forbidden_key!r}: use `fairway host token create --label`, or "
             "`fairway host label` once it has joined"
         )
     return labels_error(labels)

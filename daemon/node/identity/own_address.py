@@ -38,7 +38,10 @@ def current_address(sockets: Sockets, configured: str, joined: str, others: Iter
     if joined and sockets.is_own_address(joined):
         return joined
     versions = (ipaddress.ip_address(joined).version,) if joined else (4, 6)
-    places = [*itertools.islice(others, OTHERS_MAX), *(ANYWHERE[version] for version in versions)]
-    found = map(sockets.address_towards, places)
-    # Without a route now: better the old one than none.
-    return next((address for address in found if address and ipaddress.ip_address(address).version in versions), joined)
+    destinations = [*itertools.islice(others, OTHERS_MAX), *(ANYWHERE[version] for version in versions)]
+    source_addresses = map(sockets.address_towards, destinations)
+    # If there is no route now, the old address is better than none.
+    return next(
+        (address for address in source_addresses if address and ipaddress.ip_address(address).version in versions),
+        joined,
+    )

@@ -17,7 +17,7 @@ from proto import host_pb2
 logger = logging.getLogger(__name__)
 
 ASK_MS_MAX = 30_000
-SLEEP_MS_MAX = 3_600_000  # then the clock is read again: it may have been set, or the host suspended
+SLEEP_MS_MAX = 3_600_000  # the clock is read at least this often: it may have been set, or the host suspended
 
 # Asks a leader to sign, and may raise any exception.
 Ask = Callable[[host_pb2.RenewCertificateRequest], Awaitable[host_pb2.RenewCertificateReply]]
@@ -49,9 +49,9 @@ class Renewal:
         failures = 0
         jitter = self.random()
         while True:
-            begins, expires = validity_unix_ms(self.identity.certificate)
-            wait_ms = renewal_due_unix_ms(begins, expires, jitter) - self.now_unix_ms()
-            if wait_ms > 0 and begins <= self.now_unix_ms():
+            start_unix_ms, expiry_unix_ms = validity_unix_ms(self.identity.certificate)
+            wait_ms = renewal_due_unix_ms(start_unix_ms, expiry_unix_ms, jitter) - self.now_unix_ms()
+            if wait_ms > 0 and start_unix_ms <= self.now_unix_ms():
                 await trio.sleep(min(wait_ms, SLEEP_MS_MAX) / 1000)
                 continue
             error = await self.renew()
@@ -60,8 +60,8 @@ class Renewal:
                 jitter = self.random()
                 continue
             failures += 1
-            self._report(error, begins, expires)
-            left_ms = expires - self.now_unix_ms()
+            self._report(error, start_unix_ms, expiry_unix_ms)
+            left_ms = expiry_unix_ms - self.now_unix_ms()
             await trio.sleep(retry_wait_ms(failures, left_ms, self.random()) / 1000)
 
     async def renew(self) -> Exception | None:
@@ -82,12 +82,12 @@ class Renewal:
         logger.info("the certificate of this host was renewed")
         return None
 
-    def _report(self, error: Exception, begins: int, expires: int) -> None:
+    def _report(self, error: Exception, start_unix_ms: int, expiry_unix_ms: int) -> None:
         now = self.now_unix_ms()
-        hours = (expires - now) / 3_600_000
-        when = f"expires in {hours:.0f} hours" if hours > 0 else f"expired {-hours:.0f} hours ago"
+        hours = (expiry_unix_ms - now) / 3_600_000
+        expiry_text = f"expires in {hours:.0f} hours" if hours > 0 else f"expired {-hours:.0f} hours ago"
         reason = str(error) or type(error).__name__
-        level = urgency(begins, expires, now)
-        message = f"the certificate of this host {when} and could not be renewed: {reason}"
+        level = urgency(start_unix_ms, expiry_unix_ms, now)
+        message = f"the certificate of this host {expiry_text} and could not be renewed: {reason}"
         self.problem = message if level >= Urgency.WARN else ""
         logger.log(_LEVELS[level], "%s", message)

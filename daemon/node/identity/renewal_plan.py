@@ -9,7 +9,7 @@ from proto.process.backoff import delay_after
 
 RETRY_MS_MIN = 10_000
 RETRY_MS_MAX = 3_600_000
-WARN_LEFT_FRACTION = 1 / 4  # of its lifetime: a third is left when renewal begins
+WARN_LEFT_FRACTION = 1 / 4  # the share of the lifetime that is left; renewal begins at a third
 ALARM_LEFT_FRACTION = 1 / 10
 
 _JITTER_FRACTION = 1 / 20

@@ -32,12 +32,14 @@ def load_repaired(folder: Path) -> Identity | None:
     related = any(name in copies and name not in differing for name in (KEY_FILE, CERTIFICATE_FILE, CLUSTER_FILE))
     if differing and related and not _is_sound(folder, differing):
         try:
-            kept = keep_copy(folder)
+            backup_folder = keep_copy(folder)
             for name in differing:
                 durable.write(folder / name, copies[name], FILE_MODES[name])
         except OSError as error:
             raise IdentityBroken(f"the identity in {folder} is damaged, and cannot be repaired: {error}") from error
-        logger.warning("damaged or missing, and put back from the spare: %s; see %s", ", ".join(differing), kept)
+        logger.warning(
+            "damaged or missing, and put back from the spare: %s; see %s", ", ".join(differing), backup_folder
+        )
     identity = Identity.load(folder)
     if identity is None:
         return None
@@ -49,11 +51,12 @@ def load_repaired(folder: Path) -> Identity | None:
 
 def keep_copy(folder: Path) -> Path:
     """Copies the readable files of a damaged identity to a new folder, and returns that. Raises OSError."""
-    durable.make_folder(kept := damaged.place_for(folder), 0o700)
+    backup_folder = damaged.place_for(folder)
+    durable.make_folder(backup_folder, 0o700)
     for name in (*FILE_MODES, spare.FILE):
         if (content := _content(folder / name)) is not None:
-            durable.write(kept / name, content, 0o600)
-    return kept
+            durable.write(backup_folder / name, content, 0o600)
+    return backup_folder
 
 
 def _is_sound(folder: Path, differing: list[str]) -> bool:

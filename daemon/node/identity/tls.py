@@ -27,14 +27,14 @@ class NodeTls:
 
     def server_context(self) -> ssl.SSLContext:
         """Returns a context for listening to nodes. Clients must present a certificate from our CA."""
-        context = self._own_context(ssl.PROTOCOL_TLS_SERVER)
+        context = self._base_context(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_REQUIRED
         context.load_verify_locations(cadata=self._identity.ca_pem.decode())
         return context
 
     def client_context(self) -> ssl.SSLContext:
         """Returns a context for connecting to a node. The caller must check the peer with `peer_node_id`."""
-        context = self._own_context(ssl.PROTOCOL_TLS_CLIENT)
+        context = self._base_context(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False  # nodes are known by id, never by address
         context.verify_mode = ssl.CERT_REQUIRED
         context.load_verify_locations(cadata=self._identity.ca_pem.decode())
@@ -49,7 +49,7 @@ class NodeTls:
 
     def join_server_context(self) -> ssl.SSLContext:
         """Returns a context for the join port, which requests no certificate since joining hosts have none."""
-        return self._own_context(ssl.PROTOCOL_TLS_SERVER)
+        return self._base_context(ssl.PROTOCOL_TLS_SERVER)
 
     def metrics_server_context(self) -> ssl.SSLContext:
         """Returns a context for the metrics port, where clients present a certificate from our CA or use a token.
@@ -99,7 +99,7 @@ class NodeTls:
         )
         return grpc.ssl_server_certificate_configuration([pair], self._identity.ca_pem)
 
-    def _own_context(self, protocol: int) -> ssl.SSLContext:
+    def _base_context(self, protocol: int) -> ssl.SSLContext:
         context = ssl.SSLContext(protocol)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         if protocol == ssl.PROTOCOL_TLS_SERVER:

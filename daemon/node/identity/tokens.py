@@ -46,7 +46,7 @@ def create(
     token_id: str, name: str, role: objects.NodeRole.ValueType, expires_unix_ms: int, ca_sha256: bytes
 ) -> tuple[objects.JoinToken, str]:
     """Returns the object to store and the text to show once. `name` may be empty. Raises Refused for a bad role."""
-    names = [word for word, value in _ROLES_BY_NAME.items() if value == role]
+    names = [role_name for role_name, value in _ROLES_BY_NAME.items() if value == role]
     if not names:
         raise Refused("a join token needs a role: voter or worker")
     secret = secrets.token_bytes(SECRET_BYTES)
@@ -71,11 +71,12 @@ def parse(text: str) -> ParsedToken:
         raise Refused("the join token is not complete: it reads fairway-(voter|worker)-ID-SECRET-CA; copy all of it")
     _, role, token_id, secret_text, fingerprint_text = parts
     try:
-        secret, ca_sha256 = base32.decode(secret_text), base32.decode(fingerprint_text)
+        secret = base32.decode(secret_text)
+        ca_sha256 = base32.decode(fingerprint_text)
     except ValueError as error:
         raise Refused(f"the join token has a typing mistake in it ({error}); copy it again") from None
-    whole = len(secret) == SECRET_BYTES and len(ca_sha256) == _FINGERPRINT_BYTES
-    if not whole or re.fullmatch(f"[{ALPHABET}]{{{LENGTH}}}", token_id) is None:
+    is_complete = len(secret) == SECRET_BYTES and len(ca_sha256) == _FINGERPRINT_BYTES
+    if not is_complete or re.fullmatch(f"[{ALPHABET}]{{{LENGTH}}}", token_id) is None:
         raise Refused("the join token was cut short or has a typing mistake in it; copy all of it")
     return ParsedToken(_ROLES_BY_NAME[role], token_id, secret, ca_sha256)
 
@@ -92,8 +93,8 @@ def check(token: objects.JoinToken | None, secret: bytes, now_unix_ms: int, node
     time, even for an unknown token.
     """
     stored = token.secret_sha256 if token is not None else bytes(32)
-    same = hmac.compare_digest(hashlib.sha256(secret).digest(), stored)
-    if token is None or not same:
+    matches = hmac.compare_digest(hashlib.sha256(secret).digest(), stored)
+    if token is None or not matches:
         return (
             "the join token is not known to this cluster: it was removed or mistyped; "
             "make another with `fairway host token create`"

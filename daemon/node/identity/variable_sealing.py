@@ -24,7 +24,7 @@ from spec.templates import LABELS
 
 M = TypeVar("M", bound=Message)
 
-CACHED_BYTES_MAX = 4 << 20  # of opened values
+CACHED_BYTES_MAX = 4 << 20  # the total size of the cached plaintext values
 UNREADABLE = "(encrypted)"
 _CONTEXT = "fairway/environment"
 _FIELD = "sealed_environment"
@@ -120,33 +120,34 @@ def mark_unreadable(message: Message) -> None:
 
 
 def holders_in(message: Any) -> list[Any]:
-    """Returns the message and those of its parts that can have variables."""
+    """Returns the message and those of its nested messages that can have variables."""
     is_holder, fields = _shape_of(message.DESCRIPTOR)
-    found = [message] if is_holder else []
-    for name, is_repeated, has_keys in fields:
+    holders = [message] if is_holder else []
+    for name, is_repeated, is_map_field in fields:
         if not is_repeated:
             if message.HasField(name):
-                found += holders_in(getattr(message, name))
-        elif parts := getattr(message, name):
-            for part in [parts[key] for key in sorted(parts)] if has_keys else parts:
-                found += holders_in(part)
-    return found
+                holders += holders_in(getattr(message, name))
+        elif children := getattr(message, name):
+            ordered_children = [children[key] for key in sorted(children)] if is_map_field else children
+            for child in ordered_children:
+                holders += holders_in(child)
+    return holders
 
 
 @cache
 def _shape_of(descriptor: Descriptor) -> tuple[bool, tuple[tuple[str, bool, bool], ...]]:
     """Returns whether such a message has variables, and its fields that lead to one: name, is repeated, is a map."""
-    leading = (
+    relevant_fields = (
         field for field in descriptor.fields if field.message_type and _leads_to_holder(field.message_type, set())
     )
     return _FIELD in descriptor.fields_by_name, tuple(
-        (field.name, field.is_repeated, is_map(field)) for field in leading
+        (field.name, field.is_repeated, is_map(field)) for field in relevant_fields
     )
 
 
 def _leads_to_holder(descriptor: Descriptor, seen: set[Descriptor]) -> bool:
     seen.add(descriptor)
-    parts = (field.message_type for field in descriptor.fields if field.message_type is not None)
+    child_types = (field.message_type for field in descriptor.fields if field.message_type is not None)
     return _FIELD in descriptor.fields_by_name or any(
-        _leads_to_holder(part, seen) for part in parts if part not in seen
+        _leads_to_holder(child_type, seen) for child_type in child_types if child_type not in seen
     )

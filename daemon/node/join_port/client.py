@@ -28,28 +28,28 @@ class NoLeaderYet(Refused):
 async def request_join_port(
     host: str,
     port: int,
-    known: Collection[bytes],
+    ca_fingerprints: Collection[bytes],
     request: host_pb2.JoinRequest,
     now_unix_ms: int,
     sockets: Sockets,
     wanted: Callable[[host_pb2.JoinGreeting], bool] = lambda _: True,
     node_ids: Collection[str] = (),
 ) -> tuple[host_pb2.JoinReply, host_pb2.JoinGreeting]:
-    """Sends one request to the join port of a cluster that has, or had, a CA with one of the `known` fingerprints.
+    """Sends one request to the join port of a cluster that has, or had, a CA with one of `ca_fingerprints`.
 
     Returns the reply and the greeting, in which only verified CAs remain trusted. The reply is empty if `wanted`
-    rejects the greeting. With `node_ids`, only one of these hosts may answer. An empty `request.address` is set to
-    this host's address on that path. Raises Refused if the port is unreachable, belongs to another cluster, or
-    refuses the request.
+    rejects the greeting. With `node_ids`, only one of these hosts may answer. An empty `request.address` is set to this
+    host's address on that path. Raises Refused if the port is unreachable, belongs to another cluster, or refuses the
+    request.
     """
-    place = host_port_text(host, port)
+    address = host_port_text(host, port)
     try:
         with trio.fail_after(CONNECT_MS_MAX / 1000):
             stream = await sockets.connect(host, port)
     except (OSError, trio.TooSlowError) as error:
         reason = "no answer" if isinstance(error, trio.TooSlowError) else _reason(error)
         raise Refused(
-            f"cannot join by {place}: {reason}. Give a voter's address and its join port, "
+            f"cannot join by {address}: {reason}. Give a voter's address and its join port, "
             "and see that no firewall is between",
             Kind.UNAVAILABLE,
         ) from error
@@ -59,16 +59,16 @@ async def request_join_port(
             request.address = sockets.address_towards(str(stream.socket.getpeername()[0])) or source
         try:
             with trio.fail_after(EXCHANGE_MS_MAX / 1000):
-                secure, greeting = await _handshake(stream, place, known, now_unix_ms, node_ids)
+                secure, greeting = await _handshake(stream, address, ca_fingerprints, now_unix_ms, node_ids)
                 if not wanted(greeting):
                     return host_pb2.JoinReply(), greeting
                 await send_frame(secure, request)
                 reply = await receive_frame(secure, host_pb2.JoinReply, REPLY_BYTES_MAX)
         except trio.TooSlowError as error:
-            raise Refused(f"{place} did not answer in time; try again", Kind.UNAVAILABLE) from error
+            raise Refused(f"{address} did not answer in time; try again", Kind.UNAVAILABLE) from error
         except (FrameError, trio.BrokenResourceError) as error:
             raise Refused(
-                f"what answers at {place} does not speak as a join port, or ended the connection "
+                f"what answers at {address} does not speak as a join port, or ended the connection "
                 f"({error.__cause__ or error}). Is this the join port of a voter? Else try again",
                 Kind.UNAVAILABLE,
             ) from error
@@ -81,7 +81,11 @@ async def request_join_port(
 
 
 async def _handshake(
-    stream: trio.SocketStream, place: str, known: Collection[bytes], now_unix_ms: int, node_ids: Collection[str]
+    stream: trio.SocketStream,
+    address: str,
+    ca_fingerprints: Collection[bytes],
+    now_unix_ms: int,
+    node_ids: Collection[str],
 ) -> tuple[trio.SSLStream[trio.SocketStream], host_pb2.JoinGreeting]:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -91,21 +95,23 @@ async def _handshake(
     secure = trio.SSLStream(stream, context)
     await secure.do_handshake()
     greeting = await receive_frame(secure, host_pb2.JoinGreeting, REPLY_BYTES_MAX)
-    cas = _trusted_cas(greeting, place, known)
-    _require_node(secure.getpeercert(binary_form=True), cas, place, now_unix_ms, node_ids)
+    cas = _trusted_cas(greeting, address, ca_fingerprints)
+    _require_node(secure.getpeercert(binary_form=True), cas, address, now_unix_ms, node_ids)
     for authority in greeting.authorities:  # any host can greet, and must not add a CA of its own
         authority.trusted = x509.load_pem_x509_certificate(authority.certificate_pem) in cas
     return secure, greeting
 
 
-def _trusted_cas(greeting: host_pb2.JoinGreeting, place: str, known: Collection[bytes]) -> list[x509.Certificate]:
+def _trusted_cas(
+    greeting: host_pb2.JoinGreeting, address: str, ca_fingerprints: Collection[bytes]
+) -> list[x509.Certificate]:
     try:
-        cas = verified_cas(greeting, known)
+        cas = verified_cas(greeting, ca_fingerprints)
     except ValueError as error:
-        raise Refused(f"{place} sent no CA certificate; is this a join port?", Kind.UNAVAILABLE) from error
+        raise Refused(f"{address} sent no CA certificate; is this a join port?", Kind.UNAVAILABLE) from error
     if not cas:
         raise Refused(
-            f"this token belongs to another cluster than the one at {place} (the CA's fingerprint differs). "
+            f"this token belongs to another cluster than the one at {address} (the CA's fingerprint differs). "
             "Nothing was sent. Make a token there with `fairway host token create`, or give the right address",
             Kind.DENIED,
         )
@@ -113,7 +119,7 @@ def _trusted_cas(greeting: host_pb2.JoinGreeting, place: str, known: Collection[
 
 
 def _require_node(
-    leaf_der: bytes | None, cas: list[x509.Certificate], place: str, now_unix_ms: int, node_ids: Collection[str]
+    leaf_der: bytes | None, cas: list[x509.Certificate], address: str, now_unix_ms: int, node_ids: Collection[str]
 ) -> None:
     """Raises Refused unless the connection's other end is a node of these CAs' cluster."""
     try:
@@ -127,7 +133,7 @@ def _require_node(
             raise ValueError(f"it is {peer.actor}, no voter")
     except ValueError as error:
         raise Refused(
-            f"{place} did not prove to be a host of the token's cluster: {error}. Nothing was sent",
+            f"{address} did not prove to be a host of the token's cluster: {error}. Nothing was sent",
             Kind.DENIED,
         ) from error
 

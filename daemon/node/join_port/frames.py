@@ -8,7 +8,7 @@ import trio
 from google.protobuf.message import DecodeError, Message
 
 REQUEST_BYTES_MAX = 64 << 10
-REPLY_BYTES_MAX = 1 << 20  # also of the greeting
+REPLY_BYTES_MAX = 1 << 20  # also the limit for the greeting
 
 _LENGTH_BYTES = 4
 _RECEIVE_BYTES = 16 << 10
@@ -44,13 +44,13 @@ async def receive_frame(stream: trio.abc.ReceiveStream, kind: type[M], size_byte
 
 
 async def _receive_exactly(
-    stream: trio.abc.ReceiveStream, size_bytes: int, silence: type[FrameError] = FrameError
+    stream: trio.abc.ReceiveStream, size_bytes: int, error_if_empty: type[FrameError] = FrameError
 ) -> bytes:
     received = bytearray()
     while len(received) < size_bytes:
         data = await stream.receive_some(min(_RECEIVE_BYTES, size_bytes - len(received)))
         if not data:
-            kind = FrameError if received else silence
+            kind = FrameError if received else error_if_empty
             raise kind(f"the connection ended after {len(received)} of {size_bytes} bytes")
         received += data
     return bytes(received)

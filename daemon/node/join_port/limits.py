@@ -20,7 +20,7 @@ class JoinPortLimits:
     relay_bytes_max: int = 2 << 20  # each way
     wrong_tokens_max: int = 10  # from one address in one window
     wrong_token_window_ms: int = 60_000
-    wrong_token_addresses_max: int = 1024  # remembered
+    wrong_token_addresses_max: int = 1024  # how many such addresses are remembered
 
 
 class AttemptLimiter:
@@ -34,16 +34,16 @@ class AttemptLimiter:
 
     def wait_ms(self, key: str, now_ms: float) -> float:
         """Returns how long `key` must wait before its next attempt, or 0."""
-        begun_ms, count = self._counts.get(key, (now_ms, 0))
-        return max(0.0, begun_ms + self._window_ms - now_ms) if count >= self._count_max else 0.0
+        window_start_ms, count = self._counts.get(key, (now_ms, 0))
+        return max(0.0, window_start_ms + self._window_ms - now_ms) if count >= self._count_max else 0.0
 
     def note(self, key: str, now_ms: float) -> None:
         """Counts one attempt. With too many keys, the least recently counted one is dropped."""
-        begun_ms, count = self._counts.pop(key, (now_ms, 0))
-        if now_ms - begun_ms >= self._window_ms:
-            begun_ms = now_ms
+        window_start_ms, count = self._counts.pop(key, (now_ms, 0))
+        if now_ms - window_start_ms >= self._window_ms:
+            window_start_ms = now_ms
             count = 0
-        self._counts[key] = (begun_ms, count + 1)
+        self._counts[key] = (window_start_ms, count + 1)
         while len(self._counts) > self._keys_max:
             self._counts.popitem(last=False)
 

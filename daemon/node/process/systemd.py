@@ -16,7 +16,7 @@ logger = logging.getLogger(__name__)
 
 SEND_S_MAX = 1.0
 ASK_S_MAX = 5.0
-UNINSTALLING = Path("/run/fairwayd.uninstalling")  # by debian/prerm and install.sh: the process id of the daemon
+UNINSTALLING = Path("/run/fairwayd.uninstalling")  # debian/prerm and install.sh write the daemon's process id here
 _FIRST_DESCRIPTOR = 3  # sd_listen_fds(3)
 
 
@@ -46,8 +46,8 @@ async def is_shutting_down() -> bool:
     """Returns whether systemd reports that the host is shutting down, or False if unknown."""
     if booted_with_systemd():
         with trio.move_on_after(ASK_S_MAX), contextlib.suppress(OSError):
-            asked = await trio.run_process(["systemctl", "is-system-running"], capture_stdout=True, check=False)
-            return asked.stdout.strip() == b"stopping"
+            result = await trio.run_process(["systemctl", "is-system-running"], capture_stdout=True, check=False)
+            return result.stdout.strip() == b"stopping"
     return False
 
 
@@ -65,9 +65,8 @@ class DescriptorStore:
     """
 
     def __init__(self) -> None:
-        self._kept: dict[str, int] = (
-            _inherited_descriptors()
-        )  # name -> descriptor of this process; -1: systemd alone has it
+        # This process's descriptor for each name, or -1 if only systemd has it.
+        self._kept: dict[str, int] = _inherited_descriptors()
 
     def keep(self, name: str, file: int) -> None:
         # Without FDPOLL=0, systemd would close a FIFO once all writers have, which is just when it is needed.
@@ -93,14 +92,14 @@ def _inherited_descriptors() -> dict[str, int]:
     names = os.environ.pop("LISTEN_FDNAMES", "")
     if os.environ.pop("LISTEN_PID", "") != str(os.getpid()) or not count.isdigit():
         return {}
-    found: dict[str, int] = {}
+    descriptors: dict[str, int] = {}
     for file, name in zip(range(_FIRST_DESCRIPTOR, _FIRST_DESCRIPTOR + int(count)), names.split(":"), strict=False):
         os.set_inheritable(file, False)
-        if name in found:
+        if name in descriptors:
             os.close(file)
         else:
-            found[name] = file
-    return found
+            descriptors[name] = file
+    return descriptors
 
 
 def detach_prefix(unit: str, *properties: str) -> list[str]:

@@ -38,8 +38,8 @@ def watched(name: str) -> Iterator[None]:
 async def feed(consensus_stalled_s: Callable[[], float]) -> None:
     """Feeds the watchdog until cancelled. Returns at once if it is disabled (sd_watchdog_enabled(3))."""
     limit_us = os.environ.pop("WATCHDOG_USEC", "")
-    own = str(os.getpid())
-    if os.environ.pop("WATCHDOG_PID", own) != own or not limit_us.isdigit() or not int(limit_us):
+    pid = str(os.getpid())
+    if os.environ.pop("WATCHDOG_PID", pid) != pid or not limit_us.isdigit() or not int(limit_us):
         return
     faulthandler.enable()  # systemd's SIGABRT then leaves the stack of every thread in the journal
     while True:

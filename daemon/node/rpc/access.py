@@ -29,7 +29,7 @@ from proto import objects_pb2 as objects
 from proto.rules.callers import HOSTS, LOCAL_ROOT, NOBODY, OPERATORS, VOTERS, Who, rule_of
 from proto.rules.metadata import REGION, TENANT
 
-_FOR = {
+_AUDIENCE_MESSAGES = {
     LOCAL_ROOT: "this call is for root on the host itself",
     OPERATORS: "this call is for operators",
     VOTERS: "this call is for voters of the cluster",
@@ -49,37 +49,40 @@ class AccessContext:
     refuse_revoked: Callable[[PeerIdentity], None] = lambda _: None
 
 
-def admit(path: str, context: grpc.aio.ServicerContext[Any, Any], standing: AccessContext) -> Caller:
+def admit(path: str, context: grpc.aio.ServicerContext[Any, Any], access_context: AccessContext) -> Caller:
     """Returns the caller on whose behalf the method runs. Raises Refused (DENIED) if its rule does not list them."""
     callers = rule_of(path).callers
-    caller = caller_of(context, standing.cluster_id)
-    if standing.trust is not None and caller.peer is not None and caller.certificate is not None:
+    caller = caller_of(context, access_context.cluster_id)
+    if access_context.trust is not None and caller.peer is not None and caller.certificate is not None:
         is_node = caller.peer.kind is PeerKind.NODE
-        caller = replace(caller, open_calls=standing.trust.admit(path, caller.certificate, is_node=is_node))
-    who = _caller_role(caller, standing)
+        caller = replace(caller, open_calls=access_context.trust.admit(path, caller.certificate, is_node=is_node))
+    role = _caller_role(caller, access_context)
     tenant = metadata_of(context, TENANT)
-    if who is Who.VOTER and callers & Who.OPERATOR and (actor := forwarded_actor(context)):
-        origin = metadata_of(context, ORIGIN_KEY) or _name(caller, standing)
+    if role is Who.VOTER and callers & Who.OPERATOR and (actor := forwarded_actor(context)):
+        origin = metadata_of(context, ORIGIN_KEY) or _name(caller, access_context)
         return _with_regions(
             Caller(_forwarded_peer(caller, actor), tenant, origin, open_calls=caller.open_calls), context
         )
-    if who is Who.OPERATOR and caller.peer is not None and not path.startswith("/fairway.v1.Control/"):
-        standing.refuse_revoked(caller.peer)  # daemon/access/ refuses calls of Control, where the audit log sees it
-    if who & callers:
+    if role is Who.OPERATOR and caller.peer is not None and not path.startswith("/fairway.v1.Control/"):
+        access_context.refuse_revoked(
+            caller.peer
+        )  # daemon/access/ refuses calls of Control, where the audit log sees it
+    if role & callers:
         caller = replace(caller, tenant=tenant, origin=origin_of(context))
-        return _with_regions(caller, context) if who & OPERATORS else caller
-    if who is NOBODY:
-        if standing.leads:  # the others may be behind
+        return _with_regions(caller, context) if role & OPERATORS else caller
+    if role is NOBODY:
+        if access_context.leads:  # the others may be behind
             raise removed_refusal()
         raise Refused(f"{caller.actor} is not a host that is known here", Kind.DENIED)
-    if who is Who.ROOT_OF_WORKER:
+    if role is Who.ROOT_OF_WORKER:
         raise Refused(
             "this host is a worker and has no say in the cluster; use an operator's context "
             "(`fairway context ls`) or run the command on a voter",
             Kind.DENIED,
         )
     raise Refused(
-        f"{caller.actor} is {_CALLER_NAMES[who]}; {_FOR.get(callers, f'nobody may call {path}')}", Kind.DENIED
+        f"{caller.actor} is {_CALLER_NAMES[role]}; {_AUDIENCE_MESSAGES.get(callers, f'nobody may call {path}')}",
+        Kind.DENIED,
     )
 
 
@@ -92,19 +95,19 @@ def _with_regions(caller: Caller, context: grpc.aio.ServicerContext[Any, Any]) -
     return replace(caller, region=region) if (region := metadata_of(context, REGION)) else caller
 
 
-def _caller_role(caller: Caller, standing: AccessContext) -> Who:
+def _caller_role(caller: Caller, access_context: AccessContext) -> Who:
     if caller.peer is None:
-        return Who.ROOT if standing.votes else Who.ROOT_OF_WORKER
+        return Who.ROOT if access_context.votes else Who.ROOT_OF_WORKER
     if caller.peer.kind is not PeerKind.NODE:
         return Who.OPERATOR
-    node = standing.node(caller.peer.name)
+    node = access_context.node(caller.peer.name)
     if node is None:
         return NOBODY
     return Who.VOTER if node.role == objects.NODE_ROLE_VOTER else Who.WORKER
 
 
-def _name(voter: Caller, standing: AccessContext) -> str:
-    node = standing.node(require_node(voter))
+def _name(voter: Caller, access_context: AccessContext) -> str:
+    node = access_context.node(require_node(voter))
     return node.meta.name if node is not None else ""
 
 
@@ -128,9 +131,9 @@ def admitted_caller() -> Caller:
 class Gate(grpc.aio.ServerInterceptor):
     """Authorizes every call to a server, including calls to gRPC's own services."""
 
-    def __init__(self, standing: Callable[[], AccessContext]) -> None:
-        """`standing` may raise Refused."""
-        self._standing = standing
+    def __init__(self, access_context: Callable[[], AccessContext]) -> None:
+        """`access_context` may raise Refused."""
+        self._get_access_context = access_context
 
     async def intercept_service(
         self,
@@ -160,7 +163,7 @@ class Gate(grpc.aio.ServerInterceptor):
 
     async def _enter(self, path: str, context: Any) -> None:
         try:
-            _caller.set(admit(path, context, self._standing()))
+            _caller.set(admit(path, context, self._get_access_context()))
         except Refused as refused:
             await abort(context, refused)
 

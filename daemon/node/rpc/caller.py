@@ -19,8 +19,8 @@ logger = logging.getLogger(__name__)
 
 CERTIFICATES_CACHED_MAX = 256
 CALLER_KEY = "fairway-caller"  # metadata of a call that a voter forwards to the leader
-ORIGIN_KEY = "fairway-origin"  # the same
-BEHALF_KEY = "fairway-on-behalf"  # of a call that another region forwards
+ORIGIN_KEY = "fairway-origin"  # metadata of such a call: where it came from
+BEHALF_KEY = "fairway-on-behalf"  # metadata of a call that another region forwards
 
 
 @dataclass(frozen=True)
@@ -31,7 +31,7 @@ class Caller:
     tenant: str = ""  # as requested in the call's metadata
     origin: str = field(default="", compare=False)  # its address; for a Unix socket, empty or the name of its host
     certificate: x509.Certificate | None = field(default=None, compare=False)  # None if a voter forwarded the call
-    open_calls: OpenCalls | None = field(default=None, compare=False)  # of its connection's CA
+    open_calls: OpenCalls | None = field(default=None, compare=False)  # the calls under its connection's CA
     region: str = ""  # as requested in the call's metadata
 
     @property
@@ -86,14 +86,14 @@ def forwarded_actor(context: grpc.aio.ServicerContext[Any, Any]) -> str:
     return metadata_of(context, CALLER_KEY)
 
 
-def metadata_of(context: grpc.aio.ServicerContext[Any, Any], wanted: str) -> str:
-    return next((str(value) for key, value in context.invocation_metadata() or () if key == wanted), "")
+def metadata_of(context: grpc.aio.ServicerContext[Any, Any], name: str) -> str:
+    return next((str(value) for key, value in context.invocation_metadata() or () if key == name), "")
 
 
 def origin_of(context: grpc.aio.ServicerContext[Any, Any]) -> str:
     """Returns the peer's IP address, or "" for a Unix socket."""
-    scheme, _, place = unquote(context.peer()).partition(":")
-    return "" if scheme == "unix" else place.rpartition(":")[0].strip("[]")
+    scheme, _, address = unquote(context.peer()).partition(":")
+    return "" if scheme == "unix" else address.rpartition(":")[0].strip("[]")
 
 
 def require_node(caller: Caller) -> str:

@@ -37,9 +37,9 @@ def details_of(message: str) -> str:
     while _encoded_bytes(shown) > DETAILS_BYTES_MAX:
         shown = shown[: len(shown) * 3 // 4]
     for separator in _SEPARATORS:  # a list ends with a whole entry
-        whole = shown.rpartition(separator)[0]
-        if len(whole) > len(shown) // 2:
-            return f"{whole}{separator}... and {message.count(separator, len(whole))} more"
+        whole_entries = shown.rpartition(separator)[0]
+        if len(whole_entries) > len(shown) // 2:
+            return f"{whole_entries}{separator}... and {message.count(separator, len(whole_entries))} more"
     return f"{shown.rstrip()} ... ({len(message) - len(shown)} more characters)"
 
 
@@ -62,11 +62,11 @@ def _encoded_bytes(message: str) -> int:
     return len(quote(message, safe=string.printable))
 
 
-def refusal(error: grpc.aio.AioRpcError, asked: str) -> Refused:
-    """Converts another host's error to a refusal for the local caller. `asked` describes the request."""
+def refusal(error: grpc.aio.AioRpcError, request_text: str) -> Refused:
+    """Converts another host's error to a refusal for the local caller. `request_text` describes the request."""
     kind = KIND.get(error.code(), Kind.UNAVAILABLE)
     details = error.details() or error.code().name.lower().replace("_", " ")
-    return Refused(details if error.code() in KIND else f"{asked}: {details}", kind)
+    return Refused(details if error.code() in KIND else f"{request_text}: {details}", kind)
 
 
 NO_LEADER = (

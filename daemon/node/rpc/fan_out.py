@@ -12,14 +12,14 @@ T = TypeVar("T")
 HOSTS_AT_ONCE_MAX = 128
 
 
-async def ask_each(questions: Iterable[T], ask: Callable[[T], Awaitable[None]]) -> None:
+async def ask_each(items: Iterable[T], ask: Callable[[T], Awaitable[None]]) -> None:
     """Runs `ask` for each item, at most HOSTS_AT_ONCE_MAX at a time. Each call must have its own timeout."""
-    room = trio.CapacityLimiter(HOSTS_AT_ONCE_MAX)
+    limiter = trio.CapacityLimiter(HOSTS_AT_ONCE_MAX)
 
-    async def one(question: T) -> None:
-        async with room:
-            await ask(question)
+    async def ask_with_limit(item: T) -> None:
+        async with limiter:
+            await ask(item)
 
     async with trio.open_nursery() as nursery:
-        for question in questions:
-            nursery.start_soon(one, question)
+        for item in items:
+            nursery.start_soon(ask_with_limit, item)

@@ -23,8 +23,8 @@ _ANSWER = struct.Struct(">QQq")
 
 class HeartbeatDatagram(NamedTuple):
     number: int  # rises within a session, so none counts twice
-    report_sequence: int  # of the last report that the host has sent
-    instruction_count: int  # that the host has received
+    report_sequence: int  # the sequence number of the host's last report
+    instruction_count: int  # how many instructions the host has received
 
 
 class Answer(NamedTuple):
@@ -45,8 +45,8 @@ def lengthened_heartbeat_ms(host_count: int) -> int:
     return seconds * 1000 if seconds > 1 else 0
 
 
-def write_heartbeat(key: bytes, node_id: str, pulse: HeartbeatDatagram) -> bytes:
-    return _sign(key, b"pulse", _HEARTBEAT.pack(*pulse) + node_id.encode())
+def write_heartbeat(key: bytes, node_id: str, heartbeat: HeartbeatDatagram) -> bytes:
+    return _sign(key, b"pulse", _HEARTBEAT.pack(*heartbeat) + node_id.encode())
 
 
 def sender_of(data: bytes) -> str:

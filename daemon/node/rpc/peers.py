@@ -66,8 +66,8 @@ def channel_options(node_id: str, *, in_other_site: bool = False) -> list[tuple[
 
 
 def foreign_options(connect_s_max: float) -> list[tuple[str, int | str]]:
-    own = {_CONNECT_OPTION: round(connect_s_max * 1000), _NAME_OPTION: API_NAME}
-    return list({**dict(OPTIONS), **own}.items())  # type: ignore[arg-type]
+    overrides = {_CONNECT_OPTION: round(connect_s_max * 1000), _NAME_OPTION: API_NAME}
+    return list({**dict(OPTIONS), **overrides}.items())  # type: ignore[arg-type]
 
 
 class Peers:
@@ -85,38 +85,38 @@ class Peers:
 
         A new channel waits at least `patience_ms` for its handshake and for the answers to its pings.
         """
-        where, options = self._way(node_id, address, port)
-        known = self._channels.get(node_id)
-        if known is not None and known[0] == where:
-            return known[1]
+        target, options = self._target_and_options(node_id, address, port)
+        cached = self._channels.get(node_id)
+        if cached is not None and cached[0] == target:
+            return cached[1]
         options = [(name, max(int(value), patience_ms) if name in _TIMEOUTS else value) for name, value in options]
-        channel = self._open(where, options)
-        self._channels[node_id] = (where, channel)
+        channel = self._open(target, options)
+        self._channels[node_id] = (target, channel)
         return channel
 
-    def _way(self, node_id: str, address: str, port: int) -> tuple[str, list[tuple[str, int | str]]]:
-        reached = self.address_of(node_id, address)
-        return host_port_text(reached, port), channel_options(node_id, in_other_site=reached != address)
+    def _target_and_options(self, node_id: str, address: str, port: int) -> tuple[str, list[tuple[str, int | str]]]:
+        dial_address = self.address_of(node_id, address)
+        return host_port_text(dial_address, port), channel_options(node_id, in_other_site=dial_address != address)
 
     def reconnect_s_max(self, node_id: str, address: str) -> float:
         """Returns how long a channel can take to reach a host that is back: the back-off plus one attempt."""
         in_other_site = self.address_of(node_id, address) != address
         return (RECONNECT_BACK_OFF_MS_MAX + (CONNECT_OTHER_SITE_MS_MAX if in_other_site else CONNECT_MS_MAX)) / 1000
 
-    def _open(self, where: str, options: list[tuple[str, int | str]]) -> grpc.aio.Channel:
-        return grpc.aio.secure_channel(where, self._credentials(), options=options)
+    def _open(self, target: str, options: list[tuple[str, int | str]]) -> grpc.aio.Channel:
+        return grpc.aio.secure_channel(target, self._credentials(), options=options)
 
     def temporary_host(self, node_id: str, address: str, port: int) -> AbstractAsyncContextManager[HostStub]:
         """Yields a stub like `host` on a temporary channel, since a cached one costs a connection and pings."""
-        return self._temporary(*self._way(node_id, address, port))
+        return self._temporary(*self._target_and_options(node_id, address, port))
 
     def any_host(self, address: str, port: int) -> AbstractAsyncContextManager[HostStub]:
         """Yields a stub for whichever host of the cluster is at this address, by the name that all of them have."""
         return self._temporary(host_port_text(address, port), [*OPTIONS, (_NAME_OPTION, METRICS_NAME)])
 
     @contextlib.asynccontextmanager
-    async def _temporary(self, where: str, options: list[tuple[str, int | str]]) -> AsyncIterator[HostStub]:
-        channel = self._open(where, options)
+    async def _temporary(self, target: str, options: list[tuple[str, int | str]]) -> AsyncIterator[HostStub]:
+        channel = self._open(target, options)
         try:
             yield HostStub(channel)
         finally:
@@ -125,15 +125,15 @@ class Peers:
 
     def blocking_channel(self, node_id: str, address: str, port: int) -> grpc.Channel:
         """Returns a new channel for another thread, which must close it. It is valid for this `generation`."""
-        where, options = self._way(node_id, address, port)
-        return grpc.secure_channel(where, self._credentials(), options=options)
+        target, options = self._target_and_options(node_id, address, port)
+        return grpc.secure_channel(target, self._credentials(), options=options)
 
     def foreign_channel(
-        self, where: str, ca_pem: bytes, certificate_pem: bytes, key_pem: bytes, connect_s_max: float
+        self, target: str, ca_pem: bytes, certificate_pem: bytes, key_pem: bytes, connect_s_max: float
     ) -> grpc.aio.Channel:
         """Returns a new channel to the API of another cluster. The caller must close it."""
         credentials = grpc.ssl_channel_credentials(ca_pem, key_pem, certificate_pem)
-        return grpc.aio.secure_channel(where, credentials, options=foreign_options(connect_s_max))
+        return grpc.aio.secure_channel(target, credentials, options=foreign_options(connect_s_max))
 
     def host(self, node_id: str, address: str, port: int) -> HostStub:
         """Returns a stub for a host's host-to-host service."""
@@ -147,14 +147,14 @@ class Peers:
 
     async def forget(self, node_id: str) -> None:
         """Closes the channel to a host; the next use opens another."""
-        known = self._channels.pop(node_id, None)
-        if known is not None:
-            await call(known[1].close(None))
+        cached = self._channels.pop(node_id, None)
+        if cached is not None:
+            await call(cached[1].close(None))
 
     async def forget_unconnected(self, node_id: str) -> None:
         """Closes the channel to a host if it is not connected, since gRPC would keep retrying every second."""
-        known = self._channels.get(node_id)
-        if known is not None and known[1].get_state() != grpc.ChannelConnectivity.READY:
+        cached = self._channels.get(node_id)
+        if cached is not None and cached[1].get_state() != grpc.ChannelConnectivity.READY:
             await self.forget(node_id)
 
     async def close_retired(self) -> None:

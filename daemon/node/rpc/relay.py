@@ -24,14 +24,16 @@ def with_first(first: Any, receive: Receive) -> Receive:
     """Returns a Receive that returns `first` and then the messages of `receive`."""
     waiting = [first]
 
-    async def received() -> Any:
+    async def receive_next() -> Any:
         return waiting.pop() if waiting else await receive()
 
-    return received
+    return receive_next
 
 
-async def relay(channel: grpc.aio.Channel, method: Method, asked: Any, send: Send | None = None, **options: Any) -> Any:
-    """Forwards one call. `asked` is the request, or a Receive if the method takes a stream.
+async def relay(
+    channel: grpc.aio.Channel, method: Method, request: Any, send: Send | None = None, **options: Any
+) -> Any:
+    """Forwards one call. `request` is the request, or a Receive if the method takes a stream.
 
     Streamed replies go to `send`. Otherwise the reply is returned, possibly before the request stream ends. Raises
     AioRpcError with the other host's refusal, or Refused if that host is gone.
@@ -44,7 +46,7 @@ async def relay(channel: grpc.aio.Channel, method: Method, asked: Any, send: Sen
             request_serializer=lambda message: message.SerializeToString(),
             response_deserializer=method.reply_class.FromString,
         )
-        call_object: Any = patient(make(**options)) if streams_in else make(asked, **options)
+        call_object: Any = patient(make(**options)) if streams_in else make(request, **options)
     except grpc.aio.UsageError as error:  # its channel is closed when a host is removed
         raise Refused(GONE, Kind.UNAVAILABLE) from error
     reply = None
@@ -52,7 +54,7 @@ async def relay(channel: grpc.aio.Channel, method: Method, asked: Any, send: Sen
     try:
         async with trio.open_nursery() as nursery:
             if streams_in:
-                nursery.start_soon(_feed, call_object, asked)
+                nursery.start_soon(_feed, call_object, request)
             try:
                 if send is None:
                     reply = await call(call_object)

@@ -43,9 +43,9 @@ async def unix_server(
     path: Path, gate: Gate, handlers: Sequence[grpc.GenericRpcHandler], names: Sequence[str]
 ) -> AsyncIterator[None]:
     """Serves on a Unix socket that only its owner can open. Raises Refused where it cannot be made."""
-    await trio.to_thread.run_sync(_make_room, path)
+    await trio.to_thread.run_sync(_prepare_socket_path, path)
     server = await _server(gate, handlers, names)
-    before = os.umask(0o177)
+    old_umask = os.umask(0o177)
     try:
         if server.add_insecure_port(f"unix:{path}") == 0:
             raise Refused(f"cannot listen on {path}", Kind.NOT_POSSIBLE)
@@ -53,12 +53,12 @@ async def unix_server(
     except RuntimeError as error:
         raise Refused(f"cannot listen on {path}: {error}", Kind.NOT_POSSIBLE) from error
     finally:
-        os.umask(before)
+        os.umask(old_umask)
     async with _stopping_on_exit(server):
         yield
 
 
-def _make_room(path: Path) -> None:
+def _prepare_socket_path(path: Path) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     path.parent.chmod(0o700)
     path.unlink(missing_ok=True)  # left by a daemon that was killed
@@ -75,14 +75,14 @@ async def port_server(
 ) -> AsyncIterator[None]:
     """Serves on a TCP port by mutual TLS. Raises Refused where the port is taken."""
     server = await _server(gate, handlers, names)
-    where = host_port_text(address, port)
+    listen_address = host_port_text(address, port)
     try:
-        if server.add_secure_port(where, credentials) == 0:
+        if server.add_secure_port(listen_address, credentials) == 0:
             raise RuntimeError("the port is taken, or the address is not this host's")
         await call(server.start())
     except RuntimeError as error:
         raise Refused(
-            f"cannot listen on {where}: {error}; free the port or set another in [api] port",
+            f"cannot listen on {listen_address}: {error}; free the port or set another in [api] port",
             Kind.NOT_POSSIBLE,
         ) from error
     async with _stopping_on_exit(server):

@@ -128,10 +128,10 @@ def methods_of(service: ServiceDescriptor, handlers: Sequence[object]) -> dict[s
     methods = {}
     for descriptor in service.methods:
         name = Method.of(descriptor).python_name
-        found = [getattr(handler, name) for handler in handlers if hasattr(handler, name)]
-        if len(found) != 1:
-            raise ValueError(f"{descriptor.full_name} has {len(found)} handlers")
-        methods[name] = found[0]
+        matches = [getattr(handler, name) for handler in handlers if hasattr(handler, name)]
+        if len(matches) != 1:
+            raise ValueError(f"{descriptor.full_name} has {len(matches)} handlers")
+        methods[name] = matches[0]
     return methods
 
 
@@ -151,7 +151,7 @@ def _handler(
         except (grpc.aio.AbortError, grpc.aio.UsageError):
             raise
         except Exception as error:
-            answer = _answer(error)
+            answer = _reportable_error(error)
             if isinstance(answer, Refused):
                 await abort(context, answer)
             if isinstance(answer, grpc.aio.AioRpcError):  # another host's answer to a forwarded call
@@ -165,10 +165,10 @@ def _handler(
     return handler
 
 
-def _answer(error: Exception) -> Exception:
+def _reportable_error(error: Exception) -> Exception:
     """Returns the error to report: the first refusal or RPC error in an exception group, else `error` itself."""
     if isinstance(error, ExceptionGroup):
-        leaves = [_answer(exception) for exception in error.exceptions]
+        leaves = [_reportable_error(exception) for exception in error.exceptions]
         return next((leaf for leaf in leaves if isinstance(leaf, (Refused, grpc.aio.AioRpcError))), error)
     return error
 
