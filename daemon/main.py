@@ -47,7 +47,7 @@ def main() -> int:
     except configuration.ConfigError as error:
         if arguments.check or not arguments.shutdown:
             return _fail(str(error), EXIT_CONFIGURATION)
-        # This error may be why no daemon runs, and the tasks need their signals all the same.
+        # Invalid settings may be why the daemon is not running, and the tasks must still be stopped at a shutdown.
         logging.getLogger(__name__).warning("using the default settings: %s", error)
         config = configuration.Config()
     if arguments.check:
@@ -67,7 +67,7 @@ def main() -> int:
     try:
         grpc_trio.run(_run, config)
     except* (Refused, IdentityBroken, MemberFault) as group:
-        failure = "; ".join(str(error) for error in _leaves(group))
+        failure = "; ".join(str(error) for error in _leaf_exceptions(group))
     return _fail(failure, 1) if failure else 0
 
 
@@ -75,7 +75,7 @@ def _run_once(job: Callable[[configuration.Config, Machine], Awaitable[None]], c
     try:
         grpc_trio.run(job, config, Machine(config))
     except* (Refused, NetworkError, RuntimeFailure, OSError) as group:
-        failure = "; ".join(str(error) for error in _leaves(group))
+        failure = "; ".join(str(error) for error in _leaf_exceptions(group))
     else:
         return 0
     return _fail(failure, 1)
@@ -119,11 +119,11 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _leaves(group: BaseExceptionGroup[BaseException]) -> list[BaseException]:
-    found: list[BaseException] = []
+def _leaf_exceptions(group: BaseExceptionGroup[BaseException]) -> list[BaseException]:
+    errors: list[BaseException] = []
     for error in group.exceptions:
-        found.extend(_leaves(error) if isinstance(error, BaseExceptionGroup) else [error])
-    return found
+        errors.extend(_leaf_exceptions(error) if isinstance(error, BaseExceptionGroup) else [error])
+    return errors
 
 
 def _fail(message: str, status: int) -> int:

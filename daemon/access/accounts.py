@@ -38,9 +38,9 @@ HOUR_MS = 3_600_000
 INVITATION_VALID_MS_DEFAULT = 72 * HOUR_MS
 VALID_MS_MAX = 10 * 365 * 24 * HOUR_MS
 ACCOUNTS_PER_KIND_MAX = 2_000  # so that pipelines cannot crowd out people
-GRANTS_MAX = 64  # of an account
-USES_MAX = 64  # of a grant
-DOMAINS_MAX = 64  # of a grant
+GRANTS_MAX = 64  # per account
+USES_MAX = 64  # per grant
+DOMAINS_MAX = 64  # per grant
 LISTED_AFTER_END_MS = 30 * 24 * HOUR_MS
 PIPELINE_LISTED_AFTER_END_MS = HOUR_MS
 PRUNE_BATCH_MAX = 200
@@ -48,13 +48,14 @@ NAMES_SHOWN_MAX = 10
 
 _USE = re.compile(r"(secret|config|volume|network)/[A-Za-z0-9][A-Za-z0-9_.-]{0,252}|image/[!-~]{1,512}")
 _HOST = re.compile(r"[A-Za-z0-9_.:-]{1,253}")
-_BY_OIDC = (Account.KIND_LOGIN, Account.KIND_PIPELINE)
+_OIDC_KINDS = (Account.KIND_LOGIN, Account.KIND_PIPELINE)
 
 
 def redacted(account: Account) -> Account:
-    shown = deepcopy(account)
-    shown.ClearField("secret_sha256")
-    return shown
+    """Returns a copy of the account without the hash of its secret."""
+    copy = deepcopy(account)
+    copy.ClearField("secret_sha256")
+    return copy
 
 
 def list_accounts_redacted(store: Store) -> list[Account]:
@@ -66,8 +67,11 @@ def list_accounts_redacted(store: Store) -> list[Account]:
 
 
 def find_account(store: Store, text: str, *, any_operator: bool = False) -> Account:
-    """Finds an account by NAME, KIND/NAME or id. The first admin needs no stored account, nor does operator/NAME
-    with `any_operator`; the result then has no id."""
+    """Finds an account by NAME, KIND/NAME or id.
+
+    The first admin is found even without a stored account, and so is any operator/NAME if `any_operator` is set. The
+    result then has no id.
+    """
     table = store.table(Account)
     kind, _, name = text.rpartition("/")
     account = table.unique("name", text) or table.unique("name", name) or table.get(name)
@@ -76,8 +80,8 @@ def find_account(store: Store, text: str, *, any_operator: bool = False) -> Acco
     is_first = name == FIRST_OPERATOR and kind in ("", "operator") and account is None
     if is_first or (any_operator and kind == "operator" and is_operator_name(name)):
         return _unrecorded_operator(store, name)
-    near = did_you_mean(text[:64], (account.meta.name for account in table))
-    raise Refused(f"there is no account {text[:64]!r}{near}; `fairway auth ls` lists them", Kind.NOT_FOUND)
+    suggestion = did_you_mean(text[:64], (account.meta.name for account in table))
+    raise Refused(f"there is no account {text[:64]!r}{suggestion}; `fairway auth ls` lists them", Kind.NOT_FOUND)
 
 
 def _unrecorded_operator(store: Store, name: str) -> Account:
@@ -91,8 +95,8 @@ def old_secrets_of(store: Store, token: Account) -> list[Account]:
     """Returns the accounts that hold the token's secrets from before its renewals (token_renewal.py)."""
     if token.kind != Account.KIND_TOKEN:
         return []
-    found = (account for account in store.table(Account) if account.old_secret.successor_id == token.meta.id)
-    return sorted(found, key=lambda account: account.meta.name)
+    old_secrets = (account for account in store.table(Account) if account.old_secret.successor_id == token.meta.id)
+    return sorted(old_secrets, key=lambda account: account.meta.name)
 
 
 def require_newest_secret(account: Account) -> None:
@@ -139,8 +143,10 @@ def check_grant(store: Store, grant: Grant) -> None:
         raise Refused("--use needs --app: a grant for a whole tenant includes all its secrets, configs and volumes")
     if len(grant.uses) > USES_MAX:
         raise Refused(f"a grant can use at most {USES_MAX} objects", Kind.EXHAUSTED)
-    if wrong := [use for use in grant.uses if not _USE.fullmatch(use)]:
-        raise Refused(f"--use takes secret/NAME, config/NAME, volume/NAME or network/NAME, not {wrong[0][:64]!r}")
+    if invalid_uses := [use for use in grant.uses if not _USE.fullmatch(use)]:
+        raise Refused(
+            f"--use takes secret/NAME, config/NAME, volume/NAME or network/NAME, not {invalid_uses[0][:64]!r}"
+        )
     _check_limits(store, grant)
 
 
@@ -155,18 +161,20 @@ def _check_limits(store: Store, grant: Grant) -> None:
         raise Refused(f"a grant can have at most {DOMAINS_MAX} domains", Kind.EXHAUSTED)
 
 
-def settled_grant(store: Store, asked: Grant) -> Grant:
-    """Returns the grant that an admin asks for, as it is stored. Raises Refused."""
+def settled_grant(store: Store, requested: Grant) -> Grant:
+    """Returns the requested grant in its stored form, normalised and without duplicates. Raises Refused if invalid."""
     try:
-        domains = dict.fromkeys(parse_domain(domain[:256]) for domain in asked.domains)
+        domains = dict.fromkeys(parse_domain(domain[:256]) for domain in requested.domains)
     except ValueError as error:
         raise Refused(str(error)) from None
     uses = (
-        f"image/{valid_reference(used.removeprefix('image/'))}" if used.startswith("image/") else used
-        for used in asked.uses
+        f"image/{valid_reference(use.removeprefix('image/'))}" if use.startswith("image/") else use
+        for use in requested.uses
     )
-    grant = Grant(role=asked.role, tenant=asked.tenant, app=asked.app, uses=dict.fromkeys(uses), domains=domains)
-    grant.previews = asked.previews
+    grant = Grant(
+        role=requested.role, tenant=requested.tenant, app=requested.app, uses=dict.fromkeys(uses), domains=domains
+    )
+    grant.previews = requested.previews
     return grant
 
 
@@ -222,6 +230,7 @@ def issue_secret(store: Store, account: Account, actor: str, addresses: Sequence
 
 
 def _plan_free_name(draft: Draft, request: api.CreateAccountRequest, revocation_key: bytes) -> None:
+    """Frees the requested name by deleting the account that has it. Raises Refused if that account is in use."""
     name = request.name
     if name != FIRST_OPERATOR and draft.store.table(Account).unique("name", name) is None:
         return
@@ -259,11 +268,11 @@ def is_valid_address(address: api.VoterAddress) -> bool:
     return _HOST.fullmatch(address.host) is not None and max(address.api_port, address.join_port) < 1 << 16
 
 
-def cluster_ticket(store: Store, given: Iterable[api.VoterAddress] = ()) -> api.Ticket:
-    """Returns a ticket for finding and authenticating the cluster. `given` replaces the voters' own addresses."""
+def cluster_ticket(store: Store, addresses: Iterable[api.VoterAddress] = ()) -> api.Ticket:
+    """Returns a ticket for finding and authenticating the cluster. `addresses` replaces the voters' own addresses."""
     voters = _voter_addresses(store, client_addresses)
     ticket = api.Ticket(ca_sha256=ca_fingerprint(load_certificate(cluster_of(store).ca_certificate_pem)))
-    for address in given:
+    for address in addresses:
         if not is_valid_address(address):
             raise Refused(f"{address.host[:64]!r} with its ports is not a valid address")
         ticket.addresses.append(next((voter for voter in voters if voter.host == address.host), voters[0]))
@@ -282,53 +291,55 @@ def plan_change_grant(draft: Draft, request: api.ChangeGrantRequest) -> api.Acco
         problem = f"{actor_of(account)} is always an admin; invite its holder with `fairway auth invite` and revoke it"
         raise Refused(problem, Kind.NOT_POSSIBLE)
     require_newest_secret(account)
-    same = next((existing for existing in account.grants if _scope(existing) == _scope(grant)), None)
+    matching_grant = next((existing for existing in account.grants if _scope(existing) == _scope(grant)), None)
     warnings = []
     if request.remove:
-        _remove_grant(account, same, grant)
+        _remove_grant(account, matching_grant, grant)
     else:
         state = state_of(account, draft.now_unix_ms)
-        if state is State.REVOKED or (state is State.EXPIRED and account.kind not in _BY_OIDC):
+        if state is State.REVOKED or (state is State.EXPIRED and account.kind not in _OIDC_KINDS):
             renewable = state is State.EXPIRED and account.kind == Account.KIND_TOKEN
             advice = f"first run `fairway auth token renew {account.meta.name}`" if renewable else "create it again"
             raise Refused(f"{actor_of(account)} is {state.value}; {advice}", Kind.NOT_POSSIBLE)
-        warnings = _add_grant(draft.store, account, same, grant)
+        warnings = _add_grant(draft.store, account, matching_grant, grant)
     draft.update(account)
-    for old in map(draft.edit, old_secrets_of(draft.store, account)):
-        del old.grants[:]
-        old.grants.extend(account.grants)
+    for old_secret in map(draft.edit, old_secrets_of(draft.store, account)):
+        del old_secret.grants[:]
+        old_secret.grants.extend(account.grants)
     return api.AccountReply(account=redacted(account), warnings=warnings)
 
 
-def _add_grant(store: Store, account: Account, same: Grant | None, grant: Grant) -> list[str]:
-    if same is None and len(account.grants) >= GRANTS_MAX:
+def _add_grant(store: Store, account: Account, matching_grant: Grant | None, grant: Grant) -> list[str]:
+    if matching_grant is None and len(account.grants) >= GRANTS_MAX:
         raise Refused(f"an account can have at most {GRANTS_MAX} grants", Kind.EXHAUSTED)
-    if same is None:
-        same = account.grants.add(tenant=grant.tenant, app=grant.app)
-    warnings = [f"this lowers the role from {role_name(same.role)}"] if same.role > grant.role > 0 else []
-    same.role = grant.role
-    same.uses[:] = dict.fromkeys([*same.uses, *grant.uses])
-    same.domains[:] = dict.fromkeys([*same.domains, *grant.domains])
-    same.previews |= grant.previews
-    check_grant(store, same)
+    if matching_grant is None:
+        matching_grant = account.grants.add(tenant=grant.tenant, app=grant.app)
+    warnings = (
+        [f"this lowers the role from {role_name(matching_grant.role)}"] if matching_grant.role > grant.role > 0 else []
+    )
+    matching_grant.role = grant.role
+    matching_grant.uses[:] = dict.fromkeys([*matching_grant.uses, *grant.uses])
+    matching_grant.domains[:] = dict.fromkeys([*matching_grant.domains, *grant.domains])
+    matching_grant.previews |= grant.previews
+    check_grant(store, matching_grant)
     return warnings + grant_warnings(store, grant)
 
 
-def _remove_grant(account: Account, same: Grant | None, grant: Grant) -> None:
-    where = scope_text(grant.tenant[:64], grant.app[:64])
-    if same is None or grant.role not in (0, same.role):
+def _remove_grant(account: Account, matching_grant: Grant | None, grant: Grant) -> None:
+    scope = scope_text(grant.tenant[:64], grant.app[:64])
+    if matching_grant is None or grant.role not in (0, matching_grant.role):
         by_rule = any(
             existing.rule_id and (existing.tenant, existing.app) == (grant.tenant, grant.app)
             for existing in account.grants
         )
         hint = "an OIDC rule gives it one" if by_rule else f"see `fairway auth show {account.meta.name}`"
-        raise Refused(f"no admin has given {actor_of(account)} such a grant in {where}; {hint}", Kind.NOT_FOUND)
-    if missing := [use for use in grant.uses if use not in same.uses]:
-        raise Refused(f"the grant of {actor_of(account)} in {where} does not use {missing[0][:64]}", Kind.NOT_FOUND)
+        raise Refused(f"no admin has given {actor_of(account)} such a grant in {scope}; {hint}", Kind.NOT_FOUND)
+    if missing := [use for use in grant.uses if use not in matching_grant.uses]:
+        raise Refused(f"the grant of {actor_of(account)} in {scope} does not use {missing[0][:64]}", Kind.NOT_FOUND)
     if grant.uses:
-        same.uses[:] = [use for use in same.uses if use not in grant.uses]
+        matching_grant.uses[:] = [use for use in matching_grant.uses if use not in grant.uses]
     else:
-        account.grants.remove(same)
+        account.grants.remove(matching_grant)
 
 
 def _scope(grant: Grant) -> tuple[str, str, str]:
@@ -337,31 +348,31 @@ def _scope(grant: Grant) -> tuple[str, str, str]:
 
 def plan_revoke(draft: Draft, request: api.RevokeAccountRequest, actor: str, revocation_key: bytes) -> api.AccountReply:
     store = draft.store
-    before = find_account(store, request.name, any_operator=True)
-    account = deepcopy(before)
+    stored = find_account(store, request.name, any_operator=True)
+    account = deepcopy(stored)
     account.revoked_unix_ms = account.revoked_unix_ms or draft.now_unix_ms
     add_revocation(draft, account, revocation_key, bans=not request.remove)
     if request.remove:
         if account.meta.id:
-            draft.delete(before)
+            draft.delete(stored)
     elif not account.meta.id:
         if store.table(Account).unique("name", account.meta.name) is None:
             account.meta.id = new_id()
             draft.create(account)
-    elif not before.revoked_unix_ms:
+    elif not stored.revoked_unix_ms:
         draft.update(account)
-    for old in (old_secrets := old_secrets_of(store, before)):
-        add_revocation(draft, old, revocation_key)
-        draft.delete(old)
+    for old_secret in (old_secrets := old_secrets_of(store, stored)):
+        add_revocation(draft, old_secret, revocation_key)
+        draft.delete(old_secret)
     reply = api.AccountReply(account=redacted(account))
-    successor = store.get(Account, before.old_secret.successor_id)
+    successor = store.get(Account, stored.old_secret.successor_id)
     if successor is not None:
         reply.warnings.append(f"this is only an old secret; `fairway auth revoke {successor.meta.name}` ends the token")
-    if not before.meta.id and not before.revoked_unix_ms and account.meta.name != FIRST_OPERATOR:
+    if not stored.meta.id and not stored.revoked_unix_ms and account.meta.name != FIRST_OPERATOR:
         reply.warnings.append(f"the cluster had no record of {actor_of(account)}; check the spelling")
     if actor_of(account) == actor:
         reply.warnings.append("you have revoked yourself; root on a voter can run `fairway context add-admin`")
-    others = (account for account in store.table(Account) if account not in (before, *old_secrets))
+    others = (account for account in store.table(Account) if account not in (stored, *old_secrets))
     created = [other for other in others if is_by(other, actor_of(account))]
     if usable := [
         account.meta.name
@@ -372,7 +383,7 @@ def plan_revoke(draft: Draft, request: api.RevokeAccountRequest, actor: str, rev
         reply.warnings.append(f"{actor_of(account)} created {names}, which this does not revoke")
     operators = (other for other in store.table(Account) if other.kind == account.kind == Account.KIND_OPERATOR)
     if active := sorted(
-        operator.meta.name for operator in operators if operator != before and not operator.revoked_unix_ms
+        operator.meta.name for operator in operators if operator != stored and not operator.revoked_unix_ms
     ):
         names = names_text(active, "admins", NAMES_SHOWN_MAX)
         reply.warnings.append(f"root on a voter also created {names}; check that the same person does not hold them")
@@ -382,21 +393,23 @@ def plan_revoke(draft: Draft, request: api.RevokeAccountRequest, actor: str, rev
 
 def plan_prune(draft: Draft) -> None:
     """Deletes accounts that ended long ago, and revocations of accounts that have expired in every backup too."""
-    old: list[Account | Revocation] = [
+    prunable: list[Account | Revocation] = [
         account for account in draft.store.table(Account) if _is_prunable(account, draft.now_unix_ms)
     ]
-    old += [
+    prunable += [
         revocation
         for revocation in draft.store.table(Revocation)
         if 0 < revocation.expires_unix_ms < draft.now_unix_ms - LISTED_AFTER_END_MS
     ]
-    for account in old[:PRUNE_BATCH_MAX]:
+    for account in prunable[:PRUNE_BATCH_MAX]:
         draft.delete(account)
 
 
 def _is_prunable(account: Account, now_unix_ms: int) -> bool:
-    by_admin = any(not grant.rule_id for grant in account.grants)
-    if account.kind == Account.KIND_OPERATOR or (account.kind in _BY_OIDC and (account.revoked_unix_ms or by_admin)):
+    granted_by_admin = any(not grant.rule_id for grant in account.grants)
+    if account.kind == Account.KIND_OPERATOR or (
+        account.kind in _OIDC_KINDS and (account.revoked_unix_ms or granted_by_admin)
+    ):
         return False  # the next login must find it
-    kept_ms = PIPELINE_LISTED_AFTER_END_MS if account.kind == Account.KIND_PIPELINE else LISTED_AFTER_END_MS
-    return 0 < (account.revoked_unix_ms or ends_unix_ms(account)) < now_unix_ms - kept_ms
+    retention_ms = PIPELINE_LISTED_AFTER_END_MS if account.kind == Account.KIND_PIPELINE else LISTED_AFTER_END_MS
+    return 0 < (account.revoked_unix_ms or ends_unix_ms(account)) < now_unix_ms - retention_ms

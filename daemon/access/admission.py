@@ -22,9 +22,9 @@ class Access:
 
     rights: Rights
     verb: Verb
-    tenant: str = DEFAULT_TENANT  # in which it creates objects
-    tenant_scoped: bool = False  # it reaches only that tenant
-    hidden: frozenset[str] = frozenset()  # tenants that it does not reach, unless it is scoped to one
+    tenant: str = DEFAULT_TENANT  # the tenant in which the call creates objects
+    tenant_scoped: bool = False  # whether the call is limited to `tenant`
+    hidden: frozenset[str] = frozenset()  # tenants that the call cannot access; ignored if `tenant_scoped`
     isolated: bool = False  # whether `tenant` is isolated
 
     @property
@@ -46,40 +46,50 @@ class Access:
         return tenant_of(stored)
 
 
-def admit(store: Store, rights: Rights, rule: Rule, asked: str, named: str = "", *, forwarded: bool = False) -> Access:
-    """Authorises a call. `asked` is the tenant in its metadata, `named` the one in the request. Raises Refused.
+def admit(
+    store: Store, rights: Rights, rule: Rule, metadata_tenant: str, request_tenant: str = "", *, forwarded: bool = False
+) -> Access:
+    """Authorises a call, or raises Refused.
 
-    A caller with cluster-wide rights who asks for no tenant reaches all non-isolated tenants, as before roles
-    existed. A `forwarded` call goes to another region, which has tenants of its own.
+    The call's metadata and its request may each name a tenant. A caller with cluster-wide rights who names none in the
+    metadata reaches all non-isolated tenants, as before roles existed. A `forwarded` call goes to another region, which
+    has tenants of its own.
     """
     verb = rule.verb
     if rule.scope is Scope.CLUSTER:
         if not rights.has(verb):
             raise rights.refusal(verb)
         return Access(rights, verb)
-    if asked == ALL_TENANTS and rule.scope is Scope.TENANT and (rule.mutates or verb not in (Verb.VIEW, Verb.ADMIN)):
+    if (
+        metadata_tenant == ALL_TENANTS
+        and rule.scope is Scope.TENANT
+        and (rule.mutates or verb not in (Verb.VIEW, Verb.ADMIN))
+    ):
         raise Refused("this works in one tenant at a time; name it with --tenant")
-    if asked == ALL_TENANTS or (rule.scope is Scope.OWN and not asked):
+    if metadata_tenant == ALL_TENANTS or (rule.scope is Scope.OWN and not metadata_tenant):
         if rule.scope is Scope.TENANT and not rights.with_verb(verb):
             raise rights.refusal(verb)
         return Access(rights, verb)
-    if asked and named and asked != named:
-        raise Refused(f"the request names tenant {named[:64]!r}, and --tenant or FAIRWAY_TENANT names {asked[:64]!r}")
-    tenant = asked or named or _own_tenant(rights)
-    if asked and (problem := app_name_problem(asked)):
-        raise Refused(f"{asked[:64]!r} cannot be the name of a tenant: {problem}")
+    if metadata_tenant and request_tenant and metadata_tenant != request_tenant:
+        raise Refused(
+            f"the request names tenant {request_tenant[:64]!r}, "
+            f"and --tenant or FAIRWAY_TENANT names {metadata_tenant[:64]!r}"
+        )
+    tenant = metadata_tenant or request_tenant or _default_tenant_for(rights)
+    if metadata_tenant and (problem := app_name_problem(metadata_tenant)):
+        raise Refused(f"{metadata_tenant[:64]!r} cannot be the name of a tenant: {problem}")
     if not rights.has_within(verb, tenant):
         apps = {grant.app for grant in rights.grants if grant.tenant == tenant}
         raise rights.refusal(verb, tenant, apps.pop() if len(apps) == 1 else "")
-    if asked and not forwarded and store.table(objects.Tenant).unique("name", asked) is None:
-        raise Refused(f"there is no tenant {asked!r}; `fairway tenant ls` lists them", Kind.NOT_FOUND)
+    if metadata_tenant and not forwarded and store.table(objects.Tenant).unique("name", metadata_tenant) is None:
+        raise Refused(f"there is no tenant {metadata_tenant!r}; `fairway tenant ls` lists them", Kind.NOT_FOUND)
     isolated = isolated_tenants(store)
-    if asked or tenant in isolated or not rights.has(verb):
+    if metadata_tenant or tenant in isolated or not rights.has(verb):
         return Access(rights, verb, tenant, tenant_scoped=True, isolated=tenant in isolated)
     return Access(rights, verb, tenant, hidden=isolated)
 
 
-def _own_tenant(rights: Rights) -> str:
+def _default_tenant_for(rights: Rights) -> str:
     tenants = {grant.tenant or DEFAULT_TENANT for grant in rights.grants}
     if len(tenants) > 1 and DEFAULT_TENANT not in tenants:
         raise Refused(f"name one of your tenants ({', '.join(sorted(tenants))}) with --tenant or FAIRWAY_TENANT")

@@ -17,7 +17,8 @@ _WITH_CREATOR = frozenset(kind_of_message(kind).table for kind in COMMANDS)
 
 
 def set_actor(builder: TransactionBuilder, store: Store, actor: str, peer: PeerIdentity | None) -> None:
-    """Sets the actor of each new service version, for `service history`, and of what `auth revoke` lists."""
+    """Records the actor in new service revisions (for `service history`) and in the objects that `auth revoke`
+    lists."""
     author = Author(kind=peer.kind.value, name=peer.name, on_behalf=peer.on_behalf) if peer is not None else None
     for change in builder.changes(store.get, ("services",)):
         before = cast(Service | None, change.before)

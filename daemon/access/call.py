@@ -48,7 +48,7 @@ class Call(VoterContext):
     meter: Meter
     named_tenant: str = ""
     auditor: Auditor | None = None
-    handler: Callable[..., Any] | None = None  # in place of the method's own
+    handler: Callable[..., Any] | None = None  # overrides the method's usual handler
 
     @cached_property
     def access(self) -> Access:
@@ -139,9 +139,11 @@ class Call(VoterContext):
         set_actor(builder, draft.store, self.actor, self.caller.peer)
         return (builder if self.auditor is None else self.auditor.with_record(self, builder, draft.store)), value
 
-    def _run_checked_plan(self, plan: Plan[R], whole: Draft) -> tuple[TransactionBuilder, R]:
+    def _run_checked_plan(self, plan: Plan[R], unfiltered_draft: Draft) -> tuple[TransactionBuilder, R]:
         access = self.access_now()
-        value = plan(draft := Draft(planning_view(whole.store, access), whole.now_unix_ms, whole.new_id))
+        view = planning_view(unfiltered_draft.store, access)
+        draft = Draft(view, unfiltered_draft.now_unix_ms, unfiltered_draft.new_id)
+        value = plan(draft)
         builder = draft.builder()
-        check_writes(whole.store, access, builder.changes(whole.store.get))
+        check_writes(unfiltered_draft.store, access, builder.changes(unfiltered_draft.store.get))
         return builder, value

@@ -67,33 +67,43 @@ def _rule(action: str) -> Rule:
     return Rule(OPERATORS, verb is not Verb.VIEW, verb, Scope.CLUSTER if verb is Verb.ADMIN else Scope.TENANT)
 
 
-def _check_within_tenant(store: Store, access: Access, named: str) -> str:
-    """Checks a caller who has the verb in some apps only. Returns a limit to mention. Raises Refused."""
+def _check_within_tenant(store: Store, access: Access, object_name: str) -> str:
+    """Checks a caller who has the right in some apps only. Returns any limit to mention, or raises Refused."""
     rights = access.rights
     verb = access.verb
     tenant = access.tenant
     grants = [grant for grant in rights.with_verb(verb) if grant.tenant in ("", tenant)]
-    if not named:
+    if not object_name:
         return "only in " + " and ".join(map(reach_text, grants))
-    if verb in (Verb.VIEW, Verb.DEPLOY) and any(named in grant.uses for grant in grants):
+    if verb in (Verb.VIEW, Verb.DEPLOY) and any(object_name in grant.uses for grant in grants):
         return ""
-    found = _find(reading_view(store, replace(access, verb=Verb.VIEW)), named)
-    first = named.partition("/")[0]
-    app = app_of(found[0]) if found else "" if first in SHARED_KINDS else first
-    if all(may_use(access, stored_object) for stored_object in found) if found else rights.has(verb, tenant, app):
-        covering = [grant for grant in grants if covers_app(grant.app, app)]
-        if verb is Verb.VIEW or not covering or not all(map(limits_text, covering)):
+    matches = _find(reading_view(store, replace(access, verb=Verb.VIEW)), object_name)
+    prefix = object_name.partition("/")[0]
+    if matches:
+        app = app_of(matches[0])
+        is_allowed = all(may_use(access, stored_object) for stored_object in matches)
+    else:
+        app = "" if prefix in SHARED_KINDS else prefix
+        is_allowed = rights.has(verb, tenant, app)
+    if is_allowed:
+        covering_grants = [grant for grant in grants if covers_app(grant.app, app)]
+        if verb is Verb.VIEW or not covering_grants or not all(map(limits_text, covering_grants)):
             return ""
-        stored = store.table(objects.App).unique("name", (tenant, app))
-        if verb is not Verb.EXEC and stored and not stored.lifetime_ms and all(grant.previews for grant in covering):
+        stored_app = store.table(objects.App).unique("name", (tenant, app))
+        if (
+            verb is not Verb.EXEC
+            and stored_app
+            and not stored_app.lifetime_ms
+            and all(grant.previews for grant in covering_grants)
+        ):
             raise Refused(f"{rights.actor} may change only previews, and app {app} is not one", Kind.DENIED)
-        return " or ".join(map(limits_text, covering))
+        return " or ".join(map(limits_text, covering_grants))
     raise rights.refusal(verb, tenant, "" if app_name_problem(app) else app)
 
 
-def _check_entry(store: Store, access: Access, named: str) -> None:
+def _check_entry(store: Store, access: Access, object_name: str) -> None:
     try:
-        tasks = lookup.find_tasks(reading_view(store, access), named) if named else []
+        tasks = lookup.find_tasks(reading_view(store, access), object_name) if object_name else []
     except Refused:
         return
     for task in tasks:
@@ -101,14 +111,14 @@ def _check_entry(store: Store, access: Access, named: str) -> None:
             check_entry(store, access.rights, task, debug=False)
 
 
-def _find(view: Store, named: str) -> Sequence[Any]:
-    kind, _, name = named.partition("/")
-    if files := [file for file in view.table(objects.TaskFile) if use_name(file) == named]:
+def _find(view: Store, object_name: str) -> Sequence[Any]:
+    kind, _, name = object_name.partition("/")
+    if files := [file for file in view.table(objects.TaskFile) if use_name(file) == object_name]:
         return files
     with contextlib.suppress(Refused):
-        return [lookup.find_volume(view, name) if kind == "volume" else lookup.find_app(view, named)]
+        return [lookup.find_volume(view, name) if kind == "volume" else lookup.find_app(view, object_name)]
     with contextlib.suppress(Refused):
-        return [*lookup.find_services(view, named)]
+        return [*lookup.find_services(view, object_name)]
     with contextlib.suppress(Refused):
-        return [*lookup.find_tasks(view, named)]
+        return [*lookup.find_tasks(view, object_name)]
     return []

@@ -31,7 +31,7 @@ KEYS_MAX = 16
 def renewed_end_unix_ms(account: Account | None, now_unix_ms: int) -> int | None:
     """Returns when a certificate renewed now would expire; None if the holder must present a token or log in again.
 
-    `account` is None for an operator that has none.
+    `account` is None for an operator without a stored account.
     """
     if account is not None and account.kind not in (Account.KIND_USER, Account.KIND_OPERATOR):
         return None
@@ -63,8 +63,11 @@ def knows_key(account: Account, key: PublicKey) -> bool:
 
 
 def is_unrecorded(store: Store, peer: PeerIdentity, key: PublicKey) -> bool:
-    """Returns whether a renewal would record the key, which a CA rotation needs. That applies to the first operator,
-    to one whose voter was lost too early, and to any key that is newer than a restored backup."""
+    """Returns whether a renewal would record the key, which a CA rotation needs.
+
+    That applies to the first operator, to an operator whose voter was lost before it recorded the key, and to any key
+    that is newer than a restored backup.
+    """
     if feature_level_of(store) < ACCESS_LEVEL:
         return False
     if (account := account_of(store, peer)) is not None:
@@ -86,21 +89,21 @@ def plan_new_key(draft: Draft, peer: PeerIdentity, key: PublicKey) -> None:
 
 
 def plan_admin(draft: Draft, admin: RecordAdminRequest) -> None:
-    """Creates or completes an operator's account. One that was revoked stays so."""
-    before = draft.store.table(Account).unique("name", admin.name)
-    if before is not None and before.kind != Account.KIND_OPERATOR:
+    """Creates or completes an operator's account. A revoked account stays revoked."""
+    stored = draft.store.table(Account).unique("name", admin.name)
+    if stored is not None and stored.kind != Account.KIND_OPERATOR:
         return
-    first = Account(
+    new_account = Account(
         meta=Meta(id=draft.new_id(), name=admin.name), kind=Account.KIND_OPERATOR, grants=[Grant(role=ROLE_ADMIN)]
     )
-    account = _with_key(before or first, admin.public_key_sha256)
+    account = _with_key(stored or new_account, admin.public_key_sha256)
     if not account.issued_on:
         account.issued_on = admin.issued_on
         account.issued_unix_ms = admin.issued_unix_ms
-    if before is None:
+    if stored is None:
         draft.create(account)
         return
-    if account != before:
+    if account != stored:
         draft.update(account)
 
 

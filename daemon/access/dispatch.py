@@ -25,8 +25,9 @@ from proto.rules.callers import Scope
 from proto.rules.metadata import MISSING_RIGHT
 from proto.rules.roles import Verb
 
-# Encloses a call, also one that is about to be refused: `call.access` raises then. It is given the request as well,
-# or `receive` where requests are a stream. It may yield a call and a request to go on with in their place.
+# An interceptor: a context manager around a call. It also wraps a call that will be refused, in which case
+# `call.access` raises. Its second argument is the request, or the `receive` function if the client streams requests.
+# It may yield a call and a request that replace the original ones.
 Around = Callable[[Call, Any], contextlib.AbstractAsyncContextManager[tuple[Call, Any] | None]]
 
 
@@ -49,7 +50,7 @@ async def _serve(
     gate: BusyGate,
     method: Method,
     handler: Callable[..., Any],
-    around: Sequence[Around],
+    interceptors: Sequence[Around],
     request: Any,
     caller: Caller,
     *send: Send,
@@ -64,28 +65,28 @@ async def _serve(
             if method.rule.scope is Scope.TENANT:
                 _qualify_request_id(request, caller)
         call = Call(**vars(voter), method=method, caller=caller, meter=meter)
-        for enclose in around:
-            replaced = await stack.enter_async_context(enclose(call, request))
-            call, request = replaced or (call, request)
+        for interceptor in interceptors:
+            replacement = await stack.enter_async_context(interceptor(call, request))
+            call, request = replacement or (call, request)
         access = call.access
         check_filter(access, request)
-        if method.rule.level and call.handler is None:  # another region has a level of its own
+        if method.rule.level and call.handler is None:  # another region has its own feature level
             require_level(await call.current_store(), method.rule.level, method.rule.feature)
         try:
             reply = await (call.handler or handler)(request, call, *(partial(_send, call, sender) for sender in send))
         except Refused as refused:
             rights = access.rights
             verb = access.verb
-            app = named if isinstance(named := getattr(request, "app", ""), str) else ""
+            app = requested_app if isinstance(requested_app := getattr(request, "app", ""), str) else ""
             if refused.kind is Kind.NOT_FOUND and access.tenant_scoped and not rights.has(verb, access.tenant, app):
-                hint = rights.refusal(verb, access.tenant).message  # what was named may belong to another app
+                hint = rights.refusal(verb, access.tenant).message  # the named object may belong to another app
                 code = refused.code or ("" if verb is Verb.VIEW else MISSING_RIGHT)  # clients probe for names
                 raise Refused(f"{refused.message}. {hint}", refused.kind, code) from refused
             if refused.kind is Kind.NOT_FOUND and access.hidden and method.rule.scope is Scope.TENANT:
                 hint = "Isolated tenants are searched only with --tenant"
                 raise Refused(f"{refused.message}. {hint}", refused.kind, refused.code) from refused
             raise
-        _open(call, reply)
+        _unseal_variables(call, reply)
         meter.charge_for(reply)
         return reply
 
@@ -108,13 +109,13 @@ async def _receive(meter: Meter, receive: Receive) -> Any:
 
 
 async def _send(call: Call, send: Send, message: Any) -> None:
-    _open(call, message)
+    _unseal_variables(call, message)
     await call.meter.pay_for(message)
     await send(message)
 
 
-def _open(call: Call, reply: Any) -> None:
-    """Opens the variables in a reply. Those that the caller may not read have already been removed from it."""
+def _unseal_variables(call: Call, reply: Any) -> None:
+    """Unseals the variables in a reply. Those that the caller may not read have already been removed from it."""
     if isinstance(reply, Message) and is_sealed(reply):
         open_variables(call.member.store, call.identity, reply)
         mark_unreadable(reply)

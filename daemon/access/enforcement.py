@@ -1,5 +1,7 @@
-"""Makes a loss of rights take effect within seconds: ends open streams, and refuses accounts on a voter that
-cannot tell whether they were revoked."""
+"""Makes a loss of rights take effect within seconds.
+
+It ends open streams, and refuses accounts on a voter that cannot tell whether they were revoked.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +23,8 @@ from proto.accounts_pb2 import Account
 from proto.process import clock
 from proto.rules.callers import ServedBy
 
-STALE_S_MAX = 4.5  # of the store, while streams of accounts stay open; outlasts an election
-ADMITTING_STALE_S_MAX = 1.0  # of the store, when a limited caller's call begins
+STALE_S_MAX = 4.5  # how stale the store may get before accounts' streams are ended; outlasts an election
+ADMITTING_STALE_S_MAX = 1.0  # how stale the store may be when a call with limited rights begins
 CONFIRM_S_MAX = 1.0
 POLL_INTERVAL_S = 0.25
 
@@ -40,9 +42,9 @@ class _Stream:
 
 
 class Enforcement:
-    def __init__(self, voter: VoterContext, memory: RevocationCache) -> None:
+    def __init__(self, voter: VoterContext, revocations: RevocationCache) -> None:
         self._voter = voter
-        self._memory = memory
+        self._revocations = revocations
         self._streams: dict[_Stream, None] = {}
         self._opened = trio.Event()
         self._confirming = trio.Lock()
@@ -53,13 +55,13 @@ class Enforcement:
         if (peer := call.caller.peer) is None:
             yield
             return
-        self._memory.check(peer)
+        self._revocations.check(peer)
         if call.caller.has_account and (call.method.is_stream or not self._is_admin(peer)):
             with trio.move_on_after(2 * CONFIRM_S_MAX):
-                await self._confirm(0 if _may_lack_grant(call) else ADMITTING_STALE_S_MAX)
+                await self._confirm_store_is_current(0 if _may_lack_grant(call) else ADMITTING_STALE_S_MAX)
             if trio.current_time() > self._confirmed_s + ADMITTING_STALE_S_MAX + CONFIRM_S_MAX:
-                may_pass_on = call.method.rule.served_by is not ServedBy.ANY_VOTER
-                raise NotLeading(LEADER_UNREACHABLE) if may_pass_on else Refused(LEADER_UNREACHABLE, Kind.UNAVAILABLE)
+                may_forward = call.method.rule.served_by is not ServedBy.ANY_VOTER
+                raise NotLeading(LEADER_UNREACHABLE) if may_forward else Refused(LEADER_UNREACHABLE, Kind.UNAVAILABLE)
         if not call.method.is_stream:
             yield  # the writer checks the rights again for each change
             return
@@ -82,7 +84,7 @@ class Enforcement:
                 await self._opened.wait()
             await trio.sleep(POLL_INTERVAL_S)
             if any(stream.call.caller.has_account for stream in self._streams):
-                await self._confirm(POLL_INTERVAL_S)
+                await self._confirm_store_is_current(POLL_INTERVAL_S)
             for stream in self._streams:
                 try:
                     self._check(stream)
@@ -96,31 +98,32 @@ class Enforcement:
         account = self._voter.store.get(Account, peer.name)
         return account is not None and Rights("", tuple(account.grants)).is_admin
 
-    async def _confirm(self, stale_s_max: float) -> None:
-        asked_s = trio.current_time()
+    async def _confirm_store_is_current(self, stale_s_max: float) -> None:
+        requested_s = trio.current_time()
         async with self._confirming:
-            if self._confirmed_s >= asked_s - stale_s_max:
+            if self._confirmed_s >= requested_s - stale_s_max:
                 return
-            began_s = trio.current_time()
+            started_s = trio.current_time()
             with trio.move_on_after(CONFIRM_S_MAX), contextlib.suppress(Refused):
                 if await self._voter.is_up_to_date():
-                    self._confirmed_s = began_s
+                    self._confirmed_s = started_s
 
     def _set_deadline(self, stream: _Stream) -> None:
-        """Ends an account's stream once the store is stale. Operators' streams outlast the leader, as they always
-        did."""
+        """Makes an account's stream end once the store is stale. Operators' streams survive the loss of the leader."""
         stream.scope.deadline = self._confirmed_s + STALE_S_MAX if stream.call.caller.has_account else math.inf
 
     def _check(self, stream: _Stream) -> None:
         call = stream.call
-        before = stream.call.access
+        initial_access = stream.call.access
         rights = rights_of(self._voter.store, call.caller.peer, clock.unix_ms())
         if rights == stream.rights:
             return
         call.access_now()
         # The stream reads through a view that was made for the rights that it began with.
-        used = [grant for grant in before.rights.grants if not grant.tenant or before.reaches(grant.tenant)]
-        if not all(map(rights.covers, used)):
+        grants_in_use = [
+            grant for grant in initial_access.rights.grants if not grant.tenant or initial_access.reaches(grant.tenant)
+        ]
+        if not all(map(rights.covers, grants_in_use)):
             raise Refused(f"the rights of {rights.actor} were reduced; try again", Kind.UNAVAILABLE)
         stream.rights = rights
 

@@ -36,8 +36,8 @@ logger = logging.getLogger(__name__)
 
 SHORT_CERTIFICATE_MS = HOUR_MS
 REGION_CERTIFICATE_MS = 30 * DAY_MS  # each exchange is written to the audit log
-EXCHANGES_PER_SECOND_MAX = 20  # of one account; each command that uses a token makes one
-_ACCOUNTS_TALLIED_MAX = 1024
+EXCHANGES_PER_SECOND_MAX = 20  # per account; each command that uses a token makes one
+_TRACKED_ACCOUNTS_MAX = 1024
 
 
 def requested_key(request: ExchangeRequest) -> keys.PublicKey:
@@ -48,7 +48,7 @@ def requested_key(request: ExchangeRequest) -> keys.PublicKey:
 
 
 def credential(store: Store, identity: Identity, account: Account, key: keys.PublicKey, now_unix_ms: int) -> Credential:
-    """Signs a certificate that never outlasts the account. Only a token's is shorter than its account allows."""
+    """Signs a certificate that never outlasts the account. Only a token's certificate expires earlier than it must."""
     end_unix_ms = renewed_end_unix_ms(account, now_unix_ms) or account.expires_unix_ms
     if account.kind == Account.KIND_REGION:
         end_unix_ms = end_unix_ms or now_unix_ms + REGION_CERTIFICATE_MS
@@ -77,16 +77,16 @@ def credential(store: Store, identity: Identity, account: Account, key: keys.Pub
 class AccountExchange:
     """Exchanges tokens and invitations for certificates."""
 
-    def __init__(self, voter: VoterContext, memory: RevocationCache) -> None:
+    def __init__(self, voter: VoterContext, revocations: RevocationCache) -> None:
         self._voter = voter
-        self._memory = memory
-        self._exchanges = AttemptLimiter(EXCHANGES_PER_SECOND_MAX, 1000, _ACCOUNTS_TALLIED_MAX)
+        self._revocations = revocations
+        self._exchanges = AttemptLimiter(EXCHANGES_PER_SECOND_MAX, 1000, _TRACKED_ACCOUNTS_MAX)
 
     async def __call__(self, request: ExchangeRequest, address: str) -> ExchangeReply:
         key = requested_key(request)
         voter = self._voter
         account = _authenticate(await voter.current_store(), request, key, clock.unix_ms())
-        self._memory.check(PeerIdentity(PeerKind.ACCOUNT, account.meta.id))
+        self._revocations.check(PeerIdentity(PeerKind.ACCOUNT, account.meta.id))
         now_ms = trio.current_time() * 1000
         if self._exchanges.wait_ms(account.meta.id, now_ms):
             problem = f"{actor_of(account)} is used more than {EXCHANGES_PER_SECOND_MAX} times a second; try again"

@@ -1,6 +1,7 @@
-"""Refuses a change that goes beyond the limits of the caller's grants for an app. Pure; raises Refused.
+"""Refuses a change that goes beyond the limits of the caller's grants for an app. Pure.
 
-Grants add up, so one that allows all changes to an app is enough. Routes, names and images that the app has may stay.
+Grants add up, so it is enough that one of them allows all changes to an app. Routes, names and images that the app
+already has may stay.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from spec.http.routes import match_of
 from spec.http.service import ANY_HOST, hosts_of
 from spec.single_task import tasks_max
 
-PREVIEW_TASKS_MAX = 100  # of one app, since a tenant need not have a quota
+PREVIEW_TASKS_MAX = 100  # per app, since a tenant need not have a quota
 
 
 def check_grant_limits(store: Store, access: Access, tenant: str, changes: Sequence[Change]) -> None:
@@ -34,12 +35,12 @@ def check_grant_limits(store: Store, access: Access, tenant: str, changes: Seque
     by_app: dict[str, list[Change]] = {}
     for change in changes:
         by_app.setdefault(app_of(change.after or change.before), []).append(change)
-    for app, its in by_app.items():
+    for app, app_changes in by_app.items():
         grants = [
             grant for grant in rights.with_verb(access.verb) if grant.tenant == tenant and covers_app(grant.app, app)
         ]
-        changed = _ChangedApp(store, access, tenant, app, its)
-        if (problems := [next(changed.problems(grant), "") for grant in grants]) and all(problems):
+        changed_app = _ChangedApp(store, access, tenant, app, app_changes)
+        if (problems := [next(changed_app.problems(grant), "") for grant in grants]) and all(problems):
             raise Refused(f"{rights.actor} {problems[0]}", Kind.DENIED)
 
 
@@ -60,15 +61,15 @@ class _ChangedApp:
 
     def problems(self, grant: Grant) -> Iterator[str]:
         if grant.previews:
-            yield from self._of_lifetime()
-            yield from self._of_images(grant)
-            if (asked := _task_count(self._after)) > max(PREVIEW_TASKS_MAX, _task_count(self._before)):
-                yield f"may give a preview at most {PREVIEW_TASKS_MAX} tasks, and {self._app} would have {asked}"
+            yield from self._lifetime_problems()
+            yield from self._image_problems(grant)
+            if (task_count := _task_count(self._after)) > max(PREVIEW_TASKS_MAX, _task_count(self._before)):
+                yield f"may give a preview at most {PREVIEW_TASKS_MAX} tasks, and {self._app} would have {task_count}"
         if grant.domains:
-            yield from self._of_routes(grant)
-        yield from self._of_names(grant)
+            yield from self._route_problems(grant)
+        yield from self._name_problems(grant)
 
-    def _of_lifetime(self) -> Iterator[str]:
+    def _lifetime_problems(self) -> Iterator[str]:
         stored = self._store.table(objects.App).unique("name", (self._tenant, self._app))
         app = stored or next((change.after for change in self._changes if isinstance(change.after, objects.App)), None)
         if app is None and all(isinstance(change.after or change.before, objects.Image) for change in self._changes):
@@ -77,11 +78,11 @@ class _ChangedApp:
             advice = "; deploy it with --expires" if stored is None else ""
             yield f"may change only previews, and app {self._app} is not one{advice}"
 
-    def _of_images(self, grant: Grant) -> Iterator[str]:
+    def _image_problems(self, grant: Grant) -> Iterator[str]:
         scopes = app_scopes(self._store, self._tenant, self._app)
         table = self._store.table(objects.Image)
-        known = {digest for service in self._before for digest in digests_of(service)}
-        for digest in sorted({digest for service in self._after for digest in digests_of(service)} - known):
+        current_digests = {digest for service in self._before for digest in digests_of(service)}
+        for digest in sorted({digest for service in self._after for digest in digests_of(service)} - current_digests):
             images = [image for image in table.by("manifest", digest) if scope_of(image) in scopes]
             if images and not any(allows_image(grant, image) for image in images):
                 name = images[0].meta.name
@@ -90,14 +91,14 @@ class _ChangedApp:
                     f"build it with --build, or ask an admin to add `--use image/{name}` to the grant"
                 )
 
-    def _of_routes(self, grant: Grant) -> Iterator[str]:
-        for host in sorted({host for host, _ in _matches(self._after) - _matches(self._before)}):
+    def _route_problems(self, grant: Grant) -> Iterator[str]:
+        for host in sorted({host for host, _ in _route_matches(self._after) - _route_matches(self._before)}):
             if not any(is_within(host, domain) for domain in grant.domains):
                 advice = f"for {host}, ask an admin to add `--domain {host.removeprefix('*.')}` to the grant"
                 advice = "give each route `hosts`" if host == ANY_HOST else advice
                 yield f"may add routes only in {', '.join(grant.domains)}; {advice}"
 
-    def _of_names(self, grant: Grant) -> Iterator[str]:
+    def _name_problems(self, grant: Grant) -> Iterator[str]:
         for change in self._changes:
             used = use_name(change.after)
             kind, _, name = used.partition("/")
@@ -128,7 +129,7 @@ def _task_count(services: Sequence[objects.Service]) -> int:
     return sum(tasks_max(service.spec) for service in services)
 
 
-def _matches(services: Sequence[objects.Service]) -> set[tuple[str, object]]:
+def _route_matches(services: Sequence[objects.Service]) -> set[tuple[str, object]]:
     return {
         (host, match_of(route))
         for service in services

@@ -15,7 +15,7 @@ from raft.schema import Owner
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
 
-ASKED_TENANT = "asked_tenant"  # in the details of a record that is not filed under the tenant that its call named
+ASKED_TENANT = "asked_tenant"  # details key for the tenant that a call named, if its record is filed under another
 
 
 def may_see_event(store: Store, access: Access, event: objects.Event) -> bool:
@@ -35,7 +35,7 @@ def may_see_record(store: Store, access: Access, record: AuditRecord) -> bool:
     return bool(tenant) and access.reaches(tenant) and _covers(store, access, tenant, record.app, record.unix_ms)
 
 
-def record_owner(store: Store, caller: Caller, rule: Rule, asked: str) -> tuple[str, str]:
+def record_owner(store: Store, caller: Caller, rule: Rule, requested_tenant: str) -> tuple[str, str]:
     """Returns the actor and the tenant of a call's record, even for a revoked caller. The tenant is never one in
     which the caller has no grant, so that nobody writes into another tenant's log."""
     peer = caller.peer
@@ -46,9 +46,11 @@ def record_owner(store: Store, caller: Caller, rule: Rule, asked: str) -> tuple[
     else:
         actor = actor_in_call(account, peer)
         tenants = {grant.tenant for grant in account.grants}
-    exists = asked == DEFAULT_TENANT or store.table(objects.Tenant).unique("name", asked) is not None
-    if rule.scope is not Scope.CLUSTER and exists and tenants & {"", asked}:
-        return actor, asked
+    exists = (
+        requested_tenant == DEFAULT_TENANT or store.table(objects.Tenant).unique("name", requested_tenant) is not None
+    )
+    if rule.scope is not Scope.CLUSTER and exists and tenants & {"", requested_tenant}:
+        return actor, requested_tenant
     return actor, tenants.pop() if len(tenants) == 1 else ""
 
 

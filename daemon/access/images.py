@@ -31,8 +31,10 @@ def importer_of(access: Access) -> Importer:
 
 
 def storing_importer(access: Access, app: str) -> Importer:
-    """Returns `importer_of` for a call that stores images. A pattern stands for `app`, if it covers that. Raises
-    Refused if no scope is left."""
+    """Returns the importer for a call that stores images, with each app pattern that covers `app` replaced by `app`.
+
+    Other patterns are dropped. Raises Refused if no scope is left.
+    """
     importer = importer_of(access)
     scopes = [
         scope._replace(app=app) if is_pattern(scope.app) else scope
@@ -47,14 +49,19 @@ def storing_importer(access: Access, app: str) -> Importer:
 
 
 def allows_image(grant: Grant, image: objects.Image) -> bool:
-    """Returns False for a grant for previews and an image that was built or loaded for the whole tenant, which may be
-    any app's code, unless the grant names it."""
+    """Returns whether the grant may use the image.
+
+    A grant for previews may not use an image that was built or loaded for the whole tenant, unless it names that image:
+    it may contain any app's code.
+    """
     return not grant.previews or bool(image.app or image.pulled_unix_ms) or f"image/{image.meta.name}" in grant.uses
 
 
 def is_hidden(access: Access, stored: Any) -> bool:
-    """Returns whether the object holds project files that the caller may not see. Those that name no app may be any
-    app's, and the shared ones include upgrade packages."""
+    """Returns whether the object holds project files that the caller may not see.
+
+    Project files that name no app may belong to any app, and the shared ones include upgrade packages.
+    """
     if not isinstance(stored, objects.Image) or stored.app or not is_project_files(stored.meta.name):
         return False
     if scope_of(stored) == SHARED:
@@ -78,8 +85,8 @@ def readable_config(access: Access, image: objects.Image, config: bytes) -> byte
     if rights.has(Verb.DEPLOY, tenant, image.app) if image.app else rights.has_within(Verb.DEPLOY, tenant):
         return config
     document = json.loads(config)
-    shown = {key: document[key] for key in ("architecture", "os", "variant", "created", "rootfs") if key in document}
+    redacted = {key: document[key] for key in ("architecture", "os", "variant", "created", "rootfs") if key in document}
     settings = document.get("config") or {}
-    shown["config"] = {key: value for key, value in settings.items() if key.lower() not in ("env", "onbuild")}
-    shown["config"]["Env"] = [f"{text.partition('=')[0]}={HIDDEN}" for text in settings.get("Env") or ()]
-    return json.dumps(shown).encode()
+    redacted["config"] = {key: value for key, value in settings.items() if key.lower() not in ("env", "onbuild")}
+    redacted["config"]["Env"] = [f"{text.partition('=')[0]}={HIDDEN}" for text in settings.get("Env") or ()]
+    return json.dumps(redacted).encode()

@@ -18,7 +18,7 @@ from raft.store import Store
 from spec.formatting import plural
 
 LINES_MAX = 50
-# Kinds with `created_by`: what each is called, and the command that ends one.
+# For each object kind that has a `created_by` field: its name in messages, and the command that removes it.
 COMMANDS: dict[Any, tuple[str, str]] = {
     JoinToken: ("join token", "host token revoke"),
     OidcRule: ("rule", "auth rule rm"),
@@ -30,22 +30,22 @@ COMMANDS: dict[Any, tuple[str, str]] = {
 
 
 def is_by(stored: Any, actor: str) -> bool:
-    """Returns whether the actor created the object, also with an earlier secret of its token."""
+    """Returns whether the actor created the object. Earlier secrets of the actor's token count as the actor."""
     return actor in (stored.created_by, stored.created_by.partition(":old-")[0])
 
 
 def leftover_warnings(store: Store, actor: str, now_unix_ms: int) -> Iterator[str]:
     for kind, (noun, command) in COMMANDS.items():
         active = [stored for stored in store.table(kind) if kind is not JoinToken or is_usable(stored, now_unix_ms)]
-        own = sorted((stored for stored in active if is_by(stored, actor)), key=lambda stored: stored.meta.name)
-        for stored in own[:LINES_MAX]:
+        created = sorted((stored for stored in active if is_by(stored, actor)), key=lambda stored: stored.meta.name)
+        for stored in created[:LINES_MAX]:
             name = stored.meta.id if kind is JoinToken else stored.meta.name
             advice = f"`fairway {command} {shlex.quote(name)}` ends it"
             yield f"{actor} created the {noun} {name}, which stays; " + (
                 advice_on(stored, advice) if kind is Webhook and stored.confined else advice
             )
         listing = f"`fairway {command.rpartition(' ')[0]} ls`"
-        if len(own) > LINES_MAX:
-            yield f"{actor} created {plural(len(own) - LINES_MAX, f'more {noun}')}; see {listing}"
-        if unknown := sum(not stored.created_by for stored in active):
-            yield f"the cluster does not know who created {plural(unknown, noun)}; check {listing}"
+        if len(created) > LINES_MAX:
+            yield f"{actor} created {plural(len(created) - LINES_MAX, f'more {noun}')}; see {listing}"
+        if unknown_count := sum(not stored.created_by for stored in active):
+            yield f"the cluster does not know who created {plural(unknown_count, noun)}; check {listing}"

@@ -26,17 +26,18 @@ def admit(draft: Draft, cause: Cause, plan: Plan[object]) -> None:
     """Runs the plan and adds an audit record, or raises Refused before any change."""
     store = draft.store
     tenant = cause.tenant
-    plan(trial := draft.scratch())
+    trial = draft.scratch()
+    plan(trial)
     is_isolated = isolated_tenant(store, tenant) is not None
     access = Access(_rights_now(store, cause), Verb.DEPLOY, tenant, tenant_scoped=True, isolated=is_isolated)
     check_writes(store, access, trial.builder().changes(store.get))
-    earlier = {change.id for change in draft.builder().changes(store.get)}
+    earlier_change_ids = {change.id for change in draft.builder().changes(store.get)}
     plan(draft)
     if feature_level_of(store) >= ACCESS_LEVEL:
         record = new_record(cause.actor or "leader", cause.action, "leader", tenant)
         record.target = cause.app
         record.details.update(cause.details)
-        changes = (change for change in draft.builder().changes(store.get) if change.id not in earlier)
+        changes = (change for change in draft.builder().changes(store.get) if change.id not in earlier_change_ids)
         describe_changes(record, changes, Scope.TENANT)
         draft.create(record)
 

@@ -15,18 +15,18 @@ from daemon.node.rpc.service import Method
 from proto.process.leaky_bucket import LeakyBucket
 from proto.rules.metadata import TOO_FAST
 
-CALLS_PER_SECOND_WHILE_BUSY = 2  # of admins, and as many of all others
+CALLS_PER_SECOND_WHILE_BUSY = 2  # for admins together, and the same again for all other callers together
 BURST_S = 2.0
-LIGHT_CALLS_PER_SECOND = 1  # of one tenant in that lane
+LIGHT_CALLS_PER_SECOND = 1  # per tenant, in the lane for tenants that make few calls ("light" tenants)
 LIGHT_BURST_S = 20.0
-LIGHT_TENANTS_AT_ONCE = 4  # the lane carries the calls of so many
+LIGHT_TENANTS_AT_ONCE = 4  # that lane has capacity for this many tenants
 WAIT_S_MAX = 2.0
 REFUSAL_PAUSE_S_MIN = 1.0  # clients call again as soon as they are refused
 REFUSAL_PAUSE_S_MAX = 3.0
-PAUSING_MAX = 1_024  # calls; further ones are refused at once
+PAUSING_MAX = 1_024  # calls that may pause before their refusal; further ones are refused at once
 BUSY = "the leader is busy and has not begun this call; try again in a few seconds"
 
-# What clients need to connect, and operators to see an overload and to end it.
+# The methods that clients need to connect, and that operators need to see an overload and end it.
 ALWAYS_ADMITTED = frozenset(
     {"GetContext", "CheckTenants", "RenewContext", "GetCaller", "GetCluster", "ListNodes", "ListAlerts", "Doctor"}
     | {"ListProblems", "RaftStatus", "ReadMetrics", "TransferLeadership", "RevokeAccount", "RevokeToken"}
@@ -39,42 +39,45 @@ class BusyGate:
 
     def __init__(self, voter: VoterContext) -> None:
         self._voter = voter
-        self._of_admins = LeakyBucket(BURST_S)
-        self._of_others = LeakyBucket(BURST_S)
-        self._of_shares: dict[str, LeakyBucket] = {}
-        self._light = LeakyBucket(LIGHT_BURST_S)
-        self._pausing = 0
+        self._admin_bucket = LeakyBucket(BURST_S)
+        self._non_admin_bucket = LeakyBucket(BURST_S)
+        self._share_buckets: dict[str, LeakyBucket] = {}
+        self._light_bucket = LeakyBucket(LIGHT_BURST_S)
+        self._pausing_count = 0
 
     async def admit(self, method: Method, share: str) -> None:
-        """Waits until a call may begin. `share` is as in `Meter`, and empty for admins. Raises Refused (EXHAUSTED)."""
+        """Waits until a call may begin, or raises Refused (EXHAUSTED).
+
+        `share` is `Meter.share`: the group that the call is charged to, or empty for admins.
+        """
         if method.is_stream or method.descriptor.name in ALWAYS_ADMITTED or not self._is_busy():
             return
         if share and self._passes_as_light(share):
             return
-        bucket = self._of_others if share else self._of_admins
+        bucket = self._non_admin_bucket if share else self._admin_bucket
         if bucket.paid_until_s <= trio.current_time() + WAIT_S_MAX:
             await trio.sleep_until(bucket.charge(1 / CALLS_PER_SECOND_WHILE_BUSY))
             return
-        if self._pausing < PAUSING_MAX:
-            self._pausing += 1
+        if self._pausing_count < PAUSING_MAX:
+            self._pausing_count += 1
             try:
                 await trio.sleep(random.uniform(REFUSAL_PAUSE_S_MIN, REFUSAL_PAUSE_S_MAX))  # noqa: S311
             finally:
-                self._pausing -= 1
+                self._pausing_count -= 1
         if self._is_busy():
             raise Refused(BUSY, Kind.EXHAUSTED, TOO_FAST)
 
     def _passes_as_light(self, share: str) -> bool:
         now_s = trio.current_time()
-        if self._light.paid_until_s >= now_s:
+        if self._light_bucket.paid_until_s >= now_s:
             return False
-        if share not in self._of_shares:
-            self._of_shares = {key: bucket for key, bucket in self._of_shares.items() if not bucket.is_idle}
-        own = self._of_shares.setdefault(share, LeakyBucket(LIGHT_BURST_S))
-        if own.paid_until_s >= now_s:
+        if share not in self._share_buckets:
+            self._share_buckets = {key: bucket for key, bucket in self._share_buckets.items() if not bucket.is_idle}
+        share_bucket = self._share_buckets.setdefault(share, LeakyBucket(LIGHT_BURST_S))
+        if share_bucket.paid_until_s >= now_s:
             return False
-        own.charge(1 / LIGHT_CALLS_PER_SECOND)
-        self._light.charge(1 / (LIGHT_CALLS_PER_SECOND * LIGHT_TENANTS_AT_ONCE))
+        share_bucket.charge(1 / LIGHT_CALLS_PER_SECOND)
+        self._light_bucket.charge(1 / (LIGHT_CALLS_PER_SECOND * LIGHT_TENANTS_AT_ONCE))
         return True
 
     def _is_busy(self) -> bool:

@@ -47,23 +47,25 @@ def check_privileged_changes(store: Store, rights: Rights, changes: Sequence[Cha
     services = [(change.before, change.after) for change in changes if isinstance(change.after, objects.Service)]
     apps: dict[str, dict[str, objects.ServiceSpec]] = {}
     for _, after in services:
-        requester = _asker(after)
+        requester = _requester_for(after)
         if after.app not in apps:
             apps[after.app] = dict(deployed_specs(store, requester))
         apps[after.app][after.meta.name] = after.spec
     for before, after in services:
-        known = before if isinstance(before, objects.Service) else None
-        if known is None or _what_runs(known) != _what_runs(after):
+        previous = before if isinstance(before, objects.Service) else None
+        if previous is None or _what_runs(previous) != _what_runs(after):
             missing = _missing_permissions(store, after, apps[after.app])
-            _refuse(
-                rights, f"change what {after.app}/{after.meta.name} runs", [*missing, *_addresses(store, known, after)]
+            _refuse_if_missing(
+                rights,
+                f"change what {after.app}/{after.meta.name} runs",
+                [*missing, *_missing_address_permissions(store, previous, after)],
             )
     for change in changes:
         if isinstance(volume := change.after, objects.Volume) and _begins_load(change.before, volume):
             for service, _ in users_of(Draft(store, 0, str), volume):
                 if has_dump(service.spec.backup):
-                    missing = _missing_permissions(store, service, deployed_specs(store, _asker(service)))
-                    _refuse(rights, f"load a dump into {service.app}/{service.meta.name}", missing)
+                    missing = _missing_permissions(store, service, deployed_specs(store, _requester_for(service)))
+                    _refuse_if_missing(rights, f"load a dump into {service.app}/{service.meta.name}", missing)
 
 
 def _begins_load(before: object, after: objects.Volume) -> bool:
@@ -79,51 +81,53 @@ def check_entry(store: Store, rights: Rights, task: objects.Task, debug: bool) -
     requester = replace(Requester.of(task), scope=DELEGATED_SCOPE)
     tasks = store.table(objects.Task).by("app", (requester.tenant, requester.app))
     owner = store.get(objects.Task, task.shares_with)
-    beside = [other for other in tasks if other.shares_with in (task.meta.id, task.shares_with or task.meta.id)]
-    specs = {other.service: spec_of(other) for other in filter(None, (*beside, owner, task))}
-    powers = list(_requirements(store, requester, spec_of(task), specs))
+    sharing_tasks = [other for other in tasks if other.shares_with in (task.meta.id, task.shares_with or task.meta.id)]
+    specs = {other.service: spec_of(other) for other in filter(None, (*sharing_tasks, owner, task))}
+    requirements = list(_requirements(store, requester, spec_of(task), specs))
     if (
         debug
         and not spec_of(task).container.privileged
         and any(spec.container.host_processes for spec in specs.values())
     ):
-        powers.append((HostAccess(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"), requester))
+        requirements.append((HostAccess(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"), requester))
     node = store.get(objects.Node, task.node_id) or objects.Node()
     permissions = permissions_of(store)
     missing = [
-        (host_access, who) for host_access, who in powers if denied_on_node(node, [host_access], who, permissions)
+        (host_access, access_requester)
+        for host_access, access_requester in requirements
+        if denied_on_node(node, [host_access], access_requester, permissions)
     ]
-    _refuse(rights, f"enter {task.app}/{task.meta.name}", missing)
+    _refuse_if_missing(rights, f"enter {task.app}/{task.meta.name}", missing)
 
 
 def strictness_warnings(store: Store, grants: Sequence[Grant]) -> list[str]:
     """Returns what changes for non-isolated tenants when an account gets these grants, which `store` still lacks."""
     store = unfiltered(store)
-    given = deployed_to(grants)
+    deployable_tenants = deployed_to(grants)
     strictness = Strictness(store)
-    found = []
+    warnings = []
     for name in sorted(tenant.meta.name for tenant in store.table(objects.Tenant)):
-        if name in strictness or given.isdisjoint(("", name)):
+        if name in strictness or deployable_tenants.isdisjoint(("", name)):
             continue
         services = [
             service for service in store.table(objects.Service) if service.meta.tenant == name and not service.removing
         ]
-        found.append(
+        warnings.append(
             f"tenant {name} is strict from now on: capabilities, unconfined profiles, log receivers on hosts and "
             "floating addresses need a permission, and new tasks get Fairway's AppArmor profile"
         )
         if blocked := [service for service in services if _needs_permission(store, service)]:
-            found.append(f"the next deploy of {_names(blocked)} needs permissions; `fairway plan` says which")
+            warnings.append(f"the next deploy of {_names(blocked)} needs permissions; `fairway plan` says which")
         if closed := [
             service
             for service in services
-            if _missing_permissions(store, service, deployed_specs(store, _asker(service)))
+            if _missing_permissions(store, service, deployed_specs(store, _requester_for(service)))
         ]:
-            found.append(
+            warnings.append(
                 f"only admins of the cluster can change or enter {_names(closed)}, which may use more of the host than "
                 f"other tasks; `fairway allow ... --tenant {name}` opens a service to the others"
             )
-    return found
+    return warnings
 
 
 def _names(services: Sequence[objects.Service]) -> str:
@@ -133,11 +137,11 @@ def _names(services: Sequence[objects.Service]) -> str:
 
 def _needs_permission(store: Store, service: objects.Service) -> bool:
     requester = Requester(service.meta.tenant, service.app, service.meta.name, strict=True)
-    asked = [host_access for host_access in required_access(service.spec.container) if host_access.kind in LIMITED]
-    return all(denied_on_node(node, asked, requester, permissions_of(store)) for node in store.table(objects.Node))
+    required = [host_access for host_access in required_access(service.spec.container) if host_access.kind in LIMITED]
+    return all(denied_on_node(node, required, requester, permissions_of(store)) for node in store.table(objects.Node))
 
 
-def _asker(service: objects.Service) -> Requester:
+def _requester_for(service: objects.Service) -> Requester:
     return Requester(
         service.meta.tenant, service.app, permission_service_name(service.meta.name, service.spec), DELEGATED_SCOPE
     )
@@ -169,44 +173,50 @@ def _requirements(store: Store, requester: Requester, spec: objects.ServiceSpec,
 
 def _missing_permissions(store: Store, service: objects.Service, specs: Specs) -> list[Requirement]:
     """Returns the undelegated permissions on any host that the scheduler, which counts all permissions, may choose."""
-    requester = _asker(service)
+    requester = _requester_for(service)
     spec = service.spec
-    powers = list(_requirements(store, requester, spec, specs))
-    if not powers:
+    requirements = list(_requirements(store, requester, spec, specs))
+    if not requirements:
         return []
     permissions = permissions_of(store)
-    needed = constraints.parse_all(spec.constraints)
-    placed_as = replace(Requester.deploying(store, requester.tenant, requester.app, requester.service), strict=False)
+    placement_constraints = constraints.parse_all(spec.constraints)
+    placement_requester = replace(
+        Requester.deploying(store, requester.tenant, requester.app, requester.service), strict=False
+    )
     nodes = [
         node
         for node in store.table(objects.Node)
-        if constraints.unfit_reason(needed, requester.tenant, node) is None
-        and not denied_on_node(node, required_access(spec.container), placed_as, permissions)
+        if constraints.unfit_reason(placement_constraints, requester.tenant, node) is None
+        and not denied_on_node(node, required_access(spec.container), placement_requester, permissions)
     ] or [objects.Node()]
     return [
-        (host_access, who)
-        for host_access, who in powers
-        if any(denied_on_node(node, [host_access], who, permissions) for node in nodes)
+        (host_access, access_requester)
+        for host_access, access_requester in requirements
+        if any(denied_on_node(node, [host_access], access_requester, permissions) for node in nodes)
     ]
 
 
-def _addresses(store: Store, before: objects.Service | None, after: objects.Service) -> list[Requirement]:
+def _missing_address_permissions(
+    store: Store, before: objects.Service | None, after: objects.Service
+) -> list[Requirement]:
     """Returns the new floating addresses that lack a permission. Isolated tenants need a grant instead."""
     if isolated_tenant(store, after.meta.tenant) is not None:
         return []
-    had = before.spec.floating_addresses if before is not None else ()
-    requester = _asker(after)
-    asked = [HostAccess(ADDRESS, address) for address in after.spec.floating_addresses if address not in had]
+    previous_addresses = before.spec.floating_addresses if before is not None else ()
+    requester = _requester_for(after)
+    required = [
+        HostAccess(ADDRESS, address) for address in after.spec.floating_addresses if address not in previous_addresses
+    ]
     return [
         (host_access, requester)
-        for host_access in denied_on_node(objects.Node(), asked, requester, permissions_of(store))
+        for host_access in denied_on_node(objects.Node(), required, requester, permissions_of(store))
     ]
 
 
-def _refuse(rights: Rights, what: str, missing: Sequence[Requirement]) -> None:
+def _refuse_if_missing(rights: Rights, action: str, missing: Sequence[Requirement]) -> None:
     if missing:
         lines = [
-            f"{rights.actor} may not {what}, since that would let them:",
+            f"{rights.actor} may not {action}, since that would let them:",
             *dict.fromkeys(f"  {host_access.description}" for host_access, _ in missing),
             "an admin who trusts them with this runs:",
             *dict.fromkeys(f"  {host_access.command(requester)}" for host_access, requester in missing),

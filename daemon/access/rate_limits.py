@@ -29,17 +29,17 @@ from spec.app import DEFAULT_TENANT
 CALLS_PER_SECOND_DEFAULT = 50
 STREAMS_DEFAULT = 128
 TENANT_FACTOR = 2  # all identities of a tenant together may do this many times what one may
-BURST_S = 10.0  # unused calls are saved up for so long
+BURST_S = 10.0  # a caller may save up this many seconds' worth of unused calls
 WAIT_S_MAX = 10.0
 REFUSAL_PAUSE_S = 2.0
-BUDGETS_KEPT_MIN = 1_000  # idle ones are dropped from here on
+BUDGETS_KEPT_MIN = 1_000  # idle budgets are dropped once there are this many
 
-# What things cost, in calls.
+# Costs, in units of one ordinary call.
 CHANGE_COST = 50  # a change is planned and committed, and then hosts act on it
-IMAGE_COST = 10  # of a load or pull; a deploy makes one for each image, and mostly finds it present
+IMAGE_COST = 10  # per load or pull; a deploy makes one for each image, and mostly finds it present
 MESSAGE_COST = 0.1
 BYTES_PER_CALL = 10 << 10
-RAW_BYTES_PER_CALL = 1 << 20  # of files and terminals, which are forwarded unread
+RAW_BYTES_PER_CALL = 1 << 20  # for file and terminal data, which are forwarded unread
 
 LIMITED = "rate limit"  # code of a refusal for too many streams
 _IMAGE_METHODS = ("LoadImage", "PullImage", "CheckImages")
@@ -65,11 +65,11 @@ class _Budget:
 
     async def pay_for_change(self) -> None:
         """Pays for one change at a time, so that other calls wait behind one change at most. Raises Refused."""
-        with trio.move_on_after(WAIT_S_MAX) as waiting:
+        with trio.move_on_after(WAIT_S_MAX) as wait_scope:
             async with self.changing:
-                waiting.deadline = math.inf
+                wait_scope.deadline = math.inf
                 await self.pay(CHANGE_COST)
-        if waiting.cancelled_caught:
+        if wait_scope.cancelled_caught:
             raise self._too_fast()
 
     def check(self, streams: float) -> None:
@@ -98,19 +98,21 @@ class Meter:
 
     @contextlib.contextmanager
     def holding(self, streams: float) -> Iterator[None]:
-        """Raises Refused (EXHAUSTED) where a limit is reached."""
+        """Counts a call and its streams against the budgets while it runs. Raises Refused (EXHAUSTED) at a limit."""
         for budget in self.budgets:
             budget.check(streams)
         for budget in self.budgets:
-            budget.users, budget.streams = budget.users + 1, budget.streams + streams
+            budget.users += 1
+            budget.streams += streams
         try:
             yield
         finally:
             for budget in self.budgets:
-                budget.users, budget.streams = budget.users - 1, budget.streams - streams
+                budget.users -= 1
+                budget.streams -= streams
 
     async def pay(self, cost: float = 1.0) -> None:
-        for budget in self.budgets:  # in turn: a caller that waits for itself does not hold up its tenant
+        for budget in self.budgets:  # one by one, so that a caller over its own limit does not hold up its tenant
             await budget.pay(cost)
 
     async def pay_for(self, message: Any) -> None:
@@ -143,7 +145,7 @@ class Limits:
         rate = quota.calls_per_second or CALLS_PER_SECOND_DEFAULT
         streams = quota.streams if quota.HasField("streams") else STREAMS_DEFAULT
         self._sweep()
-        # A region can name any caller. Its own exchange has a budget apart from theirs.
+        # A region can name any caller, so its callers share one budget. The region's own calls have a separate one.
         owner = f"everybody from {rights.through}" if rights.through not in ("", rights.actor) else rights.actor
         budgets = [self._budget(owner, rate, streams)]
         if tenant and owner != rights.through:

@@ -22,7 +22,7 @@ from spec.app import DEFAULT_TENANT
 
 HIDDEN = "(hidden)"
 
-# Fields in which people put passwords and keys. A viewer sees the keys of a map, and that a text is set.
+# Fields in which people put passwords and keys. A viewer sees only the keys of a map, and whether a string is set.
 VALUES = frozenset(
     f"fairway.v1.{name}"
     for name in (
@@ -51,7 +51,7 @@ VALUES = frozenset(
         "Volume.driver_options",
     )
 )
-# Compose fills variables into their arguments. A viewer sees the program.
+# Commands, whose arguments may contain interpolated Compose variables. A viewer sees only the program.
 COMMANDS = frozenset(
     f"fairway.v1.{name}"
     for name in (
@@ -105,7 +105,7 @@ def for_tenants(store: Store, stored: Any, rights: Rights) -> Any:
         node.description.ClearField("listeners")
         if node.description.storage.unused:
             node.description.storage.ClearField("unused")
-        if not rights.has_within(Verb.VIEW, DEFAULT_TENANT):  # they count for no isolated tenant
+        if not rights.has_within(Verb.VIEW, DEFAULT_TENANT):  # a host's permissions do not apply to isolated tenants
             node.description.permissions.Clear()
         node.closed_to[:] = [tenant for tenant in stored.closed_to if rights.has_within(Verb.VIEW, tenant)]
         node.reserved_for[:] = [
@@ -129,8 +129,8 @@ def _hide(message: Any) -> None:
 
 
 def _hide_arguments(arguments: Any) -> None:
-    shown = [word for word in arguments[:1] if _PROGRAM.fullmatch(word)]
-    arguments[:] = shown + [HIDDEN] * (len(arguments) > len(shown))
+    visible = [word for word in arguments[:1] if _PROGRAM.fullmatch(word)]
+    arguments[:] = visible + [HIDDEN] * (len(arguments) > len(visible))
 
 
 def _hide_field(message: Any, field: FieldDescriptor, value: Any) -> None:

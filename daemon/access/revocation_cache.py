@@ -1,5 +1,7 @@
-"""Caches on disk the revocations that this host has received. They survive leaving, joining and a restore, and are
-sent back to a leader that lacks them."""
+"""Caches on disk the revocations that this host has received.
+
+They survive leaving the cluster, joining it and a restore, and are sent back to a leader that lacks them.
+"""
 
 from __future__ import annotations
 
@@ -26,32 +28,33 @@ logger = logging.getLogger(__name__)
 
 RETRY_S = 2.0
 RETURN_S_MAX = 15.0
-_KIND = "revocation"  # of the items in a host's view
+_VIEW_ITEM_KIND = "revocation"
 
 
 class RevocationCache:
     def __init__(self, state_folder: Path, cluster_id: str, view: HostView) -> None:
         self._path = state_folder / "revocations" / f"{cluster_id}.pb"
         self._view = view
-        self._known = {revocation.meta.id: revocation for revocation in self._load()}
+        self._revocations = {revocation.meta.id: revocation for revocation in self._load()}
         self._unsaved = False
-        self._seen = (-1, -1)
+        self._view_versions = (-1, -1)
         self._changed = trio.Event()
 
     def check(self, peer: PeerIdentity) -> None:
         """Raises Refused for a caller who was revoked."""
-        if revocation := self._known.get(revocation_id(peer)):
+        if revocation := self._revocations.get(revocation_id(peer)):
             raise revoked_refusal(revocation.meta.name)
 
     def view_changed(self) -> None:
-        # Every complete state counts as a change of the item "cluster", also where it has no revocations.
-        seen = self._view.version(_KIND), self._view.version("cluster")
-        if seen == self._seen:
+        # Each complete view from the leader changes the version of "cluster", even if it contains no revocations.
+        versions = self._view.version(_VIEW_ITEM_KIND), self._view.version("cluster")
+        if versions == self._view_versions:
             return
-        self._seen = seen
-        for _, item in self._view.items_of(_KIND):
-            if item.revocation.meta.id not in self._known:
-                self._known[item.revocation.meta.id], self._unsaved = item.revocation, True
+        self._view_versions = versions
+        for _, item in self._view.items_of(_VIEW_ITEM_KIND):
+            if item.revocation.meta.id not in self._revocations:
+                self._revocations[item.revocation.meta.id] = item.revocation
+                self._unsaved = True
         self._changed.set()
 
     async def run(self, peers: Peers, leader: Callable[[], Leader | None]) -> None:
@@ -66,10 +69,12 @@ class RevocationCache:
         if not self._unsaved:
             return True
         self._unsaved = False
-        kept = sorted(self._known.values(), key=self._importance, reverse=True)[:REVOCATIONS_MAX]
-        self._known = {revocation.meta.id: revocation for revocation in kept}
+        revocations = sorted(self._revocations.values(), key=self._importance, reverse=True)[:REVOCATIONS_MAX]
+        self._revocations = {revocation.meta.id: revocation for revocation in revocations}
         try:
-            await trio.to_thread.run_sync(self._write, ReturnRevocationsRequest(revocations=kept).SerializeToString())
+            await trio.to_thread.run_sync(
+                self._write, ReturnRevocationsRequest(revocations=revocations).SerializeToString()
+            )
         except OSError as error:
             logger.debug("cannot write %s: %s", self._path, error)
             self._unsaved = True
@@ -83,10 +88,10 @@ class RevocationCache:
     async def _return_missing(self, peers: Peers, leader: Leader | None) -> bool:
         if not self._view.complete:
             return True
-        reported = {item.revocation.meta.id for _, item in self._view.items_of(_KIND)}
+        reported = {item.revocation.meta.id for _, item in self._view.items_of(_VIEW_ITEM_KIND)}
         missing = [
             revocation
-            for revocation in self._known.values()
+            for revocation in self._revocations.values()
             if revocation.meta.id not in reported and not _has_expired(revocation)
         ]
         for start in range(0, len(missing), RETURNED_AT_ONCE_MAX):

@@ -46,20 +46,23 @@ def revocation_id_of(account: Account) -> str:
 
 
 def add_revocation(draft: Draft, account: Account, key: bytes, *, bans: bool = False) -> None:
-    """Adds a revocation, and never refuses: at the limit, the oldest one of a deleted account makes room. With
-    `bans`, the account's OIDC identity may not log in again."""
+    """Adds a revocation for the account, and never refuses.
+
+    At the limit, the oldest revocation of a deleted account is dropped to make room. With `bans`, the account's OIDC
+    identity may not log in again.
+    """
     table = draft.store.table(Revocation)
     if revocation_id_of(account) in table:
         return
     draft.create(_revocation(account, key, bans))
     if len(table) >= REVOCATIONS_MAX:
-        spare = [
+        droppable = [
             revocation
             for revocation in table
             if revocation.meta.id not in draft.store.table(Account) and not is_of_operator(revocation)
         ]
-        if spare:
-            draft.delete(min(spare, key=lambda revocation: revocation.meta.created_unix_ms))
+        if droppable:
+            draft.delete(min(droppable, key=lambda revocation: revocation.meta.created_unix_ms))
 
 
 def is_of_operator(revocation: Revocation) -> bool:
@@ -73,21 +76,21 @@ def plan_restore_revocations(draft: Draft, returned: Iterable[Revocation], trust
     actors = []
     accounts = {revocation_id_of(account): account for account in draft.store.table(Account)}
     names = {account.meta.name for account in accounts.values()}
-    for identifier, given in {revocation.meta.id: revocation for revocation in returned}.items():
+    for identifier, returned_revocation in {revocation.meta.id: revocation for revocation in returned}.items():
         if identifier in draft.store.table(Revocation) or not is_id(identifier):
             continue
-        if not trusted and not hmac.compare_digest(given.proof, _proof(given, key)):
+        if not trusted and not hmac.compare_digest(returned_revocation.proof, _proof(returned_revocation, key)):
             continue
         account = accounts.get(identifier)
-        bans = given.HasField("banned")
-        name = given.meta.name[:_NAME_CHARACTERS_MAX].partition("/")[2]
+        bans = returned_revocation.HasField("banned")
+        name = returned_revocation.meta.name[:_NAME_CHARACTERS_MAX].partition("/")[2]
         if account is not None:
             if not account.revoked_unix_ms:
                 account = deepcopy(account)
                 account.revoked_unix_ms = draft.now_unix_ms
                 draft.update(account)
         elif bans:
-            account = _banned_account(given, names, draft.now_unix_ms)
+            account = _banned_account(returned_revocation, names, draft.now_unix_ms)
             names.add(account.meta.name)
             draft.create(account)
         elif identifier == revocation_id(PeerIdentity(PeerKind.OPERATOR, name)):
@@ -99,18 +102,20 @@ def plan_restore_revocations(draft: Draft, returned: Iterable[Revocation], trust
     return actors
 
 
-def _banned_account(given: Revocation, taken: set[str], now_unix_ms: int) -> Account:
-    word, _, name = given.meta.name[:_NAME_CHARACTERS_MAX].partition("/")
-    meta = objects.Meta(id=given.meta.id, name=f"{given.meta.id}-{name}" if name in taken else name, format=1)
-    kind = Account.KIND_PIPELINE if word == "pipeline" else Account.KIND_LOGIN
-    return Account(meta=meta, kind=kind, oidc=given.banned, revoked_unix_ms=now_unix_ms)
+def _banned_account(revocation: Revocation, taken_names: set[str], now_unix_ms: int) -> Account:
+    kind_name, _, name = revocation.meta.name[:_NAME_CHARACTERS_MAX].partition("/")
+    meta = objects.Meta(
+        id=revocation.meta.id, name=f"{revocation.meta.id}-{name}" if name in taken_names else name, format=1
+    )
+    kind = Account.KIND_PIPELINE if kind_name == "pipeline" else Account.KIND_LOGIN
+    return Account(meta=meta, kind=kind, oidc=revocation.banned, revoked_unix_ms=now_unix_ms)
 
 
 def _revocation(account: Account, key: bytes, bans: bool) -> Revocation:
     revocation = Revocation(meta=objects.Meta(id=revocation_id_of(account), name=actor_of(account), format=1))
     if account.HasField("old_secret"):
         revocation.expires_unix_ms = account.old_secret.expires_unix_ms
-    elif account.kind not in (Account.KIND_LOGIN, Account.KIND_PIPELINE):  # each login extends those
+    elif account.kind not in (Account.KIND_LOGIN, Account.KIND_PIPELINE):  # each login extends these accounts
         revocation.expires_unix_ms = account.expires_unix_ms
     elif bans:
         revocation.banned.CopyFrom(account.oidc)

@@ -19,7 +19,7 @@ from proto.rules.roles import Verb, covers_app, least_role, scope_text, verbs_of
 from raft.store import Store
 from spec.http.matching import is_within
 
-ACTOR_CHARACTERS_MAX = 128  # as another region gives it
+ACTOR_CHARACTERS_MAX = 128  # limits an actor name that another region sends
 
 
 @dataclass(frozen=True)
@@ -38,8 +38,10 @@ class Rights:
         return [grant for grant in self.grants if verb in verbs_of(grant.role)]
 
     def has(self, verb: Verb, tenant: str = "", app: str = "") -> bool:
-        """Returns whether the verb is granted in the app; without `app`, tenant-wide; without `tenant`,
-        cluster-wide."""
+        """Returns whether the verb is granted in the app.
+
+        Without `app` it must be granted for the whole tenant, and without `tenant` for the whole cluster.
+        """
         return any(grant.tenant in ("", tenant) and covers_app(grant.app, app) for grant in self.with_verb(verb))
 
     def has_within(self, verb: Verb, tenant: str) -> bool:
@@ -58,7 +60,7 @@ class Rights:
         )
 
     def refusal(self, verb: Verb, tenant: str = "", app: str = "") -> Refused:
-        """Names the missing right and the command that grants it."""
+        """Returns a refusal that names the missing right and the command that grants it."""
         options = (
             f"--role {least_role(verb)}"
             + f" --tenant {tenant}" * bool(tenant)
@@ -92,7 +94,7 @@ def rights_of(store: Store, peer: PeerIdentity | None, now_unix_ms: int) -> Righ
     if 0 < account.expires_unix_ms <= now_unix_ms:
         raise Refused(f"{actor} has expired; ask an admin for new credentials", Kind.DENIED, EXPIRED)
     if (behalf := _on_behalf(account, peer)) is not None:
-        grants = tuple(_common(account.grants, [*behalf.grants, *behalf.limited_grants]))
+        grants = tuple(_intersect_grants(account.grants, [*behalf.grants, *behalf.limited_grants]))
         return Rights(actor_in_call(account, peer), grants, account.expires_unix_ms, actor)
     through = actor if account.kind == Account.KIND_REGION else ""
     return Rights(actor, tuple(account.grants), account.expires_unix_ms, through)
@@ -123,32 +125,34 @@ def _on_behalf(account: Account, peer: PeerIdentity) -> OnBehalf | None:
         return OnBehalf()
 
 
-def _common(ours: Sequence[Grant], theirs: Sequence[Grant]) -> Iterator[Grant]:
+def _intersect_grants(left_grants: Sequence[Grant], right_grants: Sequence[Grant]) -> Iterator[Grant]:
     """Yields the intersection of two lists of grants. Roles from newer builds allow nothing."""
-    for one in ours:
-        for other in theirs:
-            tenant = one.tenant or other.tenant
-            app = other.app if covers_app(one.app, other.app) else one.app
+    for left in left_grants:
+        for right in right_grants:
+            tenant = left.tenant or right.tenant
+            app = right.app if covers_app(left.app, right.app) else left.app
             if (
-                other.tenant in ("", tenant)
-                and covers_app(other.app, app)
-                and verbs_of(one.role)
-                and verbs_of(other.role)
+                right.tenant in ("", tenant)
+                and covers_app(right.app, app)
+                and verbs_of(left.role)
+                and verbs_of(right.role)
             ):
-                lists = [side.uses for side in (one, other) if side.app]
-                uses = [use for use in (lists[0] if lists else ()) if use in lists[-1]]
-                domains = _common_domains(one, other)
-                if (tenant or not app) and (domains or not one.domains):
-                    both = Grant(role=min(one.role, other.role), tenant=tenant, app=app, uses=uses, domains=domains)
-                    both.previews = one.previews or other.previews
-                    yield both
+                use_lists = [side.uses for side in (left, right) if side.app]
+                uses = [use for use in (use_lists[0] if use_lists else ()) if use in use_lists[-1]]
+                domains = _common_domains(left, right)
+                if (tenant or not app) and (domains or not left.domains):
+                    intersection = Grant(
+                        role=min(left.role, right.role), tenant=tenant, app=app, uses=uses, domains=domains
+                    )
+                    intersection.previews = left.previews or right.previews
+                    yield intersection
 
 
-def _common_domains(one: Grant, other: Grant) -> list[str]:
+def _common_domains(left: Grant, right: Grant) -> list[str]:
     return [
         name
-        for name in dict.fromkeys([*one.domains, *other.domains])
-        if all(not side.domains or any(is_within(name, domain) for domain in side.domains) for side in (one, other))
+        for name in dict.fromkeys([*left.domains, *right.domains])
+        if all(not side.domains or any(is_within(name, domain) for domain in side.domains) for side in (left, right))
     ]
 
 

@@ -1,6 +1,6 @@
 """Refuses a change that goes beyond what its tenant or its app is granted. Pure; raises Refused.
 
-What a service or a volume has already may stay, so that withdrawing a grant blocks no unrelated deploy.
+A service or volume may keep what it already has, so that withdrawing a grant blocks no unrelated deploy.
 """
 
 from __future__ import annotations
@@ -27,26 +27,31 @@ from spec.volumes.storage import BLOCK, DEFAULT_POOL, full_name
 
 
 def check_tenant_limits(store: Store, access: Access, changes: Sequence[Change]) -> None:
-    """Checks changes against the unfiltered `store`. Grants bind all in isolated tenants, elsewhere only non-admins."""
+    """Checks changes against the unfiltered `store`.
+
+    A tenant's grants limit everybody if it is isolated, and otherwise only non-admins.
+    """
     by_tenant: dict[str, list[Change]] = {}
     for change in changes:
         stored = change.after or change.before
         if stored is not None and owner_of(stored) is Owner.TENANT:
             by_tenant.setdefault(tenant_of(stored), []).append(change)
     limited = not access.rights.is_admin
-    for name, its in by_tenant.items():
+    for name, tenant_changes in by_tenant.items():
         tenant = store.table(objects.Tenant).unique("name", name)
-        check_grant_limits(store, access, name, its)
-        if tenant is None or any(isinstance(change.after or change.before, objects.Tenant) for change in its):
+        check_grant_limits(store, access, name, tenant_changes)
+        if tenant is None or any(
+            isinstance(change.after or change.before, objects.Tenant) for change in tenant_changes
+        ):
             continue
         if limited:
-            _check_references(store, access, its)
-            check_privileged_changes(store, access.rights, its)
+            _check_references(store, access, tenant_changes)
+            check_privileged_changes(store, access.rights, tenant_changes)
         if limited or tenant.isolated:
-            for change in its:
+            for change in tenant_changes:
                 for problem in _beyond_grants(tenant, change.before, change.after):
                     raise Refused(problem, Kind.DENIED)
-        check_quota(store, tenant, its)
+        check_quota(store, tenant, tenant_changes)
 
 
 def _beyond_grants(tenant: objects.Tenant, before: Any, after: Any) -> Iterator[str]:
@@ -58,8 +63,8 @@ def _beyond_grants(tenant: objects.Tenant, before: Any, after: Any) -> Iterator[
         problems = _volume_problems
     else:
         return
-    known = set(problems(tenant, before)) if before is not None else ()
-    yield from (f"{name} {problem}" for problem in problems(tenant, after) if problem not in known)
+    existing_problems = set(problems(tenant, before)) if before is not None else ()
+    yield from (f"{name} {problem}" for problem in problems(tenant, after) if problem not in existing_problems)
 
 
 def _service_problems(tenant: objects.Tenant, service: Any, /) -> Iterator[str]:
@@ -76,9 +81,9 @@ def _service_problems(tenant: objects.Tenant, service: Any, /) -> Iterator[str]:
 
 def _volume_problems(tenant: objects.Tenant, volume: Any, /) -> Iterator[str]:
     for storage in (volume.storage, volume.conversion.storage):
-        for what, option, value in _needed_grants(tenant, storage):
+        for description, option, value in _needed_grants(tenant, storage):
             hint = grant_hint(tenant.meta.name, option, value)
-            yield f"needs {what}, which tenant {tenant.meta.name} may not use; {hint}"
+            yield f"needs {description}, which tenant {tenant.meta.name} may not use; {hint}"
         if not tenant.isolated and not storage.pool and (storage.classes or storage.driver == BLOCK):
             yield "must name its pool, since you are not an admin of the cluster"
 
@@ -95,14 +100,16 @@ def _needed_grants(tenant: objects.Tenant, storage: Storage) -> Iterator[tuple[s
 
 
 def _check_references(store: Store, access: Access, changes: Sequence[Change]) -> None:
-    """Checks that services use only secrets, configs, volumes and networks that are their app's own, that the
-    caller's grant names, or that the app uses already."""
+    """Checks the secrets, configs, volumes and networks that services use.
+
+    Each must belong to the service's app, be named in the caller's grant, or already be in use by the app.
+    """
     written = {change.id: change.after for change in changes if change.after is not None}
-    known: dict[str, set[str]] = {}  # by app
+    names_in_use: dict[str, set[str]] = {}  # by app
 
     def used_by(service: objects.Service) -> list[Any]:
-        found = (written.get(key) or store.get(kind, key) for kind, key in _references(service.spec))
-        return [stored for stored in found if stored is not None]
+        referenced = (written.get(key) or store.get(kind, key) for kind, key in _references(service.spec))
+        return [stored for stored in referenced if stored is not None]
 
     for service in written.values():
         if isinstance(service, objects.Service) and not service.removing:
@@ -110,12 +117,12 @@ def _check_references(store: Store, access: Access, changes: Sequence[Change]) -
             for stored in used_by(service):
                 if tenant_of(stored) == tenant and may_use(access, stored):
                     continue
-                if service.app not in known:
+                if service.app not in names_in_use:
                     deployed = store.table(objects.Service).by("app", (tenant, service.app))
-                    known[service.app] = {
+                    names_in_use[service.app] = {
                         use_name(used) for service in deployed if not service.removing for used in used_by(service)
                     }
-                if use_name(stored) not in known[service.app]:
+                if use_name(stored) not in names_in_use[service.app]:
                     raise _not_granted(access, service, use_name(stored))
 
 

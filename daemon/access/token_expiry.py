@@ -6,8 +6,8 @@ from proto.accounts_pb2 import Account
 from spec.formatting import utc_text
 
 NOTICE_MS_MAX = 14 * 86_400_000
-NOTICE_SHARE_MAX = 1 / 3  # of its lifetime
-EXPIRED_MS_MAX = 86_400_000  # for so long after its end, a token is still reported
+NOTICE_SHARE_MAX = 1 / 3  # the warning starts no earlier than this fraction of the token's lifetime before it expires
+EXPIRED_MS_MAX = 86_400_000  # a token is still reported for this long after it has expired
 LIFETIME_MS_MIN = 12 * 3_600_000  # a token with a shorter life is meant to expire
 
 
@@ -18,11 +18,8 @@ def expiry_notice(account: Account, now_unix_ms: int) -> str:
     lifetime_ms = account.expires_unix_ms - account.meta.created_unix_ms
     if account.kind != Account.KIND_TOKEN or account.revoked_unix_ms or lifetime_ms < LIFETIME_MS_MIN:
         return ""
-    if (
-        not -EXPIRED_MS_MAX
-        < account.expires_unix_ms - now_unix_ms
-        <= min(NOTICE_MS_MAX, lifetime_ms * NOTICE_SHARE_MAX)
-    ):
+    remaining_ms = account.expires_unix_ms - now_unix_ms
+    if not -EXPIRED_MS_MAX < remaining_ms <= min(NOTICE_MS_MAX, lifetime_ms * NOTICE_SHARE_MAX):
         return ""
     return f"the token {account.meta.name} is valid only until {utc_text(account.expires_unix_ms)}"
 

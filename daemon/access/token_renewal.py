@@ -46,16 +46,16 @@ def plan_renew(draft: Draft, request: RenewTokenRequest, actor: str, revocation_
     addresses = request.addresses or [VoterAddress.FromString(address) for address in token.addresses]
     reply = RenewTokenReply(text=issue_secret(store, renewed, actor, addresses))
     end_unix_ms = now_unix_ms + min(request.overlap_ms, valid_ms or request.overlap_ms)
-    kept = []
+    overlapping_secrets = []
     for old in (*old_secrets_of(store, token), token):
         if request.overlap_ms and state_of(old, now_unix_ms) is State.ACTIVE:
-            kept.append(_keep_until(draft, old, renewed, end_unix_ms))
+            overlapping_secrets.append(_keep_until(draft, old, renewed, end_unix_ms))
         else:
             _revoke_and_delete(draft, old, revocation_key)
-    if kept:
-        _check_overlap(draft, kept)
-        reply.overlap_ends_unix_ms = max(account.expires_unix_ms for account in kept)
-    if kept and reply.overlap_ends_unix_ms < now_unix_ms + request.overlap_ms:
+    if overlapping_secrets:
+        _check_overlap(draft, overlapping_secrets)
+        reply.overlap_ends_unix_ms = max(account.expires_unix_ms for account in overlapping_secrets)
+    if overlapping_secrets and reply.overlap_ends_unix_ms < now_unix_ms + request.overlap_ms:
         until = utc_text(reply.overlap_ends_unix_ms)
         reply.warnings.append(f"the overlap ends early, at {until}: the old or the new secret expires then")
     reply.account.CopyFrom(redacted(draft.create(renewed)))
@@ -87,11 +87,11 @@ def _check(token: Account, request: RenewTokenRequest) -> None:
         raise Refused("a token or an overlap can last for ten years at most")
 
 
-def _check_overlap(draft: Draft, kept: list[Account]) -> None:
-    if len(kept) > OLD_SECRETS_MAX:
+def _check_overlap(draft: Draft, overlapping_secrets: list[Account]) -> None:
+    if len(overlapping_secrets) > OLD_SECRETS_MAX:
         raise Refused(
             f"{OLD_SECRETS_MAX} old secrets of this token still work; end one with `fairway auth revoke "
-            f"{kept[0].meta.name}`, or all with --overlap 0",
+            f"{overlapping_secrets[0].meta.name}`, or all with --overlap 0",
             Kind.EXHAUSTED,
         )
     # A leader of an older version would leave the old secrets alone when it revokes the token.

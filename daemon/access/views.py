@@ -16,7 +16,7 @@ from raft.schema import Owner, owner_of
 from raft.store import Store
 from raft.view import StoreView, unfiltered
 
-_FOR_ALL_APPS = (objects.Tenant, objects.Registry)  # of a tenant, unless it names one app
+_FOR_ALL_APPS = (objects.Tenant, objects.Registry)  # shared by all apps of a tenant, unless they name one app
 
 
 def reading_view(store: Store, access: Access) -> Store:

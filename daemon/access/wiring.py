@@ -28,17 +28,17 @@ from daemon.server.assembly.parts import Parts
 
 
 def audit(parts: Parts) -> Iterator[Feature]:
-    own = parts.voter_parts
-    yield Feature(host_handlers=[AuditApi(own.audit if own is not None else None)])
-    if own is not None:
-        voter = own.context
-        index = own.audit_index
+    voter_parts = parts.voter_parts
+    yield Feature(host_handlers=[AuditApi(voter_parts.audit if voter_parts is not None else None)])
+    if voter_parts is not None:
+        voter = voter_parts.context
+        index = voter_parts.audit_index
         retention = RetentionController(voter, index)  # it must notice a jump of the clock between terms
         yield Feature(
-            background_loops={"audit records": own.audit.run, "audit index": index.run},
+            background_loops={"audit records": voter_parts.audit.run, "audit index": index.run},
             leader_loops=lambda _: [retention.loop(), AuditSender(voter, index).loop()],
             control_handlers=[ControlAudit(index)],
-            interceptors=[partial(audited, own.audit)],
+            interceptors=[partial(audited, voter_parts.audit)],
         )
 
 
@@ -50,15 +50,15 @@ def contexts(parts: Parts) -> Iterator[Feature]:
 
 
 def accounts(parts: Parts) -> Iterator[Feature]:
-    memory = parts.revocations
+    revocations = parts.revocations
     yield Feature(
-        background_loops={"revocations": partial(memory.run, parts.peers, parts.link.leader)},
-        followers=[memory.view_changed],
+        background_loops={"revocations": partial(revocations.run, parts.peers, parts.link.leader)},
+        followers=[revocations.view_changed],
         host_handlers=[RevocationsApi(parts.voter)],
     )
-    if (own := parts.voter_parts) is None:
+    if (voter_parts := parts.voter_parts) is None:
         return
-    voter = own.context
+    voter = voter_parts.context
 
     async def prune() -> None:
         await voter.leading().writer.commit(plan_prune)
@@ -66,19 +66,19 @@ def accounts(parts: Parts) -> Iterator[Feature]:
             lambda draft: plan_revoke_old_secrets(draft, revocation_key(draft.store, voter.identity))
         )
 
-    enforcement = Enforcement(voter, memory)
+    enforcement = Enforcement(voter, revocations)
     yield Feature(
         background_loops={"open streams": enforcement.run},
         leader_loops=lambda _: [Loop("old accounts", 600, prune)],
         control_handlers=[ControlAccounts()],
         interceptors=[enforcement.around],
-        exchanges={"account": with_audit(AccountExchange(voter, memory), own.audit)},
+        exchanges={"account": with_audit(AccountExchange(voter, revocations), voter_parts.audit)},
     )
 
 
 def oidc(parts: Parts) -> Iterator[Feature]:
-    if (own := parts.voter_parts) is not None:
-        voter = own.context
+    if (voter_parts := parts.voter_parts) is not None:
+        voter = voter_parts.context
         web = parts.machine.web()
-        exchange = OidcExchange(voter, web, parts.revocations, own.audit)
+        exchange = OidcExchange(voter, web, parts.revocations, voter_parts.audit)
         yield Feature(control_handlers=[ControlOidc(web)], exchanges={"oidc": exchange})

@@ -19,7 +19,7 @@ from raft.schema import Owner, owner_of
 from raft.store import Change, Store
 from spec.webhooks import AUDIT
 
-_HOLDERS = (objects.Node, objects.Service, objects.Task, objects.Network)  # of leases
+_LEASE_HOLDER_KINDS = (objects.Node, objects.Service, objects.Task, objects.Network)
 
 
 def check_writes(store: Store, access: Access, changes: Iterable[Change]) -> None:
@@ -43,7 +43,8 @@ def check_action(access: Access, subjects: Iterable[Any]) -> None:
 def _check_rights(store: Store, access: Access, changes: Iterable[Change]) -> None:
     view = planning_view(store, access)
     for change in changes:
-        if images.needs_admin(change) and not access.rights.is_admin:  # of the cluster: a helper runs as root
+        # This needs an admin of the whole cluster, because a helper program runs as root.
+        if images.needs_admin(change) and not access.rights.is_admin:
             raise access.rights.refusal(Verb.ADMIN)
         if isinstance(change.before, objects.Lease):
             _check_holder(store, view, change.before.holder_id)
@@ -54,22 +55,24 @@ def _check_rights(store: Store, access: Access, changes: Iterable[Change]) -> No
 
 def _check(access: Access, stored: Any, verb: Verb) -> None:
     rights = access.rights
-    of_cluster = isinstance(stored, objects.Tenant) or (isinstance(stored, Webhook) and not stored.confined)
-    if of_cluster or owner_of(stored) is not Owner.TENANT:
+    is_cluster_wide = isinstance(stored, objects.Tenant) or (isinstance(stored, Webhook) and not stored.confined)
+    if is_cluster_wide or owner_of(stored) is not Owner.TENANT:
         if not rights.is_admin:
             raise rights.refusal(Verb.ADMIN)
         return
     tenant = access.tenant_of(stored)
     app = app_of(stored)
     if not access.reaches(tenant):
-        raise _another_tenants()
+        raise _other_tenant_refusal()
     if not rights.has(verb, tenant, app):
         raise rights.refusal(verb, tenant, app)
 
 
 def _verb_for(store: Store, access: Access, change: Change) -> Verb:
-    """Returns the verb that a change needs. Deleting backups, or data that would not expire anyway, needs MANAGE;
-    exporting the audit log, ADMIN."""
+    """Returns the verb that a change needs.
+
+    Deleting backups, or data that would not expire anyway, needs MANAGE. Exporting the audit log needs ADMIN.
+    """
     before = change.before
     after = change.after
     if isinstance(before, objects.Volume) and not before.removing and getattr(after, "removing", True):
@@ -83,9 +86,9 @@ def _verb_for(store: Store, access: Access, change: Change) -> Verb:
 
 
 def _check_holder(store: Store, view: Store, holder_id: str) -> None:
-    if any(holder_id in store.table(kind) and holder_id not in view.table(kind) for kind in _HOLDERS):
-        raise _another_tenants()
+    if any(holder_id in store.table(kind) and holder_id not in view.table(kind) for kind in _LEASE_HOLDER_KINDS):
+        raise _other_tenant_refusal()
 
 
-def _another_tenants() -> Refused:
+def _other_tenant_refusal() -> Refused:
     return Refused("this would change an object of another tenant; choose the tenant with --tenant", Kind.DENIED)

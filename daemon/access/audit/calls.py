@@ -26,14 +26,14 @@ from raft.store import OPERATIONS_MAX, Store
 from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT
 
-ADMIN_WAIT_S_MAX = 2.0
-WAIT_S_MAX = 10.0  # of other callers: long enough for an election
+ADMIN_WAIT_S_MAX = 2.0  # how long an admin's call waits for its record to be stored
+WAIT_S_MAX = 10.0  # the same for other callers: long enough for an election
 REFUSAL_WAIT_S_MAX = 1.0
-OPERATION_BYTES_MAX = 192  # overhead, in addition to its object
+OPERATION_BYTES_MAX = 192  # overhead of one operation in a transaction, in addition to its object
 RECORD_BYTES_MAX = 16 << 10
 
 _RIGHTS_CODES = (MISSING_RIGHT, REVOKED, EXPIRED)
-_UNRECORDED = ("GetContext",)  # precedes the call of every command, which is refused for the same reason
+_UNRECORDED = ("GetContext",)  # every command calls this first; its real call is then refused for the same reason
 NOT_STORED = "the audit log cannot be written"
 
 
@@ -63,11 +63,11 @@ class _CallAudit:
         self._recorder = recorder
         self._call = call
         self._receive: Receive | None = request if call.method.descriptor.client_streaming else None
-        self._described: AuditRecord | None = None
+        self._description: AuditRecord | None = None
         self._request = None if self._receive is not None else request
         self._acted = False
-        self._in_changes: list[str] = []  # ids of records that were planned, and may have been committed
-        self._too_large: AuditRecord | None = None  # a record that did not fit into its transaction
+        self._planned_record_ids: list[str] = []  # ids of records that were planned, and may have been committed
+        self._oversized_record: AuditRecord | None = None  # a record that did not fit into its transaction
         request_id = getattr(self._request, "request_id", "")
         leading = call.leadership.current
         self._is_repeat = leading is not None and leading.writer.has_committed(request_id)
@@ -91,9 +91,9 @@ class _CallAudit:
         describe_changes(record, changes, call.method.rule.scope)
         size_bytes = builder.size_bytes + len(builder) * OPERATION_BYTES_MAX + RECORD_BYTES_MAX
         if len(builder) + 2 > OPERATIONS_MAX or size_bytes > call.member.settings.transaction_bytes_max:
-            self._too_large = record  # the writer may add an operation too
+            self._oversized_record = record  # the writer may add an operation too
             return builder
-        self._in_changes.append(record.meta.id)
+        self._planned_record_ids.append(record.meta.id)
         return builder.create(record)
 
     async def record_action(self, call: Call, subjects: Sequence[Any]) -> None:
@@ -111,19 +111,19 @@ class _CallAudit:
 
     async def ended(self) -> None:
         """Records a successful call. A method that may change something leaves a record even if it wrote nothing."""
-        done = self._acted or self._in_changes or self._is_repeat or is_dry_run(self._request)
-        if self._too_large is not None or (self._call.method.rule.mutates and not done):
-            record = self._too_large or self._record()
-            self._too_large = None
+        needs_no_record = self._acted or self._planned_record_ids or self._is_repeat or is_dry_run(self._request)
+        if self._oversized_record is not None or (self._call.method.rule.mutates and not needs_no_record):
+            record = self._oversized_record or self._record()
+            self._oversized_record = None
             await self._recorder.store(record, ADMIN_WAIT_S_MAX)
 
     async def record_refusal(self, refused: Refused) -> None:
         is_refusal = refused.kind is Kind.DENIED or refused.code in _RIGHTS_CODES
         if refused.kind is Kind.UNAVAILABLE and not is_refusal:
             if isinstance(refused, NotLeading) and not has_had_effect():
-                self._too_large = None
-            return  # it is tried again, here or by the caller
-        self._too_large = None
+                self._oversized_record = None
+            return  # the call is retried, by this host or by the caller
+        self._oversized_record = None
         if not is_refusal and not self._is_failure():
             return
         if self._request is None:
@@ -135,34 +135,34 @@ class _CallAudit:
         await self._recorder.store(record, REFUSAL_WAIT_S_MAX)
 
     def close(self) -> None:
-        if self._too_large is not None:  # whether it was committed is not known
-            self._recorder.add(self._too_large)
+        if self._oversized_record is not None:  # the transaction may or may not have been committed
+            self._recorder.add(self._oversized_record)
 
     def _is_failure(self) -> bool:
         """Returns whether the call failed before it did anything, and would otherwise have left a record."""
         rule = self._call.method.rule
         table = self._call.member.store.table(AuditRecord)
-        matters = (rule.mutates or rule.verb not in (Verb.VIEW, Verb.DEPLOY)) and not is_dry_run(self._request)
-        return matters and not self._acted and not any(change in table for change in self._in_changes)
+        is_audited = (rule.mutates or rule.verb not in (Verb.VIEW, Verb.DEPLOY)) and not is_dry_run(self._request)
+        return is_audited and not self._acted and not any(record_id in table for record_id in self._planned_record_ids)
 
     def _describe(self) -> AuditRecord:
-        self._described = AuditRecord(action=self._call.method.python_name.replace("_", "-"))
+        self._description = AuditRecord(action=self._call.method.python_name.replace("_", "-"))
         if self._request is not None:
-            describe_request(self._described, self._request)
-        return self._described
+            describe_request(self._description, self._request)
+        return self._description
 
     def _record(self) -> AuditRecord:
         call = self._call
-        described = self._described or self._describe()
+        description = self._description or self._describe()
         store = call.member.store
         caller = call.caller
-        asked = caller.tenant or call.named_tenant or described.details.get("app.tenant", "")
-        actor, tenant = record_owner(store, caller, call.method.rule, asked)
-        record = new_record(actor, described.action, caller.origin or call.node_name(call.identity.node_id), tenant)
-        record.MergeFrom(described)
+        requested_tenant = caller.tenant or call.named_tenant or description.details.get("app.tenant", "")
+        actor, tenant = record_owner(store, caller, call.method.rule, requested_tenant)
+        record = new_record(actor, description.action, caller.origin or call.node_name(call.identity.node_id), tenant)
+        record.MergeFrom(description)
         record.details.pop("app.tenant", None)
-        if asked not in ("", ALL_TENANTS, tenant) and call.method.rule.scope is not Scope.CLUSTER:
-            record.details[ASKED_TENANT] = safe_text(asked)
+        if requested_tenant not in ("", ALL_TENANTS, tenant) and call.method.rule.scope is not Scope.CLUSTER:
+            record.details[ASKED_TENANT] = safe_text(requested_tenant)
         if caller.region:
             record.details["region"] = safe_text(caller.region)
         record.app = (

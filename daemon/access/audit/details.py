@@ -23,17 +23,17 @@ from raft.store import Change, Store
 
 OBJECTS_MAX = 16
 DETAILS_MAX = 16
-VALUES_MAX = 8  # of a repeated field
+VALUES_MAX = 8  # values recorded per repeated field
 DEPTH_MAX = 4
 
 # The first of these that a request has is its target.
-_TARGETS = (
+_TARGET_FIELDS = (
     *("target", "task_id", "service", "volume", "image", "registry", "policy", "run", "run_id", "app", "app.name"),
     *("name", "node", "part.name", "schedule.meta.name", "provider.meta.name", "rule.meta.name", "tenant"),
 )
-_TEXTS = frozenset(
+_TEXT_FIELDS = frozenset(
     {
-        *_TARGETS,
+        *_TARGET_FIELDS,
         *("nodes", "node_id", "host", "kind", "path", "signal", "user", "working_dir", "reason", "value", "uses"),
         "domains",
         *("snapshot", "remove_snapshot", "restore", "clone", "move", "from_snapshot", "driver", "pool"),
@@ -42,7 +42,7 @@ _TEXTS = frozenset(
         *("provider", "issuer", "audience", "update", "group", "repository", "branch", "tag", "environment", "domains"),
     }
 )
-_LEFT_OUT = frozenset(  # recorded in another way, or noise
+_OMITTED_FIELDS = frozenset(  # recorded in another way, or noise
     {
         "command",
         "entrypoint",
@@ -58,12 +58,12 @@ _LEFT_OUT = frozenset(  # recorded in another way, or noise
         "files",
     }
 )
-_NAMED_BY_ZERO = frozenset({"replicas"})
-_DRY_RUNS = ("plan_only", "dry_run", "status_only")
+_RECORDED_IF_ZERO = frozenset({"replicas"})
+_DRY_RUN_FIELDS = ("plan_only", "dry_run", "status_only")
 
 
 def is_dry_run(request: Any) -> bool:
-    return any(getattr(request, name, False) is True for name in _DRY_RUNS)
+    return any(getattr(request, name, False) is True for name in _DRY_RUN_FIELDS)
 
 
 def describe_request(record: AuditRecord, request: Any) -> None:
@@ -73,7 +73,7 @@ def describe_request(record: AuditRecord, request: Any) -> None:
     details: dict[str, list[str]] = {}
     for name, value in islice(_fields(request, "", DEPTH_MAX), DETAILS_MAX * VALUES_MAX):
         details.setdefault(name, []).append(value)
-    target = next((name for name in _TARGETS if name in details), None)
+    target = next((name for name in _TARGET_FIELDS if name in details), None)
     if target is not None:
         record.target = safe_text(details.pop(target)[0])
     for name, values in islice(details.items(), DETAILS_MAX):
@@ -85,17 +85,19 @@ def describe_request(record: AuditRecord, request: Any) -> None:
 
 
 def describe_changes(record: AuditRecord, changes: Iterable[Change], scope: Scope) -> None:
-    """Adds the changed objects to the record. Omits leases and revisions and lists tasks last: they are side
-    effects."""
-    shown = (change for change in changes if change.table not in ("leases", TASK_REVISIONS))
-    named = sorted(shown, key=lambda entry: entry.table == "tasks")
-    describe_objects(record, [entry.after or entry.before for entry in named], scope)
-    for subject, change in zip(record.objects, named, strict=False):
+    """Adds the changed objects to the record.
+
+    Leases and revisions are omitted and tasks come last, because they are side effects.
+    """
+    relevant_changes = (change for change in changes if change.table not in ("leases", TASK_REVISIONS))
+    ordered_changes = sorted(relevant_changes, key=lambda entry: entry.table == "tasks")
+    describe_objects(record, [entry.after or entry.before for entry in ordered_changes], scope)
+    for subject, change in zip(record.objects, ordered_changes, strict=False):
         subject.change = format_change(change)
 
 
 def describe_objects(record: AuditRecord, subjects: Sequence[Any], scope: Scope) -> None:
-    """Adds objects to the record, which gets no tenant if they are of several. `scope` is the method's."""
+    """Adds objects to the record, and clears its tenant if they belong to several. `scope` is the method's scope."""
     if not subjects:
         return
     for subject in subjects[:OBJECTS_MAX]:
@@ -115,13 +117,13 @@ def describe_objects(record: AuditRecord, subjects: Sequence[Any], scope: Scope)
 
 def app_named(store: Store, tenant: str, target: str) -> str:
     """Returns the app that a call without objects was about, if its target identifies one."""
-    first, slash, _ = target.partition("/")
-    if store.table(objects.App).unique("name", (tenant, first)) is not None:
-        return first
-    found: list[Any] = list(filter(None, (store.get(kind, target) for kind in (objects.Task, objects.Service))))
-    if not found and target and not slash:
-        found = store.table(objects.Service).grouped(_name, target.partition(".")[0])
-    apps = {entry.app for entry in found if tenant_of(entry) == tenant}
+    prefix, slash, _ = target.partition("/")
+    if store.table(objects.App).unique("name", (tenant, prefix)) is not None:
+        return prefix
+    matches: list[Any] = list(filter(None, (store.get(kind, target) for kind in (objects.Task, objects.Service))))
+    if not matches and target and not slash:
+        matches = store.table(objects.Service).grouped(_name, target.partition(".")[0])
+    apps = {entry.app for entry in matches if tenant_of(entry) == tenant}
     return apps.pop() if len(apps) == 1 else ""
 
 
@@ -130,12 +132,12 @@ def _name(service: objects.Service) -> tuple[str]:
 
 
 def _fields(message: Any, prefix: str, depth: int) -> Iterator[tuple[str, str]]:
-    given = dict(message.ListFields())
-    given.update(
-        {field: 0 for field in message.DESCRIPTOR.fields if field.name in _NAMED_BY_ZERO and field not in given}
+    set_fields = dict(message.ListFields())
+    set_fields.update(
+        {field: 0 for field in message.DESCRIPTOR.fields if field.name in _RECORDED_IF_ZERO and field not in set_fields}
     )
-    for field, content in given.items():
-        if field.name in _LEFT_OUT and field.type != FieldDescriptor.TYPE_BOOL:
+    for field, content in set_fields.items():
+        if field.name in _OMITTED_FIELDS and field.type != FieldDescriptor.TYPE_BOOL:
             continue
         name = prefix + field.name
         if is_map(field):
@@ -150,9 +152,9 @@ def _fields(message: Any, prefix: str, depth: int) -> Iterator[tuple[str, str]]:
 
 def _scalar(field: Any, value: Any) -> str | None:
     if field.enum_type is not None:
-        known = field.enum_type.values_by_number.get(value)
+        enum_value = field.enum_type.values_by_number.get(value)
         prefix = field.enum_type.values[0].name.rpartition("_")[0] + "_"
-        return str(value) if known is None else known.name.removeprefix(prefix).lower()
+        return str(value) if enum_value is None else enum_value.name.removeprefix(prefix).lower()
     if isinstance(value, str):
-        return value if field.name in _TEXTS else None
+        return value if field.name in _TEXT_FIELDS else None
     return None if isinstance(value, bytes) else str(value).lower()

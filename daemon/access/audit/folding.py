@@ -1,4 +1,4 @@
-"""Folds a flood of records into a few with a count. Pure."""
+"""Folds a flood of audit records into a few summary records, each with a count. Pure."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from copy import deepcopy
 from proto.audit_pb2 import AuditRecord
 
 WINDOW_S = 60.0
-REPEATS_MAX = 5  # of the same call in a window, stored one by one
-REFUSALS_MAX = 30  # of one actor in a window, and as many failures
+REPEATS_MAX = 5  # identical calls per window that are stored individually
+REFUSALS_MAX = 30  # refusals per actor and window that are stored individually; the same limit applies to failures
 VARIOUS = "various"  # the action in a summary of the refusals beyond that
 
 

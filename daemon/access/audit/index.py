@@ -17,7 +17,7 @@ from raft.store import ChangeBatch, Store
 
 TABLE = "audit"
 READ_MAX = 500  # records that are examined for one page
-PAGE_RECORDS = 50  # a page has more only to end with a whole transaction
+PAGE_RECORDS = 50  # exceeded only so that a page does not end in the middle of a transaction
 
 
 class Entry(NamedTuple):
@@ -59,7 +59,7 @@ class AuditIndex:
     def has_more(self, revision: int) -> bool:
         return bool(self.entries) and self.entries[-1].revision > revision
 
-    def page(self, after_revision: int, wanted: Callable[[AuditRecord], bool]) -> AuditPage:
+    def page(self, after_revision: int, predicate: Callable[[AuditRecord], bool]) -> AuditPage:
         """Returns the next records. The work is bounded, so a page may be empty although more follow."""
         page = AuditPage(revision=after_revision)
         first = bisect_right(self.entries, after_revision, key=attrgetter("revision"))
@@ -69,16 +69,16 @@ class AuditIndex:
                 break
             page.revision = entry.revision
             record = self.store.get(AuditRecord, entry.id)
-            if record is not None and wanted(record):
+            if record is not None and predicate(record):
                 page.records.append(record)
         return page
 
     def _follow(self, batch: ChangeBatch) -> None:
         if batch.resync:
-            held = self.store.table(AuditRecord).held()
+            records = self.store.table(AuditRecord).held()
             self.entries = []
             self.size_bytes = 0
-            self._append(AuditRecord.FromString(entry) if isinstance(entry, bytes) else entry for entry in held)
+            self._append(AuditRecord.FromString(entry) if isinstance(entry, bytes) else entry for entry in records)
             self._revision = self.store.revision
         elif batch.revision > self._revision:
             changes = [change for change in batch.changes if change.table == TABLE]
@@ -90,9 +90,9 @@ class AuditIndex:
         self._followed.set()
 
     def _append(self, records: Iterable[AuditRecord]) -> None:
-        if new := sorted(map(_entry, records)):
-            self.entries += new
-            self.size_bytes += sum(entry.size_bytes for entry in new)
+        if new_entries := sorted(map(_entry, records)):
+            self.entries += new_entries
+            self.size_bytes += sum(entry.size_bytes for entry in new_entries)
             self.added.set()
 
 

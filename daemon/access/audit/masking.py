@@ -19,7 +19,7 @@ _WORD = r"""(?:'[^'\n]{0,128}'|"(?![^"]*\$\()[^"\n`]{0,128}"|(?!\S*\$\()[^\s;|&'
 _OPTION = rf"(?<![\w-])--?[\w-]{{0,32}}{_NAME}"
 _SECRETS = tuple(
     re.compile(pattern)
-    for pattern in (  # each keeps its first group
+    for pattern in (  # the first group of each pattern is kept, and the rest of the match is masked
         rf"(?i)(\b(?:bearer|authorization:\s*(?:basic|token))\s+){_WORD}",
         rf"""(?i)((?!authorization:){_NAME}[\w-]{{0,32}}["']?(?:=|:\s*)){_WORD}""",
         rf"(?i)({_OPTION}\s+){_WORD}",
@@ -50,27 +50,27 @@ def safe_text(text: str, bytes_max: int = TEXT_BYTES_MAX) -> str:
 
 def safe_command(command: Sequence[str]) -> list[str]:
     program = command[0].rpartition("/")[2] if command else ""
-    kept: list[str] = []
-    room_bytes = COMMAND_BYTES_MAX
-    before = ""
+    masked: list[str] = []
+    remaining_bytes = COMMAND_BYTES_MAX
+    previous = ""
     for argument in command:
-        if room_bytes <= 0 or len(kept) >= ARGUMENTS_MAX:
-            return [*kept, CUT]
-        if _SECRET_OPTION.fullmatch(before) or before == _PASSWORD_OPTIONS.get(program):
-            kept.append(MASK)
-        elif before in ("-u", "--user") and ":" in argument:
-            kept.append(f"{safe_text(argument.partition(':')[0])}:{MASK}")
+        if remaining_bytes <= 0 or len(masked) >= ARGUMENTS_MAX:
+            return [*masked, CUT]
+        if _SECRET_OPTION.fullmatch(previous) or previous == _PASSWORD_OPTIONS.get(program):
+            masked.append(MASK)
+        elif previous in ("-u", "--user") and ":" in argument:
+            masked.append(f"{safe_text(argument.partition(':')[0])}:{MASK}")
         elif program.startswith(("mysql", "mariadb")) and argument.startswith("-p") and argument != "-p":
-            kept.append(f"-p{MASK}")
-        elif (name := _SECRET_ASSIGNMENT.match(argument)) and not _is_script(before, argument):
-            kept.append(name[0] + MASK)
+            masked.append(f"-p{MASK}")
+        elif (name := _SECRET_ASSIGNMENT.match(argument)) and not _is_script(previous, argument):
+            masked.append(name[0] + MASK)
         else:
-            kept.append(safe_text(argument, room_bytes))
-        room_bytes -= max(len(kept[-1].encode()), len(argument) // 16)  # a masked argument was searched too
-        before = argument
-    return kept
+            masked.append(safe_text(argument, remaining_bytes))
+        remaining_bytes -= max(len(masked[-1].encode()), len(argument) // 16)  # a masked argument was searched too
+        previous = argument
+    return masked
 
 
-def _is_script(before: str, argument: str) -> bool:
+def _is_script(previous: str, argument: str) -> bool:
     """Returns whether the argument is a shell script, as after `sh -c` or `bash -lc`."""
-    return before.startswith("-") and before.endswith("c") and _SHELL_SYNTAX.search(argument) is not None
+    return previous.startswith("-") and previous.endswith("c") and _SHELL_SYNTAX.search(argument) is not None

@@ -36,7 +36,7 @@ WAITING_MAX = 2_000  # records
 BATCH_RECORDS_MAX = 50  # records in one transaction
 TRY_S_MAX = 5.0
 RETRY_S = 0.5
-FULL_DISK_BYTES_MAX = 256 << 10  # of the state's reserve; the rest is for changes such as `rm`
+FULL_DISK_BYTES_MAX = 256 << 10  # the records' share of the store's disk reserve; the rest is for changes like `rm`
 
 
 def is_recording(store: Store) -> bool:
@@ -57,9 +57,11 @@ class _PendingRecord:
     stored: trio.Event = field(default_factory=trio.Event)
     logged: bool = False
 
-    def log(self, why: str) -> None:
+    def log(self, reason: str) -> None:
         if not self.logged:
-            logger.warning("audit record %s is not stored (%s): %s", self.record.meta.id, why, record_line(self.record))
+            logger.warning(
+                "audit record %s is not stored (%s): %s", self.record.meta.id, reason, record_line(self.record)
+            )
         self.logged = True
 
 
@@ -73,8 +75,8 @@ class Recorder:
         self._folding = Folding()
         self._added = trio.Event()
         self._window_ends_s = float("inf")
-        self._problem = ""  # of the last try
-        self._full_disk_bytes = 0  # of the records that were stored since the disk became full
+        self._problem = ""  # why the last attempt to store records failed
+        self._full_disk_bytes = 0  # size of the records stored since the disk became full
 
     def note(
         self, actor: str, action: str, *, origin: str = "", target: str = "", tenant: str = "", refused: str = ""
@@ -92,17 +94,17 @@ class Recorder:
         self.add(record)
 
     def add(self, record: AuditRecord) -> None:
-        self._enter(record)
+        self._queue_or_fold(record)
 
     async def store(self, record: AuditRecord, wait_s_max: float) -> bool:
         """Returns whether the record was stored in time. A folded repeat waits for the records queued before it."""
-        waiting = self._enter(record)
-        if waiting is None:
+        pending = self._queue_or_fold(record)
+        if pending is None:
             return True
-        with trio.move_on_after(wait_s_max if waiting in self._waiting else 0):
-            await waiting.stored.wait()
+        with trio.move_on_after(wait_s_max if pending in self._waiting else 0):
+            await pending.stored.wait()
             return True
-        waiting.log(self._problem or "the leader is slow")
+        pending.log(self._problem or "the leader is slow")
         return False
 
     async def commit(self, records: Sequence[AuditRecord]) -> None:
@@ -137,8 +139,8 @@ class Recorder:
                     await trio.sleep(RETRY_S)
         except trio.Cancelled:
             self._end_window()
-            for waiting in self._waiting:
-                waiting.log("the daemon stops")
+            for pending in self._waiting:
+                pending.log("the daemon stops")
             raise
 
     def _is_disk_full(self) -> bool:
@@ -148,7 +150,7 @@ class Recorder:
             return False
         return is_full(disk)
 
-    def _enter(self, record: AuditRecord) -> _PendingRecord | None:
+    def _queue_or_fold(self, record: AuditRecord) -> _PendingRecord | None:
         """Queues or folds the record. Returns the entry to wait for, if any."""
         if not is_recording(self._voter.store):
             return None
@@ -159,12 +161,12 @@ class Recorder:
         return self._queue(record)
 
     def _queue(self, record: AuditRecord) -> _PendingRecord:
-        waiting = _PendingRecord(record)
+        pending = _PendingRecord(record)
         if len(self._waiting) < WAITING_MAX:
-            self._waiting.append(waiting)
+            self._waiting.append(pending)
         else:
-            waiting.log(f"{WAITING_MAX} others are waiting")
-        return waiting
+            pending.log(f"{WAITING_MAX} others are waiting")
+        return pending
 
     def _end_window(self) -> None:
         for summary in self._folding.summaries():
@@ -177,8 +179,8 @@ class Recorder:
             await self._send(records)
         except Refused as refused:
             self._problem = refused.message
-            for waiting in self._waiting:
-                waiting.log(refused.message)
+            for pending in self._waiting:
+                pending.log(refused.message)
             return False
         self._problem = ""
         for _ in records:

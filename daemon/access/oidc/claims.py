@@ -19,8 +19,11 @@ GROUPS_SHOWN_MAX = 10
 
 @dataclass(frozen=True)
 class Platform:
-    """Describes a CI system. Only someone with write access can start a job by one of `triggers`. Jobs for pull
-    requests also carry the repository's name and that of a branch, but may run the code of a fork."""
+    """Describes a CI system.
+
+    `triggers` lists the events with which only someone with write access can start a job. Jobs for pull requests also
+    carry the repository's name and a branch name, but may run the code of a fork.
+    """
 
     issuer: str
     repository_claim: str
@@ -59,12 +62,12 @@ def check_claims(provider: OidcProvider, claims: Claims, now_unix_s: float) -> N
         raise _denied(f"was issued to the client {quote_untrusted(claims['azp'])}, not to {provider.audience!r}")
     if not isinstance(subject, str) or not 0 < len(subject) <= SUBJECT_CHARACTERS_MAX or not subject.isprintable():
         raise _denied("has no usable subject")
-    expires = _time(claims, "exp", None)
-    begins = max(_time(claims, "nbf", 0), _time(claims, "iat", 0))
-    if now_unix_s >= expires + CLOCK_SKEW_S_MAX:
-        raise _denied(f"expired {now_unix_s - expires:.0f} s ago by the leader's clock")
-    if now_unix_s < begins - CLOCK_SKEW_S_MAX:
-        raise _denied(f"is valid only in {begins - now_unix_s:.0f} s; check the leader's clock")
+    expires_s = _time(claims, "exp", None)
+    not_before_s = max(_time(claims, "nbf", 0), _time(claims, "iat", 0))
+    if now_unix_s >= expires_s + CLOCK_SKEW_S_MAX:
+        raise _denied(f"expired {now_unix_s - expires_s:.0f} s ago by the leader's clock")
+    if now_unix_s < not_before_s - CLOCK_SKEW_S_MAX:
+        raise _denied(f"is valid only in {not_before_s - now_unix_s:.0f} s; check the leader's clock")
 
 
 def values_of(claims: Claims, name: str) -> list[str]:
@@ -79,23 +82,23 @@ def values_of(claims: Claims, name: str) -> list[str]:
 
 def matches(pattern: str, text: str) -> bool:
     """Matches a glob, in linear time per part: `*` stands for any characters but `/`, and `**` for any at all."""
-    reached = {0}
+    positions = {0}
     for part in re.split(r"(\*+)", pattern):
         if part.startswith("*"):
             for index in range(len(text)):
-                if index in reached and (part != "*" or text[index] != "/"):
-                    reached.add(index + 1)
+                if index in positions and (part != "*" or text[index] != "/"):
+                    positions.add(index + 1)
         else:
-            reached = {index + len(part) for index in reached if text.startswith(part, index)}
-    return len(text) in reached
+            positions = {index + len(part) for index in positions if text.startswith(part, index)}
+    return len(text) in positions
 
 
 def matching_rules(provider: OidcProvider, rules: Iterable[OidcRule], claims: Claims) -> list[OidcRule]:
     platform = PLATFORMS.get(provider.kind)
-    met = [rule for rule in rules if _meets(provider, rule, claims)]
+    matched_rules = [rule for rule in rules if _meets(provider, rule, claims)]
     if platform is None or _text(claims, platform.trigger_claim) in platform.triggers:
-        return met
-    return [rule for rule in met if platform.trigger_claim in rule.claims]
+        return matched_rules
+    return [rule for rule in matched_rules if platform.trigger_claim in rule.claims]
 
 
 def mismatch(provider: OidcProvider, rules: Iterable[OidcRule], claims: Claims) -> str:
@@ -117,8 +120,8 @@ def mismatch(provider: OidcProvider, rules: Iterable[OidcRule], claims: Claims) 
             "an admin adds one with `fairway auth rule create`"
         )
     groups = values_of(claims, provider.groups_claim)
-    by_address = "email" in claims and any("email" in rule.claims for rule in rules)
-    if by_address and values_of(claims, "email_verified") != ["true"]:
+    has_email_rule = "email" in claims and any("email" in rule.claims for rule in rules)
+    if has_email_rule and values_of(claims, "email_verified") != ["true"]:
         summary = "it does not say that your e-mail address is verified, so only rules for groups count"
     elif groups:
         more = f" and {len(groups) - GROUPS_SHOWN_MAX} more" if len(groups) > GROUPS_SHOWN_MAX else ""

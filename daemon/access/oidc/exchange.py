@@ -43,23 +43,24 @@ class _Attempt:
     target: str = ""  # for the audit log
 
     def keep(self, account_id: str, tokens: Mapping[str, Any]) -> None:
+        """Seals the provider's refresh token, if any, into the reply, as a session for the client to store."""
         if isinstance(token := tokens.get("refresh_token"), str) and token:
             sealed = seal(self.session_key, token.encode(errors="replace"), f"fairway/session/{account_id}")
             self.reply.session.CopyFrom(OidcSession(account_id=account_id, sealed_refresh_token=sealed))
 
     def refresh_token(self, session: OidcSession) -> str:
         try:
-            opened = unseal(self.session_key, session.sealed_refresh_token, f"fairway/session/{session.account_id}")
+            plaintext = unseal(self.session_key, session.sealed_refresh_token, f"fairway/session/{session.account_id}")
         except SealBroken:
             raise Refused("the stored session is not valid", Kind.DENIED) from None
-        return opened.decode()
+        return plaintext.decode()
 
 
 class OidcExchange:
-    def __init__(self, voter: VoterContext, web: Web, memory: RevocationCache, audit: Recorder) -> None:
+    def __init__(self, voter: VoterContext, web: Web, revocations: RevocationCache, audit: Recorder) -> None:
         self._voter = voter
         self._web = web
-        self._revocations = memory
+        self._revocations = revocations
         self._audit = audit
         self._issuers: dict[str, Issuer] = {}  # by provider id
 
@@ -75,11 +76,11 @@ class OidcExchange:
             step = envelopes.open(OidcStep, request.oidc.envelope)
         except ValueError:
             raise _stale_link() from None
-        answer = ExchangeReply()
+        response = ExchangeReply()
         reply = attempt.reply
         try:
             if (account := await self._run_step(attempt, step)) is not None:
-                answer.credential.CopyFrom(credential(voter.store, voter.identity, account, key, clock.unix_ms()))
+                response.credential.CopyFrom(credential(voter.store, voter.identity, account, key, clock.unix_ms()))
         except Refused as refused:
             reply.outcome = (
                 OidcReply.OUTCOME_UNAVAILABLE if refused.kind is Kind.UNAVAILABLE else OidcReply.OUTCOME_REFUSED
@@ -89,12 +90,12 @@ class OidcExchange:
         if action and reply.outcome in (OidcReply.OUTCOME_DONE, OidcReply.OUTCOME_REFUSED):
             target = f"{provider.meta.name} {attempt.target}".strip()
             self._audit.note(attempt.actor, action, origin=address, target=target, refused=reply.problem)
-        answer.oidc_envelope = envelopes.seal(reply)
-        return answer
+        response.oidc_envelope = envelopes.seal(reply)
+        return response
 
     def _issuer(self, provider: OidcProvider) -> Issuer:
-        current = self._voter.store.table(OidcProvider)
-        self._issuers = {key: issuer for key, issuer in self._issuers.items() if current.get(key) == issuer.provider}
+        providers = self._voter.store.table(OidcProvider)
+        self._issuers = {key: issuer for key, issuer in self._issuers.items() if providers.get(key) == issuer.provider}
         if provider.meta.id not in self._issuers:
             secret = unseal_field(self._voter.identity, provider, "sealed_client_secret").decode()
             self._issuers[provider.meta.id] = Issuer(provider, secret, self._web)

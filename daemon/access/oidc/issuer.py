@@ -21,11 +21,11 @@ from proto.oidc_pb2 import OidcProvider, OidcReply
 from proto.process import clock
 from proto.rules.addresses import is_loopback
 
-FRESH_S = 600.0  # then a key that the provider has withdrawn is no longer accepted
+FRESH_S = 600.0  # keys are fetched again after this time, so that a withdrawn key is no longer accepted
 STALE_S_MAX = 24 * 3600.0  # how long cached keys are used while the provider is down
-REFETCH_S_MIN = 10.0  # after a failure, and between two tokens with unknown keys
+REFETCH_S_MIN = 10.0  # minimum time between fetches that follow a failure or a token with an unknown key
 REQUESTS_AT_ONCE_MAX = 16
-SCOPES = ("profile", "email", "groups", "offline_access")  # asked for where the provider has them
+SCOPES = ("profile", "email", "groups", "offline_access")  # requested if the provider supports them
 
 
 class OAuthError(Refused):
@@ -46,11 +46,11 @@ class Issuer:
         self.provider = provider
         self._client_secret = client_secret
         self._web = web
-        self._known: _Discovered | None = None
+        self._cache: _Discovered | None = None
         self._fetching = trio.Lock()
         self._failure: Refused | None = None
         self._failed_s = self._missed_s = -math.inf
-        self._requests = 0
+        self._requests_in_flight = 0
 
     async def check(self) -> None:
         """Checks that the provider has the endpoints that its kind needs."""
@@ -72,19 +72,21 @@ class Issuer:
         return claims
 
     async def begin_login(self, code_challenge: str) -> OidcReply.Device:
-        offered = await self._offered("scopes_supported") or [scope for scope in SCOPES if scope != "groups"]
-        scopes = self.provider.scopes or [scope for scope in SCOPES if scope in offered]
+        supported_scopes = await self._supported_values("scopes_supported") or [
+            scope for scope in SCOPES if scope != "groups"
+        ]
+        scopes = self.provider.scopes or [scope for scope in SCOPES if scope in supported_scopes]
         form = {"scope": " ".join(dict.fromkeys(["openid", *scopes]))}
         if await self._has_pkce():
             form |= {"code_challenge": code_challenge, "code_challenge_method": "S256"}
-        answer = await self._post("device_authorization_endpoint", form)
+        response = await self._post("device_authorization_endpoint", form)
         device = OidcReply.Device(
-            device_code=_text(answer, "device_code"),
-            user_code=_text(answer, "user_code"),
-            verification_uri=_text(answer, "verification_uri") or _text(answer, "verification_url"),
-            verification_uri_complete=_text(answer, "verification_uri_complete"),
-            expires_in_s=_seconds(answer, "expires_in", 600),
-            interval_s=_seconds(answer, "interval", 5),
+            device_code=_text(response, "device_code"),
+            user_code=_text(response, "user_code"),
+            verification_uri=_text(response, "verification_uri") or _text(response, "verification_url"),
+            verification_uri_complete=_text(response, "verification_uri_complete"),
+            expires_in_s=_seconds(response, "expires_in", 600),
+            interval_s=_seconds(response, "interval", 5),
         )
         if not (device.device_code and device.user_code and device.verification_uri):
             raise self._unusable("its answer lacks the device code, the user code or the address to visit")
@@ -103,33 +105,36 @@ class Issuer:
         if "revocation_endpoint" in (await self._discover()).configuration:
             await self._post("revocation_endpoint", {"token": refresh_token, "token_type_hint": "refresh_token"})
 
-    async def person(self, tokens: Mapping[str, Any], wanted: list[str]) -> Claims:
-        """Returns the claims of a token response. Queries userinfo only if the ID token lacks a `wanted` claim or is
-        missing, which a refresh allows."""
+    async def person(self, tokens: Mapping[str, Any], wanted_claims: list[str]) -> Claims:
+        """Returns the user's claims from a token response.
+
+        Queries the userinfo endpoint only if the ID token lacks one of `wanted_claims`, or is missing, which is allowed
+        after a refresh.
+        """
         claims = await self.verify(token) if (token := _text(tokens, "id_token")) else {}
-        if claims and all(values_of(claims, name) for name in wanted):
+        if claims and all(values_of(claims, name) for name in wanted_claims):
             return claims
-        more = await self._userinfo(_text(tokens, "access_token"))
-        if not claims and not _text(more, "sub"):
+        userinfo = await self._userinfo(_text(tokens, "access_token"))
+        if not claims and not _text(userinfo, "sub"):
             raise self._unusable("it sent no ID token, and its userinfo endpoint does not say who logged in")
-        if claims and more and more.get("sub") != claims["sub"]:
+        if claims and userinfo and userinfo.get("sub") != claims["sub"]:
             raise self._unusable("its userinfo endpoint describes somebody other than the ID token")
-        if "email" in claims and claims["email"] != more.get("email"):
-            more = {name: value for name, value in more.items() if name != "email_verified"}
-        return {**more, **claims}
+        if "email" in claims and claims["email"] != userinfo.get("email"):
+            userinfo = {name: value for name, value in userinfo.items() if name != "email_verified"}
+        return {**userinfo, **claims}
 
     async def _userinfo(self, access_token: str) -> Mapping[str, Any]:
         usable = access_token and access_token.isascii() and access_token.isprintable()
         if not usable or "userinfo_endpoint" not in (await self._discover()).configuration:
             return {}
         url = await self._endpoint("userinfo_endpoint")
-        status, answer = await self._send(url, authorization=f"Bearer {access_token}")
-        return answer if status == 200 else {}
+        status, response = await self._send(url, authorization=f"Bearer {access_token}")
+        return response if status == 200 else {}
 
     async def _has_pkce(self) -> bool:
-        return "S256" in await self._offered("code_challenge_methods_supported")
+        return "S256" in await self._supported_values("code_challenge_methods_supported")
 
-    async def _offered(self, name: str) -> list[str]:
+    async def _supported_values(self, name: str) -> list[str]:
         return values_of((await self._discover()).configuration, name)
 
     async def _post(self, endpoint: str, form: Mapping[str, str]) -> Mapping[str, Any]:
@@ -137,21 +142,21 @@ class Issuer:
         client = self.provider.audience
         secret = self._client_secret
         form = {**form, "client_id": client}
-        ways = [(form, "")]
-        if secret:  # providers list both ways, and then take only the one that the client was registered with
+        auth_methods = [(form, "")]
+        if secret:  # providers list both methods, but accept only the one that the client was registered with
             basic = base64.b64encode(f"{quote_plus(client)}:{quote_plus(secret)}".encode()).decode()
-            ways = [(form, f"Basic {basic}"), ({**form, "client_secret": secret}, "")]
-            offered = await self._offered("token_endpoint_auth_methods_supported")
-            if "client_secret_post" in offered and "client_secret_basic" not in offered:
-                del ways[0]
-            elif "client_secret_post" in offered and endpoint == "device_authorization_endpoint":
-                ways.reverse()  # Dex ignores Basic here, and refuses only after the person has logged in
-        for fields, authorization in ways:
-            status, answer = await self._send(url, fields, authorization)
-            if status != 401 and answer.get("error") not in ("invalid_client", "unauthorized_client"):
+            auth_methods = [(form, f"Basic {basic}"), ({**form, "client_secret": secret}, "")]
+            supported_methods = await self._supported_values("token_endpoint_auth_methods_supported")
+            if "client_secret_post" in supported_methods and "client_secret_basic" not in supported_methods:
+                del auth_methods[0]
+            elif "client_secret_post" in supported_methods and endpoint == "device_authorization_endpoint":
+                auth_methods.reverse()  # Dex ignores Basic here, and refuses only after the person has logged in
+        for fields, authorization in auth_methods:
+            status, response = await self._send(url, fields, authorization)
+            if status != 401 and response.get("error") not in ("invalid_client", "unauthorized_client"):
                 break
-        if error := _text(answer, "error"):
-            problem = f"{error}: {answer['error_description']}" if _text(answer, "error_description") else error
+        if error := _text(response, "error"):
+            problem = f"{error}: {response['error_description']}" if _text(response, "error_description") else error
             for name in ("device_code", "refresh_token", "token"):
                 problem = problem.replace(form[name], "...") if form.get(name) else problem
             problem = problem.replace(secret, "...") if secret else problem
@@ -160,7 +165,7 @@ class Issuer:
             )
         if not 200 <= status < 300:
             raise self._unusable(f"its {endpoint} answers with status {status}")
-        return answer
+        return response
 
     async def _endpoint(self, name: str) -> str:
         return self._url_in((await self._discover()).configuration, name)
@@ -176,27 +181,30 @@ class Issuer:
         return url
 
     async def _discover(self, key_missed: bool = False) -> _Discovered:
-        """Returns the provider's configuration and keys. One caller fetches; those that can use the cache do not
-        wait."""
-        if not key_missed and (known := self._cached_within(STALE_S_MAX if self._fetching.locked() else FRESH_S)):
-            return known
+        """Returns the provider's configuration and keys.
+
+        Only one caller fetches them at a time, and callers that can use the cache do not wait for it.
+        """
+        if not key_missed and (cached := self._cached_within(STALE_S_MAX if self._fetching.locked() else FRESH_S)):
+            return cached
         async with self._fetching:
             now_s = trio.current_time()
             due = now_s - self._missed_s >= REFETCH_S_MIN if key_missed else self._cached_within(FRESH_S) is None
             if due and now_s - self._failed_s >= REFETCH_S_MIN:
                 self._missed_s = now_s if key_missed else self._missed_s
                 try:
-                    self._known = await self._fetch()
+                    self._cache = await self._fetch()
                     self._failure = None
                 except Refused as refused:
-                    self._failure, self._failed_s = refused, trio.current_time()
-        if known := self._cached_within(STALE_S_MAX):
-            return known
+                    self._failure = refused
+                    self._failed_s = trio.current_time()
+        if cached := self._cached_within(STALE_S_MAX):
+            return cached
         assert self._failure is not None
         raise Refused(self._failure.message, self._failure.kind)
 
     def _cached_within(self, age_s: float) -> _Discovered | None:
-        return self._known if self._known and trio.current_time() - self._known.at_s < age_s else None
+        return self._cache if self._cache and trio.current_time() - self._cache.at_s < age_s else None
 
     async def _fetch(self) -> _Discovered:
         configuration = await self._get(f"{self.provider.issuer}/.well-known/openid-configuration")
@@ -211,34 +219,34 @@ class Issuer:
         return _Discovered(configuration, keys, trio.current_time())
 
     async def _get(self, url: str) -> Mapping[str, Any]:
-        status, answer = await self._send(url)
-        if status != 200 or not answer:
+        status, response = await self._send(url)
+        if status != 200 or not response:
             raise self._unusable(f"{quote_untrusted(url)} answers with status {status} instead of a JSON document")
-        return answer
+        return response
 
     async def _send(
         self, url: str, form: Mapping[str, str] | None = None, authorization: str = ""
     ) -> tuple[int, Mapping[str, Any]]:
         """Returns the status and the JSON body, which is empty if it is not a JSON object."""
         issuer = self.provider.issuer
-        if self._requests >= REQUESTS_AT_ONCE_MAX:
+        if self._requests_in_flight >= REQUESTS_AT_ONCE_MAX:
             raise Refused(f"{REQUESTS_AT_ONCE_MAX} requests are waiting for {issuer}; try again", Kind.UNAVAILABLE)
-        self._requests += 1
+        self._requests_in_flight += 1
         try:
             status, body = await self._web.send(Request(url, self.provider.ca_pem, form, authorization))
         except OSError as error:
             raise Refused(f"the leader cannot reach {issuer}: {error}", Kind.UNAVAILABLE) from error
         finally:
-            self._requests -= 1
+            self._requests_in_flight -= 1
         try:
-            answer = json.loads(body)
+            response = json.loads(body)
         except (ValueError, RecursionError):
-            answer = None
-        answer = answer if isinstance(answer, dict) else {}
-        code = answer.get("error")
+            response = None
+        response = response if isinstance(response, dict) else {}
+        code = response.get("error")
         if status >= 500 or code == "temporarily_unavailable" or (status == 429 and code != "slow_down"):
             raise Refused(f"{issuer} answers with status {status}; try again", Kind.UNAVAILABLE)
-        return status, answer
+        return status, response
 
     def _unusable(self, problem: str) -> Refused:
         return Refused(f"{self.provider.issuer} cannot be used: {problem}", Kind.NOT_POSSIBLE)
@@ -249,12 +257,12 @@ async def _signatures() -> Any:
     return await trio.to_thread.run_sync(importlib.import_module, "daemon.access.oidc.signatures")
 
 
-def _text(answer: Mapping[str, Any], name: str) -> str:
-    value = answer.get(name)
+def _text(response: Mapping[str, Any], name: str) -> str:
+    value = response.get(name)
     return value.encode(errors="replace").decode() if isinstance(value, str) else ""
 
 
-def _seconds(answer: Mapping[str, Any], name: str, default: int) -> int:
+def _seconds(response: Mapping[str, Any], name: str, default: int) -> int:
     """Reads a number of seconds, which some providers send as a string."""
-    text = str(answer.get(name))
+    text = str(response.get(name))
     return min(int(text), 3600) or default if text.isdecimal() and len(text) < 10 else default

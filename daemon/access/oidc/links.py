@@ -13,12 +13,12 @@ from raft.store import Store
 
 
 def link_of(store: Store, identity: Identity, provider: OidcProvider) -> Ticket:
-    own = OidcLink(
+    oidc_link = OidcLink(
         provider=provider.meta.name,
         kind=provider.kind,
         audience=provider.audience if provider.kind in PLATFORMS else "",
         public_key=public_key_of(unseal_field(identity, provider, "sealed_session_key")),
     )
     link = cluster_ticket(store)
-    link.oidc.CopyFrom(own)
+    link.oidc.CopyFrom(oidc_link)
     return link

@@ -36,7 +36,7 @@ _SCOPE = re.compile(r"[!#-\[\]-~]+")  # RFC 6749, section 3.3
 
 
 def find_provider(store: Store, name: str) -> OidcProvider:
-    """Raises Refused (NOT_FOUND)."""
+    """Returns the provider with this name, or raises Refused (NOT_FOUND)."""
     provider = store.table(OidcProvider).unique("name", name)
     if provider is None:
         raise Refused(f"there is no provider {name[:64]!r}; `fairway auth provider ls` lists them", Kind.NOT_FOUND)
@@ -44,8 +44,8 @@ def find_provider(store: Store, name: str) -> OidcProvider:
 
 
 def rules_of(store: Store, provider: OidcProvider) -> list[OidcRule]:
-    own = (rule for rule in store.table(OidcRule) if rule.provider == provider.meta.name)
-    return sorted(own, key=lambda rule: rule.meta.name)
+    rules = (rule for rule in store.table(OidcRule) if rule.provider == provider.meta.name)
+    return sorted(rules, key=lambda rule: rule.meta.name)
 
 
 def url_problem(url: str) -> str:
@@ -95,13 +95,13 @@ def complete(provider: OidcProvider, cluster_id: str) -> None:
         provider.ca_pem = _certificates(provider.ca_pem)
 
 
-def updated(opened: OidcProvider, given: OidcProvider, fields: Sequence[str]) -> OidcProvider:
-    """Returns a copy of `opened` with `fields` taken from `given`. Raises Refused if one cannot be changed."""
-    if fixed := sorted(set(fields) - set(CHANGEABLE)):
-        raise Refused(f"a provider's {fixed[0][:64]} cannot be changed; create another provider")
-    after = deepcopy(opened)
-    FieldMask(paths=fields).MergeMessage(given, after, replace_repeated_field=True)
-    return after
+def updated(unsealed: OidcProvider, changes: OidcProvider, fields: Sequence[str]) -> OidcProvider:
+    """Returns a copy of `unsealed` with `fields` taken from `changes`. Raises Refused if one cannot be changed."""
+    if immutable_fields := sorted(set(fields) - set(CHANGEABLE)):
+        raise Refused(f"a provider's {immutable_fields[0][:64]} cannot be changed; create another provider")
+    result = deepcopy(unsealed)
+    FieldMask(paths=fields).MergeMessage(changes, result, replace_repeated_field=True)
+    return result
 
 
 def check_new_provider(store: Store, name: str) -> None:
@@ -119,11 +119,11 @@ def plan_remove_provider(draft: Draft, name: str) -> list[str]:
     draft.delete(provider)
     for rule in rules_of(draft.store, provider):
         draft.delete(rule)
-    ended = [account for account in draft.store.table(Account) if account.oidc.provider_id == provider.meta.id]
-    ended = [account for account in ended if not account.revoked_unix_ms]
-    for account in ended:
+    accounts = [account for account in draft.store.table(Account) if account.oidc.provider_id == provider.meta.id]
+    accounts = [account for account in accounts if not account.revoked_unix_ms]
+    for account in accounts:
         draft.delete(account)
-    return sorted(account.meta.name for account in ended)
+    return sorted(account.meta.name for account in accounts)
 
 
 def plan_create_rule(draft: Draft, rule: OidcRule) -> None:
@@ -210,7 +210,7 @@ def _pipeline_problem(rule: OidcRule) -> str:
 def _certificates(text: str) -> str:
     """Returns only the certificates of a PEM bundle, which may have comments, or a private key by mistake."""
     try:
-        found = x509.load_pem_x509_certificates(text.encode())
+        certificates = x509.load_pem_x509_certificates(text.encode())
     except ValueError:
         raise Refused("the CA is not a certificate in PEM") from None
-    return b"".join(map(certificate_pem, found)).decode()
+    return b"".join(map(certificate_pem, certificates)).decode()

@@ -28,15 +28,17 @@ _REGISTRY = _Registry(algorithms=ALGORITHMS, strict_check_header=False)
 
 
 def signing_keys(key_set: Any) -> list[jwk.Key]:
-    """Leaves out keys that are malformed, of an unknown type or not for signatures (RFC 7517, section 5)."""
-    listed = key_set.get("keys")
-    found = []
-    if isinstance(listed, list):
-        for entry in listed[:KEYS_MAX]:
+    """Returns the keys of a key set, except those that are malformed, of an unknown type or not for signatures (RFC
+    7517, section 5).
+    """
+    entries = key_set.get("keys")
+    keys = []
+    if isinstance(entries, list):
+        for entry in entries[:KEYS_MAX]:
             with contextlib.suppress(*_MALFORMED):
                 if entry["kty"] in ("RSA", "EC", "OKP") and entry.get("use", "sig") == "sig":
-                    found.append(jwk.import_key(entry, entry["kty"]))
-    return found
+                    keys.append(jwk.import_key(entry, entry["kty"]))
+    return keys
 
 
 def verified_claims(token: str, keys: Sequence[jwk.Key]) -> dict[str, Any] | None:
@@ -45,7 +47,8 @@ def verified_claims(token: str, keys: Sequence[jwk.Key]) -> dict[str, Any] | Non
         raise Refused(f"the token is larger than {TOKEN_BYTES_MAX >> 10} KiB", Kind.DENIED)
     try:
         signed = jws.extract_compact(token.encode(), registry=_REGISTRY)
-        algorithm, key_id = signed.headers()["alg"], signed.headers().get("kid")
+        algorithm = signed.headers()["alg"]
+        key_id = signed.headers().get("kid")
         claims = json.loads(signed.payload)
     except _MALFORMED:
         claims = None

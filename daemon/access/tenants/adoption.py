@@ -72,11 +72,11 @@ def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
     yield f"its networks, services, routes and secrets get a quota; see `fairway tenant show {name}`"
     yield "it gets its own copies of the images that it uses; registry logins are not copied"
     for field in TENANT.fields:
-        if new := [
+        if new_values := [
             value for value in dict.fromkeys(used.get(field.target, ())) if value not in getattr(tenant, field.target)
         ]:
-            getattr(tenant, field.target).extend(new)
-            yield f"it is granted what it uses: {' '.join(f'--{field.key} {value}' for value in new)}"
+            getattr(tenant, field.target).extend(new_values)
+            yield f"it is granted what it uses: {' '.join(f'--{field.key} {value}' for value in new_values)}"
     if (priority := max((spec.precedence.priority for spec in specs), default=0)) > 0 and not tenant.priority_max:
         tenant.priority_max = priority
         yield f"it is granted what it uses: --max-priority {priority}"
@@ -101,24 +101,24 @@ def permissions_to_keep(store: Store, tenant: objects.Tenant) -> list[Permission
         requests.update(
             dict.fromkeys((requester, access) for access in (*required_and_optional_access(spec.container), *implied))
         )
-    found = []
+    result = []
     for requester, access in requests:
         allowed_nodes = [node for node in nodes if not denied_on_node(node, [access], requester, permissions)]
         restricted = replace(requester, scope=TENANT_SCOPE) if tenant.isolated else replace(requester, strict=True)
         if any(denied_on_node(node, [access], restricted, permissions) for node in allowed_nodes):
-            kept = Permission(
+            permission = Permission(
                 kind=access.kind,
                 value=access.value,
                 tenant=requester.tenant,
                 app=requester.app,
                 service=requester.service,
             )
-            kept.read_only = access.kind == MOUNT and not access.writable
+            permission.read_only = access.kind == MOUNT and not access.writable
             # An empty node id means all nodes.
             for node_id in [""] if len(allowed_nodes) == len(nodes) else [node.meta.id for node in allowed_nodes]:
-                found.append(Permission(node_id=node_id))
-                found[-1].MergeFrom(kept)
-    return found
+                result.append(Permission(node_id=node_id))
+                result[-1].MergeFrom(permission)
+    return result
 
 
 def _log_receiver_by_hostname(spec: objects.ServiceSpec) -> Iterator[HostAccess]:

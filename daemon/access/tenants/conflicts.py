@@ -30,18 +30,18 @@ def check_conflicts(store: Store, before: objects.Tenant, after: objects.Tenant)
     """Raises Refused (CONFLICT) if a grant that is new in `after` overlaps what another tenant has or uses."""
     name = after.meta.name
     services = [service for service in store.table(objects.Service) if service.meta.tenant != name]
-    for word, field, overlap, in_use in _EXCLUSIVE:
+    for noun, field, overlap, in_use in _EXCLUSIVE:
         for granted in (value for value in getattr(after, field) if value not in getattr(before, field)):
             for other in other_isolated_tenants(store, name):
-                for theirs in getattr(other, field):
-                    if overlap(theirs, granted) or overlap(granted, theirs):
+                for other_value in getattr(other, field):
+                    if overlap(other_value, granted) or overlap(granted, other_value):
                         raise Refused(
-                            f"the {word} {granted} overlaps {theirs} of tenant {other.meta.name}", Kind.CONFLICT
+                            f"the {noun} {granted} overlaps {other_value} of tenant {other.meta.name}", Kind.CONFLICT
                         )
             for service in services:
                 for used in (value for value in in_use(service.spec) if overlap(value, granted)):
                     raise Refused(
-                        f"the {word} {granted} cannot be granted: service {name_in_cluster(service)} uses {used}",
+                        f"the {noun} {granted} cannot be granted: service {name_in_cluster(service)} uses {used}",
                         Kind.CONFLICT,
                     )
     if after.exclusive_hosts and not after.host_constraints:
@@ -54,12 +54,12 @@ def warnings_of(store: Store, tenant: objects.Tenant) -> Iterator[str]:
     for issuer in tenant.issuers:
         if issuer != CLUSTER_ISSUER and store.table(Issuer).unique("name", issuer) is None:
             yield f"there is no issuer {issuer} yet; `fairway issuer ls` lists them"
-    for what, limited, default in (
+    for resource, limited, default in (
         ("cpu", quota.HasField("cpu_limit_millis"), tenant.cpu_limit_default_millis),
         ("memory", quota.HasField("memory_limit_bytes"), tenant.memory_limit_default_bytes),
     ):
         if limited and not default:
-            yield f"with --{what}-limit and without --default-{what}, every service must set a limit of its own"
+            yield f"with --{resource}-limit and without --default-{resource}, every service must set a limit of its own"
     if tenant.isolated and written_bytes_max(tenant) is None:
         yield f"nothing limits what its tasks write outside sized volumes: `fairway quota set {name} --written SIZE`"
     if not tenant.host_constraints:
@@ -73,8 +73,8 @@ def warnings_of(store: Store, tenant: objects.Tenant) -> Iterator[str]:
             return bool(stored.node_id) and stored.node_id not in pool
         return tenant.exclusive_hosts and stored.node_id in pool
 
-    if moving := sum(alive(task) and misplaced(task) for task in store.table(objects.Task)):
-        yield f"{plural(moving, 'task')} will move because of the pool, if another host fits"
+    if moving_count := sum(alive(task) and misplaced(task) for task in store.table(objects.Task)):
+        yield f"{plural(moving_count, 'task')} will move because of the pool, if another host fits"
     if stranded := sorted(
         name_in_cluster(volume) for volume in store.table(objects.Volume).where(is_named) if misplaced(volume)
     ):
@@ -86,19 +86,19 @@ def warnings_of(store: Store, tenant: objects.Tenant) -> Iterator[str]:
 
 def hosts_for(store: Store, tenant: objects.Tenant) -> list[objects.Node]:
     """Returns the hosts that accept the tenant's tasks, even before the leader has recorded the pools in the nodes."""
-    own = constraints.parse_all(tenant.host_constraints)
+    tenant_constraints = constraints.parse_all(tenant.host_constraints)
     others = [other for other in other_isolated_tenants(store, tenant.meta.name) if other.exclusive_hosts]
     reserved = [] if tenant.exclusive_hosts else [constraints.parse_all(other.host_constraints) for other in others]
     return [
         node
         for node in store.table(objects.Node)
-        if constraints.first_refusal(own, node) is None
+        if constraints.first_refusal(tenant_constraints, node) is None
         and all(constraints.first_refusal(constraint_set, node) for constraint_set in reserved)
     ]
 
 
-def _ports_overlap(one: str, other: str) -> bool:
-    return port_range(one)[0] in port_range(other)
+def _ports_overlap(first: str, second: str) -> bool:
+    return port_range(first)[0] in port_range(second)
 
 
 # Each row: name in messages, field of Tenant, test whether one value begins within another, values a service uses.
@@ -113,7 +113,7 @@ _EXCLUSIVE: tuple[tuple[str, str, Overlap, Callable[[objects.ServiceSpec], Itera
     (
         "address range",
         "addresses",
-        lambda one, other: ip_network(one)[0] in ip_network(other),
+        lambda first, second: ip_network(first)[0] in ip_network(second),
         lambda spec: spec.floating_addresses,
     ),
 )

@@ -75,29 +75,29 @@ def plan_create_tenant(draft: Draft, request: SetTenantRequest, actor: str) -> S
     after = deepcopy(before or objects.Tenant(meta=objects.Meta(id=draft.new_id(), name=name, tenant=name, format=1)))
     after.isolated = True
     after.backup_targets[:] = explicitly_granted_targets(store, name) if before is not None else ()
-    used: Any = usage_of(TenantObjects(store, name))
+    usage: Any = usage_of(TenantObjects(store, name))
     for field, amount in INITIAL_QUOTA.items():
         if not after.quota.HasField(field):  # type: ignore[arg-type]
-            setattr(after.quota, field, max(amount, getattr(used, field)))
+            setattr(after.quota, field, max(amount, getattr(usage, field)))
     if feature_level_of(store) >= ISOLATION_LEVEL and not after.quota.HasField("store_bytes"):
-        after.quota.store_bytes = max(INITIAL_STORE_BYTES, 2 * used.store_bytes)
+        after.quota.store_bytes = max(INITIAL_STORE_BYTES, 2 * usage.store_bytes)
     is_empty = not any(TenantObjects(store, name).all(kind) for kind in (objects.Service, objects.Volume))
     if feature_level_of(store) >= ISOLATION_LEVEL and is_empty and not after.quota.HasField("written_bytes"):
         after.quota.written_bytes = INITIAL_WRITTEN_BYTES  # the disk use of existing workloads is not known yet
     _apply(request, after)
-    memory_warnings = limit_memory(store, after, request.clear, has_services=used.services > 0)
+    memory_warnings = limit_memory(store, after, request.clear, has_services=usage.services > 0)
     _require_feature_level(draft, request)
     adoption = []
     if before is not None or TenantObjects(store, name).all(objects.Volume):
         adoption = list(grant_what_is_used(store, after))
         adopt_images(draft, name)
-        if kept := permissions_to_keep(store, after):
-            for permission in kept:
+        if kept_permissions := permissions_to_keep(store, after):
+            for permission in kept_permissions:
                 permission.actor = actor
                 permission.since_unix_ms = draft.now_unix_ms
-            set_permissions(draft, [*permissions_of(store), *kept])
+            set_permissions(draft, [*permissions_of(store), *kept_permissions])
             adoption.append(
-                f"it keeps {plural(len(kept), 'permission')} that its services use, for admins only; "
+                f"it keeps {plural(len(kept_permissions), 'permission')} that its services use, for admins only; "
                 "`fairway allow ls` lists them"
             )
     reply = _validate_and_build_reply(store, before or objects.Tenant(), after, adoption)
@@ -147,8 +147,8 @@ def _apply(request: SetTenantRequest, tenant: objects.Tenant) -> None:
     if unknown := set(request.clear) - {field.target for field in SETTINGS.fields}:
         raise Refused(f"a tenant has no setting {min(unknown)[:64]!r}")
     for field in SETTINGS.fields:
-        (message, name) = message_and_field(tenant, field)
-        (given, _) = message_and_field(request.set, field)
+        message, name = message_and_field(tenant, field)
+        requested, _ = message_and_field(request.set, field)
         if field.target in request.clear and (message is tenant or tenant.HasField("quota")):
             message.ClearField(name)
         if isinstance(field.kind, TextList):
@@ -158,8 +158,8 @@ def _apply(request: SetTenantRequest, tenant: objects.Tenant) -> None:
                     raise Refused(f"tenant {tenant.meta.name} has no {field.key} {entry}", Kind.NOT_FOUND)
                 entries.remove(entry)
             entries.extend(entry for entry in _entries(field, request.set) if entry not in entries)
-        elif any(field.name == name for field, _ in given.ListFields()):
-            setattr(message, name, getattr(given, name))
+        elif any(field.name == name for field, _ in requested.ListFields()):
+            setattr(message, name, getattr(requested, name))
     findings = Diagnostics()
     check_written_quota(tenant)
     SETTINGS.check(tenant, KeyPath(findings))
@@ -235,8 +235,8 @@ def plan_remove_tenant(draft: Draft, name: str) -> RemoveTenantReply:
     draft.require_feature_level(ACCESS_LEVEL)
     reply = RemoveTenantReply()
 
-    def note(what: str, count: int) -> None:
-        reply.removed.extend([f"{what}: {count}"] if count else [])
+    def note(label: str, count: int) -> None:
+        reply.removed.extend([f"{label}: {count}"] if count else [])
 
     for volume in map(draft.edit, owned.all(objects.Volume)):  # its trash stays until it expires, for admins only
         volume.meta.tenant = DEFAULT_TENANT
@@ -245,17 +245,17 @@ def plan_remove_tenant(draft: Draft, name: str) -> RemoveTenantReply:
         volume.settings.ClearField("backup_status")
     for kind in KINDS:
         if kind.owner is Owner.TENANT and kind.message is not objects.Volume:
-            found: list[Any] = owned.all(kind.message)
-            for stored in found:
+            stored_objects: list[Any] = owned.all(kind.message)
+            for stored in stored_objects:
                 for item in (stored, *leases_held_by(store, stored.meta.id)):
                     draft.delete(item)
             if kind.message is not objects.Tenant:
-                note("secrets and configs" if kind.message is objects.TaskFile else kind.table, len(found))
+                note("secrets and configs" if kind.message is objects.TaskFile else kind.table, len(stored_objects))
     for certificate in owned.all(Certificate):
         draft.delete(certificate)
-    kept = [permission for permission in permissions_of(store) if permission.tenant != name]
-    if count := len(permissions_of(store)) - len(kept):
-        set_permissions(draft, kept)
+    other_permissions = [permission for permission in permissions_of(store) if permission.tenant != name]
+    if count := len(permissions_of(store)) - len(other_permissions):
+        set_permissions(draft, other_permissions)
         note("permissions", count)
     accounts = [
         deepcopy(account) for account in store.table(Account) if any(grant.tenant == name for grant in account.grants)
@@ -279,11 +279,11 @@ def plan_remove_tenant(draft: Draft, name: str) -> RemoveTenantReply:
 
 def _removal_blockers(owned: TenantObjects, name: str) -> Iterator[str]:
     if apps := sorted(app.meta.name for app in owned.all(objects.App)):
-        listed = names_text(apps, "apps", NAMES_SHOWN_MAX)
-        yield f"tenant {name} still has apps ({listed}); remove each with `fairway rm APP --volumes --tenant {name}`"
+        names = names_text(apps, "apps", NAMES_SHOWN_MAX)
+        yield f"tenant {name} still has apps ({names}); remove each with `fairway rm APP --volumes --tenant {name}`"
     if volumes := sorted(full_name(volume) for volume in owned.all(objects.Volume) if is_listed(volume)):
-        listed = names_text(volumes, "volumes", NAMES_SHOWN_MAX)
-        yield f"tenant {name} still has volumes ({listed}); remove each with `fairway volume rm NAME --tenant {name}`"
+        names = names_text(volumes, "volumes", NAMES_SHOWN_MAX)
+        yield f"tenant {name} still has volumes ({names}); remove each with `fairway volume rm NAME --tenant {name}`"
     if len(owned.all(objects.Service)) + len(owned.all(objects.Task)):
         yield f"tasks of tenant {name} are still stopping; try again"
 
@@ -304,10 +304,10 @@ def _foreign_policy_blockers(store: Store, name: str) -> Iterator[str]:
 def _selects(message: Any, tenant: str) -> bool:
     if isinstance(message, objects.PolicySelector):
         return message.tenant == tenant
-    parts = (
+    children = (
         item
         for field, value in message.ListFields()
         if field.message_type is not None and field.name != "meta"
         for item in (value if field.is_repeated else [value])
     )
-    return any(_selects(part, tenant) for part in parts)
+    return any(_selects(child, tenant) for child in children)

@@ -22,19 +22,21 @@ def limit_memory(store: Store, tenant: objects.Tenant, cleared: Container[str], 
     quota = tenant.quota
     notes = []
     if not has_services and any(cluster.strict for cluster in store.table(objects.Cluster)):
-        chosen = []
+        options = []
         if not quota.HasField("memory_limit_bytes") and "quota.memory_limit_bytes" not in cleared:
-            half = sum(node.description.memory_bytes for node in hosts_for(store, tenant)) // 2 // MIB * MIB
-            needed = (STRICT_MEMORY_BYTES_MIN, quota.memory_reserved_bytes, tenant.memory_limit_default_bytes)
-            quota.memory_limit_bytes = max(half, *needed)
-            chosen.append(f"--memory-limit {_size(quota.memory_limit_bytes)}")
+            half_of_hosts_bytes = (
+                sum(node.description.memory_bytes for node in hosts_for(store, tenant)) // 2 // MIB * MIB
+            )
+            lower_bounds = (STRICT_MEMORY_BYTES_MIN, quota.memory_reserved_bytes, tenant.memory_limit_default_bytes)
+            quota.memory_limit_bytes = max(half_of_hosts_bytes, *lower_bounds)
+            options.append(f"--memory-limit {_size(quota.memory_limit_bytes)}")
         has_default = tenant.memory_limit_default_bytes or "memory_limit_default_bytes" in cleared
         if quota.memory_limit_bytes >= MEMORY_BYTES_MIN and not has_default:
             tenant.memory_limit_default_bytes = min(STRICT_TASK_MEMORY_BYTES, quota.memory_limit_bytes)
-            chosen.append(f"--default-memory {_size(tenant.memory_limit_default_bytes)}")
-        if chosen:
+            options.append(f"--default-memory {_size(tenant.memory_limit_default_bytes)}")
+        if options:
             notes.append(
-                f"the cluster is strict, so tenant {name} gets {' and '.join(chosen)}; "
+                f"the cluster is strict, so tenant {name} gets {' and '.join(options)}; "
                 f"`fairway tenant update {name}` changes that"
             )
     if not quota.HasField("memory_limit_bytes"):

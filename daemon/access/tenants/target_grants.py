@@ -40,11 +40,14 @@ def grant_target(store: Store, target: BackupTarget, tenants: Iterable[str]) -> 
     target.tenants[:] = sorted({*(target.tenants or everybody), *tenants} - {NOBODY})
 
 
-def plan_grants(draft: Draft, tenant: Tenant, wanted: Iterable[str]) -> None:
-    """Lets the tenant, as it will be, use exactly these targets. Raises Refused (NOT_FOUND)."""
+def plan_grants(draft: Draft, tenant: Tenant, target_names: Iterable[str]) -> None:
+    """Grants the tenant exactly these targets, or raises Refused (NOT_FOUND).
+
+    `tenant` is the tenant after the change.
+    """
     store = draft.store
     name = tenant.meta.name
-    wanted_ids = {find_target(store, target_name).meta.id for target_name in wanted}
+    wanted_ids = {find_target(store, target_name).meta.id for target_name in target_names}
     for before in unfiltered(store).table(BackupTarget):
         is_open = not before.tenants or NOT_ISOLATED in before.tenants
         implied = is_open and not tenant.isolated
@@ -74,9 +77,9 @@ def sharing_warnings(target: BackupTarget, tenants: Iterable[Tenant]) -> Iterato
     users = {*target.tenants} - {NOBODY} if target.tenants else {NOT_ISOLATED}
     sharing = {tenant.meta.name: tenant.quota for tenant in tenants if tenant.isolated and users - {tenant.meta.name}}
     for name, quota in sorted(sharing.items()):
-        fills = "without a quota of --backups it can fill it, and " * (not quota.HasField("backup_bytes"))
+        quota_warning = "without a quota of --backups it can fill it, and " * (not quota.HasField("backup_bytes"))
         yield (
-            f"tenant {name} shares the target {target.meta.name}: {fills}root on its hosts can "
+            f"tenant {name} shares the target {target.meta.name}: {quota_warning}root on its hosts can "
             f"read or delete others' backups. `fairway backup target create NAME --for-tenant {name}` gives it its own"
         )
 

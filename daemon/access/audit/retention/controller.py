@@ -21,7 +21,7 @@ from raft.store import ChangeBatch
 POLL_INTERVAL_S = 60.0
 DELETE_BATCH_MAX = 1_000
 CLOCK_JUMP_S_MIN = 3_600.0
-EXPIRY_PAUSE_S = 86_400.0  # after such a jump nothing expires for so long: a wrong clock must not empty the log
+EXPIRY_PAUSE_S = 86_400.0  # nothing expires for this long after a clock jump: a wrong clock must not empty the log
 
 
 class RetentionController:
@@ -55,9 +55,9 @@ class RetentionController:
             )
 
     def _trusts_clock(self) -> bool:
-        before_s = self._clock_offset_s
+        previous_offset_s = self._clock_offset_s
         self._clock_offset_s = _clock_offset_s()
-        if self._clock_offset_s - before_s >= CLOCK_JUMP_S_MIN:
+        if self._clock_offset_s - previous_offset_s >= CLOCK_JUMP_S_MIN:
             self._expires_from_s = clock.monotonic_s() + EXPIRY_PAUSE_S
         return clock.monotonic_s() >= self._expires_from_s
 

@@ -11,7 +11,7 @@ from proto.audit_pb2 import AuditRetention
 from raft.store import Store
 from spec.audit import AGE_MS_DEFAULT, BYTES_DEFAULT
 
-FILL_AFTER_TRIM = 0.9  # of the size, so that a full log is not trimmed for every record
+FILL_AFTER_TRIM = 0.9  # fraction of the size limit, so that a full log is not trimmed again for every new record
 
 # The space is shared equally among tenants, then between allowed and other calls, then among actors.
 _SHARES: Sequence[Callable[[Entry], Hashable]] = (attrgetter("tenant"), attrgetter("allowed"), attrgetter("actor"))
@@ -25,8 +25,11 @@ def retention_of(store: Store) -> AuditRetention:
 
 
 def to_delete(entries: Sequence[Entry], oldest_unix_ms: int, bytes_max: int) -> list[Entry]:
-    """Returns the entries to delete, of `entries` sorted oldest first. Beyond those that have expired, only owners
-    with more than an equal share lose any: their oldest."""
+    """Returns the entries to delete. `entries` must be sorted oldest first.
+
+    All expired entries are deleted. If the log is still too large, owners that use more than an equal share of it lose
+    their oldest entries.
+    """
     expired = [entry for entry in entries if entry.unix_ms < oldest_unix_ms]
     recent = [entry for entry in entries if entry.unix_ms >= oldest_unix_ms]
     if _size(recent) <= bytes_max:
@@ -46,10 +49,10 @@ def _excess_entries(
     groups: dict[Hashable, list[Entry]] = {}
     for entry in entries:
         groups.setdefault(shares[0](entry), []).append(entry)
-    for done, group in enumerate(sorted(groups.values(), key=_size)):
-        lost = list(_excess_entries(group, room_bytes // (len(groups) - done), shares[1:]))
-        room_bytes -= _size(group) - _size(lost)
-        yield from lost
+    for index, group in enumerate(sorted(groups.values(), key=_size)):
+        excess = list(_excess_entries(group, room_bytes // (len(groups) - index), shares[1:]))
+        room_bytes -= _size(group) - _size(excess)
+        yield from excess
 
 
 def _size(entries: Sequence[Entry]) -> int:
