@@ -223,7 +223,8 @@ def issue_secret(store: Store, account: Account, actor: str, addresses: Sequence
     ticket = cluster_ticket(store, addresses)
     if account.kind == Account.KIND_TOKEN:
         account.addresses[:] = [address.SerializeToString() for address in addresses]
-    ticket.account_id, ticket.secret = account.meta.id, secrets.token_bytes(tickets.SECRET_BYTES)
+    ticket.account_id = account.meta.id
+    ticket.secret = secrets.token_bytes(tickets.SECRET_BYTES)
     account.secret_sha256 = tickets.digest(ticket.secret)
     account.created_by = actor
     return tickets.encode(tickets.INVITATION if account.kind == Account.KIND_USER else tickets.TOKEN, ticket)

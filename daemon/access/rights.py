@@ -94,7 +94,7 @@ def rights_of(store: Store, peer: PeerIdentity | None, now_unix_ms: int) -> Righ
     if 0 < account.expires_unix_ms <= now_unix_ms:
         raise Refused(f"{actor} has expired; ask an admin for new credentials", Kind.DENIED, EXPIRED)
     if (behalf := _on_behalf(account, peer)) is not None:
-        grants = tuple(_intersect_grants(account.grants, [*behalf.grants, *behalf.limited_grants]))
+        grants = tuple(_common(account.grants, [*behalf.grants, *behalf.limited_grants]))
         return Rights(actor_in_call(account, peer), grants, account.expires_unix_ms, actor)
     through = actor if account.kind == Account.KIND_REGION else ""
     return Rights(actor, tuple(account.grants), account.expires_unix_ms, through)
@@ -125,7 +125,7 @@ def _on_behalf(account: Account, peer: PeerIdentity) -> OnBehalf | None:
         return OnBehalf()
 
 
-def _intersect_grants(left_grants: Sequence[Grant], right_grants: Sequence[Grant]) -> Iterator[Grant]:
+def _common(left_grants: Sequence[Grant], right_grants: Sequence[Grant]) -> Iterator[Grant]:
     """Yields the intersection of two lists of grants. Roles from newer builds allow nothing."""
     for left in left_grants:
         for right in right_grants:

@@ -88,7 +88,8 @@ class Recorder:
         allowed.
         """
         record = new_record(actor, action, origin or self._voter.node_name(self._voter.identity.node_id), tenant)
-        record.target, record.reason = safe_text(target), safe_text(refused)
+        record.target = safe_text(target)
+        record.reason = safe_text(refused)
         if refused:
             record.outcome = AuditRecord.OUTCOME_REFUSED
         self.add(record)
@@ -171,7 +172,8 @@ class Recorder:
     def _end_window(self) -> None:
         for summary in self._folding.summaries():
             self._queue(summary)
-        self._folding, self._window_ends_s = Folding(), float("inf")
+        self._folding = Folding()
+        self._window_ends_s = float("inf")
 
     async def _store_waiting(self) -> bool:
         records = [entry.record for entry in islice(self._waiting, BATCH_RECORDS_MAX)]
