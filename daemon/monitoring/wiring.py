@@ -50,8 +50,8 @@ def doctor(parts: Parts) -> Iterator[Feature]:
         host_handlers=[DoctorApi(parts.doctor), HostRoutesApi(parts.subject.system)],
         metrics=[HostMetrics(parts.subject)],
     )
-    if (own := parts.voter_parts) is not None:
-        yield Feature(control_handlers=[ControlDoctor(parts.doctor, own.health.findings)])
+    if (voter_parts := parts.voter_parts) is not None:
+        yield Feature(control_handlers=[ControlDoctor(parts.doctor, voter_parts.health.findings)])
 
 
 def history(parts: Parts) -> Iterator[Feature]:
@@ -90,10 +90,10 @@ def alerts(parts: Parts) -> Iterator[Feature]:
         background_loops={"log patterns": logs.run, "task ports": ports.run, "host checks": agent.run},
         followers=[logs.changed],
     )
-    if (own := parts.voter_parts) is not None:
-        voter = own.context
-        updates = own.image_updates
-        trackers = own.health
+    if (voter_parts := parts.voter_parts) is not None:
+        voter = voter_parts.context
+        updates = voter_parts.image_updates
+        trackers = voter_parts.health
         yield Feature(
             leader_loops=lambda leading: [AlertController(voter, leading, trackers.of(leading)).loop()],
             control_handlers=[ControlAlerts(), ControlProblems(trackers)],
@@ -113,10 +113,10 @@ def metrics(parts: Parts) -> Iterator[Feature]:
     if port := metrics_port(parts.config):
         address = parts.config.metrics.listen_address or parts.config.api.listen_address
         yield Feature(background_loops={"metrics port": partial(_server(parts, port).run, address, port)})
-    if (own := parts.voter_parts) is not None:
-        cluster = ClusterMetrics(own.context)
+    if (voter_parts := parts.voter_parts) is not None:
+        cluster = ClusterMetrics(voter_parts.context)
         parts.metrics.before_reading(cluster.refresh)
-        yield Feature(metrics=[cluster, partial(backup_metrics, own.backups, parts.config.backup)])
+        yield Feature(metrics=[cluster, partial(backup_metrics, voter_parts.backups, parts.config.backup)])
 
 
 def _server(parts: Parts, port: int) -> MetricsServer:
@@ -128,20 +128,24 @@ def _server(parts: Parts, port: int) -> MetricsServer:
 
     scrapers = Scrapers(parts.identity, parts.revocations, store, parts.peers, voters)
     port_setting = MetricsPort(number=port, open_to_tasks=parts.config.metrics.open_to_tasks)
-    opened = partial(parts.reports.metrics_port, port_setting)
+    on_listening = partial(parts.reports.metrics_port, port_setting)
     return MetricsServer(
-        parts.identity, parts.machine.sockets, scrapers.admit, pages(parts.metrics, parts.voter, parts.reports), opened
+        parts.identity,
+        parts.machine.sockets,
+        scrapers.admit,
+        pages(parts.metrics, parts.voter, parts.reports),
+        on_listening,
     )
 
 
 def summaries(parts: Parts) -> Iterator[Feature]:
-    own = parts.voter_parts
-    yield Feature(host_handlers=[EventsApi(own.event_archive if own is not None else None)])
-    if own is not None:
-        voter = own.context
-        archive = own.event_archive
-        audit = own.audit_index
-        lists = ControlSummaries(Tallies(voter.store), own.health.current, archive, audit)
+    voter_parts = parts.voter_parts
+    yield Feature(host_handlers=[EventsApi(voter_parts.event_archive if voter_parts is not None else None)])
+    if voter_parts is not None:
+        voter = voter_parts.context
+        archive = voter_parts.event_archive
+        audit = voter_parts.audit_index
+        lists = ControlSummaries(Tallies(voter.store), voter_parts.health.current, archive, audit)
         yield Feature(
             background_loops={
                 "events": archive.follow,

@@ -29,8 +29,8 @@ from spec.alerts import DNS_FAILING, OOM_KILL, ROUTE_FAILING
 from spec.formatting import advice_in
 
 POLL_INTERVAL_S = 60.0
-POLLS_UNTIL_KNOWN = 3  # a new daemon must not call an upstream name server well before tasks have asked it
-REFRESH_S = 60.0  # between reports of a symptom of which only the message has changed
+POLLS_UNTIL_KNOWN = 3  # a new daemon must not report upstream name servers as healthy before tasks have queried them
+REFRESH_S = 60.0  # minimum time between reports of a symptom if only its message has changed
 
 
 class AlertAgent:
@@ -38,13 +38,13 @@ class AlertAgent:
 
     def __init__(
         self,
-        subject: HostContext,
+        host: HostContext,
         reports: Reports,
         logs: LogWatch,
         ports: PortWatch,
         failing_routes: Callable[[], Collection[tuple[str, str]]],
     ) -> None:
-        self._subject = subject
+        self._host = host
         self._reports = reports
         self._logs = logs
         self._ports = ports
@@ -52,15 +52,15 @@ class AlertAgent:
         self._boundary = RoundFaultBoundary("alert rules")
         self._last_symptoms: list[Symptom] = []
         self._refresh_at_s = 0.0
-        self._oom_s: dict[str, float] = {}  # by task id: when a process of it was killed last
+        self._oom_s: dict[str, float] = {}  # by task id: when one of its processes was last OOM-killed
         self._polled: dict[str, Any] = {}  # fields of HostFacts
         self._poll_count = 0
         self._outage = DiskOutage()
 
     async def run(self) -> None:
-        """Polls, until cancelled, for the facts that take I/O and are in no sample."""
-        system = self._subject.system
-        network = self._subject.network
+        """Polls until cancelled for the facts that need I/O and are not part of a usage sample."""
+        system = self._host.system
+        network = self._host.network
         while True:
             await ticker.sleep(POLL_INTERVAL_S)
             self._polled = {
@@ -74,24 +74,25 @@ class AlertAgent:
 
     def on_sample(self, sample: UsageSample) -> None:
         """Evaluates a usage sample. A daemon that has just started has no rates yet and must not report all clear."""
-        if (member := self._subject.member) is not None:
+        if (member := self._host.member) is not None:
             stopped = member.status().disk_full
-            self._outage.note(sample.monotonic_s, stopped_for_space=stopped, has_leader=self._subject.connected())
-        others = [*self._oom_kills(sample), *self._routes(), *self._logs.symptoms(), *self._outage.symptoms()]
-        others += self._ports.symptoms()
-        if (logs := self._subject.runtime.logs) is not None:
-            others += shipping_symptoms(logs.shipping, self._subject.view)
+            self._outage.note(sample.monotonic_s, stopped_for_space=stopped, has_leader=self._host.connected())
+        other_symptoms = [*self._oom_kills(sample), *self._routes(), *self._logs.symptoms(), *self._outage.symptoms()]
+        other_symptoms += self._ports.symptoms()
+        if (logs := self._host.runtime.logs) is not None:
+            other_symptoms += shipping_symptoms(logs.shipping, self._host.view)
         if sample.host_rates is not None:
-            seen = RuleInputs(
+            inputs = RuleInputs(
                 sample,
                 self._facts(),
-                self._subject.view.alert_rules,
-                others,
+                self._host.view.alert_rules,
+                other_symptoms,
                 self._boundary,
             )
             if sample.monotonic_s >= self._refresh_at_s:
-                self._last_symptoms, self._refresh_at_s = [], sample.monotonic_s + REFRESH_S
-            self._last_symptoms = symptoms_of(seen, self._last_symptoms)
+                self._last_symptoms = []
+                self._refresh_at_s = sample.monotonic_s + REFRESH_S
+            self._last_symptoms = symptoms_of(inputs, self._last_symptoms)
             unknown = [Symptom(alert=DNS_FAILING, near=True)] if self._poll_count < POLLS_UNTIL_KNOWN else []
             self._reports.symptoms(Symptoms(symptoms=[*self._last_symptoms, *unknown]))
             self._boundary.end_round()
@@ -99,16 +100,16 @@ class AlertAgent:
                 self._reports.faults(boundary.planner, boundary.faults)
 
     def _facts(self) -> HostFacts:
-        facts = HostFacts(**alert_facts(self._subject), **self._polled)
+        facts = HostFacts(**alert_facts(self._host), **self._polled)
         return replace(facts, raft_error="") if facts.raft_disk_full else facts  # the disk's alert covers that
 
     def _oom_kills(self, sample: UsageSample) -> Iterator[Symptom]:
         """Yields recent OOM kills in tasks that are still running. The leader knows about tasks that ended."""
-        before = self._oom_s
+        previous_kills_s = self._oom_s
         self._oom_s = {}
         for task in sample.tasks:
             slot = task.slot
-            killed_s = sample.monotonic_s if slot in sample.oom_kills else before.get(task.task_id)
+            killed_s = sample.monotonic_s if slot in sample.oom_kills else previous_kills_s.get(task.task_id)
             if task.counters.oom_kills and killed_s is not None and sample.monotonic_s < killed_s + RECENT_MS / 1000:
                 self._oom_s[task.task_id] = killed_s
                 yield Symptom(
@@ -124,7 +125,7 @@ class AlertAgent:
         for service, route in self._failing_routes():
             routes.setdefault(service, []).append(route)
         if routes:
-            for _, item in self._subject.view.items_of("frontend"):
+            for _, item in self._host.view.items_of("frontend"):
                 if (failing := routes.get(full_name(item.frontend))) is not None:
                     name = f"{item.frontend.app}/{item.frontend.service}"
                     advice = f"`fairway route logs {name}` and `fairway logs {name}` say more"

@@ -28,8 +28,8 @@ from proto.process import clock, ticker
 from proto.rules.levels import MONITORING_LEVEL
 from raft.cluster_level import feature_level_of
 
-BUSY_S = 5.0  # between rounds while there is a problem
-SETTLE_S = 8.0  # after an election, until hosts have reported and the store is current
+BUSY_S = 5.0  # interval between rounds while there is a problem
+SETTLE_S = 8.0  # wait after an election, so that hosts have reported and the store is current
 LOGS_S_MAX = 2.0
 LOGS_AT_ONCE_MAX = 20
 
@@ -90,19 +90,19 @@ class AlertController:
 
     async def _read_logs(self, alerts: Sequence[Any], logs: dict[str, Sequence[str]]) -> None:
         """Fetches the last log lines of the alerts' tasks into `logs`. Late lines are omitted: alerts must not wait."""
-        room = trio.CapacityLimiter(LOGS_AT_ONCE_MAX)
+        limiter = trio.CapacityLimiter(LOGS_AT_ONCE_MAX)
 
         async def read(task: objects.Task) -> None:
             lines: list[str] = []
 
-            async def take(chunk: LogChunk) -> None:
+            async def collect(chunk: LogChunk) -> None:
                 lines.extend(sanitize_log_line(line.text) for line in chunk.lines)
                 logs[task.meta.id] = lines[-LINES_MAX:]
 
             request = ReadLogRequest(task_id=task.meta.id, tail_lines=LINES_MAX)
-            async with room:
+            async with limiter:
                 with contextlib.suppress(Refused, grpc.aio.AioRpcError):
-                    await self._voter.forward_to(task.node_id, "ReadLog", request, take, timeout=LOGS_S_MAX)
+                    await self._voter.forward_to(task.node_id, "ReadLog", request, collect, timeout=LOGS_S_MAX)
 
         with trio.move_on_after(LOGS_S_MAX):
             async with trio.open_nursery() as nursery:

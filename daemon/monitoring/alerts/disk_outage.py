@@ -31,9 +31,9 @@ class DiskOutage:
 
     def symptoms(self) -> Iterator[Symptom]:
         if self._began_s is not None and self._ended_s is not None:
-            lasted = duration_text(round(self._ended_s - self._began_s) * 1000)
+            duration = duration_text(round(self._ended_s - self._began_s) * 1000)
             yield Symptom(
                 alert=DISK_WAS_FULL,
-                reason=f"a full disk left the host without a leader for about {lasted}: commands and alerts failed",
+                reason=f"a full disk left the host without a leader for about {duration}: commands and alerts failed",
                 advice=ADVICE,
             )

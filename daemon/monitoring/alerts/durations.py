@@ -14,7 +14,7 @@ from daemon.monitoring.health.problems import Key, Problem, key_of
 from proto.alerts_pb2 import Alert
 
 GAP_S_MAX = 12.0  # a problem that returns within this time counts as continuous
-FLAPPING_WINDOW_S = 600.0  # for so long after its end, an episode of a problem counts
+FLAPPING_WINDOW_S = 600.0  # an episode of a problem counts towards flapping for this long after it has ended
 FLAPPING_EPISODES_MIN = 3
 
 

@@ -1,7 +1,7 @@
 """Derives the problems that only a host can see from a sample of its usage. Pure.
 
 A value just short of its threshold is reported too, as `near`, which gives alerts hysteresis, even across restarts.
-A symptom keeps the message that it had `before`, so that changing figures do not cause a report for each sample.
+A symptom keeps its previous message, so that changing figures do not cause a report for each sample.
 """
 
 from __future__ import annotations
@@ -18,16 +18,19 @@ from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
 from spec import alerts as names
 from spec.formatting import advice_in, bytes_text
 
-FREE_MARGIN = 0.8  # a disk is near its threshold if it would reach it with this share of what is free
-USAGE_MARGIN = 0.9  # of a threshold
-PROCESSES_SHARE_MAX = 0.95  # of pids_limit
+FREE_MARGIN = 0.8  # a disk is near its threshold if it would reach it with only this fraction of its free space
+USAGE_MARGIN = 0.9  # usage is near its threshold from this fraction of it
+PROCESSES_SHARE_MAX = 0.95  # fraction of pids_limit at which the limit counts as reached
 
-RulesOf = Callable[[str], Sequence[AlertRule]]  # by the service's id
+RulesOf = Callable[[str], Sequence[AlertRule]]  # returns the alert rules for a service id
 
 
 @dataclass(frozen=True)
 class RuleInputs:
-    """Holds the input of the rules. `facts` has what the sample lacks; `others` need no margin."""
+    """Holds the input of the rules.
+
+    `facts` has what the sample lacks, and `others` has ready-made symptoms, to which no margin applies.
+    """
 
     sample: UsageSample
     facts: HostFacts
@@ -36,17 +39,21 @@ class RuleInputs:
     boundary: FaultBoundary = NO_BOUNDARY
 
 
-def symptoms_of(seen: RuleInputs, before: Iterable[Symptom]) -> list[Symptom]:
+def symptoms_of(inputs: RuleInputs, previous: Iterable[Symptom]) -> list[Symptom]:
     """Returns one symptom for each rule and subject, the most important first."""
-    found = _by_key(_evaluate(seen, margin=False))
-    for key, near in _by_key(_evaluate(seen, margin=True)).items():
-        found.setdefault(key, Symptom(alert=near.alert, subject_id=near.subject_id, near=True))
-    for old in before:
-        new = found.get(key := (old.subject_id, old.alert))
-        same = new is not None and (new.near, new.severity, new.task_id) == (old.near, old.severity, old.task_id)
-        if same:
-            found[key] = old
-    return [found[key] for key in sorted(found, key=lambda key: (found[key].near, key))][: names.SYMPTOMS_MAX]
+    symptoms = _by_key(_evaluate(inputs, margin=False))
+    for key, near in _by_key(_evaluate(inputs, margin=True)).items():
+        symptoms.setdefault(key, Symptom(alert=near.alert, subject_id=near.subject_id, near=True))
+    for old in previous:
+        new = symptoms.get(key := (old.subject_id, old.alert))
+        is_unchanged = new is not None and (new.near, new.severity, new.task_id) == (
+            old.near,
+            old.severity,
+            old.task_id,
+        )
+        if is_unchanged:
+            symptoms[key] = old
+    return [symptoms[key] for key in sorted(symptoms, key=lambda key: (symptoms[key].near, key))][: names.SYMPTOMS_MAX]
 
 
 def _by_key(symptoms: Iterable[Symptom]) -> dict[tuple[str, str], Symptom]:
@@ -54,28 +61,28 @@ def _by_key(symptoms: Iterable[Symptom]) -> dict[tuple[str, str], Symptom]:
     return {(symptom.subject_id, symptom.alert): symptom for symptom in ranked}
 
 
-def _evaluate(seen: RuleInputs, margin: bool) -> Iterator[Symptom]:
-    yield from seen.others
+def _evaluate(inputs: RuleInputs, margin: bool) -> Iterator[Symptom]:
+    yield from inputs.others
     share = FREE_MARGIN if margin else 1.0
     disks = [
         replace(disk, free_bytes=int(disk.free_bytes * share), free_inodes=int(disk.free_inodes * share))
-        for disk in seen.sample.host.disks
+        for disk in inputs.sample.host.disks
     ]
-    for finding in host_findings(replace(seen.facts, disks=disks)):
+    for finding in host_findings(replace(inputs.facts, disks=disks)):
         if finding.check in ALERT_BY_CHECK and finding.level != FINDING_LEVEL_INFO:
             yield _symptom(ALERT_BY_CHECK[finding.check], "", finding)
-    for volume in seen.sample.volumes:
+    for volume in inputs.sample.volumes:
         used_bytes = volume.size_bytes - int((volume.size_bytes - volume.used_bytes) * share)
-        judged = replace(volume, used_bytes=used_bytes, free_inodes=int(volume.free_inodes * share))
+        adjusted_volume = replace(volume, used_bytes=used_bytes, free_inodes=int(volume.free_inodes * share))
         if volume.read_only:
             yield _read_only(volume)
-        for finding in volume_findings(judged):
+        for finding in volume_findings(adjusted_volume):
             yield _symptom(names.VOLUME_FILLING, volume.volume_id, finding)
-    for task in seen.sample.tasks:
+    for task in inputs.sample.tasks:
         if task.counters.processes >= (USAGE_MARGIN if margin else 1.0) * PROCESSES_SHARE_MAX * task.processes_max > 0:
             yield _process_limit(task)
-        for rule in seen.rules_of(task.service_id):
-            if reason := seen.boundary.run(
+        for rule in inputs.rules_of(task.service_id):
+            if reason := inputs.boundary.run(
                 task.service_id, _format_excess, task, rule, USAGE_MARGIN if margin else 1.0
             ):
                 slot = task.slot
@@ -122,8 +129,8 @@ def _format_excess(task: TaskSample, rule: AlertRule, share: float) -> str:
     if rule.cpu_percent and task.rates is not None:
         percent = 100 * task.rates.cpu_cores / (task.cpu_limit_cores or 1)
         if percent >= share * rule.cpu_percent:
-            whole = "its CPU limit" if task.cpu_limit_cores else "a core"
-            return f"{percent:.0f}% of {whole}; the threshold is {rule.cpu_percent}%"
+            reference = "its CPU limit" if task.cpu_limit_cores else "a core"
+            return f"{percent:.0f}% of {reference}; the threshold is {rule.cpu_percent}%"
     if rule.memory_percent and limit_bytes and 100 * used_bytes >= share * rule.memory_percent * limit_bytes:
         used = f"{used_bytes / limit_bytes:.0%} of its memory limit of {bytes_text(limit_bytes)}"
         return f"{used}; the threshold is {rule.memory_percent}%"

@@ -17,16 +17,19 @@ ADVICE = "check the receiver; a larger `max-size` or `max-file` under `logging.o
 
 
 def shipping_symptoms(shipping: LogShipping, view: HostView) -> Iterator[Symptom]:
-    """Names neither address nor error: viewers see alerts, and either may hold a secret."""
-    recent = (loss for loss in shipping.losses.values() if trio.current_time() - loss.at_s < LOSS_REPORTED_S)
-    found = [(LOGS_LOST, failure.receiver, failure.reason) for failure in recent]
-    found += [
+    """Yields symptoms for lost and unsent log lines.
+
+    They name neither the receiver's address nor the error: viewers see alerts, and either may hold a secret.
+    """
+    recent_losses = (loss for loss in shipping.losses.values() if trio.current_time() - loss.at_s < LOSS_REPORTED_S)
+    problems = [(LOGS_LOST, loss.receiver, loss.reason) for loss in recent_losses]
+    problems += [
         (LOGS_UNSENT, shipment.receiver, "the receiver takes no lines")
         for shipment in shipping.shipments
         if shipment.error
     ]
-    service_ids = _service_ids(view) if found else {}
-    for alert, receiver, reason in found:
+    service_ids = _service_ids(view) if problems else {}
+    for alert, receiver, reason in problems:
         if service_id := service_ids.get(receiver.service):
             yield Symptom(alert=alert, subject_id=service_id, reason=f"{receiver.driver}: {reason}", advice=ADVICE)
 

@@ -1,4 +1,4 @@
-"""Follows the logs of this host's tasks whose service has a rule with a log pattern. Idle where none has."""
+"""Follows the logs of this host's tasks whose service has an alert rule with a log pattern. Idle without such rules."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ from spec.formatting import advice_in, duration_text, names_text
 
 logger = logging.getLogger(__name__)
 
-PAUSE_S = 1.0  # between reads of a log that has nothing more, or is not there yet
-FULL_READ_BYTES_MIN = 64 << 10  # after a read of this size there is more
-FULL_READ_LINES_MIN = 2_000  # likewise
-SHARE_MAX = 0.1  # of a core, for the logs of one tenant
-MATCH_HOLD_S_MIN = 20.0  # longer than from one sample to the next
+PAUSE_S = 1.0  # between reads of a log that has no new lines, or does not exist yet
+FULL_READ_BYTES_MIN = 64 << 10  # a read of at least this size means that more lines are waiting
+FULL_READ_LINES_MIN = 2_000  # the same, in lines
+SHARE_MAX = 0.1  # fraction of a CPU core that matching may use per tenant
+MATCH_HOLD_S_MIN = 20.0  # a triggered rule stays active at least this long, which outlasts the sampling interval
 
 
 @dataclass
@@ -42,7 +42,7 @@ class _Matches:
     pattern: LogPattern
     seen_s: deque[float]  # times of the last `count` matches
     lines: deque[bytes] = field(default_factory=lambda: deque(maxlen=LINES_MAX))
-    task: Task = field(default_factory=Task)  # of the last match
+    task: Task = field(default_factory=Task)  # the task whose log matched last
     reached_s: float | None = None  # when the rule's window last held `count` matches
 
     @property
@@ -73,7 +73,8 @@ class _WatchedService:
 
 class LogWatch:
     def __init__(self, view: HostView, runtime: Runtime) -> None:
-        self.boundary = FaultBoundary("log alerts")  # by the id of a service for its rules, and of a task for its log
+        # Faults in rules are keyed by service id, and faults in reading a log by task id.
+        self.boundary = FaultBoundary("log alerts")
         self._view = view
         self._runtime = runtime
         self._services: dict[str, _WatchedService] = {}
@@ -109,8 +110,8 @@ class LogWatch:
                 if match.holds(now_s):
                     rule = match.rule
                     task = match.task
-                    often = f"{rule.count} log lines within {duration_text(int(match.within_s * 1000))} match"
-                    message = often if rule.count > 1 else f"the log of {task.meta.name} matches"
+                    count_message = f"{rule.count} log lines within {duration_text(int(match.within_s * 1000))} match"
+                    message = count_message if rule.count > 1 else f"the log of {task.meta.name} matches"
                     yield Symptom(
                         alert=rule.name,
                         subject_id=service_id,
@@ -138,9 +139,9 @@ class LogWatch:
         for task in tasks.values():
             if task.service_id not in self._services and (rules := self._rules(task.service_id)):
                 self.boundary.run(task.service_id, self._watch, task.service_id, rules)
-            if (known := self._services.get(task.service_id)) is not None and task.meta.id not in known.followers:
-                known.followers[task.meta.id] = trio.CancelScope()
-                nursery.start_soon(self._follow, task, known, known.followers[task.meta.id])
+            if (service := self._services.get(task.service_id)) is not None and task.meta.id not in service.followers:
+                service.followers[task.meta.id] = trio.CancelScope()
+                nursery.start_soon(self._follow, task, service, service.followers[task.meta.id])
 
     def _watch(self, service_id: str, rules: Sequence[AlertRule]) -> None:
         matches = [_Matches(rule, LogPattern(rule.log_pattern), deque(maxlen=rule.count or 1)) for rule in rules]
@@ -173,20 +174,18 @@ class LogWatch:
             lines.append(line)
             if log.more_at_hand:
                 continue
-            found, took_s = await trio.to_thread.run_sync(_match_lines, watched.matches, lines)
+            hits, cpu_s = await trio.to_thread.run_sync(_match_lines, watched.matches, lines)
             now_s = clock.monotonic_s()
             now_unix_ms = clock.unix_ms()
             if log.gap_count > gap_count:
                 gap_count = log.gap_count
                 watched.skipped_s = now_s
-            for matches, hit in found:
+            for matches, hit in hits:
                 # A new line is timed when it is read, so it still counts if reading lags behind writing.
                 unix_ms = hit.unix_ns // 1_000_000
                 matches.add(task, hit.text, now_s - (unix_ms < began_unix_ms) * (now_unix_ms - unix_ms) / 1000)
             tenant = task.meta.tenant
-            self._throttled_until_s[tenant] = (
-                max(self._throttled_until_s.get(tenant, now_s), now_s) + took_s / SHARE_MAX
-            )
+            self._throttled_until_s[tenant] = max(self._throttled_until_s.get(tenant, now_s), now_s) + cpu_s / SHARE_MAX
             size_bytes = sum(len(line.text) for line in lines)
             is_behind = size_bytes >= FULL_READ_BYTES_MIN or len(lines) >= FULL_READ_LINES_MIN
             lines = []
@@ -196,5 +195,5 @@ class LogWatch:
 def _match_lines(rules: Sequence[_Matches], lines: Sequence[LogLine]) -> tuple[list[tuple[_Matches, LogLine]], float]:
     """Returns the matching (rule, line) pairs and the CPU seconds that matching took."""
     began_s = clock.thread_cpu_s()
-    found = [(rule, line) for rule in rules for line in lines if rule.pattern.matches(line.text)]
-    return found, clock.thread_cpu_s() - began_s
+    hits = [(rule, line) for rule in rules for line in lines if rule.pattern.matches(line.text)]
+    return hits, clock.thread_cpu_s() - began_s

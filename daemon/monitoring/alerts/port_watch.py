@@ -40,7 +40,7 @@ class PortWatch:
     def __init__(self, view: HostView, network: Network) -> None:
         self._view = view
         self._network = network
-        self._troubles: dict[tuple[str, int], _PortProblem] = {}  # by task id and port
+        self._problems: dict[tuple[str, int], _PortProblem] = {}  # by task id and port
         self._poll_count = 0
 
     async def run(self) -> None:
@@ -52,49 +52,51 @@ class PortWatch:
             ]
             routed = _routed_ports(item.frontend for _, item in self._view.items_of("frontend")) if ready else {}
             watched = [(task, ports) for task in ready if (ports := _declared_ports(task, routed))]
-            found = await trio.to_thread.run_sync(self._read, watched) if watched else {}
-            self._troubles = {key: _next_problem(self._troubles.get(key), waiting) for key, waiting in found.items()}
+            queue_lengths = await trio.to_thread.run_sync(self._read, watched) if watched else {}
+            self._problems = {
+                key: _next_problem(self._problems.get(key), waiting) for key, waiting in queue_lengths.items()
+            }
             self._poll_count += 1
 
     def _read(self, watched: Sequence[tuple[objects.Task, set[int]]]) -> dict[tuple[str, int], int | None]:
-        found: dict[tuple[str, int], int | None] = {}
+        queue_lengths: dict[tuple[str, int], int | None] = {}
         for task, ports in watched:
-            with contextlib.suppress(NetworkError, OSError):  # it has just ended
+            with contextlib.suppress(NetworkError, OSError):  # the task has just ended
                 with self._network.inside.sockets_blocking(task.status.pid) as sockets:
                     queues = sockets.accept_queues()
-                found |= {(task.meta.id, port): queues.get(port) for port in ports if queues.get(port) != 0}
-        return found
+                queue_lengths |= {(task.meta.id, port): queues.get(port) for port in ports if queues.get(port) != 0}
+        return queue_lengths
 
     def symptoms(self) -> Iterator[Symptom]:
-        tasks = {task.meta.id: task for task in self._view.tasks if task.status.ready} if self._troubles else {}
-        for (task_id, port), trouble in self._troubles.items():
+        tasks = {task.meta.id: task for task in self._view.tasks if task.status.ready} if self._problems else {}
+        for (task_id, port), problem in self._problems.items():
             if (task := tasks.get(task_id)) is None:
                 continue
-            if trouble.poll_count >= POLLS_UNTIL_FAILING:
-                yield _symptom(task, port, trouble.waiting)
-            elif trouble.poll_count == self._poll_count:  # a daemon that has just started must not report all clear
+            if problem.poll_count >= POLLS_UNTIL_FAILING:
+                yield _symptom(task, port, problem.waiting)
+            elif problem.poll_count == self._poll_count:  # a daemon that has just started must not report all clear
                 yield Symptom(alert=PORT_FAILING, subject_id=task.service_id, near=True)
 
 
-def _next_problem(before: _PortProblem | None, waiting: int | None) -> _PortProblem:
-    lasts = before is not None and (waiting or 0) >= (before.waiting or 0)
-    return _PortProblem(waiting, before.poll_count + 1 if before is not None and lasts else 1)
+def _next_problem(previous: _PortProblem | None, waiting: int | None) -> _PortProblem:
+    persists = previous is not None and (waiting or 0) >= (previous.waiting or 0)
+    return _PortProblem(waiting, previous.poll_count + 1 if previous is not None and persists else 1)
 
 
 def _routed_ports(frontends: Iterable[objects.Frontend]) -> dict[tuple[str, str, str], set[int]]:
     """Returns the ports to which routes send requests, by tenant, app and service."""
-    found = defaultdict[tuple[str, str, str], set[int]](set)
-    for front in frontends:
-        for route in filter(forwards, front.http.routes):
+    ports = defaultdict[tuple[str, str, str], set[int]](set)
+    for frontend in frontends:
+        for route in filter(forwards, frontend.http.routes):
             weighted = [(backend.service, backend.port) for backend in route.backends if backend.weight]
-            for service, port in weighted or [(front.service, route.port)]:
-                found[front.tenant, front.app, service].add(port)
-    return found
+            for service, port in weighted or [(frontend.service, route.port)]:
+                ports[frontend.tenant, frontend.app, service].add(port)
+    return ports
 
 
 def _declared_ports(task: objects.Task, routed: Mapping[tuple[str, str, str], set[int]]) -> set[int]:
-    own = declared_tcp_ports(spec_of(task))
-    return own.union(routed.get((task.meta.tenant, task.app, task.service), ())) - {0}
+    declared = declared_tcp_ports(spec_of(task))
+    return declared.union(routed.get((task.meta.tenant, task.app, task.service), ())) - {0}
 
 
 def _symptom(task: objects.Task, port: int, waiting: int | None) -> Symptom:

@@ -21,7 +21,7 @@ from spec.formatting import duration_text
 
 DURATION_MS_MAX = 90 * 86_400_000
 COMMENT_CHARACTERS_MAX = 500
-SILENCES_MAX = 200  # of one tenant, and of the cluster
+SILENCES_MAX = 200  # per tenant; the same limit applies to cluster-wide silences
 ID_CHARACTERS_MIN = 4
 
 
@@ -31,15 +31,13 @@ def plan_silence(draft: Draft, request: CreateSilenceRequest, tenant: str, actor
         raise Refused(f"a silence lasts between 1 s and {duration_text(DURATION_MS_MAX)}")
     if len(request.comment) > COMMENT_CHARACTERS_MAX:
         raise Refused(f"the comment has {len(request.comment)} characters; the limit is {COMMENT_CHARACTERS_MAX}")
-    seen = caller_view(draft.store)
-    silence = _scope(seen, request.target) if request.target else Silence(meta=objects.Meta(tenant=tenant))
+    view = caller_view(draft.store)
+    silence = _scope(view, request.target) if request.target else Silence(meta=objects.Meta(tenant=tenant))
     if request.alert:
-        _check_name(seen, request.alert, silence)
+        _check_name(view, request.alert, silence)
         silence.alert = request.alert
-    if (
-        sum(other.meta.tenant == silence.meta.tenant for other in unfiltered(draft.store).table(Silence))
-        >= SILENCES_MAX
-    ):
+    all_silences = unfiltered(draft.store).table(Silence)
+    if sum(other.meta.tenant == silence.meta.tenant for other in all_silences) >= SILENCES_MAX:
         raise Refused(f"there are {SILENCES_MAX} silences already; end some", Kind.EXHAUSTED)
     silence.meta.id = draft.new_id()
     silence.meta.format = 1
@@ -47,20 +45,20 @@ def plan_silence(draft: Draft, request: CreateSilenceRequest, tenant: str, actor
     silence.ends_unix_ms = draft.now_unix_ms + request.duration_ms
     silence.comment = request.comment
     silence.created_by = actor
-    count = sum(is_open(alert) and matches(silence, alert) for alert in seen.table(Alert))
+    count = sum(is_open(alert) and matches(silence, alert) for alert in view.table(Alert))
     draft.create(silence)
     return CreateSilenceReply(silence=silence, alert_count=count)
 
 
 def plan_end_silence(draft: Draft, text: str) -> Silence:
     """Deletes and returns the silence whose id starts with `text`. Raises Refused."""
-    found = [silence for silence in caller_view(draft.store).table(Silence) if _has_id(silence, text)]
-    if len(found) > 1:
-        raise Refused(f"{text!r} is the beginning of {len(found)} silences' IDs; write more of it")
-    if not found:
+    candidates = [silence for silence in caller_view(draft.store).table(Silence) if _has_id(silence, text)]
+    if len(candidates) > 1:
+        raise Refused(f"{text!r} is the beginning of {len(candidates)} silences' IDs; write more of it")
+    if not candidates:
         raise Refused(f"there is no silence {text[:80]!r}; `fairway alert silences` lists them", Kind.NOT_FOUND)
-    draft.delete(found[0])
-    return found[0]
+    draft.delete(candidates[0])
+    return candidates[0]
 
 
 def _has_id(stored: Any, text: str) -> bool:
@@ -68,19 +66,19 @@ def _has_id(stored: Any, text: str) -> bool:
 
 
 def _scope(store: Store, target: str) -> Silence:
-    found = dict(_matching_scopes(store, target, short=False)) or dict(_matching_scopes(store, target, short=True))
-    if not found:
-        known = (
+    scopes = dict(_matching_scopes(store, target, short=False)) or dict(_matching_scopes(store, target, short=True))
+    if not scopes:
+        names = (
             name_of(subject) for kind in (objects.Node, objects.App, objects.Service) for subject in store.table(kind)
         )
-        rule = f"; for all alerts of this name, use --alert {target}" if target in DEFAULT_ALERTS else ""
+        hint = f"; for all alerts of this name, use --alert {target}" if target in DEFAULT_ALERTS else ""
         raise Refused(
-            f"there is no alert, host, app, service or volume {target[:80]!r}{did_you_mean(target[:80], known)}{rule}",
+            f"there is no alert, host, app, service or volume {target[:80]!r}{did_you_mean(target[:80], names)}{hint}",
             Kind.NOT_FOUND,
         )
-    if len({subject.SerializeToString() for subject in found.values()}) > 1:
-        raise Refused(f"{target!r} may be {' or '.join(sorted(found)[:5])}; give the ID of one, or use --tenant")
-    return next(iter(found.values()))
+    if len({subject.SerializeToString() for subject in scopes.values()}) > 1:
+        raise Refused(f"{target!r} may be {' or '.join(sorted(scopes)[:5])}; give the ID of one, or use --tenant")
+    return next(iter(scopes.values()))
 
 
 def _matching_scopes(store: Store, target: str, short: bool) -> Iterator[tuple[str, Silence]]:
@@ -107,5 +105,5 @@ def _check_name(store: Store, name: str, silence: Silence) -> None:
     if silence.alert not in ("", name):
         raise Refused(f"that alert is {silence.alert}, not {name[:80]}")
     rules = (rule.name for service in store.table(objects.Service) for rule in service.spec.alerts.rules)
-    if name not in (known := {*DEFAULT_ALERTS, *rules}):
-        raise Refused(f"there is no alert named {name[:80]!r}{did_you_mean(name[:80], known)}", Kind.NOT_FOUND)
+    if name not in (known_names := {*DEFAULT_ALERTS, *rules}):
+        raise Refused(f"there is no alert named {name[:80]!r}{did_you_mean(name[:80], known_names)}", Kind.NOT_FOUND)

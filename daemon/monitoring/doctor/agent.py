@@ -26,7 +26,7 @@ class DoctorAgent:
 
     def __init__(
         self,
-        subject: HostContext,
+        host: HostContext,
         sockets: Sockets,
         reports: Reports,
         metrics: Registry,
@@ -34,10 +34,10 @@ class DoctorAgent:
     ) -> None:
         """`cleanup_advice` returns advice on freeing space on a full file system, by device."""
         self._metrics = metrics
-        self._network = subject.network
-        self._prober = Prober(subject.network, sockets, reports, metrics)
-        self._view = subject.view
-        self._examiner = HostCheck(subject.system, subject, self._prober.failing, cleanup_advice)
+        self._network = host.network
+        self._prober = Prober(host.network, sockets, reports, metrics)
+        self._view = host.view
+        self._host_check = HostCheck(host.system, host, self._prober.failing, cleanup_advice)
         self._limiter = trio.CapacityLimiter(AT_ONCE_MAX)
 
     async def run(self) -> None:
@@ -50,7 +50,7 @@ class DoctorAgent:
 
     async def examine(self) -> ExamineReply:
         async with self._limiter:
-            return await self._examiner.examine()
+            return await self._host_check.examine()
 
     async def observe_path(self, request: ObservePathRequest) -> PathObservation:
         """Inspects this host's part of a path. Raises Refused if its network is not known yet."""

@@ -44,18 +44,18 @@ from proto.webhooks_pb2 import Webhook
 from spec.volumes.trash import is_listed
 
 HOST_S_MAX = 5.0
-KEPT_CHANNELS_MAX = 100  # hosts of a cluster; in a larger one, none stays open
+KEPT_CHANNELS_MAX = 100  # in a cluster with more hosts than this, each connection is closed after use
 
-ServiceFindings = Callable[[], Awaitable[list[doctor.Finding]]]  # from the cluster's list of problems
+ServiceFindings = Callable[[], Awaitable[list[doctor.Finding]]]  # takes them from the cluster's list of problems
 
 
 class ClusterCheck:
     """Runs `fairway doctor` for the cluster on any voter, with or without a majority."""
 
-    def __init__(self, context: VoterContext, own: DoctorAgent, of_services: ServiceFindings) -> None:
+    def __init__(self, context: VoterContext, local_agent: DoctorAgent, service_findings: ServiceFindings) -> None:
         self._context = context
-        self._own = own
-        self._of_services = of_services
+        self._local_agent = local_agent
+        self._service_findings = service_findings
 
     async def ask(self, hosts_max: int = 0) -> doctor.DoctorReply:
         """Examines at most `hosts_max` hosts (0 means all) and returns the findings."""
@@ -63,9 +63,10 @@ class ClusterCheck:
         store = self._context.store
         if context.leadership.current is None:
             await context.is_up_to_date()  # catches up with the caller's last change, if a leader answers
-        known = list(store.table(objects.Node)) or self._own.known_nodes()  # empty where it takes no part in consensus
-        nodes = sorted(known, key=lambda node: node.meta.name)
-        own_id = context.identity.node_id
+        # The store is empty on a host that takes no part in consensus.
+        all_nodes = list(store.table(objects.Node)) or self._local_agent.known_nodes()
+        nodes = sorted(all_nodes, key=lambda node: node.meta.name)
+        local_id = context.identity.node_id
         answers: dict[str, Answer | str] = {}
         raft = control.RaftStatusReply()
 
@@ -73,15 +74,15 @@ class ClusterCheck:
             raft.CopyFrom(await ask_voters(context, nodes))
 
         async def ask_self() -> None:
-            answers[own_id] = Answer(await self._own.examine())
+            answers[local_id] = Answer(await self._local_agent.examine())
 
-        others = [node for node in nodes if node.meta.id != own_id and node.state != objects.NODE_STATE_DOWN]
-        chosen = _sample_hosts(others, hosts_max - 1) if hosts_max else others
+        others = [node for node in nodes if node.meta.id != local_id and node.state != objects.NODE_STATE_DOWN]
+        sampled = _sample_hosts(others, hosts_max - 1) if hosts_max else others
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask_raft)
             nursery.start_soon(ask_self)
-            await ask_each(chosen, lambda node: self._ask_host(node, answers, len(nodes) > KEPT_CHANNELS_MAX))
-        of_services = await self._of_services()
+            await ask_each(sampled, lambda node: self._ask_host(node, answers, len(nodes) > KEPT_CHANNELS_MAX))
+        service_findings = await self._service_findings()
         facts = ClusterFacts(
             nodes,
             answers,
@@ -101,34 +102,38 @@ class ClusterCheck:
             context.member.status().lacks_state,
             list(store.table(Account)),
         )
-        found = [*cluster_findings(facts), *region_findings(() if facts.rehearsal else store.table(Region))]
-        found += relay_findings(nodes) if is_any_stretched(store) else ()
-        found += of_services
-        found += address_findings(store)
-        found += unused_findings(store)
-        found += PendingUpdates(store, facts.now_unix_ms).findings()
-        found += disk_quota_findings(store.table(objects.Tenant))
+        findings = [*cluster_findings(facts), *region_findings(() if facts.rehearsal else store.table(Region))]
+        findings += relay_findings(nodes) if is_any_stretched(store) else ()
+        findings += service_findings
+        findings += address_findings(store)
+        findings += unused_findings(store)
+        findings += PendingUpdates(store, facts.now_unix_ms).findings()
+        findings += disk_quota_findings(store.table(objects.Tenant))
         if store.table(objects.Cluster):
-            found += exposure_findings(store)
-            found += grant_findings(store, facts.now_unix_ms)
-            found = sort_findings([*found, *route_ca_findings(describe(store), facts.certificates, facts.now_unix_ms)])
+            findings += exposure_findings(store)
+            findings += grant_findings(store, facts.now_unix_ms)
+            findings = sort_findings(
+                [*findings, *route_ca_findings(describe(store), facts.certificates, facts.now_unix_ms)]
+            )
         return doctor.DoctorReply(
-            findings=found,
+            findings=findings,
             hosts_asked=[node.meta.name for node in nodes if node.meta.id in answers],
             hosts_answered=[node.meta.name for node in nodes if isinstance(answers.get(node.meta.id), Answer)],
             checks=[*CHECKS, *HOST_CHECKS],
-            asked=next((node.meta.name for node in nodes if node.meta.id == own_id), own_id),
-            hosts_left_out=len(others) - len(chosen),
+            asked=next((node.meta.name for node in nodes if node.meta.id == local_id), local_id),
+            hosts_left_out=len(others) - len(sampled),
         )
 
-    async def _ask_host(self, node: objects.Node, answers: dict[str, Answer | str], briefly: bool) -> None:
+    async def _ask_host(
+        self, node: objects.Node, answers: dict[str, Answer | str], use_temporary_channel: bool
+    ) -> None:
         context = self._context
         channel = (
             context.peers.temporary_host(node.meta.id, node.address, node.api_port)
-            if briefly
+            if use_temporary_channel
             else contextlib.nullcontext(context.host(node))
         )
-        began = clock.unix_s()
+        started_s = clock.unix_s()
         try:
             async with channel as stub:
                 reply: doctor.ExamineReply = await call(
@@ -137,14 +142,16 @@ class ClusterCheck:
         except grpc.aio.AioRpcError as error:
             answers[node.meta.id] = describe_no_answer(node, error)
             return
-        ended = clock.unix_s()
-        # Its clock was read at the end of its examination, somewhere before its answer arrived.
-        answers[node.meta.id] = Answer(reply, reply.clock_unix_ms - ended * 1000, min(250.0, (ended - began) * 500))
+        ended_s = clock.unix_s()
+        # The host read its clock at the end of its examination, at some point before its reply arrived.
+        answers[node.meta.id] = Answer(
+            reply, reply.clock_unix_ms - ended_s * 1000, min(250.0, (ended_s - started_s) * 500)
+        )
 
     def _ca_left_ms(self) -> int | None:
         for cluster in self._context.store.table(objects.Cluster):
-            expires = validity_unix_ms(load_certificate(cluster.ca_certificate_pem))[1]
-            return expires - clock.unix_ms()
+            expires_unix_ms = validity_unix_ms(load_certificate(cluster.ca_certificate_pem))[1]
+            return expires_unix_ms - clock.unix_ms()
         return None
 
 
@@ -167,9 +174,9 @@ def describe_no_answer(node: objects.Node, error: grpc.aio.AioRpcError) -> str:
 def single_host_reply(
     reply: doctor.ExamineReply, name: str, *, member: bool, why: doctor.Finding | None = None
 ) -> doctor.DoctorReply:
-    """Builds the reply of a host that cannot ask any other. `describe_no_answer` replaces the usual note."""
-    found = [doctor.Finding(where=name)]
-    found[0].MergeFrom(
+    """Builds the reply of a host that cannot ask any other. `why` replaces the usual note."""
+    findings = [doctor.Finding(where=name)]
+    findings[0].MergeFrom(
         why
         or note(
             "hosts",
@@ -182,8 +189,8 @@ def single_host_reply(
         )
     )
     for finding in reply.findings:
-        found.append(doctor.Finding(where=name))
-        found[-1].MergeFrom(finding)
+        findings.append(doctor.Finding(where=name))
+        findings[-1].MergeFrom(finding)
     return doctor.DoctorReply(
-        findings=sort_findings(found), hosts_asked=[name], hosts_answered=[name], checks=reply.checks, asked=name
+        findings=sort_findings(findings), hosts_asked=[name], hosts_answered=[name], checks=reply.checks, asked=name
     )

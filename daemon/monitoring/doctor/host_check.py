@@ -63,7 +63,7 @@ class HostCheck:
 
     async def _facts(self, address: str, survey: Survey) -> HostFacts:
         usage = await trio.to_thread.run_sync(self._system.usage)
-        found: dict[str, Any] = {
+        facts: dict[str, Any] = {
             "missing_features": survey.missing_features,
             "disks": usage.disks,
             "memory_available_bytes": usage.memory_available_bytes,
@@ -81,17 +81,17 @@ class HostCheck:
             "in_cluster": self._context is not None,
         }
         if self._context is None:
-            found["containerd_error"] = await trio.to_thread.run_sync(self._system.containerd_error)
+            facts["containerd_error"] = await trio.to_thread.run_sync(self._system.containerd_error)
         else:
-            found |= {"forwarding": survey.forwarding, **await self._facts_of_member(self._context)}
-            found["disks"] = [*{disk.device: disk for disk in (*self._context.disks(), *usage.disks)}.values()]
-        return HostFacts(**found)
+            facts |= {"forwarding": survey.forwarding, **await self._facts_of_member(self._context)}
+            facts["disks"] = [*{disk.device: disk for disk in (*self._context.disks(), *usage.disks)}.values()]
+        return HostFacts(**facts)
 
     async def _facts_of_member(self, context: HostContext) -> dict[str, Any]:
         network = context.network
         now_s = clock.unix_s()
         upstreams = network.upstream_servers()
-        found: dict[str, Any] = {
+        facts: dict[str, Any] = {
             **alert_facts(context),
             "volumes": context.volumes(),
             "containerd_error": context.runtime.error,
@@ -108,19 +108,19 @@ class HostCheck:
             "overload": leading.overload() if (leading := context.leadership and context.leadership.current) else None,
         }
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._ask_upstreams, upstreams, found)
-            nursery.start_soon(self._check_local_dns, network, found)
-        return found
+            nursery.start_soon(self._ask_upstreams, upstreams, facts)
+            nursery.start_soon(self._check_local_dns, network, facts)
+        return facts
 
     def _ports_taken(self, network: Network) -> list[str]:
         listeners = self._system.listeners().describe(network.taken_ports())
         return [f"{listener.port}/{listener.protocol} ({listener.program or THE_KERNEL})" for listener in listeners]
 
-    async def _ask_upstreams(self, upstreams: tuple[str, ...], found: dict[str, Any]) -> None:
-        found["upstreams_silent"] = await self._system.silent_upstreams(upstreams)
+    async def _ask_upstreams(self, upstreams: tuple[str, ...], facts: dict[str, Any]) -> None:
+        facts["upstreams_silent"] = await self._system.silent_upstreams(upstreams)
 
-    async def _check_local_dns(self, network: Network, found: dict[str, Any]) -> None:
-        found["local_dns_ok"] = await network.local_dns_answers()
+    async def _check_local_dns(self, network: Network, facts: dict[str, Any]) -> None:
+        facts["local_dns_ok"] = await network.local_dns_answers()
 
 
 def _site_findings(context: HostContext | None) -> Iterator[Finding]:
@@ -135,15 +135,17 @@ def _site_findings(context: HostContext | None) -> Iterator[Finding]:
         yield from small_path_findings(
             {node.meta.name: context.network.mtu_bytes_to(node.meta.id) for node in context.view.nodes}
         )
-    if peer_addresses.sites is not None and (own := peer_addresses.own) is not None:
-        listening = {"api": config.api.listen_address}
+    if peer_addresses.sites is not None and (local_node := peer_addresses.own) is not None:
+        listen_addresses = {"api": config.api.listen_address}
         if context.member is not None:
-            listening |= {"raft": config.raft.listen_address, "join": config.join.listen_address}
-        sizes = {node.meta.id: context.network.mtu_bytes_to(node.meta.id) for node in peer_addresses.nodes}
+            listen_addresses |= {"raft": config.raft.listen_address, "join": config.join.listen_address}
+        mtu_bytes = {node.meta.id: context.network.mtu_bytes_to(node.meta.id) for node in peer_addresses.nodes}
         relay = peer_addresses.nodes.get(peer_addresses.sites.relay_node_id)
         problem = context.tunnel.problem
         yield from site_findings(
-            SiteFacts(own, peer_addresses.nodes, relay, sizes, problem, context.connected(), listening)
+            SiteFacts(
+                local_node, peer_addresses.nodes, relay, mtu_bytes, problem, context.connected(), listen_addresses
+            )
         )
 
 
@@ -196,7 +198,7 @@ def _loops_failing(leadership: Leadership | None) -> list[tuple[str, float, str]
 async def _voter_round_trips_ms(context: HostContext) -> dict[str, int]:
     """Measures round trips from this voter to the others, taking the shortest of a few to ignore brief load."""
     desired = context.network.desired
-    found: dict[str, int] = {}
+    round_trips_ms: dict[str, int] = {}
     voters = {node.meta.id for node in context.view.nodes if node.voter}
     if desired is None or desired.local.node_id not in voters:
         return {}
@@ -204,11 +206,11 @@ async def _voter_round_trips_ms(context: HostContext) -> dict[str, int]:
     async def measure(node_id: str, address: str) -> None:
         for _ in range(ROUND_TRIPS):
             if (seconds := await context.network.probe(address, SMALL_PACKET_BYTES)) is not None:
-                found[node_id] = min(round(seconds * 1000), found.get(node_id, 1 << 31))
+                round_trips_ms[node_id] = min(round(seconds * 1000), round_trips_ms.get(node_id, 1 << 31))
 
     with trio.move_on_after(MEASURING_S_MAX):
         async with trio.open_nursery() as nursery:
             for host in desired.hosts:
                 if host.node_id in voters and host is not desired.local:
                     nursery.start_soon(measure, host.node_id, host.tunnel_address)
-    return found
+    return round_trips_ms

@@ -37,7 +37,7 @@ class HostContext:
     leadership: Leadership | None
     address: Callable[[], str]
     connected: Callable[[], bool]  # whether it has a session with a leader
-    volumes: Callable[[], Sequence[VolumeSample]] = tuple  # as they were sampled last
+    volumes: Callable[[], Sequence[VolumeSample]] = tuple  # returns the latest samples
     tunnel: TunnelAgent | None = None
     config: Config | None = None
-    disks: Callable[[], Sequence[Disk]] = tuple  # as they were sampled last, with those of pools and bind mounts
+    disks: Callable[[], Sequence[Disk]] = tuple  # returns the latest samples, including disks of pools and bind mounts

@@ -38,23 +38,23 @@ _NETWORK_HELP = {
 class HostMetrics:
     """Collects this host's metrics for a `Registry`."""
 
-    def __init__(self, subject: HostContext) -> None:
-        self._subject = subject
+    def __init__(self, context: HostContext) -> None:
+        self._context = context
         self._started_s = clock.monotonic_s()
 
     def __call__(self) -> Iterator[Family]:
-        membership = self._subject.identity.membership
-        about = {"version": fairway_version(), "node": membership.node_name, "cluster": membership.cluster_name}
-        yield Family("fairway_info", "gauge", "Always 1; the labels say who this is.", [Sample(about, 1)])
-        usage = self._subject.system.usage(disks=False)
+        membership = self._context.identity.membership
+        labels = {"version": fairway_version(), "node": membership.node_name, "cluster": membership.cluster_name}
+        yield Family("fairway_info", "gauge", "Always 1; the labels say who this is.", [Sample(labels, 1)])
+        usage = self._context.system.usage(disks=False)
         yield from self._process(usage)
         yield from self._host(usage)
         yield from self._network()
         yield from self._policies()
         yield from self._tasks()
         yield from self._logs()
-        if self._subject.member is not None:
-            yield from _raft(self._subject.member)
+        if self._context.member is not None:
+            yield from _raft(self._context.member)
 
     def _process(self, usage: Usage) -> Iterator[Family]:
         times = os.times()
@@ -75,17 +75,17 @@ class HostMetrics:
         yield _gauge("fairway_memory_bytes", "Memory of the host.", memory)
         yield _gauge("fairway_conntrack_entries", "Entries of the kernel's connection table.", usage.connections)
         yield _gauge("fairway_conntrack_entries_max", "Size of the kernel's connection table.", usage.connections_max)
-        yield _gauge("fairway_containerd_up", "1 where containerd answers.", not self._subject.runtime.error)
+        yield _gauge("fairway_containerd_up", "1 where containerd answers.", not self._context.runtime.error)
         yield _gauge(
-            "fairway_leader_connected", "1 while the session with a leader is there.", self._subject.connected()
+            "fairway_leader_connected", "1 while the session with a leader is there.", self._context.connected()
         )
-        left_s = validity_unix_ms(self._subject.identity.certificate)[1] / 1000 - clock.unix_s()
+        left_s = validity_unix_ms(self._context.identity.certificate)[1] / 1000 - clock.unix_s()
         yield _gauge("fairway_certificate_left_seconds", "Until this host's certificate expires.", left_s)
-        left_s = validity_unix_ms(self._subject.identity.ca_certificate)[1] / 1000 - clock.unix_s()
+        left_s = validity_unix_ms(self._context.identity.ca_certificate)[1] / 1000 - clock.unix_s()
         yield _gauge("fairway_ca_certificate_left_seconds", "Until the cluster's CA expires.", left_s)
 
     def _network(self) -> Iterator[Family]:
-        counters = self._subject.network.counters
+        counters = self._context.network.counters
         for field in dataclasses.fields(counters):
             value = getattr(counters, field.name)
             if isinstance(value, int) and field.name.endswith("_count") and field.name != "drift_count":
@@ -101,7 +101,7 @@ class HostMetrics:
         )
 
     def _policies(self) -> Iterator[Family]:
-        view = self._subject.view
+        view = self._context.view
         names = {
             item.policy.meta.id: in_tenant(item.policy.meta.name, item.policy.meta.tenant)
             for _, item in view.items_of("policy")
@@ -111,7 +111,7 @@ class HostMetrics:
                 f"{item.frontend.app}/{item.frontend.service}", item.frontend.tenant
             )
         try:
-            denied = self._subject.network.denied_packets()
+            denied = self._context.network.denied_packets()
         except (NetworkError, OSError):
             denied = {}
         yield Family(
@@ -122,7 +122,7 @@ class HostMetrics:
         )
 
     def _tasks(self) -> Iterator[Family]:
-        tasks: Iterable[objects.Task] = self._subject.view.tasks
+        tasks: Iterable[objects.Task] = self._context.view.tasks
         states = Counter(objects.TaskState.Name(task.status.state)[11:].lower() for task in tasks)
         yield Family(
             "fairway_tasks",
@@ -132,7 +132,7 @@ class HostMetrics:
         )
 
     def _logs(self) -> Iterator[Family]:
-        logs = self._subject.runtime.logs
+        logs = self._context.runtime.logs
         shipments = logs.shipments if logs is not None else ()
         yield _counter(
             "fairway_log_lines_left_out_total",

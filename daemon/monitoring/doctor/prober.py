@@ -28,7 +28,8 @@ OVERLAY_MTU = "overlay MTU"
 _PATHS = (UNDERLAY, OVERLAY, OVERLAY_MTU)
 ATTEMPTS_A_ROUND_MAX = 3
 IDLE_INTERVAL_FACTOR = 2
-# The leader discards paths to down hosts, so they are reported again: each second by one host, within these limits.
+# The leader discards reports of paths to down hosts, so they are repeated. The interval is one second per host in the
+# cluster, within these limits.
 REPEAT_SECONDS_MIN = 10.0
 REPEAT_SECONDS_MAX = 300.0
 SOURCE = "probes"
@@ -54,8 +55,8 @@ class Prober:
         self._reports = reports
         self._period_s = period_s
         self._states: dict[tuple[str, str], PathState] = {}  # (node id, path) -> state
-        self._answer_by_tcp: set[str] = set()  # ids of the hosts that the overlay reaches, though its probes are lost
-        self._names: dict[str, str] = {}  # of the hosts of the last round, by node id
+        self._answer_by_tcp: set[str] = set()  # ids of hosts that answer TCP over the overlay, although probes are lost
+        self._names: dict[str, str] = {}  # names of the hosts in the last round, by node id
         self._sent = metrics.counter("fairway_probes_sent_total", "Probes of other hosts that were sent.", ("path",))
         self._answered = metrics.counter("fairway_probes_answered_total", "Probes that were answered.", ("path",))
         self._latency = metrics.histogram("fairway_probe_seconds", "Round trips of answered probes.", ("path",))
@@ -78,7 +79,7 @@ class Prober:
                 if trio.current_time() > due_s and any(state.failing or state.lossy for state in self._states.values()):
                     repeated_s = trio.current_time()
                     self._reports.repeat_conditions()
-            # A cluster so small that each round has all hosts needs fewer rounds while no probe is lost.
+            # If the cluster is so small that each round probes all hosts, probe less often while no probe is lost.
             small = desired is not None and len(desired.hosts) - 1 <= PEERS_PER_PERIOD_MAX
             steady = small and not any(state.suspicious for state in self._states.values())
             await ticker.sleep(self._period_s * (IDLE_INTERVAL_FACTOR if steady else 1))
@@ -97,7 +98,10 @@ class Prober:
         ]
 
     def _condition_of(self, node_id: str) -> str:
-        """Returns the kind of the simplest path's trouble. While the overlay works, lost probes show a closed port."""
+        """Returns the condition kind for the most basic path that has a problem.
+
+        If the overlay works, lost probes indicate a closed probe port.
+        """
         underlay, overlay, large = (self._states.get((node_id, path), PathState()) for path in _PATHS)
         if node_id in self._answer_by_tcp:
             return CLOSED_PROBE_PORT if underlay.failing or overlay.failing else ""
@@ -124,13 +128,13 @@ class Prober:
         self._reports.conditions(SOURCE, self.failing())
 
     def _forget_all_but(self, hosts: Iterable[Host]) -> None:
-        before = self._names
+        previous_names = self._names
         self._names = {host.node_id: host.name for host in hosts}
         self._answer_by_tcp &= self._names.keys()
         for node_id, path in [key for key in self._states if key[0] not in self._names]:
             del self._states[node_id, path]
             for gauge in (self._failing, self._peer_latency):
-                gauge.forget(path, before[node_id])
+                gauge.forget(path, previous_names[node_id])
 
     async def _probe_overlay(self, host: Host) -> None:
         large_bytes = self._network.mtu_bytes_to(host.node_id)

@@ -25,25 +25,25 @@ CONNECTED_S_MAX = 5.0  # the leader dials a voter that has restarted once a seco
 POLL_INTERVAL_S = 0.05
 
 
-async def hand_over(context: VoterContext, wanted: objects.Node | None = None) -> str:
-    """Transfers leadership to `wanted` or any other voter, and returns its node id. Raises Refused on failure.
+async def hand_over(context: VoterContext, target: objects.Node | None = None) -> str:
+    """Transfers leadership to `target` or any other voter, and returns its node id. Raises Refused on failure.
 
-    The only voter gives its vote away too.
+    If this host is the only voter, it transfers its vote as well.
     """
-    if (wanted is None or has_voter_role(wanted)) and (successor := await context.leading().voters.move_vote(wanted)):
+    if (target is None or has_voter_role(target)) and (successor := await context.leading().voters.move_vote(target)):
         return successor
-    await wait_connected(context.member, wanted.meta.id if wanted is not None else "")
+    await wait_connected(context.member, target.meta.id if target is not None else "")
     status = context.member.status()
     others = {peer.node_id: peer for peer in status.peers if peer.node_id in status.voters}
-    if wanted is None:
+    if target is None:
         message = f"{context.node_name(context.identity.node_id)} goes on leading: no other voter took over"
-    elif wanted.meta.id not in others:
-        raise Refused(f"{wanted.meta.name} has no vote, so it cannot lead: `fairway raft status`", Kind.NOT_POSSIBLE)
-    elif not others[wanted.meta.id].connected:
-        raise Refused(f"{wanted.meta.name} cannot lead: it is not connected to the leader", Kind.NOT_POSSIBLE)
+    elif target.meta.id not in others:
+        raise Refused(f"{target.meta.name} has no vote, so it cannot lead: `fairway raft status`", Kind.NOT_POSSIBLE)
+    elif not others[target.meta.id].connected:
+        raise Refused(f"{target.meta.name} cannot lead: it is not connected to the leader", Kind.NOT_POSSIBLE)
     else:
-        message = f"{wanted.meta.name} did not take over; see the leader's log, and try again"
-    leader = await context.leadership.hand_over(wanted.meta.id if wanted is not None else "")
+        message = f"{target.meta.name} did not take over; see the leader's log, and try again"
+    leader = await context.leadership.hand_over(target.meta.id if target is not None else "")
     if not leader:
         raise Refused(message, Kind.NOT_POSSIBLE)
     return leader
@@ -57,8 +57,10 @@ async def wait_connected(member: Member, node_id: str) -> None:
     with trio.move_on_after(CONNECTED_S_MAX):
         while True:
             status = member.status()
-            meant = [peer for peer in status.peers if peer.node_id in status.voters and node_id in ("", peer.node_id)]
-            if not meant or any(peer.connected for peer in meant):
+            candidates = [
+                peer for peer in status.peers if peer.node_id in status.voters and node_id in ("", peer.node_id)
+            ]
+            if not candidates or any(peer.connected for peer in candidates):
                 return
             await trio.sleep(POLL_INTERVAL_S)
 
@@ -99,20 +101,23 @@ class ControlRaft:
     ) -> control.TransferLeadershipReply:
         context.leading()
         store = await context.current_store()
-        wanted = lookup.find_node(store, request.node) if request.node else None
+        target = lookup.find_node(store, request.node) if request.node else None
         await context.audit()
-        here = context.node_name(context.identity.node_id)
-        if wanted is None or wanted.meta.id != context.identity.node_id:
-            there = await hand_over(context, wanted)
-            return control.TransferLeadershipReply(leader_name=context.node_name(there), former_name=here)
-        return control.TransferLeadershipReply(leader_name=here, former_name=here)
+        local_name = context.node_name(context.identity.node_id)
+        if target is None or target.meta.id != context.identity.node_id:
+            new_leader_id = await hand_over(context, target)
+            return control.TransferLeadershipReply(leader_name=context.node_name(new_leader_id), former_name=local_name)
+        return control.TransferLeadershipReply(leader_name=local_name, former_name=local_name)
 
 
-async def ask_voters(context: VoterContext, known: Iterable[objects.Node]) -> control.RaftStatusReply:
-    """Collects the voters' Raft status. `known` lists all nodes, since a host outside consensus has an empty store."""
-    own = local_raft_status(context.member)
-    nodes = [node for node in known if node.role == objects.NODE_ROLE_VOTER or node.meta.id in own.voters]
-    answers: dict[str, host.RaftMember | str] = {context.identity.node_id: own}
+async def ask_voters(context: VoterContext, all_nodes: Iterable[objects.Node]) -> control.RaftStatusReply:
+    """Collects the voters' Raft status.
+
+    The caller passes `all_nodes`, since a host outside consensus has an empty store.
+    """
+    local_status = local_raft_status(context.member)
+    nodes = [node for node in all_nodes if node.role == objects.NODE_ROLE_VOTER or node.meta.id in local_status.voters]
+    answers: dict[str, host.RaftMember | str] = {context.identity.node_id: local_status}
     async with trio.open_nursery() as nursery:
         for node in nodes:
             if node.meta.id != context.identity.node_id:
@@ -128,5 +133,5 @@ async def _ask(context: VoterContext, node: objects.Node, answers: dict[str, hos
         )
     except grpc.aio.AioRpcError as error:
         silent = error.code() in (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
-        where = f"does not answer at {host_port_text(node.address, node.api_port)}"
-        answers[node.meta.id] = where if silent else error.details() or error.code().name.lower()
+        no_answer_message = f"does not answer at {host_port_text(node.address, node.api_port)}"
+        answers[node.meta.id] = no_answer_message if silent else error.details() or error.code().name.lower()

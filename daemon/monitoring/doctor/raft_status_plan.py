@@ -20,37 +20,37 @@ def raft_status(
 
     The list of voters comes from the leader that a majority follows, or else from the host that was asked.
     """
-    own = answers[asked_id]
-    assert isinstance(own, host.RaftMember)
-    spoken = {node_id: answer for node_id, answer in answers.items() if isinstance(answer, host.RaftMember)}
-    leader_id = _leader(spoken)
-    leader = spoken.get(leader_id)
-    voters = list(leader.voters if leader is not None else own.voters)
-    known = {node.meta.id: node for node in nodes}
-    if not voters:  # a host that takes no part does not know
-        voters = max((list(member.voters) for member in spoken.values()), key=len)
-        voters = voters or [node_id for node_id, node in known.items() if node.voter]
-    up = {node_id for node_id in voters if node_id in spoken and spoken[node_id].role in UP_ROLES}
+    local_status = answers[asked_id]
+    assert isinstance(local_status, host.RaftMember)
+    statuses = {node_id: answer for node_id, answer in answers.items() if isinstance(answer, host.RaftMember)}
+    leader_id = _leader(statuses)
+    leader = statuses.get(leader_id)
+    voters = list(leader.voters if leader is not None else local_status.voters)
+    nodes_by_id = {node.meta.id: node for node in nodes}
+    if not voters:  # a host that takes no part in consensus does not know the voters
+        voters = max((list(member.voters) for member in statuses.values()), key=len)
+        voters = voters or [node_id for node_id, node in nodes_by_id.items() if node.voter]
+    up = {node_id for node_id in voters if node_id in statuses and statuses[node_id].role in UP_ROLES}
     reply = control.RaftStatusReply(
         leader_id=leader_id,
-        term=max(member.term for member in spoken.values()),
+        term=max(member.term for member in statuses.values()),
         voter_count=len(voters),
         voters_up=len(up),
         quorum=leader is not None,
         asked_id=asked_id,
         summary=_summary(len(voters), len(up), leader is not None),
     )
-    for node_id in {*known, *voters}:
-        node = known.get(node_id, objects.Node(meta=objects.Meta(id=node_id, name=node_id)))
+    for node_id in {*nodes_by_id, *voters}:
+        node = nodes_by_id.get(node_id, objects.Node(meta=objects.Meta(id=node_id, name=node_id)))
         reply.members.append(_view(node, answers.get(node_id, "is not known"), leader_id, leader, voters, up))
     reply.members.sort(key=lambda member: member.name)
     return reply
 
 
-def _leader(spoken: Mapping[str, host.RaftMember]) -> str:
+def _leader(statuses: Mapping[str, host.RaftMember]) -> str:
     """Returns the id of the leader with a quorum and the newest term, or "" if there is none."""
     leading = [
-        (member.term, node_id) for node_id, member in spoken.items() if member.role == "leader" and member.quorum
+        (member.term, node_id) for node_id, member in statuses.items() if member.role == "leader" and member.quorum
     ]
     return max(leading)[1] if leading else ""
 
@@ -97,24 +97,26 @@ def if_lost(node_id: str, voters: Collection[str], up: Collection[str], leader_i
     """Describes what the cluster does if this host is lost as well."""
     if node_id not in voters:
         return "cluster keeps running"
-    left = len(set(up) - {node_id})
-    if 2 * left <= len(voters):
-        return f"no majority ({left} of {len(voters)} left): refuses writes"
+    remaining_count = len(set(up) - {node_id})
+    if 2 * remaining_count <= len(voters):
+        return f"no majority ({remaining_count} of {len(voters)} left): refuses writes"
     if node_id == leader_id:
         return "another host takes over within 2 s"
     return "cluster keeps running"
 
 
-def _summary(voters: int, up: int, leads: bool) -> str:
+def _summary(voters: int, up: int, has_leader: bool) -> str:
     if not voters:
         return "this host knows of no voters yet"
     majority = voters // 2 + 1
     if voters == 1:
-        return "works, but this host is the only voter: lose it and the state is gone" if leads else "no leader now"
+        return (
+            "works, but this host is the only voter: lose it and the state is gone" if has_leader else "no leader now"
+        )
     counts = f"{up} of {voters} voters are up, {majority} are a majority"
     if up < majority:
         return f"no majority: {counts}. Changes are refused; containers keep running"
-    if not leads:
+    if not has_leader:
         return f"no leader now: {counts}. One is elected within seconds where they reach each other"
     spare = up - majority
     if spare == 0:

@@ -35,18 +35,21 @@ PositionedEvent = tuple[EventPosition, Event]
 FILE_NAME = "events.sqlite"
 AGE_MS_MAX = 30 * 86_400_000
 BYTES_MAX = 256 << 20
-BYTES_MIN = 4 << 20  # are kept however full the disk is
-FREE_BYTES_MIN = 512 << 20  # with less on the disk, the file stops growing: Raft needs the space more
+BYTES_MIN = 4 << 20  # this much is kept however full the disk is
+FREE_BYTES_MIN = 512 << 20  # with less free disk space, the file stops growing: Raft needs the space more
 UNWRITTEN_MAX = 20_000  # events that wait in memory; older ones become a gap
 WRITE_INTERVAL_S = 0.05
 RETRY_S = 10.0
-FILL_WAIT_S_MAX = 3.0  # of a reader, for gaps to be filled
+FILL_WAIT_S_MAX = 3.0  # how long a reader waits for gaps to be filled
 
 
 class EventArchive:
-    """Follows the store from its creation on, so that a starting daemon misses as little as it can."""
+    """Archives the store's events.
 
-    READ_MAX = 1_000  # events at once
+    It watches the store from its own creation on, so that a starting daemon misses as few as possible.
+    """
+
+    READ_MAX = 1_000  # events per read
 
     def __init__(self, store: Store, log: EventLog, folder: Path, statvfs: Callable[[Any], os.statvfs_result]) -> None:
         self._store = store
@@ -55,11 +58,11 @@ class EventArchive:
         self._file = EventFile(folder / FILE_NAME)
         self._lock = trio.Lock()
         self._batches = store.watch()
-        self._covered: list[Span] | None = None  # by the file; None until it has been read
+        self._covered: list[Span] | None = None  # the revisions that the file covers; None until it has been read
         self._unwritten: deque[tuple[Span, list[PositionedEvent]]] = deque()
         self._unwritten_count = 0
         self._failing = False
-        self.revision = store.revision  # up to which it has followed the store
+        self.revision = store.revision  # the last store revision that the archive has processed
         self.changed = Signal()
         self.gap_opened = trio.Event()
         self.backfill_tried = trio.Event()  # the other voters were asked since the last gap opened
@@ -73,7 +76,7 @@ class EventArchive:
                 self._open_gap()
             else:
                 events = events_of(batch)
-                self._keep(span, [((batch.revision, position), event) for position, event in enumerate(events)])
+                self._enqueue(span, [((batch.revision, position), event) for position, event in enumerate(events)])
                 self._log.add(events)
             self.changed.set()
 
@@ -99,7 +102,7 @@ class EventArchive:
             await self.backfill_tried.wait()
 
     async def read(
-        self, wanted: EventFilter, start: EventPosition | None, count: int, newest_first: bool = False
+        self, event_filter: EventFilter, start: EventPosition | None, count: int, newest_first: bool = False
     ) -> tuple[list[PositionedEvent], EventPosition | None]:
         """Returns a batch of events beyond `start`, and the position to continue from (None at the end).
 
@@ -107,16 +110,18 @@ class EventArchive:
         """
         count = min(count, self.READ_MAX)
         sign = -1 if newest_first else 1
-        found = {
+        by_position = {
             position: event
             for _, events in self._unwritten
             for position, event in events
             if start is None or (position < start if newest_first else position > start)
         }
         with contextlib.suppress(Refused):
-            found.update(await self._run_in_thread(self._file.read, wanted, start, count, newest_first))
-        positions = sorted(found)[::sign][:count]
-        events = [(position, found[position]) for position in positions if wanted.matches(found[position])]
+            by_position.update(await self._run_in_thread(self._file.read, event_filter, start, count, newest_first))
+        positions = sorted(by_position)[::sign][:count]
+        events = [
+            (position, by_position[position]) for position in positions if event_filter.matches(by_position[position])
+        ]
         return events, positions[-1] if len(positions) == count else None
 
     # ---- between voters -------------------------------------------------------------------------------
@@ -143,7 +148,7 @@ class EventArchive:
 
     # ---- the file -------------------------------------------------------------------------------------
 
-    def _keep(self, span: Span, events: list[PositionedEvent]) -> None:
+    def _enqueue(self, span: Span, events: list[PositionedEvent]) -> None:
         if not events and self._unwritten and self._unwritten[-1][0][1] == span[0]:
             last, events_before = self._unwritten.pop()
             self._unwritten.append(((last[0], span[1]), events_before))
@@ -160,17 +165,17 @@ class EventArchive:
             self.backfill_tried = trio.Event()
 
     async def _flush(self) -> bool:
-        if not (waiting := list(self._unwritten)):
+        if not (pending := list(self._unwritten)):
             return True
-        events = [event for _, events in waiting for event in events]
+        events = [event for _, events in pending for event in events]
         try:
-            await self._run_in_thread(self._store_events, [span for span, _ in waiting], events, clock.unix_ms())
+            await self._run_in_thread(self._store_events, [span for span, _ in pending], events, clock.unix_ms())
         except Refused:
             return False
         if self._failing:
             self._failing = False
             logger.info("events are written to %s again", self._file.path)
-        written = {span for span, _ in waiting}
+        written = {span for span, _ in pending}
         while self._unwritten and self._unwritten[0][0] in written:
             self._unwritten_count -= len(self._unwritten.popleft()[1])
         return True
@@ -182,7 +187,7 @@ class EventArchive:
 
     def _store_events(self, spans: Sequence[Span], events: Sequence[PositionedEvent], now_unix_ms: int) -> None:
         covered = merge_spans([*self._load(), *spans])
-        # Either time may be wrong: this host's, or that of the leader, which the events have.
+        # Either clock may be wrong: this host's, or the leader's, which set the events' times.
         newest_unix_ms = min(now_unix_ms, max((event.unix_ms for _, event in events), default=0))
         disk = self._statvfs(self._file.path.parent)
         bytes_max = BYTES_MAX

@@ -87,27 +87,27 @@ class EventFile:
             database.executemany("insert into covered values (?, ?)", covered)
 
     def read(
-        self, wanted: EventFilter, start: EventPosition | None, count: int, newest_first: bool
+        self, event_filter: EventFilter, start: EventPosition | None, count: int, newest_first: bool
     ) -> list[tuple[EventPosition, Event]]:
         """Returns the next events beyond `start`, a few of which may not match. Also raises DecodeError."""
-        tests: list[tuple[str, object]] = [
-            ("instr(words, ?) = 1", wanted.kind),
-            ("app = ?", wanted.app),
-            ("subject_id = ?", wanted.subject_id),
-            ("+unix_ms >= ?", wanted.since_unix_ms),  # the plus keeps SQLite from sorting all that by_time finds
-            ("+unix_ms <= ?", max(wanted.until_unix_ms, 0)),
-            ("warning = ?", wanted.warnings),
-            ("notable = ?", wanted.notable),
-            *(("instr(words, ?)", word) for word in (wanted.service.casefold(), *wanted.terms)),
+        criteria: list[tuple[str, object]] = [
+            ("instr(words, ?) = 1", event_filter.kind),
+            ("app = ?", event_filter.app),
+            ("subject_id = ?", event_filter.subject_id),
+            ("+unix_ms >= ?", event_filter.since_unix_ms),  # the plus keeps SQLite from sorting all that by_time finds
+            ("+unix_ms <= ?", max(event_filter.until_unix_ms, 0)),
+            ("warning = ?", event_filter.warnings),
+            ("notable = ?", event_filter.notable),
+            *(("instr(words, ?)", word) for word in (event_filter.service.casefold(), *event_filter.terms)),
         ]
-        if wanted.since_unix_ms and (newest_first or start is None):
-            first = "select min(+revision) from events indexed by by_time where unix_ms >= ?"
-            tests.append((f"revision >= ({first})", wanted.since_unix_ms))
-        conditions = ["1", *(test for test, value in tests if value)]
-        values = [value for _, value in tests if value]
-        if wanted.tenants:
-            conditions.append(f"tenant in ({','.join('?' * len(wanted.tenants))})")
-            values += wanted.tenants
+        if event_filter.since_unix_ms and (newest_first or start is None):
+            first_revision_query = "select min(+revision) from events indexed by by_time where unix_ms >= ?"
+            criteria.append((f"revision >= ({first_revision_query})", event_filter.since_unix_ms))
+        conditions = ["1", *(condition for condition, value in criteria if value)]
+        values = [value for _, value in criteria if value]
+        if event_filter.tenants:
+            conditions.append(f"tenant in ({','.join('?' * len(event_filter.tenants))})")
+            values += event_filter.tenants
         if start is not None:
             conditions.append(f"(revision, position) {'<' if newest_first else '>'} (?, ?)")
             values += start
@@ -116,11 +116,11 @@ class EventFile:
 
     def read_span(self, span: Span, count: int) -> tuple[Span, list[tuple[EventPosition, Event]]]:
         """Returns the newest whole revisions of `span` that hold about `count` events, and those events."""
-        within = "revision > ? and revision <= ?"
-        last = f"select revision from events where {within} order by revision desc limit 1 offset ?"
-        if (row := self._database.execute(last, (*span, count)).fetchone()) is not None:
+        span_condition = "revision > ? and revision <= ?"
+        boundary_query = f"select revision from events where {span_condition} order by revision desc limit 1 offset ?"
+        if (row := self._database.execute(boundary_query, (*span, count)).fetchone()) is not None:
             span = row[0] - 1, span[1]
-        return span, self._select(within, span)
+        return span, self._select(span_condition, span)
 
     def size_bytes(self) -> tuple[int, int]:
         """Returns the bytes in use and the size of the whole file, which never shrinks."""
@@ -131,19 +131,22 @@ class EventFile:
         return (pages - free) * size, pages * size
 
     def prune(self, before_unix_ms: int, bytes_max: int) -> None:
-        """Deletes old events, then the largest tenant's oldest while above `bytes_max`. The cluster counts as one."""
+        """Deletes old events, and then the oldest events of the largest tenant until the file is within `bytes_max`.
+
+        The cluster's own events count as one tenant.
+        """
         while self._delete("unix_ms < ?", before_unix_ms, PRUNED_TOGETHER_MAX):
             pass
         while self.size_bytes()[0] > bytes_max:
-            largest = "select tenant, count(*) from events group by tenant order by 2 desc limit 1"
-            if (row := self._database.execute(largest).fetchone()) is None:
+            largest_tenant_query = "select tenant, count(*) from events group by tenant order by 2 desc limit 1"
+            if (row := self._database.execute(largest_tenant_query).fetchone()) is None:
                 return
             self._delete("tenant = ? order by revision, position", row[0], min(row[1] // 20 + 1, PRUNED_TOGETHER_MAX))
 
     def _delete(self, condition: str, value: object, count: int) -> int:
-        chosen = f"select revision, position from events where {condition} limit ?"
+        query = f"select revision, position from events where {condition} limit ?"
         with self._database as database:
-            rows = database.execute(chosen, (value, count)).fetchall()
+            rows = database.execute(query, (value, count)).fetchall()
             database.executemany("delete from events where revision = ? and position = ?", rows)
         return len(rows)
 
@@ -152,7 +155,14 @@ class EventFile:
         return [((revision, position), Event.FromString(content)) for revision, position, content in rows.fetchall()]
 
 
-def _columns(placed: tuple[EventPosition, Event]) -> tuple[object, ...]:
-    place, event = placed
-    searched = event.unix_ms, tenant_of_event(event), event.app, event.subject_id, event.warning, is_notable(event)
-    return *place, *searched, search_text(event), event.SerializeToString()
+def _columns(positioned_event: tuple[EventPosition, Event]) -> tuple[object, ...]:
+    position, event = positioned_event
+    filter_columns = (
+        event.unix_ms,
+        tenant_of_event(event),
+        event.app,
+        event.subject_id,
+        event.warning,
+        is_notable(event),
+    )
+    return *position, *filter_columns, search_text(event), event.SerializeToString()

@@ -11,9 +11,9 @@ from raft.schema import Owner
 from spec.app import DEFAULT_TENANT
 
 EventPosition = tuple[int, int]  # an event's revision and its index within that revision; the same on every voter
-Span = tuple[int, int]  # the revisions after the first, up to the second
+Span = tuple[int, int]  # a range of revisions: (exclusive start, inclusive end)
 
-SPANS_MAX = 1_000  # beyond it, the oldest gaps are given up
+SPANS_MAX = 1_000  # with more spans, the oldest gaps are no longer filled
 
 
 @dataclass(frozen=True)
@@ -21,7 +21,7 @@ class EventFilter:
     tenants: tuple[str, ...] = ()  # empty: all, and the cluster itself
     kind: str = ""
     app: str = ""
-    service: str = ""  # also its tasks
+    service: str = ""  # also matches the events of the service's tasks
     subject_id: str = ""
     since_unix_ms: int = 0
     until_unix_ms: int = 0
@@ -61,13 +61,13 @@ def search_text(event: Event) -> str:
 
 def merge_spans(spans: Iterable[Span]) -> list[Span]:
     """Returns the spans sorted, with those that touch merged."""
-    found: list[Span] = []
+    merged: list[Span] = []
     for after, until in sorted(spans):
-        if found and after <= found[-1][1]:
-            found[-1] = found[-1][0], max(until, found[-1][1])
+        if merged and after <= merged[-1][1]:
+            merged[-1] = merged[-1][0], max(until, merged[-1][1])
         elif after < until:
-            found.append((after, until))
-    return found if len(found) <= SPANS_MAX else [(found[0][0], found[-SPANS_MAX][1]), *found[1 - SPANS_MAX :]]
+            merged.append((after, until))
+    return merged if len(merged) <= SPANS_MAX else [(merged[0][0], merged[-SPANS_MAX][1]), *merged[1 - SPANS_MAX :]]
 
 
 def gaps(covered: Sequence[Span], until: int) -> list[Span]:
@@ -77,16 +77,16 @@ def gaps(covered: Sequence[Span], until: int) -> list[Span]:
     return [(end, start) for end, start in zip(ends, starts, strict=True) if end < start]
 
 
-def newest_overlap(some: Sequence[Span], others: Sequence[Span]) -> Span | None:
+def newest_overlap(left_spans: Sequence[Span], right_spans: Sequence[Span]) -> Span | None:
     """Returns the newest span common to both lists, which are sorted and merged."""
-    ours = list(some)
-    theirs = list(others)
-    while ours and theirs:
-        after = max(ours[-1][0], theirs[-1][0])
-        until = min(ours[-1][1], theirs[-1][1])
+    left = list(left_spans)
+    right = list(right_spans)
+    while left and right:
+        after = max(left[-1][0], right[-1][0])
+        until = min(left[-1][1], right[-1][1])
         if after < until:
             return after, until
-        (ours if ours[-1][0] == after else theirs).pop()
+        (left if left[-1][0] == after else right).pop()
     return None
 
 

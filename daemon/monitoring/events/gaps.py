@@ -18,7 +18,7 @@ from proto.process.grpc_trio import call
 
 ASK_S_MAX = 5.0
 CATCH_UP_S = 8.0  # time for the other voters to catch up; what none has by then is lost
-RETRY_S_MIN = 1.0  # a voter that is down may be the only one that has them
+RETRY_S_MIN = 1.0  # keep retrying: a voter that is down may be the only one that has the events
 RETRY_S_MAX = 600.0
 
 

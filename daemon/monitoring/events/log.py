@@ -31,31 +31,31 @@ class EventQueue:
         for event in events:
             self._position += 1
             self._length += 1
-            share = event.tenant if owner_of_event(event) is Owner.TENANT else None
-            self._by_tenant.setdefault(share, deque()).append((self._position, event))
+            tenant = event.tenant if owner_of_event(event) is Owner.TENANT else None
+            self._by_tenant.setdefault(tenant, deque()).append((self._position, event))
             if self._length > self._events_max:
                 self._pop(max(self._by_tenant, key=lambda tenant_name: len(self._by_tenant[tenant_name])))
 
     def after(self, position: int) -> tuple[list[objects.Event], int]:
         """Returns the events after `position`, and the new position. Position 0 precedes all events."""
-        new = (
+        new_entries = (
             event
-            for share in self._by_tenant.values()
-            for event in takewhile(lambda entry: entry[0] > position, reversed(share))
+            for queue in self._by_tenant.values()
+            for event in takewhile(lambda entry: entry[0] > position, reversed(queue))
         )
-        return [event for _, event in sorted(new)], self._position
+        return [event for _, event in sorted(new_entries)], self._position
 
     def take(self, count_max: int) -> list[objects.Event]:
         """Removes the oldest events and returns them."""
         oldest = heapq.merge(
-            *([(at, name) for at, _ in islice(share, count_max)] for name, share in self._by_tenant.items())
+            *([(position, name) for position, _ in islice(queue, count_max)] for name, queue in self._by_tenant.items())
         )
         return [self._pop(name) for _, name in islice(oldest, count_max)]
 
-    def _pop(self, share: str | None) -> objects.Event:
-        _, event = self._by_tenant[share].popleft()
-        if not self._by_tenant[share]:
-            del self._by_tenant[share]
+    def _pop(self, tenant: str | None) -> objects.Event:
+        _, event = self._by_tenant[tenant].popleft()
+        if not self._by_tenant[tenant]:
+            del self._by_tenant[tenant]
         self._length -= 1
         return event
 

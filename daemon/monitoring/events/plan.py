@@ -49,14 +49,14 @@ _ALERT_ACTIONS = {Alert.STATE_FIRING: "firing", Alert.STATE_RESOLVED: "resolved"
 
 def events_of(batch: ChangeBatch) -> list[objects.Event]:
     """Returns the events of a batch in the order of its changes. Uninteresting changes produce none."""
-    found = []
+    events = []
     for change in batch.changes:
-        for action, message, warning in _message(change):
-            found.append(_event(batch.revision, change, action, message, warning))
-    return found
+        for action, message, warning in _details_of(change):
+            events.append(_event(batch.revision, change, action, message, warning))
+    return events
 
 
-def _message(change: Change) -> list[EventDetails]:
+def _details_of(change: Change) -> list[EventDetails]:
     before = change.before
     after = change.after
     match change.table:
@@ -94,12 +94,14 @@ def _message(change: Change) -> list[EventDetails]:
         case "clusters" if isinstance(before, objects.Cluster) and isinstance(after, objects.Cluster):
             return _rotation(before.rotation, after.rotation)
         case "regions" if isinstance(before, Region) and isinstance(after, Region) and before.state != after.state:
-            word = Region.State.Name(after.state).removeprefix("STATE_").lower()
-            return [(word, after.problem, after.state != Region.STATE_ANSWERING)]
+            state_name = Region.State.Name(after.state).removeprefix("STATE_").lower()
+            return [(state_name, after.problem, after.state != Region.STATE_ANSWERING)]
         case "task_files":
-            was, is_now = (isinstance(stored, objects.TaskFile) and not stored.in_trash for stored in (before, after))
+            existed, exists = (
+                isinstance(stored, objects.TaskFile) and not stored.in_trash for stored in (before, after)
+            )
             version = cast(objects.TaskFile, after or before).version
-            return [(CREATED if is_now else REMOVED, f"version {version}", False)] if was != is_now else []
+            return [(CREATED if exists else REMOVED, f"version {version}", False)] if existed != exists else []
     kind = kind_of_table(change.table)
     action = format_change(change)
     return [(action, "", False)] if kind is not None and action in kind.events else []
@@ -116,7 +118,7 @@ def _release(before: Release | None, after: Release) -> list[EventDetails]:
 
 
 def _rotation(before: Rotation, after: Rotation) -> list[EventDetails]:
-    replaced = " and ".join(name for name, wanted in (("CA", after.ca), ("cluster key", after.key)) if wanted)
+    replaced = " and ".join(name for name, is_replaced in (("CA", after.ca), ("cluster key", after.key)) if is_replaced)
     action = {Rotation.PHASE_TRUST: "rotating", Rotation.PHASE_DONE: "rotated"}.get(after.phase)
     return [(action, replaced, False)] if action and before.phase != after.phase else []
 
@@ -126,24 +128,24 @@ def _task(before: objects.Task | None, after: objects.Task | None) -> list[Event
         return []
     details: list[EventDetails] = []
     state = after.status.state
-    was = before.status.state if before is not None else objects.TASK_STATE_UNSPECIFIED
+    previous_state = before.status.state if before is not None else objects.TASK_STATE_UNSPECIFIED
     if state == objects.TASK_STATE_PENDING:
         old_message = before.status.message if before is not None else ""
         if after.status.message and after.status.message != old_message:
             details.append(("pending", after.status.message, True))
-    elif state != was and state in _TASK_ACTIONS:
-        bad = state in (objects.TASK_STATE_FAILED, objects.TASK_STATE_LOST) or (
+    elif state != previous_state and state in _TASK_ACTIONS:
+        is_warning = state in (objects.TASK_STATE_FAILED, objects.TASK_STATE_LOST) or (
             state == objects.TASK_STATE_EXITED
             and after.status.exit_code != 0
             and after.desired == objects.DESIRED_STATE_RUNNING
         )
-        over = state in (objects.TASK_STATE_EXITED, objects.TASK_STATE_FAILED)
-        details.append((_TASK_ACTIONS[state], end_reason(after) if over else after.status.message, bad))
+        has_ended = state in (objects.TASK_STATE_EXITED, objects.TASK_STATE_FAILED)
+        details.append((_TASK_ACTIONS[state], end_reason(after) if has_ended else after.status.message, is_warning))
     if before is not None and before.status.ready != after.status.ready and state == objects.TASK_STATE_RUNNING:
         details.append(("ready", "", False) if after.status.ready else ("unready", after.status.message, True))
     if is_primary(after) and not (before is not None and is_primary(before)):
         details.append(("promoted", "it passes the primary probe", False))
-    elif before is not None and is_primary(before) and not after.status.primary and state == was:
+    elif before is not None and is_primary(before) and not after.status.primary and state == previous_state:
         details.append(("demoted", "it no longer passes the primary probe", not after.hand_over_unix_ms))
     desired_changed = before is None or before.desired != after.desired
     if desired_changed and after.desired == objects.DESIRED_STATE_STOPPED and after.desired_message:
@@ -158,14 +160,14 @@ def _volume_or_trash(before: objects.Volume | None, after: objects.Volume | None
         details.append((CREATED if is_now_named else REMOVED, "", False))
     elif before is not None and after is not None and is_listed(before) and is_listed(after):
         details += [*_volume(before, after), *_backups(before.backup_status, after.backup_status)]
-    known = {entry.id: entry.record for entry in entries_of(before or objects.Volume())}
+    previous_records = {entry.id: entry.record for entry in entries_of(before or objects.Volume())}
     for entry in entries_of(after or objects.Volume()):
         record = entry.record
-        earlier = known.get(entry.id, Trashed())
-        if record.end in _TRASH_ENDS and not earlier.end:
-            action, how = _TRASH_ENDS[record.end]
-            details.append((action, f"entry {entry.id} of the trash {how}", record.end == Trashed.END_EVICTED))
-        elif record.HasField("size_bytes") and not earlier.HasField("size_bytes") and not entry.is_being_deleted:
+        previous = previous_records.get(entry.id, Trashed())
+        if record.end in _TRASH_ENDS and not previous.end:
+            action, outcome = _TRASH_ENDS[record.end]
+            details.append((action, f"entry {entry.id} of the trash {outcome}", record.end == Trashed.END_EVICTED))
+        elif record.HasField("size_bytes") and not previous.HasField("size_bytes") and not entry.is_being_deleted:
             details.append(("trashed", f"{entry.terms.reason}; to get the data back: {undo_command(entry.id)}", False))
     return details
 
@@ -178,15 +180,17 @@ def _volume(before: objects.Volume, after: objects.Volume) -> list[EventDetails]
         details.append(("moved", "", False))
     elif after.failure.message not in ("", before.failure.message):
         details.append(("failed", after.failure.message, True))
-    was, now = ({problem.kind: problem for problem in side.problems if problem.level} for side in (before, after))
-    for kind, problem in now.items():
-        if kind not in was:
+    old_problems, new_problems = (
+        {problem.kind: problem for problem in volume.problems if problem.level} for volume in (before, after)
+    )
+    for kind, problem in new_problems.items():
+        if kind not in old_problems:
             details.append(("failed" if problem.failure else "degraded", problem.message, True))
     if not after.removing:
         details += [
             (RECOVERED, f"resolved: {old_problem.message}", False)
-            for kind, old_problem in was.items()
-            if kind not in now
+            for kind, old_problem in old_problems.items()
+            if kind not in new_problems
         ]
     return details
 
@@ -242,8 +246,8 @@ def _service(before: objects.Service | None, after: objects.Service | None) -> l
         details.append(("switched", f"traffic goes to version {after.traffic.generation}", False))
     if before.spec.replicas != after.spec.replicas:
         by_load = before.autoscaling.changed_unix_ms != after.autoscaling.changed_unix_ms
-        why = f" ({after.autoscaling.changed_message})" if by_load else ""
-        details.append(("scaled", f"{_format_scale(before.spec)} -> {_format_scale(after.spec)}{why}", False))
+        reason = f" ({after.autoscaling.changed_message})" if by_load else ""
+        details.append(("scaled", f"{_format_scale(before.spec)} -> {_format_scale(after.spec)}{reason}", False))
     if not details and (_is_reconfigured(before.spec, after.spec) or before.meta.labels != after.meta.labels):
         details.append(("reconfigured", "its tasks keep running", False))
     details += _runs(before, after)
@@ -259,17 +263,17 @@ def _is_reconfigured(before: objects.ServiceSpec, after: objects.ServiceSpec) ->
 
 
 def _runs(before: objects.Service, after: objects.Service) -> list[EventDetails]:
-    known = {run.number: run.outcome for run in before.runs}
+    previous_outcomes = {run.number: run.outcome for run in before.runs}
     details: list[EventDetails] = []
     for run in after.runs:
-        if run.number not in known and run.number > before.run_count:
+        if run.number not in previous_outcomes and run.number > before.run_count:
             details.append(("run", f"run {run.number} began", False))
-        if run.outcome and known.get(run.number, objects.JobRun.OUTCOME_NONE) != run.outcome:
+        if run.outcome and previous_outcomes.get(run.number, objects.JobRun.OUTCOME_NONE) != run.outcome:
             outcome = objects.JobRun.Outcome.Name(run.outcome).removeprefix("OUTCOME_").lower()
-            why = f": {run.message}" if run.message else ""
+            reason = f": {run.message}" if run.message else ""
             failed = run.outcome == objects.JobRun.OUTCOME_FAILED
             details.append(
-                (f"run-{outcome}", f"run {run.number}, {run.succeeded} of {run.wanted} completed{why}", failed)
+                (f"run-{outcome}", f"run {run.number}, {run.succeeded} of {run.wanted} completed{reason}", failed)
             )
     return details
 

@@ -25,14 +25,15 @@ from spec.overload import overload_texts
 def cluster_problems(cluster: objects.Cluster, context: HealthContext) -> Iterator[Problem]:
     for reason, advice in overload_texts(context.overload or Overload()):
         yield Problem(names.LEADER_OVERLOADED, cluster, reason, advice)
-    missing = sorted(node_id for node_id, heard in context.voters.items() if not heard)
+    missing = sorted(node_id for node_id, is_up in context.voters.items() if not is_up)
     count = len(context.voters)
     if missing and doctor.is_majority_at_risk(count, count - len(missing)):
-        absent = names_text(sorted(map(context.name_of, missing)), "voters")
+        missing_names = names_text(sorted(map(context.name_of, missing)), "voters")
         yield Problem(
             names.MAJORITY_AT_RISK,
             cluster,
-            f"{count - len(missing)} of {count} voters are up, without {absent}: the cluster cannot lose another",
+            f"{count - len(missing)} of {count} voters are up, without {missing_names}: "
+            "the cluster cannot lose another",
             missing_voter_advice(context.store.table(objects.Node)),
             critical=True,
             excused=context.any_planned(missing),
@@ -41,10 +42,10 @@ def cluster_problems(cluster: objects.Cluster, context: HealthContext) -> Iterat
     elif 0 < count < REDUNDANT_VOTERS_MIN and _should_be_redundant(context):
         reason = f"fewer than three hosts vote: {NOT_REDUNDANT}"
         yield Problem(names.MAJORITY_AT_RISK, cluster, reason, add_voter_advice(context.store.table(objects.Node)))
-    of_hosts, of_routes = (
+    host_ca_left_ms, route_ca_left_ms = (
         expires_ms - context.now_unix_ms if expires_ms else None for expires_ms in context.authorities
     )
-    for finding in (doctor.ca_expiry(of_hosts), route_ca_expiry(of_routes)):
+    for finding in (doctor.ca_expiry(host_ca_left_ms), route_ca_expiry(route_ca_left_ms)):
         yield from from_finding(names.CERTIFICATE_EXPIRING, cluster, finding)
     for finding in doctor.webhook_findings(context.store.table(Webhook), cluster.rehearsal):
         yield from from_finding(names.RECEIVER_FAILING, cluster, finding)
@@ -54,12 +55,15 @@ def cluster_problems(cluster: objects.Cluster, context: HealthContext) -> Iterat
 
 
 def _should_be_redundant(context: HealthContext) -> bool:
-    """Returns False for a cluster that never had three voters, or that an operator has shrunk in good health."""
-    hosts = len(context.store.table(objects.Node))
+    """Returns whether the cluster is meant to have three voters.
+
+    It is not if it never had them, or if an operator shrank it while it was healthy.
+    """
+    host_count = len(context.store.table(objects.Node))
     alerts = (alert for alert in context.store.table(Alert) if alert.meta.name == names.MAJORITY_AT_RISK)
-    if hosts > 1 and any(alert.state != Alert.STATE_RESOLVED for alert in alerts):
+    if host_count > 1 and any(alert.state != Alert.STATE_RESOLVED for alert in alerts):
         return True
-    return context.was_redundant and hosts >= REDUNDANT_VOTERS_MIN
+    return context.was_redundant and host_count >= REDUNDANT_VOTERS_MIN
 
 
 def maintenance_problems(run: Maintenance, context: HealthContext) -> Iterator[Problem]:

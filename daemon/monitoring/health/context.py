@@ -20,8 +20,8 @@ from proto.nodes_pb2 import Overload
 from raft.store import Store
 from spec.alerts import LEADER_OVERLOADED
 
-AWAY_MS_MAX = 900_000  # of a host that was drained, or is under maintenance
-RESTART_MS_MAX = 300_000  # of a host that announced its shutdown
+AWAY_MS_MAX = 900_000  # how long the absence of a host that is drained or in maintenance counts as planned
+RESTART_MS_MAX = 300_000  # the same for a host that announced its shutdown
 
 
 @dataclass
@@ -40,7 +40,7 @@ class HealthContext:
     authorities: tuple[int, int] = (0, 0)
     images: Mapping[str, ImageUpdate] = field(default_factory=dict)
     was_redundant: bool = False  # at least three hosts have voted in this leader's term
-    overload: Overload | None = None  # of the leader
+    overload: Overload | None = None  # set if the leader is overloaded
 
     @cached_property
     def overload_causes(self) -> list[tuple[str, str]]:
@@ -71,13 +71,15 @@ class HealthContext:
     @cached_property
     def invalid_certificates(self) -> Mapping[str, Certificate]:
         """Returns, by host name, the certificates that clients refuse now. One whose order is under way is left out."""
-        troubled = self.store.table(Certificate).where(_has_problem)
-        dated = ((certificate, certificate.own if certificate.own.problem else certificate) for certificate in troubled)
+        with_problems = self.store.table(Certificate).where(_has_problem)
+        validities = (
+            (certificate, certificate.own if certificate.own.problem else certificate) for certificate in with_problems
+        )
         now = self.now_unix_ms
         return {
             certificate.meta.name: certificate
-            for certificate, its in dated
-            if not its.not_before_unix_ms <= now < its.not_after_unix_ms
+            for certificate, validity in validities
+            if not validity.not_before_unix_ms <= now < validity.not_after_unix_ms
         }
 
     @cached_property
@@ -127,7 +129,7 @@ class HealthContext:
             return True
         for cordon in cordons_of(node):
             if down_ms > now - cordon.since_unix_ms:
-                continue  # it was lost first
+                continue  # the host went down before it was cordoned
             if cordon.temporary and node.meta.id in self._in_maintenance and down_ms < AWAY_MS_MAX:
                 return True
             if cordon.availability == objects.AVAILABILITY_DRAINING and now - cordon.since_unix_ms < AWAY_MS_MAX:

@@ -47,29 +47,31 @@ def problems_of(subject: Any, context: HealthContext) -> list[Problem]:
     """Returns the subject's problems, keeping only the worst of each name."""
     match subject:
         case objects.Service():
-            found = service_problems(subject, context)
+            problems = service_problems(subject, context)
         case objects.Node():
-            found = host_problems(subject, context)
+            problems = host_problems(subject, context)
         case objects.Volume():
-            found = volume_problems(subject, context)
+            problems = volume_problems(subject, context)
         case objects.Cluster():
-            found = cluster_problems(subject, context)
+            problems = cluster_problems(subject, context)
         case Certificate() if subject.issuer or subject.own.problem:
-            found = from_finding(names.CERTIFICATE_EXPIRING, subject, certificate_expiry(subject, context.now_unix_ms))
+            problems = from_finding(
+                names.CERTIFICATE_EXPIRING, subject, certificate_expiry(subject, context.now_unix_ms)
+            )
         case ClusterAddress():
-            found = from_finding(names.ADDRESS_FAILING, subject, next(address_failures(subject), None))
+            problems = from_finding(names.ADDRESS_FAILING, subject, next(address_failures(subject), None))
         case Maintenance():
-            found = maintenance_problems(subject, context)
+            problems = maintenance_problems(subject, context)
         case Region():
-            found = from_finding(names.REGION_SILENT, subject, region_finding(subject))
+            problems = from_finding(names.REGION_SILENT, subject, region_finding(subject))
         case Account():
             ended = subject.expires_unix_ms <= context.now_unix_ms  # its alert stays, but old tokens raise none
             finding = token_expiry(subject, context.now_unix_ms)
-            found = from_finding(names.TOKEN_EXPIRING, subject, finding, excused=ended)
+            problems = from_finding(names.TOKEN_EXPIRING, subject, finding, excused=ended)
         case _:
             return []
     worst: dict[str, Problem] = {}
-    for problem in sorted(found, key=lambda problem: (problem.excused, not problem.critical)):
+    for problem in sorted(problems, key=lambda problem: (problem.excused, not problem.critical)):
         worst.setdefault(problem.name, problem)
     return list(worst.values())
 

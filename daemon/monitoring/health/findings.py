@@ -46,19 +46,20 @@ _NOTES = (names.ROLLED_BACK, names.IMAGE_OUTDATED)
 
 def service_findings(health: Health) -> list[Finding]:
     """Returns the findings of all services, the worst first."""
-    of_services = (
+    problems_per_service = (
         service_problems
         for service_problems in health.by_subject.values()
         if isinstance(service_problems[0].subject, objects.Service)
     )
-    found = sorted(
-        (finding for problems in of_services for finding in _findings(problems)), key=lambda problem: -problem.level
+    findings = sorted(
+        (finding for problems in problems_per_service for finding in _findings(problems)),
+        key=lambda problem: -problem.level,
     )
-    if left_out := found[SERVICES_MAX:]:
-        found[SERVICES_MAX:] = [shown_note("services", f"and {len(left_out)} more", "`fairway why` lists them")]
-    for finding in found:
+    if left_out := findings[SERVICES_MAX:]:
+        findings[SERVICES_MAX:] = [shown_note("services", f"and {len(left_out)} more", "`fairway why` lists them")]
+    for finding in findings:
         finding.where = CLUSTER
-    return found
+    return findings
 
 
 def _findings(problems: Sequence[Problem]) -> Iterator[Finding]:
@@ -67,11 +68,13 @@ def _findings(problems: Sequence[Problem]) -> Iterator[Finding]:
         if problem.name == names.PLANNER_FAILING:
             continue  # `doctor` lists the faults of all kinds of objects together
         is_outage = problem.critical and problem.name in _OUTAGES
-        make = error if is_outage else shown_note if problem.name in _NOTES else warning
+        build_finding = error if is_outage else shown_note if problem.name in _NOTES else warning
         if problem.name == names.DISK_OVERUSE:
-            yield make("disk", problem.reason, problem.advice)
+            yield build_finding("disk", problem.reason, problem.advice)
         elif problem.findings:
             yield from map(deepcopy, problem.findings)
         else:
             kind = "job " if problem.name in (names.JOB_FAILED, names.JOB_OVERDUE) else ""
-            yield make("services", f"{kind}{name_in_cluster(problem.subject)}: {problem.reason}", problem.advice)
+            yield build_finding(
+                "services", f"{kind}{name_in_cluster(problem.subject)}: {problem.reason}", problem.advice
+            )

@@ -20,7 +20,8 @@ from proto.rules.paths import UNREACHABLE
 from spec import alerts as names
 from spec.formatting import names_text
 
-DISK_STOP_SUPPRESS_MS_MAX = 3_600_000  # its alert suppresses those of the disk that it filled for this long
+# For this long, the alert about a task that was stopped for filling a disk suppresses the alerts about that disk.
+DISK_STOP_SUPPRESS_MS_MAX = 3_600_000
 
 _UNHEALTHY = {*conditions.BLOCKING, conditions.PROXY, conditions.POOL_FAILING, conditions.CSI_DRIVER}
 _UNHEALTHY -= {UNREACHABLE}  # path-failing reports it
@@ -49,8 +50,8 @@ def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Proble
             node=name,
             since_unix_ms=since_unix_ms,
         )
-    unsure = planned or node.state != objects.NODE_STATE_READY
-    told = _was_filled_by_task(node, context)
+    is_uncertain = planned or node.state != objects.NODE_STATE_READY
+    filled_by_task = _was_filled_by_task(node, context)
     if broken := [condition for condition in node.conditions if condition.kind in _UNHEALTHY]:
         only_disk = all(condition.kind == conditions.DISK for condition in broken)
         yield Problem(
@@ -59,21 +60,23 @@ def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Proble
             "; ".join(f"{condition.kind}: {condition.message}" for condition in broken),
             conditions.BLOCKING.get(broken[0].kind, ("", "see `fairway doctor`"))[1].format(host=name),
             critical=any(condition.kind in conditions.EVICTING for condition in broken),
-            excused=unsure or (only_disk and told),
+            excused=is_uncertain or (only_disk and filled_by_task),
             causes=[(node_id, names.DISK_FILLING)] if only_disk else [],
             node=name,
             since_unix_ms=broken[0].since_unix_ms,
         )
     if missing := "; ".join([*node.description.missing_features, *filter(None, [node.network.encryption_problem])]):
         reason = f"the host gets no tasks: {missing}"
-        yield Problem(names.HOST_UNHEALTHY, node, reason, "see `fairway doctor`", excused=unsure, node=name)
+        yield Problem(names.HOST_UNHEALTHY, node, reason, "see `fairway doctor`", excused=is_uncertain, node=name)
     for finding in host_address_findings(node):
         yield Problem(names.HOST_UNHEALTHY, node, finding.message, finding.advice, node=name)
     yield from from_finding(names.UPDATES_PENDING, node, context.pending_updates.finding(node), node=name)
     yield from _path_problems(node, context)
     for _, symptom in context.symptoms.get(node_id, ()):
         if symptom.alert in ALERT_BY_CHECK.values():
-            yield from_symptom(node, symptom, name, excused=unsure or (told and symptom.alert == names.DISK_FILLING))
+            yield from_symptom(
+                node, symptom, name, excused=is_uncertain or (filled_by_task and symptom.alert == names.DISK_FILLING)
+            )
         elif symptom.alert == names.DISK_WAS_FULL:
             yield from_symptom(node, symptom, name)
 
@@ -84,12 +87,12 @@ def _path_problems(node: objects.Node, context: HealthContext) -> Iterator[Probl
     blocked = [path for path in paths if path.is_blocked]
     peers = sorted({context.name_of(path.peer_id) for path in blocked or paths})
     kinds = ", ".join(sorted({path.kind for path in blocked or paths}))
-    fate = "do not arrive" if blocked else "are often lost"
+    symptom = "do not arrive" if blocked else "are often lost"
     effect = "; it gets no new tasks and no traffic" if conditions.is_unreachable(node) else ""
     yield Problem(
         names.PATH_FAILING,
         node,
-        f"packets between this host and {names_text(peers, 'hosts')} {fate} ({kinds}){effect}",
+        f"packets between this host and {names_text(peers, 'hosts')} {symptom} ({kinds}){effect}",
         f"`fairway network trace {node.meta.name} {peers[0]}` says which hop fails",
         critical=bool(blocked),
         excused=all(context.any_planned([node.meta.id, path.peer_id]) for path in paths),

@@ -17,8 +17,8 @@ from raft.store import Store
 from raft.view import would_show
 
 PROBLEMS_MAX = 500
-CAUSES_MAX = 5  # of one problem; the root is always among them
-_AS_IN_ALERT = ("app", "subject_kind", "subject", "subject_id", "reason", "advice", "task_id")
+CAUSES_MAX = 5  # causes shown per problem; the root cause is always among them
+_FIELDS_FROM_ALERT = ("app", "subject_kind", "subject", "subject_id", "reason", "advice", "task_id")
 
 
 class VisibleProblems:
@@ -27,7 +27,7 @@ class VisibleProblems:
     def __init__(self, store: Store, health: Health) -> None:
         self._store = store
         self.health = health
-        self._shown: dict[Key, CurrentProblem | None] = {}
+        self._messages: dict[Key, CurrentProblem | None] = {}
 
     def of(self, subject_id: str) -> list[Problem]:
         """Returns the problems of one object, the worst first."""
@@ -39,20 +39,21 @@ class VisibleProblems:
     def with_causes(self, problem: Problem) -> CurrentProblem:
         """Returns the message for a problem that the caller sees."""
         problems = self.health.problems
-        shown = CurrentProblem()
-        shown.MergeFrom(self.without_causes(problem) or CurrentProblem())
+        message = CurrentProblem()
+        message.MergeFrom(self.without_causes(problem) or CurrentProblem())
         causes = [cause for key in _causes(problems, problem.key) if (cause := self.without_causes(problems[key]))]
         del causes[CAUSES_MAX - 1 : -1]
-        shown.causes.extend(causes)
-        return shown
+        message.causes.extend(causes)
+        return message
 
     def without_causes(self, problem: Problem) -> CurrentProblem | None:
-        if problem.key not in self._shown:
-            problem.describe(alert := Alert())
-            fields: dict[str, Any] = {name: getattr(alert, name) for name in _AS_IN_ALERT}
-            shown = CurrentProblem(name=problem.name, tenant=problem.tenant, state=problem.state, **fields)
-            self._shown[problem.key] = shown if would_show(self._store, alert) else None
-        return self._shown[problem.key]
+        if problem.key not in self._messages:
+            alert = Alert()
+            problem.describe(alert)
+            fields: dict[str, Any] = {name: getattr(alert, name) for name in _FIELDS_FROM_ALERT}
+            message = CurrentProblem(name=problem.name, tenant=problem.tenant, state=problem.state, **fields)
+            self._messages[problem.key] = message if would_show(self._store, alert) else None
+        return self._messages[problem.key]
 
 
 def list_problems(store: Store, health: Health, target: str) -> ListProblemsReply:
@@ -63,38 +64,39 @@ def list_problems(store: Store, health: Health, target: str) -> ListProblemsRepl
     kind, ids = _find(store, target) if target else ("", set())
     visible = VisibleProblems(store, health)
     if kind == "app" and (app := store.get(objects.App, next(iter(ids)))) is not None:
-        place = tenant_of(app), app.meta.name
-        chosen = [problem for problem in visible.all() if (problem.tenant, app_of(problem.subject)) == place]
-        services = [*store.table(objects.Service).by("app", place)]
+        app_key = tenant_of(app), app.meta.name
+        problems = [problem for problem in visible.all() if (problem.tenant, app_of(problem.subject)) == app_key]
+        services = [*store.table(objects.Service).by("app", app_key)]
     else:
         services = [*filter(None, map(store.table(objects.Service).get, ids))]
-        chosen = [problem for subject_id in ids for problem in visible.of(subject_id)] if target else visible.all()
-    chosen.sort(key=lambda problem: (-problem.state, problem.tenant, name_of(problem.subject), problem.key))
-    reply = ListProblemsReply(target_kind=kind, left_out_count=max(0, len(chosen) - PROBLEMS_MAX))
+        problems = [problem for subject_id in ids for problem in visible.of(subject_id)] if target else visible.all()
+    problems.sort(key=lambda problem: (-problem.state, problem.tenant, name_of(problem.subject), problem.key))
+    reply = ListProblemsReply(target_kind=kind, left_out_count=max(0, len(problems) - PROBLEMS_MAX))
     reply.stopped_services.extend(
         sorted(f"{service.app}/{service.meta.name}" for service in services if service.stopped)
     )
-    for problem in chosen:
+    for problem in problems:
         if app_name := app_of(problem.subject):
             name = f"{problem.tenant}/{app_name}"
             reply.app_states[name] = max(reply.app_states[name], problem.state)
-    reply.problems.extend(map(visible.with_causes, chosen[:PROBLEMS_MAX]))
+    reply.problems.extend(map(visible.with_causes, problems[:PROBLEMS_MAX]))
     return reply
 
 
 def _causes(problems: Mapping[Key, Problem], key: Key) -> Iterator[Key]:
     """Yields the nearest cause of a problem, then the nearest of that one, and so on."""
-    passed = {key}
-    while found := [
+    visited = {key}
+    while cause_keys := [
         cause_key
         for cause_key in problems[key].causes
-        if cause_key not in passed and _is_stated(problems.get(cause_key))
+        if cause_key not in visited and _has_reason(problems.get(cause_key))
     ]:
-        passed.add(key := found[-1])
+        key = cause_keys[-1]
+        visited.add(key)
         yield key
 
 
-def _is_stated(problem: Problem | None) -> bool:
+def _has_reason(problem: Problem | None) -> bool:
     return problem is not None and bool(problem.reason)
 
 

@@ -1,4 +1,4 @@
-"""Decides which host to name for paths that fail their probes, and which tasks those paths cut off. Pure."""
+"""Decides which host to blame for paths that fail their probes, and which tasks those paths cut off. Pure."""
 
 from __future__ import annotations
 
@@ -12,12 +12,13 @@ from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
 from raft.store import Store
 
-FAR_ENDS_MAX = 20  # a host that is cut off from more than these has few of the clients of any one of them
+# If a host is cut off from more peers than this, the peers' tasks are not reported: it has few of their clients.
+FAR_ENDS_MAX = 20
 
 
 class FailingPath(NamedTuple):
     peer_id: str
-    kind: str  # of the condition
+    kind: str  # the kind of the node condition
 
     @property
     def is_blocked(self) -> bool:
@@ -27,19 +28,21 @@ class FailingPath(NamedTuple):
 def failing_paths(store: Store) -> dict[str, set[FailingPath]]:
     """Returns the failing paths between ready hosts, each under the id of the end that has more of them."""
     nodes = store.table(objects.Node)
-    ends: dict[str, set[FailingPath]] = defaultdict(set)
+    paths_by_node: dict[str, set[FailingPath]] = defaultdict(set)
     for node in nodes.where(_reports_paths):
         for condition in node.conditions:
             peer = nodes.get(condition.node_id) if condition.kind in FAILING_PATH_KINDS else None
             if peer is not None and peer.state == objects.NODE_STATE_READY:
-                ends[node.meta.id].add(FailingPath(peer.meta.id, condition.kind))
-                ends[peer.meta.id].add(FailingPath(node.meta.id, condition.kind))
+                paths_by_node[node.meta.id].add(FailingPath(peer.meta.id, condition.kind))
+                paths_by_node[peer.meta.id].add(FailingPath(node.meta.id, condition.kind))
     unreachable = {node.meta.id for node in nodes.where(is_unreachable)}
-    rank = {key: (key in unreachable, len({path.peer_id for path in paths}), key) for key, paths in ends.items()}
+    rank = {
+        key: (key in unreachable, len({path.peer_id for path in paths}), key) for key, paths in paths_by_node.items()
+    }
     return {
-        node_id: own
-        for node_id, paths in ends.items()
-        if (own := {path for path in paths if rank[path.peer_id] < rank[node_id]})
+        node_id: blamed_paths
+        for node_id, paths in paths_by_node.items()
+        if (blamed_paths := {path for path in paths if rank[path.peer_id] < rank[node_id]})
     }
 
 
@@ -49,7 +52,8 @@ class BlockedPaths:
     def __init__(self, store: Store, failing: Mapping[str, set[FailingPath]]) -> None:
         self._store = store
         self._networks: dict[str, set[str]] = {}
-        self.by_host: dict[str, dict[str, str]] = {}  # by the task's host, then the client's: the id of the host named
+        # Maps the task's host, and then the client's host, to the host that is blamed; all are node ids.
+        self.by_host: dict[str, dict[str, str]] = {}
         for node_id, paths in failing.items():
             peers = sorted({path.peer_id for path in paths if path.is_blocked})
             for peer_id in peers:
@@ -67,8 +71,8 @@ class BlockedPaths:
         """Returns the part of `by_host` that matters to the task. Every host has clients of a public service."""
         blocked = self.by_host.get(task.node_id, {}) if serving(task) and task.address else {}
         return {
-            peer_id: named_id
-            for peer_id, named_id in blocked.items()
+            peer_id: blamed_id
+            for peer_id, blamed_id in blocked.items()
             if is_public or not self._networks_of(peer_id).isdisjoint(task.networks)
         }
 

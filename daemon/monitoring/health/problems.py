@@ -60,8 +60,8 @@ class Problem:
     log_lines: Sequence[str] = ()
     rule: AlertRule | None = None  # None: a default alert
     starting: bool = False  # it is excused because a new version is on its way
-    ignored: bool = False  # its service wants no alert for it; commands show it all the same
-    findings: Sequence[Finding] = ()  # that `doctor` shows in its place, if it stands for several
+    ignored: bool = False  # its service has turned this alert off; commands still show the problem
+    findings: Sequence[Finding] = ()  # if the problem sums up several findings, `doctor` shows these instead
     since_unix_ms: int = 0  # as far as the stored objects tell; 0: not known
 
     @property
@@ -105,14 +105,18 @@ class Problem:
 
     def describe(self, alert: Alert) -> None:
         """Copies the problem's details into `alert`."""
-        alert.meta.name, alert.meta.tenant, alert.app = self.name, self.tenant, app_of(self.subject)
-        alert.subject_id, alert.subject_kind = self.subject.meta.id, kind_name_of(self.subject)
+        alert.meta.name = self.name
+        alert.meta.tenant = self.tenant
+        alert.app = app_of(self.subject)
+        alert.subject_id = self.subject.meta.id
+        alert.subject_kind = kind_name_of(self.subject)
         alert.subject = name_of(self.subject)
         alert.node = self.node
         alert.severity = ALERT_SEVERITY_CRITICAL if self.critical else ALERT_SEVERITY_WARNING
         alert.reason = self.one_line_reason
         alert.advice = self.advice[:REASON_CHARACTERS_MAX]
-        alert.task_id, alert.task = (self.task.meta.id, self.task.meta.name) if self.task is not None else ("", "")
+        alert.task_id = self.task.meta.id if self.task is not None else ""
+        alert.task = self.task.meta.name if self.task is not None else ""
         if self.rule is not None:
             alert.rule.CopyFrom(self.rule)
 
@@ -134,28 +138,28 @@ class Health:
 
     @cached_property
     def by_subject(self) -> Mapping[str, Sequence[Problem]]:
-        """Leaves out the problems without a reason, which only keep an alert open."""
-        stated = (problem for problem in self.problems.values() if problem.reason)
-        found = dict[str, list[Problem]]()
-        for problem in sorted(stated, key=lambda problem: (-problem.state, -len(problem.causes), problem.name)):
-            found.setdefault(problem.subject.meta.id, []).append(problem)
-        return found
+        """Returns the problems by subject id, except those without a reason, which only keep an alert open."""
+        with_reason = (problem for problem in self.problems.values() if problem.reason)
+        problems = dict[str, list[Problem]]()
+        for problem in sorted(with_reason, key=lambda problem: (-problem.state, -len(problem.causes), problem.name)):
+            problems.setdefault(problem.subject.meta.id, []).append(problem)
+        return problems
 
 
 def key_of(alert: Alert) -> Key:
     return alert.subject_id, alert.meta.name
 
 
-def from_finding(name: str, subject: Any, finding: Finding | None, **more: Any) -> Iterator[Problem]:
+def from_finding(name: str, subject: Any, finding: Finding | None, **fields: Any) -> Iterator[Problem]:
     if finding is not None:
         critical = finding.level == FINDING_LEVEL_ERROR
-        yield Problem(name, subject, finding.message, finding.advice, critical, **more)
+        yield Problem(name, subject, finding.message, finding.advice, critical, **fields)
 
 
-def from_symptom(subject: Any, symptom: Symptom, node: str, excused: bool = False, **more: Any) -> Problem:
+def from_symptom(subject: Any, symptom: Symptom, node: str, excused: bool = False, **fields: Any) -> Problem:
     critical = bool(symptom.severity)
     excused = excused or symptom.near
-    return Problem(symptom.alert, subject, symptom.reason, symptom.advice, critical, excused, node=node, **more)
+    return Problem(symptom.alert, subject, symptom.reason, symptom.advice, critical, excused, node=node, **fields)
 
 
 def from_alert(subject: Any, alert: Alert, task: objects.Task | None) -> Problem:

@@ -1,4 +1,4 @@
-"""Finds routes that cannot serve whatever their traffic says, for lack of a backend or a valid certificate. Pure."""
+"""Finds routes that cannot serve requests because they lack a backend or a valid certificate. Pure."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from spec.http.routes import forwards
 
 
 def other_backends(service: objects.Service) -> list[str]:
-    """Returns the names of the other services to which the service's routes send requests, or turn for logins."""
+    """Returns the names of the other services that the service's routes forward to or use for authentication."""
     routes = service.spec.http.routes
     backends = {backend.service for route in filter(forwards, routes) for backend in route.backends if backend.weight}
     return sorted(backends.union(route.external_auth.service for route in routes) - {service.meta.name, ""})
 
 
 def backend_causes(service: objects.Service, context: HealthContext) -> list[Key]:
-    found = filter(None, (context.sibling(service, name) for name in other_backends(service)))
-    return [(backend.meta.id, name) for backend in found for name in (names.RESTART_LOOP, names.BELOW_REPLICAS)]
+    backends = filter(None, (context.sibling(service, name) for name in other_backends(service)))
+    return [(backend.meta.id, name) for backend in backends for name in (names.RESTART_LOOP, names.BELOW_REPLICAS)]
 
 
 def with_invalid_certificates(context: HealthContext) -> Iterator[str]:
@@ -41,13 +41,13 @@ def route_problems(service: objects.Service, context: HealthContext) -> Iterator
     """
     for name in other_backends(service):
         backend = context.sibling(service, name)
-        whole = f"{service.app}/{name}"
+        backend_name = f"{service.app}/{name}"
         if backend is not None and backend.stopped:
-            advice = advice_on(service, f"run `fairway start {whole}`, or take it out of the route")
-            yield Problem(names.ROUTE_FAILING, service, f"a route needs {whole}, which is stopped", advice)
+            advice = advice_on(service, f"run `fairway start {backend_name}`, or take it out of the route")
+            yield Problem(names.ROUTE_FAILING, service, f"a route needs {backend_name}, which is stopped", advice)
         elif backend is not None and is_scaled_to_zero(backend):
-            advice = advice_on(service, f"run `fairway scale {whole}=1`, or take it out of the route")
-            yield Problem(names.ROUTE_FAILING, service, f"a route needs {whole}, which is scaled to 0", advice)
+            advice = advice_on(service, f"run `fairway scale {backend_name}=1`, or take it out of the route")
+            yield Problem(names.ROUTE_FAILING, service, f"a route needs {backend_name}, which is scaled to 0", advice)
     for host in _invalid_hosts(service, context):
         yield Problem(
             names.ROUTE_FAILING,
@@ -59,5 +59,5 @@ def route_problems(service: objects.Service, context: HealthContext) -> Iterator
 
 
 def _invalid_hosts(service: objects.Service, context: HealthContext) -> list[str]:
-    secured = (host for route in service.spec.http.routes if route.HasField("tls") for host in route.hosts)
-    return sorted(context.invalid_certificates.keys() & secured)
+    tls_hosts = (host for route in service.spec.http.routes if route.HasField("tls") for host in route.hosts)
+    return sorted(context.invalid_certificates.keys() & tls_hosts)

@@ -37,9 +37,9 @@ from proto.image_updates_pb2 import ImageUpdate
 from spec import alerts as names
 from spec.formatting import names_text
 
-START_MS_MAX = 300_000  # from a new task to a ready one, besides its start period
-_HAS_FAILED = (objects.HEALTH_UNHEALTHY, objects.HEALTH_NOT_READY)  # the second: it was ready before
-FIRST_LOAD_MS_MAX = 120_000  # until the autoscaler knows the load of new tasks
+START_MS_MAX = 300_000  # time for a new task to become ready, in addition to its start period
+_HAS_FAILED = (objects.HEALTH_UNHEALTHY, objects.HEALTH_NOT_READY)  # NOT_READY means that the task was ready before
+FIRST_LOAD_MS_MAX = 120_000  # time for the autoscaler to learn the load of new tasks
 DISK_STOP_MS_MIN = 60_000  # a stopped task is a problem for this long, even if a rollback replaces it at once
 
 
@@ -53,22 +53,22 @@ def service_problems(service: objects.Service, context: HealthContext) -> Iterat
         yield Problem(names.DISK_OVERUSE, service, stopped.message, stopped.advice, True, task=stopped.task, node=host)
     if service.spec.job.once:
         return
-    found = list(_of_tasks(health, context))
-    found += _of_absent_hosts(health, context)
-    found += _of_paths(health, context)
-    found += _of_serving_tasks(health, context)
-    found += _of_roles(health, context)
-    found += route_problems(as_published(service), context) if health.wanted else ()
-    found += _of_autoscaling(health)
-    found += list(_reported_of_service(health, found, context))
+    problems = list(_task_problems(health, context))
+    problems += _absent_host_problems(health, context)
+    problems += _of_paths(health, context)
+    problems += _serving_task_problems(health, context)
+    problems += _role_problems(health, context)
+    problems += route_problems(as_published(service), context) if health.wanted else ()
+    problems += _autoscaling_problems(health)
+    problems += list(_reported_problems(health, problems, context))
     yield from (
         replace(problem, ignored=problem.rule is None and problem.name in service.spec.alerts.ignored)
-        for problem in found
+        for problem in problems
     )
     if has_own_addresses(service.spec) and (unserved := list(unserved_addresses(service, context.addresses))):
         yield from from_finding(names.ADDRESS_FAILING, service, unserved[0], findings=unserved)
     if service.spec.alerts.outdated_image:
-        yield from _of_image(service, context.images.get(service.meta.id))
+        yield from _image_problems(service, context.images.get(service.meta.id))
 
 
 def _health_of(service: objects.Service, context: HealthContext) -> ServiceHealth:
@@ -77,17 +77,19 @@ def _health_of(service: objects.Service, context: HealthContext) -> ServiceHealt
 
 def _dependencies(service: objects.Service, context: HealthContext) -> Iterator[ServiceHealth]:
     """Yields the health of each service in `depends_on` that exists and was not skipped by a rollback."""
-    found = (context.sibling(service, dependency.service) for dependency in all_dependencies(service))
+    dependencies = (context.sibling(service, dependency.service) for dependency in all_dependencies(service))
     return (
-        _health_of(dependency, context) for dependency in found if dependency is not None and not dependency.skipped
+        _health_of(dependency, context)
+        for dependency in dependencies
+        if dependency is not None and not dependency.skipped
     )
 
 
 def _release_rollback(service: objects.Service, context: HealthContext) -> ServiceProblem | None:
     """Reports that the cluster took a release back, on one service of the app."""
-    if (found := failed_and_taken_back(context.store, service.meta.tenant, service.app)) is None:
+    if (releases := failed_and_taken_back(context.store, service.meta.tenant, service.app)) is None:
         return None
-    (failed, current) = found
+    failed, current = releases
     name = service.meta.name
     if current.actor or context.now_unix_ms - current.meta.created_unix_ms > ROLLED_BACK_MS_MAX:
         return None
@@ -98,7 +100,7 @@ def _release_rollback(service: objects.Service, context: HealthContext) -> Servi
     return ServiceProblem(message, advice, since_unix_ms=current.meta.created_unix_ms)
 
 
-def _of_image(service: objects.Service, update: ImageUpdate | None) -> Iterator[Problem]:
+def _image_problems(service: objects.Service, update: ImageUpdate | None) -> Iterator[Problem]:
     image = service.spec.container.image
     level = service.spec.alerts.outdated_image
     if update is None or (update.image, update.running_digest) != (image, service.image_digest):
@@ -113,51 +115,62 @@ def _of_image(service: objects.Service, update: ImageUpdate | None) -> Iterator[
         yield Problem(names.IMAGE_OUTDATED, service, excused=True)
 
 
-def _of_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
+def _task_problems(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
     service = health.service
-    own = health.service.meta.id
+    service_id = health.service.meta.id
     is_down = health.is_down and not _is_dispensable(service, context)
 
-    def problem(name: str, trouble: ServiceProblem, critical: bool = is_down, **more: Any) -> Problem:
-        node = context.name_of(trouble.task.node_id) if trouble.task is not None else ""
-        found = Problem(name, service, trouble.message, trouble.advice, critical, task=trouble.task, node=node, **more)
-        return replace(found, since_unix_ms=trouble.since_unix_ms)
+    def problem(name: str, service_problem: ServiceProblem, critical: bool = is_down, **more: Any) -> Problem:
+        node = context.name_of(service_problem.task.node_id) if service_problem.task is not None else ""
+        result = Problem(
+            name,
+            service,
+            service_problem.message,
+            service_problem.advice,
+            critical,
+            task=service_problem.task,
+            node=node,
+            **more,
+        )
+        return replace(result, since_unix_ms=service_problem.since_unix_ms)
 
     if is_cancelled(service):
         yield problem(names.JOB_FAILED, ServiceProblem(CANCELLED, "deploy again, or roll the app back"), critical=False)
         return
-    planned, causes = _outside_causes(health, context) if health.unready or health.crashes else (False, [])
+    planned, causes = _external_causes(health, context) if health.unready or health.crashes else (False, [])
     if oom := health.oom_kill():
         yield problem(names.OOM_KILL, oom)
-        causes += [(own, names.OOM_KILL)] if oom.task is health.crashes[-1] else []
+        causes += [(service_id, names.OOM_KILL)] if oom.task is health.crashes[-1] else []
     if loop := health.restart_loop():
         yield problem(names.RESTART_LOOP, _with_idle_dependency(loop, service, context), excused=planned, causes=causes)
-        causes = [*causes, (own, names.RESTART_LOOP)]
+        causes = [*causes, (service_id, names.RESTART_LOOP)]
     elif health.crashes:
-        still = health.last_crash() if (own, names.RESTART_LOOP) in context.firing else None
-        yield problem(names.RESTART_LOOP, still or ServiceProblem("", ""), excused=True)
-    if short := health.shortfall():
+        last_crash = health.last_crash() if (service_id, names.RESTART_LOOP) in context.firing else None
+        yield problem(names.RESTART_LOOP, last_crash or ServiceProblem("", ""), excused=True)
+    if shortfall := health.shortfall():
         starting = _is_starting(health)
-        short = _with_idle_dependency(short, service, context)
-        yield problem(names.BELOW_REPLICAS, short, excused=planned or starting, starting=starting, causes=causes)
-    elif _has_clients(service) and (over := health.completion()):
-        yield problem(names.BELOW_REPLICAS, over, critical=not health.ready)
-    if held := _held_version(health, context):
-        yield held
+        shortfall = _with_idle_dependency(shortfall, service, context)
+        yield problem(names.BELOW_REPLICAS, shortfall, excused=planned or starting, starting=starting, causes=causes)
+    elif _has_clients(service) and (completion := health.completion()):
+        yield problem(names.BELOW_REPLICAS, completion, critical=not health.ready)
+    if held_version := _held_version(health, context):
+        yield held_version
     if stuck := health.stuck_rollout():
-        waits = service.rollout.state == objects.Rollout.STATE_GOING
-        yield problem(names.ROLLOUT_STUCK, stuck, causes=[*causes, (own, names.BELOW_REPLICAS)] if waits else [])
-    if back := health.automatic_rollback() or _release_rollback(service, context):
-        yield problem(names.ROLLED_BACK, back, critical=False)
+        is_in_progress = service.rollout.state == objects.Rollout.STATE_GOING
+        yield problem(
+            names.ROLLOUT_STUCK, stuck, causes=[*causes, (service_id, names.BELOW_REPLICAS)] if is_in_progress else []
+        )
+    if rollback := health.automatic_rollback() or _release_rollback(service, context):
+        yield problem(names.ROLLED_BACK, rollback, critical=False)
     if overdue := health.overdue_run():
         yield problem(names.JOB_OVERDUE, overdue, excused=planned, causes=causes)
     if failed := health.failed_run():
         yield problem(names.JOB_FAILED, failed, causes=causes)
     elif service.runs and not service.runs[-1].outcome:  # whether it fails again is not known yet
-        before = health.failure_before_run()
+        earlier_failure = health.failure_before_run()
         yield (
-            problem(names.JOB_FAILED, before, excused=not health.failed_during_run())
-            if before
+            problem(names.JOB_FAILED, earlier_failure, excused=not health.failed_during_run())
+            if earlier_failure
             else Problem(names.JOB_FAILED, service, excused=True)
         )
 
@@ -170,73 +183,79 @@ def _is_dispensable(service: objects.Service, context: HealthContext) -> bool:
     return is_new or awaits_clients or is_migration(context.store, service)
 
 
-def _with_idle_dependency(trouble: ServiceProblem, service: objects.Service, context: HealthContext) -> ServiceProblem:
+def _with_idle_dependency(
+    service_problem: ServiceProblem, service: objects.Service, context: HealthContext
+) -> ServiceProblem:
     """Names a dependency that is stopped or scaled to 0 as the cause, since that has no problem of its own."""
-    for other in _dependencies(service, context):
-        if other.service.stopped:
-            message = f"{trouble.message}; it depends on {other.name}, which is stopped"
-            return replace(trouble, message=message, advice=advice_on(service, f"run `fairway start {other.name}`"))
-        if is_scaled_to_zero(other.service):
-            message = f"{trouble.message}; it depends on {other.name}, which is scaled to 0"
-            return replace(trouble, message=message, advice=advice_on(service, f"run `fairway scale {other.name}=1`"))
-    return trouble
+    for dependency in _dependencies(service, context):
+        if dependency.service.stopped:
+            message = f"{service_problem.message}; it depends on {dependency.name}, which is stopped"
+            return replace(
+                service_problem, message=message, advice=advice_on(service, f"run `fairway start {dependency.name}`")
+            )
+        if is_scaled_to_zero(dependency.service):
+            message = f"{service_problem.message}; it depends on {dependency.name}, which is scaled to 0"
+            return replace(
+                service_problem, message=message, advice=advice_on(service, f"run `fairway scale {dependency.name}=1`")
+            )
+    return service_problem
 
 
-def _of_autoscaling(health: ServiceHealth) -> Iterator[Problem]:
+def _autoscaling_problems(health: ServiceHealth) -> Iterator[Problem]:
     service = health.service
-    found = health.service.autoscaling
-    is_blind = service.spec.HasField("autoscale") and found.state == found.STATE_UNKNOWN
-    if is_blind and health.ready and health.now_unix_ms - found.looked_unix_ms >= FIRST_LOAD_MS_MAX:
+    autoscaling = health.service.autoscaling
+    is_load_unknown = service.spec.HasField("autoscale") and autoscaling.state == autoscaling.STATE_UNKNOWN
+    if is_load_unknown and health.ready and health.now_unix_ms - autoscaling.looked_unix_ms >= FIRST_LOAD_MS_MAX:
         advice = advice_on(
             service, f"compare `x-fairway.autoscale` with what the tasks offer: `fairway show {health.name}`"
         )
-        yield Problem(names.AUTOSCALE_FAILING, service, f"it is not scaled, since {found.message}", advice)
+        yield Problem(names.AUTOSCALE_FAILING, service, f"it is not scaled, since {autoscaling.message}", advice)
 
 
 def _has_clients(service: objects.Service) -> bool:
     return has_routes(service) or any(port.published for port in service.spec.ports)
 
 
-def _of_serving_tasks(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
+def _serving_task_problems(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
     """Reports tasks that get traffic although their health check fails, or nobody can tell whether they run."""
     service = health.service
     ready = health.ready_tasks
-    if found := health.tolerated_failure():
-        found = _with_idle_dependency(found, service, context)
-        planned, causes = _outside_causes(health, context)
-        assert found.task is not None
+    if failure := health.tolerated_failure():
+        failure = _with_idle_dependency(failure, service, context)
+        planned, causes = _external_causes(health, context)
+        assert failure.task is not None
         critical = all(task.status.health == objects.HEALTH_UNHEALTHY for task in ready)
-        host = context.name_of(found.task.node_id)
+        host = context.name_of(failure.task.node_id)
         yield Problem(
             names.TASKS_UNHEALTHY,
             service,
-            found.message,
-            found.advice,
+            failure.message,
+            failure.advice,
             critical,
-            task=found.task,
+            task=failure.task,
             node=host,
             excused=planned,
             causes=causes,
         )
-    elif ids := sorted({task.node_id for task in ready} & context.without_runtime):
-        hosts = names_text(sorted(map(context.name_of, ids)), "hosts")
+    elif node_ids := sorted({task.node_id for task in ready} & context.without_runtime):
+        hosts = names_text(sorted(map(context.name_of, node_ids)), "hosts")
         yield Problem(
             names.TASKS_UNHEALTHY,
             service,
             f"it is not known whether its tasks on {hosts} still run, since containerd does not answer there",
             "an admin of the cluster must repair containerd there",
-            excused=context.any_planned(ids),
-            causes=[(node_id, names.HOST_UNHEALTHY) for node_id in ids],
-            node=context.name_of(ids[0]),
+            excused=context.any_planned(node_ids),
+            causes=[(node_id, names.HOST_UNHEALTHY) for node_id in node_ids],
+            node=context.name_of(node_ids[0]),
         )
 
 
-def _of_roles(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
+def _role_problems(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
     """Reports a service that refuses its clients, although tasks run, because it has no primary or several."""
     service = health.service
-    if not (why := why_without_primary(context.store, service)):
+    if not (reason := why_without_primary(context.store, service)):
         return
-    message = f"it refuses connections, since {why}"
+    message = f"it refuses connections, since {reason}"
     advice = advice_on(service, f"see `fairway ps {health.name}` and `fairway logs {health.name}`")
     if len(primaries(context.store, service.meta.id)) > 1:
         yield Problem(names.SEVERAL_PRIMARIES, service, message, advice, critical=True)
@@ -245,27 +264,27 @@ def _of_roles(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
         yield Problem(names.NO_PRIMARY, service, message, advice, critical=True, excused=starting, starting=starting)
 
 
-def _of_absent_hosts(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
+def _absent_host_problems(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
     """Reports a global service whose hosts are all away or gone. It wants no task then, so none is missing."""
     service = health.service
     if service.spec.kind != objects.SERVICE_KIND_GLOBAL or any(map(wanted, health.tasks)):
         return
-    needed = constraints.parse_all(service.spec.constraints)
+    service_constraints = constraints.parse_all(service.spec.constraints)
     away = filter(None, map(context.node, context.away))
-    if hosts := [node for node in away if unfit_reason(needed, service.meta.tenant, node) is None]:
-        ids = [node.meta.id for node in hosts]
-        named = names_text(sorted(node.meta.name for node in hosts), "hosts")
+    if hosts := [node for node in away if unfit_reason(service_constraints, service.meta.tenant, node) is None]:
+        node_ids = [node.meta.id for node in hosts]
+        host_names = names_text(sorted(node.meta.name for node in hosts), "hosts")
         yield Problem(
             names.BELOW_REPLICAS,
             service,
-            f"it has no task, since it may run only on hosts that are down or out of service: {named}",
+            f"it has no task, since it may run only on hosts that are down or out of service: {host_names}",
             "bring one of them back, or change the service's constraints",
             critical=True,
-            excused=context.any_planned(ids),
-            causes=host_causes(ids),
+            excused=context.any_planned(node_ids),
+            causes=host_causes(node_ids),
         )
     elif _has_clients(service) and all(
-        unfit_reason(needed, service.meta.tenant, node) for node in context.store.table(objects.Node)
+        unfit_reason(service_constraints, service.meta.tenant, node) for node in context.store.table(objects.Node)
     ):
         reason = f"it has no task, since no host meets its constraints ({', '.join(service.spec.constraints)})"
         advice = "give a host the labels that it needs, or change the service's constraints"
@@ -279,20 +298,26 @@ def _of_paths(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
     if not paths.by_host or not health.wanted:
         return
     published = any(port.published and port.mode == port.MODE_INGRESS for port in service.spec.ports)
-    cut = [(task, far) for task in health.tasks if (far := paths.cutting_off(task, published or has_routes(service)))]
-    if not cut:
+    cut_off_tasks = [
+        (task, blocked_peers)
+        for task in health.tasks
+        if (blocked_peers := paths.cutting_off(task, published or has_routes(service)))
+    ]
+    if not cut_off_tasks:
         return
-    task, far = min(cut, key=lambda item: (-len(item[1]), item[0].slot))
-    here = context.name_of(task.node_id)
-    peers = sorted(map(context.name_of, far))
+    task, blocked_peers = min(cut_off_tasks, key=lambda item: (-len(item[1]), item[0].slot))
+    host = context.name_of(task.node_id)
+    peers = sorted(map(context.name_of, blocked_peers))
     yield Problem(
         names.TASKS_UNREACHABLE,
         service,
-        f"packets between {task.meta.name} on {here} and {names_text(peers, 'hosts')} do not arrive",
-        f"for an admin of the cluster, `fairway network trace {here} {peers[0]}` says which hop fails",
-        excused=all(context.any_planned([task.node_id, peer_id]) for task, ends in cut for peer_id in ends),
-        causes=[(node_id, names.PATH_FAILING) for node_id in sorted(set(far.values()))],
-        node=here,
+        f"packets between {task.meta.name} on {host} and {names_text(peers, 'hosts')} do not arrive",
+        f"for an admin of the cluster, `fairway network trace {host} {peers[0]}` says which hop fails",
+        excused=all(
+            context.any_planned([task.node_id, peer_id]) for task, task_peers in cut_off_tasks for peer_id in task_peers
+        ),
+        causes=[(node_id, names.PATH_FAILING) for node_id in sorted(set(blocked_peers.values()))],
+        node=host,
     )
 
 
@@ -302,7 +327,7 @@ def _held_version(health: ServiceHealth, context: HealthContext) -> Problem | No
     service = health.service
     find = partial(context.sibling, service)
     tasks_of = partial(store.table(objects.Task).by, "service")
-    if not health.ready or service.transition.retiring or not (why := waits_for(service, find, tasks_of)):
+    if not health.ready or service.transition.retiring or not (reason := waits_for(service, find, tasks_of)):
         return None
     healths = _dependencies(service, context)
     failed = [
@@ -315,7 +340,7 @@ def _held_version(health: ServiceHealth, context: HealthContext) -> Problem | No
     return Problem(
         names.ROLLOUT_STUCK,
         service,
-        f"its new version {why}",
+        f"its new version {reason}",
         advice_on(service, f"see `fairway ps {service.app}`"),
         excused=not failed,
         starting=not failed,
@@ -336,7 +361,7 @@ def _last_hosts(health: ServiceHealth) -> set[str]:
     return set({task.slot: task.node_id for task in placed}.values())
 
 
-def _outside_causes(health: ServiceHealth, context: HealthContext) -> tuple[bool, list[Key]]:
+def _external_causes(health: ServiceHealth, context: HealthContext) -> tuple[bool, list[Key]]:
     """Returns whether a host involved is away on purpose, and the possible causes of the service's missing tasks.
 
     The causes are problems of those tasks' hosts and volumes, and of dependencies that are down.
@@ -356,17 +381,17 @@ def _outside_causes(health: ServiceHealth, context: HealthContext) -> tuple[bool
             causes += [(volume.meta.id, names.VOLUME_READ_ONLY)] if volume is not None else []
             if volume is not None and _is_full(volume, context):
                 causes.append((volume.meta.id, names.VOLUME_FILLING))
-    for its in _dependencies(service, context):
-        other = its.service
-        if its.is_down:
-            hosts |= _last_hosts(its)
-            causes += [(other.meta.id, name) for name in (names.RESTART_LOOP, names.BELOW_REPLICAS)]
+    for dependency_health in _dependencies(service, context):
+        dependency = dependency_health.service
+        if dependency_health.is_down:
+            hosts |= _last_hosts(dependency_health)
+            causes += [(dependency.meta.id, name) for name in (names.RESTART_LOOP, names.BELOW_REPLICAS)]
         elif not any(map(assigned, health.unready)):  # it may be waiting for a migration
-            causes.append((other.meta.id, names.JOB_FAILED))
-    broken = (
+            causes.append((dependency.meta.id, names.JOB_FAILED))
+    broken_nodes = (
         node for node in filter(None, map(context.node, sorted(hosts))) if conditions.evicting_since_unix_ms(node)
     )
-    for node in broken:
+    for node in broken_nodes:
         causes.append((node.meta.id, names.PATH_FAILING if conditions.is_unreachable(node) else names.HOST_UNHEALTHY))
     return context.any_planned(hosts), [*host_causes(hosts), (service.meta.id, names.PLANNER_FAILING), *causes]
 
@@ -388,7 +413,9 @@ def _is_starting(health: ServiceHealth) -> bool:
     return bool(health.service.spec.depends_on) and all(map(is_new, health.unready))
 
 
-def _reported_of_service(health: ServiceHealth, known: Sequence[Problem], context: HealthContext) -> Iterator[Problem]:
+def _reported_problems(
+    health: ServiceHealth, known_problems: Sequence[Problem], context: HealthContext
+) -> Iterator[Problem]:
     service = health.service
     rules = {rule.name: rule for rule in service.spec.alerts.rules}
     for node_id, symptom in context.symptoms.get(service.meta.id, ()):
@@ -409,16 +436,16 @@ def _reported_of_service(health: ServiceHealth, known: Sequence[Problem], contex
         ):
             yield problem
         elif symptom.alert == names.ROUTE_FAILING and health.wanted:
-            planned, causes = _outside_causes(health, context)
-            down = [problem for problem in known if health.is_down and problem.name == names.BELOW_REPLICAS]
+            planned, causes = _external_causes(health, context)
+            outages = [problem for problem in known_problems if health.is_down and problem.name == names.BELOW_REPLICAS]
             yield replace(
                 problem,
                 task=next((task for task in health.tasks if task.status.ready), None),
-                excused=planned or any(problem.excused for problem in down),
+                excused=planned or any(problem.excused for problem in outages),
                 causes=[
                     *causes,
                     *backend_causes(service, context),
                     *((service.meta.id, name) for name in (names.LIMIT_REACHED, names.PORT_FAILING)),
-                    *(problem.key for problem in down),
+                    *(problem.key for problem in outages),
                 ],
             )

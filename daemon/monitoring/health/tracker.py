@@ -39,11 +39,11 @@ from spec.http.routes import CLUSTER_ISSUER
 
 SWEEP_S = 600.0  # between checks of certificates, tokens and updates, which age without a change in the store
 VOTER_SILENT_MS_MAX = 10_000
-EXAMINED_AT_ONCE_MAX = 50  # then other work gets its turn
-CHANGES_MAX = 20_000  # between two rounds; after more, everything is examined
-FOLLOWER_CHANGES_MAX = 2_000  # the same on another voter, which may never be asked again
+EXAMINED_AT_ONCE_MAX = 50  # subjects examined before yielding to the event loop
+CHANGES_MAX = 20_000  # store changes buffered between two rounds; with more, everything is examined
+FOLLOWER_CHANGES_MAX = 2_000  # the same on a follower, which may never be asked again
 CHEAP_ROUND_SUBJECTS_MAX = 100
-REUSED_S = 1.0  # for so long callers share a round, unless the store changes
+REUSED_S = 1.0  # callers share the result of a round for this long, unless the store changes
 
 Images = Callable[[], Mapping[str, ImageUpdate]]  # see HealthContext
 
@@ -74,10 +74,11 @@ class HealthTracker:
         revision = self._store.revision if len(self._recheck_ids) <= CHEAP_ROUND_SUBJECTS_MAX else 0
         async with self._lock:
             if self._last is None or self._last_revision < revision or clock.monotonic_s() >= self._last_s + reused_s:
-                before = self._last
+                previous = self._last
                 self._last = None  # a round that fails has lost the changes that it took
-                self._last_revision, self._last_s = self._store.revision, clock.monotonic_s()
-                self._last = await self._examine(complete=before is not None)
+                self._last_revision = self._store.revision
+                self._last_s = clock.monotonic_s()
+                self._last = await self._examine(complete=previous is not None)
             return self._last
 
     async def _examine(self, complete: bool) -> Health:
@@ -106,15 +107,17 @@ class HealthTracker:
             subject = next(filter(None, (self._store.get(kind, subject_id) for kind in SUBJECTS.values())), None)
             if subject is None or getattr(subject, "removing", False):
                 continue
-            subjects[subject_id], found = subject, self.boundary.run(subject_id, problems_of, subject, context)
-            problems.update((problem.key, problem) for problem in found or ())
-            if found is None:
+            subjects[subject_id] = subject
+            subject_problems = self.boundary.run(subject_id, problems_of, subject, context)
+            problems.update((problem.key, problem) for problem in subject_problems or ())
+            if subject_problems is None:
                 unknown.add(subject_id)
-            if found != [] or is_watched(subject):
+            if subject_problems != [] or is_watched(subject):
                 self._recheck_ids.add(subject_id)
         for fault in sorted(self._store.table(PlannerFault), key=lambda fault: (not fault.blocking, fault.meta.id)):
             if (subject := find_subject(self._store, fault.subject_id)) is not None:
-                subjects[fault.subject_id], problem = subject, problem_of_fault(fault, subject)
+                subjects[fault.subject_id] = subject
+                problem = problem_of_fault(fault, subject)
                 problems.setdefault(problem.key, problem)
         for alert in alerts:
             if (subject := subjects.get(alert.subject_id)) is None:
@@ -142,7 +145,8 @@ class HealthTracker:
                 due.add(task.service_id)
         renewed = any(change.table in ("clusters", "route_authorities") for change in batch.changes)
         if renewed or batch.resync or clock.monotonic_s() - self._swept_s >= SWEEP_S:
-            self._swept_s, self._authorities = clock.monotonic_s(), _authorities(store)
+            self._swept_s = clock.monotonic_s()
+            self._authorities = _authorities(store)
             due.update(
                 subject.meta.id for kind in ("certificates", "accounts") for subject in store.table(SUBJECTS[kind])
             )
@@ -150,12 +154,12 @@ class HealthTracker:
         return due
 
     def _symptoms(self) -> dict[str, list[tuple[str, Symptom]]]:
-        found: dict[str, list[tuple[str, Symptom]]] = {}
+        by_subject: dict[str, list[tuple[str, Symptom]]] = {}
         for node_id, symptoms in sorted(self._reported_symptoms().items()):
             if node_id in self._store.table(objects.Node):
                 for symptom in symptoms:
-                    found.setdefault(symptom.subject_id or node_id, []).append((node_id, symptom))
-        return found
+                    by_subject.setdefault(symptom.subject_id or node_id, []).append((node_id, symptom))
+        return by_subject
 
     def _reported_symptoms(self) -> Mapping[str, Sequence[Symptom]]:
         return self.leading.sessions.symptoms if self.leading is not None else {}
@@ -180,14 +184,14 @@ class HealthTrackers:
         self._voter = voter
         self._images = images
         self._tracker: HealthTracker | None = None
-        self._of_follower: HealthTracker | None = None
+        self._follower_tracker: HealthTracker | None = None
 
     async def current(self) -> Health:
         """Returns the problems as this voter knows them, with or without a leader."""
         if (leading := self._voter.leadership.current) is not None:
             return await self.of(leading).current()
-        self._of_follower = self._of_follower or HealthTracker(self._voter)
-        return await self._of_follower.current()
+        self._follower_tracker = self._follower_tracker or HealthTracker(self._voter)
+        return await self._follower_tracker.current()
 
     async def findings(self) -> list[Finding]:
         """Returns the problems of services as `doctor` shows them."""
@@ -204,7 +208,10 @@ class HealthTrackers:
 
 
 def _problem_of_alert(store: Store, subject: Any, alert: Alert) -> Problem:
-    """Gives a risk to the majority the causes that it has on the leader, so that all voters list the same problems."""
+    """Rebuilds a problem from its stored alert.
+
+    A risk to the majority gets the causes that it has on the leader, so that all voters list the same problems.
+    """
     problem = from_alert(subject, alert, store.get(objects.Task, alert.task_id))
     if problem.name != MAJORITY_AT_RISK:
         return problem
@@ -228,8 +235,8 @@ def _depends_on_host(alert: Alert, context: HealthContext) -> bool:
 
 def _authorities(store: Store) -> tuple[int, int]:
     """Returns when the host CA and the route CA expire, in Unix ms; 0 for one that is not in use."""
-    routed = any(certificate.issuer == CLUSTER_ISSUER for certificate in store.table(Certificate))
-    of_hosts = next((cluster.ca_certificate_pem for cluster in store.table(objects.Cluster)), b"")
-    of_routes = route_authority(store).certificate_pem.encode() if routed else b""
-    hosts, routes = (validity_unix_ms(load_certificate(pem))[1] if pem else 0 for pem in (of_hosts, of_routes))
+    uses_route_ca = any(certificate.issuer == CLUSTER_ISSUER for certificate in store.table(Certificate))
+    host_ca_pem = next((cluster.ca_certificate_pem for cluster in store.table(objects.Cluster)), b"")
+    route_ca_pem = route_authority(store).certificate_pem.encode() if uses_route_ca else b""
+    hosts, routes = (validity_unix_ms(load_certificate(pem))[1] if pem else 0 for pem in (host_ca_pem, route_ca_pem))
     return hosts, routes

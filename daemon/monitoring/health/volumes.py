@@ -24,7 +24,7 @@ _ALERT_BY_VOLUME_PROBLEM = {
 def volume_problems(volume: objects.Volume, context: HealthContext) -> Iterator[Problem]:
     if volume.removing:
         return
-    home = context.name_of(volume.node_id)
+    host_name = context.name_of(volume.node_id)
     for problem in volume.problems:
         if not (problem.level or problem.kind in _ALERT_BY_VOLUME_PROBLEM):
             continue
@@ -32,12 +32,14 @@ def volume_problems(volume: objects.Volume, context: HealthContext) -> Iterator[
         hosts = {volume.node_id, *(copy.node_id for copy in volume.copies if name == names.COPY_LAGGING)}
         if problem.kind == "copies-missing":  # the copy on a host that is away may be forgotten already
             hosts.update(context.away)
-        own_size = name == names.VOLUME_FILLING and volume.full
-        causes = host_causes(hosts, *(() if own_size else (names.DISK_FILLING, names.HOST_UNHEALTHY)))
+        has_reached_own_size = name == names.VOLUME_FILLING and volume.full
+        causes = host_causes(hosts, *(() if has_reached_own_size else (names.DISK_FILLING, names.HOST_UNHEALTHY)))
         if name == names.COPY_LAGGING:
             causes += [(node_id, names.PATH_FAILING) for node_id in sorted(hosts)]
         finding = doctor.volume_finding(volume, problem)
-        yield from from_finding(name, volume, finding, excused=context.any_planned(hosts), causes=causes, node=home)
+        yield from from_finding(
+            name, volume, finding, excused=context.any_planned(hosts), causes=causes, node=host_name
+        )
     for node_id, symptom in context.symptoms.get(volume.meta.id, ()):
         if symptom.alert in (names.VOLUME_FILLING, names.VOLUME_READ_ONLY) and node_id == volume.node_id:
-            yield from_symptom(volume, symptom, home, excused=context.is_down(node_id))
+            yield from_symptom(volume, symptom, host_name, excused=context.is_down(node_id))

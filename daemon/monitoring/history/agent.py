@@ -26,10 +26,10 @@ from proto.process.grpc_trio import call
 
 logger = logging.getLogger(__name__)
 
-WAITING_TICKS_MAX = 20  # while the disk stalls; later ones are a gap
+WAITING_TICKS_MAX = 20  # ticks that are buffered while the disk stalls; later ones are dropped and leave a gap
 SEND_S_MAX = 5.0
-SENDS_MAX = 32  # to one replica host in one round; enough for all 30 days
-SLOT_METRICS = ("cpu", "memory")  # in a summary
+SENDS_MAX = 32  # requests to one replica host per round; enough for all 30 days
+SLOT_METRICS = ("cpu", "memory")  # the metrics of slots that a summary includes
 
 
 class HistoryAgent:
@@ -43,13 +43,13 @@ class HistoryAgent:
         self._routes = RouteRates()
         self._waiting, self._to_write = trio.open_memory_channel[tuple[Span, Lines]](WAITING_TICKS_MAX)
         self._minute_ended = trio.Event()
-        self._kept_until: dict[str, int] = {}  # by replica host, as it last reported
-        self._service_ids: tuple[int, dict[str, str]] = -1, {}  # with the version of the view's frontends
+        self._kept_until: dict[str, int] = {}  # by replica host: the tick at which its summary ends, as last reported
+        self._service_ids: tuple[int, dict[str, str]] = -1, {}  # cached with the version of the view's frontends
 
     def take(self, sample: UsageSample) -> None:
         tick = self._ticks.of(sample.unix_ms, sample.monotonic_s)
-        counted = self._traffic.last_sample
-        routes = self._routes.values(counted, self._routed_services() if counted else {})
+        counters = self._traffic.last_sample
+        routes = self._routes.values(counters, self._routed_services() if counters else {})
         lines = lines_of(tick, chain(usage_values(sample, self._node_id), routes))
         try:
             self._waiting.send_nowait((Span(tick, 1, 1), lines))
@@ -69,7 +69,9 @@ class HistoryAgent:
         minute = 0
         async for span, lines in self._to_write:
             await self._archive.write(span, lines)
-            if minute != (minute := span.end // SUMMARY.fine.width):
+            previous_minute = minute
+            minute = span.end // SUMMARY.fine.width
+            if minute != previous_minute:
                 self._minute_ended.set()
 
     async def send_summaries(self) -> None:
@@ -89,7 +91,9 @@ class HistoryAgent:
 
     async def _send(self, replica: Node, extracts: dict[Span, history.HistoryExtract]) -> int:
         """Sends until the replica host is up to date, and returns the tick at which its summary ends."""
-        first, until = await self._archive.with_own(lambda own: (own.first_tick() or 0, own.until_tick()))
+        first, until = await self._archive.with_own(
+            lambda local_store: (local_store.first_tick() or 0, local_store.until_tick())
+        )
         kept_until = self._kept_until.get(replica.meta.id, -1)
         for _ in range(SENDS_MAX):
             request = history.KeepSummaryRequest(follows_tick=kept_until)
@@ -107,8 +111,8 @@ class HistoryAgent:
         return kept_until
 
 
-def _summary(span: Span, own: HistoryStore) -> history.HistoryExtract:
-    lines, _ = own.read(span, LineFilter())
+def _summary(span: Span, local_store: HistoryStore) -> history.HistoryExtract:
+    lines, _ = local_store.read(span, LineFilter())
     for key, line in lines.items():
         if key.kind == history.HISTORY_KIND_SLOT:
             lines[key] = {metric: line[metric] for metric in SLOT_METRICS if metric in line}

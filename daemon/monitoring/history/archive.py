@@ -20,7 +20,7 @@ from proto import history_pb2 as history
 T = TypeVar("T")
 
 SUMMARIES_MAX = 16
-POINTS_MAX = 400_000  # of one metric in one answer
+POINTS_MAX = 400_000  # per metric and reply
 
 
 class Archive:
@@ -28,8 +28,8 @@ class Archive:
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._own = HistoryStore(folder / "own.sqlite", OWN)
-        self._summaries: dict[str, HistoryStore] | None = None  # by node id; the one written last is last
+        self._local_store = HistoryStore(folder / "own.sqlite", OWN)
+        self._summaries: dict[str, HistoryStore] | None = None  # by node id; least recently written first
         self._lock = trio.Lock()
 
     async def close_on_cancel(self) -> None:
@@ -41,14 +41,14 @@ class Archive:
                 await self._in_thread(self._close)
 
     def _close(self) -> None:
-        for store in (self._own, *(self._summaries or {}).values()):
+        for store in (self._local_store, *(self._summaries or {}).values()):
             store.close()
 
     async def with_own(self, work: Callable[[HistoryStore], T]) -> T:
-        return await self._in_thread(lambda: work(self._own))
+        return await self._in_thread(lambda: work(self._local_store))
 
     async def write(self, span: Span, lines: Lines) -> None:
-        await self._in_thread(lambda: self._own.write(span, lines))
+        await self._in_thread(lambda: self._local_store.write(span, lines))
 
     async def read_host_history(
         self, request: history.ReadHostHistoryRequest, _caller: Caller
@@ -64,7 +64,9 @@ class Archive:
         if not is_id(node_id):
             raise Refused("only hosts have summaries")
         try:
-            return history.KeepSummaryReply(until_tick=await self._in_thread(lambda: self._keep(node_id, request)))
+            return history.KeepSummaryReply(
+                until_tick=await self._in_thread(lambda: self._extend_summary(node_id, request))
+            )
         except ValueError as error:
             raise Refused(f"the summary cannot be kept: {error}") from error
 
@@ -74,21 +76,21 @@ class Archive:
 
     def _read(self, request: history.ReadHostHistoryRequest) -> history.ReadHostHistoryReply:
         span = unpack_span(request.span)
-        summaries = self._kept()
+        summaries = self._load_summaries()
         lines_max = min(request.lines_max, POINTS_MAX // span.cells)
         owner_ids, parts, metrics = map(frozenset, (request.owner_ids, request.parts, request.metrics))
-        choice = LineFilter(request.kind, owner_ids, parts, metrics, lines_max, request.until_tick)
-        store = summaries.get(request.summary_of) if request.summary_of else self._own
-        lines, truncated = store.read(span, choice) if store is not None else ({}, False)
+        line_filter = LineFilter(request.kind, owner_ids, parts, metrics, lines_max, request.until_tick)
+        store = summaries.get(request.summary_of) if request.summary_of else self._local_store
+        lines, truncated = store.read(span, line_filter) if store is not None else ({}, False)
         reply = history.ReadHostHistoryReply(extract=pack(span, lines), truncated=truncated)
         if not request.summary_of:
             for node_id, summary in summaries.items():
-                if summary.has_any(span, choice):
+                if summary.has_any(span, line_filter):
                     reply.summaries[node_id] = summary.until_tick()
         return reply
 
-    def _keep(self, node_id: str, request: history.KeepSummaryRequest) -> int:
-        summaries = self._kept()
+    def _extend_summary(self, node_id: str, request: history.KeepSummaryRequest) -> int:
+        summaries = self._load_summaries()
         summary = summaries.pop(node_id) if node_id in summaries else self._summary_of(node_id)
         summaries[node_id] = summary
         while len(summaries) > SUMMARIES_MAX:
@@ -97,7 +99,7 @@ class Archive:
             summary.write(*unpack(request.extract, LINES_MAX))
         return summary.until_tick()
 
-    def _kept(self) -> dict[str, HistoryStore]:
+    def _load_summaries(self) -> dict[str, HistoryStore]:
         if self._summaries is None:
             self._summaries = {}
             with contextlib.suppress(OSError):

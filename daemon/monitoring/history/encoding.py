@@ -1,7 +1,8 @@
 """Encodes history lines as bytes, for the disk and for other hosts. Pure.
 
-A line is its metrics' names and a newline, and for each metric the bits of the measured ticks, the totals, and the
-peaks if a cell has several ticks. Numbers are little-endian floats, transposed by byte so that they compress.
+A line (see series.py) is encoded as its metrics' names and a newline. Then each metric has a bitmap of the measured
+ticks, the totals and, if a cell has several ticks, the peaks. Numbers are little-endian floats, transposed by byte so
+that they compress.
 """
 
 from __future__ import annotations
@@ -17,8 +18,8 @@ from proto.history_pb2 import HistoryExtract, HistorySpan
 
 CELLS_MAX = 1_500
 SPAN_TICKS_MAX = 3 * KEPT_TICKS  # whole cells reach beyond both ends of a range
-METRICS_MAX = 16  # of a line
-NAME_BYTES_MAX = 512  # of a line's metrics together, and of its key
+METRICS_MAX = 16  # per line
+NAME_BYTES_MAX = 512  # limits a line's metric names together, and separately its key
 _PLAIN = b"p"
 _DEFLATED = b"z"
 _DEFLATED_FROM_BYTES = 256
@@ -38,24 +39,24 @@ def unpack_line(packed: bytes, span: Span, metrics: Collection[str] = ()) -> Lin
     """Decodes a line, keeping only `metrics` if any are named. Raises ValueError."""
     bits_bytes = -(-span.ticks // 8)
     floats_bytes = 4 * span.cells
-    each_bytes = bits_bytes + floats_bytes * (2 if span.width > 1 else 1)
+    series_bytes = bits_bytes + floats_bytes * (2 if span.width > 1 else 1)
     plain = packed[1:]
     if packed[:1] == _DEFLATED:
         try:
-            plain = zlib.decompressobj().decompress(plain, NAME_BYTES_MAX + METRICS_MAX * each_bytes + 1)
+            plain = zlib.decompressobj().decompress(plain, NAME_BYTES_MAX + METRICS_MAX * series_bytes + 1)
         except zlib.error as error:
             raise ValueError(f"a damaged line: {error}") from None
     head, _, body = plain.partition(b"\n")
     names = head.decode().split()
-    if len(head) > NAME_BYTES_MAX or len(names) > METRICS_MAX or len(body) != len(names) * each_bytes:
+    if len(head) > NAME_BYTES_MAX or len(names) > METRICS_MAX or len(body) != len(names) * series_bytes:
         raise ValueError("a line of the wrong length")
     line = {}
     for index, name in enumerate(names):
         if name in metrics or not metrics:
-            own = body[index * each_bytes : (index + 1) * each_bytes]
-            measured = int.from_bytes(own[:bits_bytes], "little") & ((1 << span.ticks) - 1)
-            totals = _floats(own[bits_bytes : bits_bytes + floats_bytes])
-            peaks = _floats(own[-floats_bytes:])
+            encoded = body[index * series_bytes : (index + 1) * series_bytes]
+            measured = int.from_bytes(encoded[:bits_bytes], "little") & ((1 << span.ticks) - 1)
+            totals = _floats(encoded[bits_bytes : bits_bytes + floats_bytes])
+            peaks = _floats(encoded[-floats_bytes:])
             line[name] = Series(span, totals, peaks, measured)
     return line
 
@@ -68,8 +69,8 @@ def _transposed(values: array[float]) -> bytes:
 def _floats(transposed: bytes) -> array[float]:
     plain = bytearray(len(transposed))
     count = len(transposed) // 4
-    for place, index in enumerate(_BYTE_ORDER):
-        plain[index::4] = transposed[place * count : (place + 1) * count]
+    for position, index in enumerate(_BYTE_ORDER):
+        plain[index::4] = transposed[position * count : (position + 1) * count]
     values = array("f", plain)
     if not math.isfinite(sum(values)):
         raise ValueError("a line with values that are not numbers")
@@ -83,9 +84,9 @@ def pack_span(span: Span) -> HistorySpan:
     return HistorySpan(start_tick=span.start, width_ticks=span.width, cells=span.cells)
 
 
-def unpack_span(reported: HistorySpan) -> Span:
+def unpack_span(message: HistorySpan) -> Span:
     """Decodes and validates a span. Raises ValueError."""
-    span = Span(reported.start_tick, reported.width_ticks, reported.cells)
+    span = Span(message.start_tick, message.width_ticks, message.cells)
     if span.width not in WIDTHS_TICKS or span.start % span.width or not 0 <= span.start < 1 << 40:
         raise ValueError(f"no cell of {span.width} ticks starts at tick {span.start}")
     if not 0 < span.cells <= CELLS_MAX or span.ticks > SPAN_TICKS_MAX:

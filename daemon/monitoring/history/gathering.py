@@ -37,8 +37,8 @@ class _Holders:
     def hold(self, span: Span) -> bool:
         """Returns whether this entry is fresh and covers `span`, allowing for the time that has passed."""
         age_s = clock.monotonic_s() - self.asked_s
-        moved_on = self.span.start <= span.start and span.end <= self.span.end + span.width + age_s / TICK_S
-        return age_s < CACHE_TTL_S and moved_on
+        covers_span = self.span.start <= span.start and span.end <= self.span.end + span.width + age_s / TICK_S
+        return age_s < CACHE_TTL_S and covers_span
 
 
 class Gatherer:
@@ -50,48 +50,48 @@ class Gatherer:
 
     def __init__(self, voter: VoterContext) -> None:
         self._voter = voter
-        self._holders: dict[int, _Holders] = {}  # by the hash of a question
+        self._holders: dict[int, _Holders] = {}  # by the hash of a query
 
-    async def answer(self, question: HistoryQuery) -> history.ReadHistoryReply:
-        gathering = _Gathering(self._voter, question)
-        if question.current_hosts:
-            await gathering.ask(question.node_ids)
-        elif question.owners:
-            await self._ask_hosts(question, gathering)
+    async def answer(self, query: HistoryQuery) -> history.ReadHistoryReply:
+        gathering = _Gathering(self._voter, query)
+        if query.current_hosts:
+            await gathering.ask(query.node_ids)
+        elif query.owners:
+            await self._ask_hosts(query, gathering)
             await gathering.ask_replicas()
         return await trio.to_thread.run_sync(gathering.reply)
 
-    async def _ask_hosts(self, question: HistoryQuery, gathering: _Gathering) -> None:
-        everybody = {node.meta.id for node in self._voter.store.table(objects.Node)}
-        span = question.span
-        about = hash((question.kind, span.width, *question.owners.items()))
-        if (known := self._holders.get(about)) and known.hold(span):
-            await gathering.ask((known.node_ids | question.node_ids) & everybody)
+    async def _ask_hosts(self, query: HistoryQuery, gathering: _Gathering) -> None:
+        all_node_ids = {node.meta.id for node in self._voter.store.table(objects.Node)}
+        span = query.span
+        query_hash = hash((query.kind, span.width, *query.owners.items()))
+        if (cached := self._holders.get(query_hash)) and cached.hold(span):
+            await gathering.ask((cached.node_ids | query.node_ids) & all_node_ids)
             return
-        if question.kind == history.HISTORY_KIND_HOST:
-            await gathering.ask(question.node_ids)
+        if query.kind == history.HISTORY_KIND_HOST:
+            await gathering.ask(query.node_ids)
             if not gathering.silent:
                 return
-        await gathering.ask(everybody - gathering.asked)
-        if len(everybody) > ALWAYS_ASKED_HOSTS_MAX:
-            self._holders.pop(about, None)
-            self._holders[about] = _Holders(clock.monotonic_s(), span, gathering.holders())
+        await gathering.ask(all_node_ids - gathering.asked)
+        if len(all_node_ids) > ALWAYS_ASKED_HOSTS_MAX:
+            self._holders.pop(query_hash, None)
+            self._holders[query_hash] = _Holders(clock.monotonic_s(), span, gathering.holders())
             if len(self._holders) > CACHED_QUERIES_MAX:
                 del self._holders[next(iter(self._holders))]
 
 
 class _Gathering:
-    def __init__(self, voter: VoterContext, question: HistoryQuery) -> None:
+    def __init__(self, voter: VoterContext, query: HistoryQuery) -> None:
         self._voter = voter
-        self._question = question
-        self._request = question.for_hosts()
-        self._span = question.gathered_span()
+        self._query = query
+        self._request = query.for_hosts()
+        self._span = query.gathered_span()
         self._lines: Lines = {}
-        self._hosts: dict[Key, set[str]] = {}  # names
-        self._truncated = question.truncated
+        self._hosts: dict[Key, set[str]] = {}  # names of the hosts that contributed to each line
+        self._truncated = query.truncated
         self._merging = trio.Lock()
         self._contributors: set[str] = set()
-        self._replicas: dict[str, list[tuple[int, str]]] = {}  # by node id: where a summary ends, and who has it
+        self._replicas: dict[str, list[tuple[int, str]]] = {}  # by node id: (end tick, replica host) of its summaries
         self.asked: set[str] = set()
         self.silent: dict[str, history.SilentHistory] = {}
 
@@ -104,13 +104,13 @@ class _Gathering:
         )
 
     async def ask(self, node_ids: Iterable[str]) -> None:
-        async def one(node_id: str) -> None:
+        async def ask_one(node_id: str) -> None:
             self.asked.add(node_id)
             reason = await self._fetch(node_id, node_id, self._request)
-            if reason and (self._question.kind != history.HISTORY_KIND_HOST or node_id in self._question.owners):
+            if reason and (self._query.kind != history.HISTORY_KIND_HOST or node_id in self._query.owners):
                 self.silent[node_id] = history.SilentHistory(node=self._voter.node_name(node_id), reason=reason)
 
-        await ask_each(sorted(node_ids), one)
+        await ask_each(sorted(node_ids), ask_one)
 
     def _absent_hosts(self) -> list[str]:
         """Returns the hosts that have a replicated summary and did not answer or were removed."""
@@ -120,7 +120,7 @@ class _Gathering:
         )
 
     async def ask_replicas(self) -> None:
-        async def one(node_id: str) -> None:
+        async def ask_one(node_id: str) -> None:
             request = history.ReadHostHistoryRequest(summary_of=node_id)
             request.MergeFrom(self._request)
             for until_tick, replica in sorted(self._replicas[node_id], reverse=True):
@@ -129,16 +129,16 @@ class _Gathering:
                         self.silent[node_id].summary_until_unix_ms = until_tick * TICK_MS
                     return
 
-        await ask_each(self._absent_hosts(), one)
+        await ask_each(self._absent_hosts(), ask_one)
 
-    async def _fetch(self, node_id: str, about: str, request: history.ReadHostHistoryRequest) -> str:
+    async def _fetch(self, node_id: str, subject_node_id: str, request: history.ReadHostHistoryRequest) -> str:
         """Fetches and merges one host's data. Returns why that failed, or "" on success."""
         try:
-            asked = self._voter.host(self._voter.node(node_id)).ReadHostHistory(request, timeout=HOST_S_MAX)
-            reply: history.ReadHostHistoryReply = await call(asked)  # type: ignore[arg-type]
+            rpc = self._voter.host(self._voter.node(node_id)).ReadHostHistory(request, timeout=HOST_S_MAX)
+            reply: history.ReadHostHistoryReply = await call(rpc)  # type: ignore[arg-type]
             if reply.extract.lines:
                 async with self._merging:
-                    await trio.to_thread.run_sync(self._merge, self._voter.node_name(about), reply.extract)
+                    await trio.to_thread.run_sync(self._merge, self._voter.node_name(subject_node_id), reply.extract)
                 self._contributors.add(node_id)
         except Refused:
             return "is down"
@@ -148,25 +148,25 @@ class _Gathering:
         except ValueError:
             return "gave an answer that cannot be read"
         self._truncated |= reply.truncated
-        for summarised, until_tick in reply.summaries.items():
-            self._replicas.setdefault(summarised, []).append((min(max(until_tick, 0), 1 << 40), node_id))
+        for summarised_node_id, until_tick in reply.summaries.items():
+            self._replicas.setdefault(summarised_node_id, []).append((min(max(until_tick, 0), 1 << 40), node_id))
         return ""
 
     def _merge(self, host: str, extract: history.HistoryExtract) -> None:
-        span, lines = unpack(extract, self._question.lines_max, self._question.metrics)
+        span, lines = unpack(extract, self._query.lines_max, self._query.metrics)
         if span != self._span:
             raise ValueError("another span")
         for key, line in lines.items():
-            if not self._question.takes(key):
+            if not self._query.takes(key):
                 continue
-            if key not in self._lines and len(self._lines) >= self._question.lines_max:
+            if key not in self._lines and len(self._lines) >= self._query.lines_max:
                 self._truncated = True
                 continue
             add_line(self._lines.setdefault(key, {}), line, span)
             self._hosts.setdefault(key, set()).add(host)
 
     def reply(self) -> history.ReadHistoryReply:
-        reply = reply_of(self._question, self._lines, self._hosts)
+        reply = reply_of(self._query, self._lines, self._hosts)
         reply.silent.extend(sorted(self.silent.values(), key=lambda silent_host: silent_host.node))
         reply.truncated = self._truncated
         return reply

@@ -31,9 +31,11 @@ from spec.formatting import in_tenant
 from spec.volumes.storage import full_name
 from spec.volumes.trash import is_listed
 
-LAST_MS = 3_600_000  # unless the request says otherwise
-POINTS = 240  # likewise
-LINES = 100  # likewise
+# Defaults for fields that a request leaves empty.
+LAST_MS = 3_600_000
+POINTS = 240
+LINES = 100
+
 REPLY_POINTS_MAX = 200_000
 FINER_POINTS_MAX = 100_000  # from all hosts together
 TARGETS_MAX = 1_000
@@ -53,7 +55,7 @@ class Owner:
 @dataclass(frozen=True)
 class HistoryQuery:
     kind: history.HistoryKind.ValueType
-    span: Span  # of the reply
+    span: Span  # the range and resolution of the reply
     until_tick: int
     metrics: Sequence[str]
     owners: Mapping[str, Owner]  # by id, in the order of their names
@@ -76,7 +78,10 @@ class HistoryQuery:
         )
 
     def gathered_span(self) -> Span:
-        """Returns the span to request. Hosts' peaks are summed, so finer cells add fewer peaks of different moments."""
+        """Returns the span to request from the hosts.
+
+        Their peaks are summed, so finer cells make it less likely that peaks of different moments add up.
+        """
         span = self.span
         if self.kind == history.HISTORY_KIND_SERVICE:
             series = len(self.metrics) * len(self.owners) * max(len(self.node_ids), 1)
@@ -108,19 +113,20 @@ def build_query(store: Store, request: history.ReadHistoryRequest, now_unix_ms: 
         if isinstance(stored, objects.Node):
             owners[stored.meta.id] = Owner(stored.meta.name, "")
             continue
-        before = owners.get(stored.meta.id)
-        parts = (before.parts if before else frozenset()) | {slot} if slot and (not before or before.parts) else ()
+        existing = owners.get(stored.meta.id)
+        earlier_slots = existing.parts if existing else frozenset()
+        parts = earlier_slots | {slot} if slot and (not existing or existing.parts) else ()
         name = full_name(stored) if isinstance(stored, objects.Volume) else f"{stored.app}/{stored.meta.name}"
         owners[stored.meta.id] = Owner(name, tenant_of(stored), frozenset(parts))
-    chosen = dict(sorted(owners.items(), key=lambda item: (item[1].name, item[1].tenant))[:lines_max])
-    node_ids = frozenset(_current_node_ids(store, request.kind, chosen)) - {""}
+    selected_owners = dict(sorted(owners.items(), key=lambda item: (item[1].name, item[1].tenant))[:lines_max])
+    node_ids = frozenset(_current_node_ids(store, request.kind, selected_owners)) - {""}
     truncated = len(owners) > lines_max
     return HistoryQuery(
         request.kind,
         span,
         until_tick,
         metrics,
-        chosen,
+        selected_owners,
         lines_max,
         truncated,
         node_ids,
@@ -161,7 +167,7 @@ def _targets(store: Store, request: history.ReadHistoryRequest) -> Iterator[tupl
     if kind == history.HISTORY_KIND_HOST and not request.targets:
         yield from ((node, "") for node in store.table(objects.Node))
         return
-    apps = {word for app in store.table(objects.App) for word in (app.meta.name, app.meta.id)}
+    apps = {name_or_id for app in store.table(objects.App) for name_or_id in (app.meta.name, app.meta.id)}
     owners = cache(partial(_owners_by_app, store, kind))
     for target in dict.fromkeys(request.targets or [""]):
         try:
@@ -194,10 +200,10 @@ def _owners_by_app(store: Store, kind: int) -> dict[tuple[str, str], list[_Targe
     if kind != history.HISTORY_KIND_VOLUME:
         routed = kind == history.HISTORY_KIND_ROUTE
         owners = (service for service in store.table(objects.Service) if service.spec.HasField("http") or not routed)
-    found: dict[tuple[str, str], list[_Target]] = {}
+    by_app: dict[tuple[str, str], list[_Target]] = {}
     for owner in owners:
-        found.setdefault((tenant_of(owner), owner.app), []).append(owner)
-    return found
+        by_app.setdefault((tenant_of(owner), owner.app), []).append(owner)
+    return by_app
 
 
 def _service_and_slot(store: Store, target: str) -> tuple[objects.Service, str]:
@@ -226,21 +232,21 @@ def _current_node_ids(store: Store, kind: int, owners: Mapping[str, Owner]) -> I
             yield from (task.node_id for task in store.table(objects.Task).by("service", owner_id))
 
 
-def reply_of(question: HistoryQuery, lines: Lines, hosts: Mapping[Key, set[str]]) -> history.ReadHistoryReply:
+def reply_of(query: HistoryQuery, lines: Lines, hosts: Mapping[Key, set[str]]) -> history.ReadHistoryReply:
     """Builds the reply. `hosts` has the names of the hosts that measured each line."""
-    span = question.span
-    units = UNITS[question.kind]
+    span = query.span
+    units = UNITS[query.kind]
     reply = history.ReadHistoryReply(
         start_unix_ms=span.start * TICK_MS, step_ms=span.width * TICK_MS, points=span.cells
     )
-    between = "." if question.kind == history.HISTORY_KIND_SLOT else "/"
-    places = {owner_id: place for place, owner_id in enumerate(question.owners)}
-    for key in sorted(lines, key=lambda key: (places[key.owner_id], len(key.part), key.part)):
-        owner = question.owners[key.owner_id]
-        name = f"{owner.name}{between}{key.part}" if key.part else owner.name
-        name = in_tenant(name, owner.tenant) if question.all_tenants and owner.tenant else name
+    separator = "." if query.kind == history.HISTORY_KIND_SLOT else "/"
+    positions = {owner_id: position for position, owner_id in enumerate(query.owners)}
+    for key in sorted(lines, key=lambda key: (positions[key.owner_id], len(key.part), key.part)):
+        owner = query.owners[key.owner_id]
+        name = f"{owner.name}{separator}{key.part}" if key.part else owner.name
+        name = in_tenant(name, owner.tenant) if query.all_tenants and owner.tenant else name
         line = reply.lines.add(name=name, id=key.owner_id, tenant=owner.tenant, nodes=sorted(hosts[key]))
-        for metric in question.metrics:
+        for metric in query.metrics:
             if series := lines[key].get(metric):
                 means, peaks = series.resampled(span.width).points()
                 line.series.add(metric=metric, unit=units[metric], mean=means, max=peaks)

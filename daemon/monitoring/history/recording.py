@@ -25,8 +25,10 @@ class Ticks:
     def of(self, unix_ms: int, monotonic_s: float) -> int:
         tick = unix_ms // TICK_MS
         if self._last is not None:
-            counted = self._last[0] + round((monotonic_s - self._last[1]) / TICK_S)
-            tick = counted if -TICK_SLACK_MS <= unix_ms - counted * TICK_MS < TICK_MS + TICK_SLACK_MS else tick
+            counted_tick = self._last[0] + round((monotonic_s - self._last[1]) / TICK_S)
+            tick = (
+                counted_tick if -TICK_SLACK_MS <= unix_ms - counted_tick * TICK_MS < TICK_MS + TICK_SLACK_MS else tick
+            )
         self._last = tick, monotonic_s
         return tick
 
@@ -61,22 +63,24 @@ class RouteRates:
     """Computes requests and errors per second from counters that reset when the proxy restarts."""
 
     def __init__(self) -> None:
-        self._before: tuple[float, Mapping[Flow, Counts]] | None = None
+        self._previous: tuple[float, Mapping[Flow, Counts]] | None = None
 
-    def values(self, counted: tuple[float, Mapping[Flow, Counts]] | None, service_ids: Mapping[str, str]) -> Values:
-        """Yields route rates. `counted` is (monotonic seconds, counters); `service_ids` is keyed by the proxy's
-        names."""
-        before = self._before
-        self._before = counted
-        if before is None or counted is None or counted[0] <= before[0]:
+    def values(self, counters: tuple[float, Mapping[Flow, Counts]] | None, service_ids: Mapping[str, str]) -> Values:
+        """Yields the rates of routes.
+
+        `counters` is (monotonic seconds, counts by flow), and `service_ids` is keyed by the proxy's service names.
+        """
+        previous = self._previous
+        self._previous = counters
+        if previous is None or counters is None or counters[0] <= previous[0]:
             return
-        seconds = counted[0] - before[0]
-        for flow, now in counted[1].items():
+        seconds = counters[0] - previous[0]
+        for flow, counts in counters[1].items():
             if (service_id := service_ids.get(flow[0])) is not None:
-                grown = now.since(before[1].get(flow, Counts())).by_class
+                increase = counts.since(previous[1].get(flow, Counts())).by_class
                 yield (
                     Key(history.HISTORY_KIND_ROUTE, service_id, flow[1]),
-                    {"requests": sum(grown.values()) / seconds, "errors": grown.get("5xx", 0) / seconds},
+                    {"requests": sum(increase.values()) / seconds, "errors": increase.get("5xx", 0) / seconds},
                 )
 
 

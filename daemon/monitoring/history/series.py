@@ -2,6 +2,7 @@
 
 Time is counted in ticks. A cell of several ticks has the total and the peak of their values, and one bit per tick
 says whether it was measured. So a slot that moves to another host in the middle of a cell is not counted twice.
+A line holds the series of one subject, such as a service or a host, by metric.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import NamedTuple
 
 TICK_S = 15
 TICK_MS = TICK_S * 1000
-TICK_SLACK_MS = 3_000  # by which a sample may lie outside its tick
+TICK_SLACK_MS = 3_000  # how far a sample may lie outside its tick
 DAY_TICKS = 24 * 3600 // TICK_S
 KEPT_TICKS = 30 * DAY_TICKS
 # Each divides, or is a multiple of, every width at which history is stored.
@@ -68,45 +69,47 @@ class Series:
 
     def cut(self, start: int, end: int) -> Series:
         """Returns the cells that overlap these ticks. At least one must."""
-        own = self.span
-        span = span_over(max(start, own.start), min(end, own.end), own.width)
-        first = (span.start - own.start) // own.width
+        old_span = self.span
+        span = span_over(max(start, old_span.start), min(end, old_span.end), old_span.width)
+        first = (span.start - old_span.start) // old_span.width
         cells = slice(first, first + span.cells)
-        measured = (self.measured >> (span.start - own.start)) & ((1 << span.ticks) - 1)
+        measured = (self.measured >> (span.start - old_span.start)) & ((1 << span.ticks) - 1)
         return Series(span, self.totals[cells], self.peaks[cells], measured)
 
     def resampled(self, width: int) -> Series:
-        own = self.span
-        if width == own.width:
+        old_span = self.span
+        if width == old_span.width:
             return self
-        span = span_over(own.start, own.end, width)
-        measured = self.measured << (own.start - span.start)
-        if width > own.width:
-            ratio = width // own.width
-            ends = range(ratio - (own.start - span.start) // own.width, own.cells + ratio, ratio)
+        span = span_over(old_span.start, old_span.end, width)
+        measured = self.measured << (old_span.start - span.start)
+        if width > old_span.width:
+            ratio = width // old_span.width
+            ends = range(ratio - (old_span.start - span.start) // old_span.width, old_span.cells + ratio, ratio)
             cells = [slice(max(end - ratio, 0), end) for end in ends]
             totals = [sum(self.totals[cell]) for cell in cells]
             peaks = [max(self.peaks[cell]) for cell in cells]
         else:
-            ratio = own.width // width
-            (means, highest) = self.points()
+            ratio = old_span.width // width
+            means, maxima = self.points()
             counts = _counts(measured, span)
             totals = [means[index // ratio] * count if count else 0.0 for index, count in enumerate(counts)]
-            peaks = [highest[index // ratio] if count else 0.0 for index, count in enumerate(counts)]
+            peaks = [maxima[index // ratio] if count else 0.0 for index, count in enumerate(counts)]
         return Series(span, array("f", totals), array("f", peaks), measured)
 
     def add(self, other: Series) -> None:
         """Adds the measurements of another host or another time. Peaks are summed where both measured at once."""
         if other.span.end <= self.span.start or other.span.start >= self.span.end:
             return
-        own = self.span
-        other = other.cut(own.start, own.end).resampled(own.width).cut(own.start, own.end)
-        shift = other.span.start - own.start
-        cells = slice(shift // own.width, shift // own.width + other.span.cells)
+        span = self.span
+        other = other.cut(span.start, span.end).resampled(span.width).cut(span.start, span.end)
+        shift = other.span.start - span.start
+        cells = slice(shift // span.width, shift // span.width + other.span.cells)
         self.totals[cells] = array("f", map(operator.add, self.totals[cells], other.totals))
-        at_once = _counts((self.measured >> shift) & other.measured, other.span)
-        pairs = zip(self.peaks[cells], other.peaks, at_once, strict=True)
-        self.peaks[cells] = array("f", [one + two if both else max(one, two) for one, two, both in pairs])
+        overlap_counts = _counts((self.measured >> shift) & other.measured, other.span)
+        pairs = zip(self.peaks[cells], other.peaks, overlap_counts, strict=True)
+        self.peaks[cells] = array(
+            "f", [peak + other_peak if overlaps else max(peak, other_peak) for peak, other_peak, overlaps in pairs]
+        )
         self.measured |= other.measured << shift
 
     def overlay(self, newer: Series) -> None:
@@ -127,7 +130,7 @@ def _counts(measured: int, span: Span) -> list[int]:
     if measured.bit_count() in (0, span.ticks):
         return [span.width if measured else 0] * span.cells
     bits = f"{measured:b}"[::-1]
-    return [bits.count("1", at, at + span.width) for at in range(0, span.ticks, span.width)]
+    return [bits.count("1", start, start + span.width) for start in range(0, span.ticks, span.width)]
 
 
 class Key(NamedTuple):

@@ -29,7 +29,7 @@ logger = logging.getLogger(__name__)
 
 PERIOD_CELLS = 120
 LINES_MAX = 4_000  # in one fine period
-PARTS_UNTIL_LINES = 3_000  # slots and routes; the rest is left for the host, services and volumes
+PARTS_UNTIL_LINES = 3_000  # slots and routes get lines up to here; the rest is for the host, services and volumes
 ROW_OVERHEAD_BYTES = 100
 _DAMAGED = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR)
 _SCHEMA = """
@@ -92,7 +92,7 @@ class HistoryStore:
         self.layout = layout
         self._database: sqlite3.Connection | None = None
         self._period: Span | None = None
-        self._open: Lines = {}  # of `_period`
+        self._open_lines: Lines = {}  # the lines of the current fine period, `_period`
         self._until_tick = 0
         self._last_logged_error = ""
 
@@ -132,55 +132,60 @@ class HistoryStore:
             return
         if period != self._period:
             self._change(self._end_period)
-        extract = pack(span, self._take(span, lines))
+        extract = pack(span, self._merge_into_open_period(span, lines))
         self._change(lambda database: _journal(database, extract))
 
-    def _take(self, span: Span, lines: Lines) -> Lines:
+    def _merge_into_open_period(self, span: Span, lines: Lines) -> Lines:
         """Merges lines into the open period, and returns those that fit."""
         period = self.layout.fine.period(span.start)
         if period != self._period:
             self._period = period
-            self._open = {}
-        taken = {}
+            self._open_lines = {}
+        accepted = {}
         for key, line in lines.items():
-            room = PARTS_UNTIL_LINES if key.part else LINES_MAX
-            if (key in self._open or len(self._open) < room) and _fits(self._open.get(key, {}), line):
-                overlay_line(self._open.setdefault(key, {}), line, period)
-                taken[key] = line
-        return taken
+            lines_max = PARTS_UNTIL_LINES if key.part else LINES_MAX
+            if (key in self._open_lines or len(self._open_lines) < lines_max) and _fits(
+                self._open_lines.get(key, {}), line
+            ):
+                overlay_line(self._open_lines.setdefault(key, {}), line, period)
+                accepted[key] = line
+        return accepted
 
     def _end_period(self, database: sqlite3.Connection) -> None:
         if self._period is None:
             return
         coarse = self.layout.coarse
         database.execute("DELETE FROM journal")  # first: on a full disk, its pages are the only room
-        whole = _put(database, self.layout.fine, self._period, self._open)
-        rolled = {key: {m: series.resampled(coarse.width) for m, series in line.items()} for key, line in whole.items()}
-        _put(database, coarse, coarse.period(self._period.start), rolled)
+        merged = _put(database, self.layout.fine, self._period, self._open_lines)
+        coarse_lines = {
+            key: {metric: series.resampled(coarse.width) for metric, series in line.items()}
+            for key, line in merged.items()
+        }
+        _put(database, coarse, coarse.period(self._period.start), coarse_lines)
 
     # ---- reading -------------------------------------------------------------------------------------
 
-    def read(self, span: Span, choice: LineFilter) -> tuple[Lines, bool]:
+    def read(self, span: Span, line_filter: LineFilter) -> tuple[Lines, bool]:
         """Returns the lines that have measurements in the span, and whether some were left out."""
-        found: Lines = {}
+        lines: Lines = {}
         truncated = False
-        end = min(span.end, choice.until_tick or span.end)
+        end = min(span.end, line_filter.until_tick or span.end)
         if end > span.start:
-            for key, line in self._pieces(span, end, choice):
-                if key in found or len(found) < choice.lines_max:
-                    add_line(found.setdefault(key, {}), line, span)
+            for key, line in self._pieces(span, end, line_filter):
+                if key in lines or len(lines) < line_filter.lines_max:
+                    add_line(lines.setdefault(key, {}), line, span)
                 else:
                     truncated = True
-        return found, truncated
+        return lines, truncated
 
-    def has_any(self, span: Span, choice: LineFilter) -> bool:
+    def has_any(self, span: Span, line_filter: LineFilter) -> bool:
         """Returns whether `read` may find something."""
         coarse = self.layout.coarse
         keys = "SELECT DISTINCT kind, owner, part FROM lines WHERE width = ? AND start >= ? AND start < ?"
         stored = self._select(keys, coarse.width, coarse.period(span.start).start, span.end)
-        return any(map(choice.takes, self._open)) or any(choice.takes(Key(*row)) for row in stored)
+        return any(map(line_filter.takes, self._open_lines)) or any(line_filter.takes(Key(*row)) for row in stored)
 
-    def _pieces(self, span: Span, until: int, choice: LineFilter) -> Iterator[tuple[Key, Line]]:
+    def _pieces(self, span: Span, until: int, line_filter: LineFilter) -> Iterator[tuple[Key, Line]]:
         """Yields pieces of lines that cover each moment once, from the fine tier where it is needed and available."""
         fine = self.layout.fine
         coarse = self.layout.coarse
@@ -188,46 +193,52 @@ class HistoryStore:
         periods = set(self._periods(fine, span)) if span.width < coarse.width else set()
         if self._period is not None and self._period.start < span.end and self._period.end > span.start:
             periods.add(self._period)
-        rest = []
+        coarse_ranges = []
         start = span.start
         for period in sorted(periods):
-            rest.append((start, min(period.start, until)))
+            coarse_ranges.append((start, min(period.start, until)))
             start = period.end
-        rest.append((start, until))
+        coarse_ranges.append((start, until))
         # Newest first, so that truncation drops the lines that ended long ago.
         for period in sorted((period for period in periods if period.start < until), reverse=True):
-            lines = dict(self._stored(period, choice))
+            lines = dict(self._stored(period, line_filter))
             if period == self._period:
-                for key, line in self._open.items():
-                    if choice.takes(key):
-                        newer = {m: series for m, series in line.items() if m in choice.metrics or not choice.metrics}
+                for key, line in self._open_lines.items():
+                    if line_filter.takes(key):
+                        newer = {
+                            metric: series
+                            for metric, series in line.items()
+                            if metric in line_filter.metrics or not line_filter.metrics
+                        }
                         if key in lines:
                             overlay_line(lines[key], newer, period)
                         else:
                             lines[key] = newer
             yield from _cut_lines(lines.items(), span.start, until)
         for period in reversed(self._periods(coarse, span)):
-            if ranges := [(a, b) for a, b in rest if max(a, period.start) < min(b, period.end)]:
-                stored = list(self._stored(period, choice))
+            if ranges := [(low, high) for low, high in coarse_ranges if max(low, period.start) < min(high, period.end)]:
+                stored = list(self._stored(period, line_filter))
                 for start, end in ranges:
                     yield from _cut_lines(stored, start, end)
 
     def _periods(self, tier: Tier, span: Span) -> list[Span]:
         query = "SELECT start FROM periods WHERE width = ? AND start >= ? AND start < ? ORDER BY start"
-        return [tier.period(at) for (at,) in self._select(query, tier.width, tier.period(span.start).start, span.end)]
+        return [
+            tier.period(start) for (start,) in self._select(query, tier.width, tier.period(span.start).start, span.end)
+        ]
 
-    def _stored(self, period: Span, choice: LineFilter) -> Iterator[tuple[Key, Line]]:
+    def _stored(self, period: Span, line_filter: LineFilter) -> Iterator[tuple[Key, Line]]:
         query = "SELECT kind, owner, part, series FROM lines WHERE width = ? AND start = ?"
         values: list[object] = [period.width, period.start]
-        if choice.kind is not None:
+        if line_filter.kind is not None:
             query = f"{query} AND kind = ?"
-            values = [*values, choice.kind]
-            if len(choice.owner_ids) == 1:
+            values = [*values, line_filter.kind]
+            if len(line_filter.owner_ids) == 1:
                 query = f"{query} AND owner = ?"
-                values = [*values, *choice.owner_ids]
+                values = [*values, *line_filter.owner_ids]
         for kind, owner_id, part, packed in self._select(query, *values):
-            if choice.takes(key := Key(kind, owner_id, part)):
-                yield key, _unpacked(packed, period, choice.metrics)
+            if line_filter.takes(key := Key(kind, owner_id, part)):
+                yield key, _unpacked(packed, period, line_filter.metrics)
 
     # ---- the file ------------------------------------------------------------------------------------
 
@@ -251,7 +262,7 @@ class HistoryStore:
         for (row,) in database.execute("SELECT extract FROM journal ORDER BY rowid"):
             with contextlib.suppress(ValueError, TypeError, zlib.error, DecodeError):
                 span, lines = unpack(HistoryExtract.FromString(zlib.decompress(row)), LINES_MAX)
-                self._take(span, lines)
+                self._merge_into_open_period(span, lines)
                 self._until_tick = span.end
 
     def _select(self, query: str, *values: object) -> list[Any]:
@@ -308,35 +319,37 @@ def _put(database: sqlite3.Connection, tier: Tier, period: Span, lines: Lines) -
     """Overlays the lines on those stored for the period, and returns the result. Prunes old periods first."""
     if not lines:
         return {}
-    where = (period.width, period.start)
+    period_key = (period.width, period.start)
     (size_bytes,) = database.execute(
-        "SELECT coalesce(max(bytes), 0) FROM periods WHERE width = ? AND start = ?", where
+        "SELECT coalesce(max(bytes), 0) FROM periods WHERE width = ? AND start = ?", period_key
     ).fetchone()
-    whole = {}
+    merged = {}
     rows = []
     for key, newer in sorted(lines.items(), key=lambda item: bool(item[0].part)):
         query = "SELECT series FROM lines WHERE width = ? AND start = ? AND kind = ? AND owner = ? AND part = ?"
-        before = database.execute(query, (*where, *key)).fetchone()
-        line = _unpacked(before[0], period) if before else {}
+        stored_row = database.execute(query, (*period_key, *key)).fetchone()
+        line = _unpacked(stored_row[0], period) if stored_row else {}
         overlay_line(line, newer, period)
         packed = pack_line(line)
-        grown_bytes = len(packed) - len(before[0]) if before else len(packed) + 2 * len(key.part) + ROW_OVERHEAD_BYTES
+        grown_bytes = (
+            len(packed) - len(stored_row[0]) if stored_row else len(packed) + 2 * len(key.part) + ROW_OVERHEAD_BYTES
+        )
         if size_bytes + grown_bytes <= tier.bytes_max // 2:  # one period must not evict all others
             size_bytes += grown_bytes
-            whole[key] = line
-            rows.append((*where, *key, packed))
-    database.execute("REPLACE INTO periods (width, start, bytes) VALUES (?, ?, ?)", (*where, size_bytes))
+            merged[key] = line
+            rows.append((*period_key, *key, packed))
+    database.execute("REPLACE INTO periods (width, start, bytes) VALUES (?, ?, ?)", (*period_key, size_bytes))
     _prune(database, tier)
     database.executemany("REPLACE INTO lines VALUES (?, ?, ?, ?, ?, ?)", rows)
-    return whole
+    return merged
 
 
 def _prune(database: sqlite3.Connection, tier: Tier) -> None:
     periods_max = tier.kept_ticks // (tier.width * PERIOD_CELLS) + 1
     size_bytes = 0
     newest_first = "SELECT start, bytes FROM periods WHERE width = ? ORDER BY written DESC"
-    for index, (start, own_bytes) in enumerate(database.execute(newest_first, [tier.width]).fetchall()):
-        size_bytes += own_bytes
+    for index, (start, period_bytes) in enumerate(database.execute(newest_first, [tier.width]).fetchall()):
+        size_bytes += period_bytes
         if index >= periods_max or size_bytes > tier.bytes_max:
             database.execute("DELETE FROM periods WHERE width = ? AND start = ?", (tier.width, start))
             database.execute("DELETE FROM lines WHERE width = ? AND start = ?", (tier.width, start))

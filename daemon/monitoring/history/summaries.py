@@ -18,13 +18,13 @@ SUMMARY_REPLICAS = 2
 CANDIDATES_MAX = 8
 
 
-def candidates(own_id: str, nodes: Sequence[Node]) -> list[Node]:
+def candidates(local_id: str, nodes: Sequence[Node]) -> list[Node]:
     """Returns possible replica hosts in the order in which to try them. The first is in another zone, if any is."""
-    zone = next((_zone(node) for node in nodes if node.meta.id == own_id), "")
-    others = (node for node in nodes if node.meta.id != own_id)
-    ring = heapq.nsmallest(CANDIDATES_MAX, others, key=lambda node: (node.meta.id < own_id, node.meta.id))
-    elsewhere = next((node for node in ring if _zone(node) != zone), None)
-    return sorted(ring, key=lambda node: node is not elsewhere)
+    zone = next((_zone(node) for node in nodes if node.meta.id == local_id), "")
+    others = (node for node in nodes if node.meta.id != local_id)
+    ring = heapq.nsmallest(CANDIDATES_MAX, others, key=lambda node: (node.meta.id < local_id, node.meta.id))
+    in_other_zone = next((node for node in ring if _zone(node) != zone), None)
+    return sorted(ring, key=lambda node: node is not in_other_zone)
 
 
 def _zone(node: Node) -> str:

@@ -21,7 +21,7 @@ from proto.http_pb2 import Certificate
 from raft.store import Store
 from spec.volumes.trash import is_listed
 
-TASKS_AT_ONCE_MAX = 500  # are read before the event loop gets a turn
+TASKS_AT_ONCE_MAX = 500  # tasks that are read before yielding to the event loop
 
 _HELP = {
     "service_tasks_wanted": "Tasks that a service should have. Jobs are left out.",
@@ -39,7 +39,7 @@ _HELP = {
     "cluster_certificate_expiry_timestamp_seconds": "Unix time at which the certificate of a route expires.",
     "cluster_certificate_failures": "Orders of a certificate for routes that failed in a row.",
 }
-Found = Iterator[tuple[str, Sample]]
+NamedSamples = Iterator[tuple[str, Sample]]
 
 
 class ClusterMetrics:
@@ -56,10 +56,10 @@ class ClusterMetrics:
         elif (revision := store.revision) != self._revision:
             samples = defaultdict(list)
             async for service, tasks in with_tasks(store, list(store.table(objects.Service))):
-                for name, sample in _of_service(service, tasks):
+                for name, sample in _service_samples(service, tasks):
                     samples[name].append(sample)
-            for found in (_of_hosts, _of_volumes, _of_certificates):
-                for name, sample in found(store):
+            for collect in (_host_samples, _volume_samples, _certificate_samples):
+                for name, sample in collect(store):
                     samples[name].append(sample)
                 await trio.lowlevel.checkpoint()
             self._revision = revision
@@ -77,16 +77,17 @@ class ClusterMetrics:
 async def with_tasks(
     store: Store, services: list[objects.Service]
 ) -> AsyncIterator[tuple[objects.Service, list[objects.Task]]]:
-    read = 0
+    """Yields each service with its tasks, and regularly lets the event loop run."""
+    read_count = 0
     for service in services:
         tasks = list(store.table(objects.Task).by("service", service.meta.id))
         yield service, tasks
-        if (read := read + len(tasks) + 1) >= TASKS_AT_ONCE_MAX:
-            read = 0
+        if (read_count := read_count + len(tasks) + 1) >= TASKS_AT_ONCE_MAX:
+            read_count = 0
             await trio.lowlevel.checkpoint()
 
 
-def _of_service(service: objects.Service, tasks: list[objects.Task]) -> Found:
+def _service_samples(service: objects.Service, tasks: list[objects.Task]) -> NamedSamples:
     owner = Owner(tenant_of(service), service.app)
     labels = {"tenant": owner.tenant, "app": owner.app, "service": service.meta.name}
     values: dict[str, float] = {}
@@ -109,21 +110,21 @@ def _of_service(service: objects.Service, tasks: list[objects.Task]) -> Found:
         yield "cluster_rollout_state", Sample({**labels, "state": state}, 1, "", owner)
 
 
-def _of_hosts(store: Store) -> Found:
+def _host_samples(store: Store) -> NamedSamples:
     voters = []
     for node in store.table(objects.Node):
         labels = {"host": node.meta.name}
         up = node.state == objects.NODE_STATE_READY
-        held_back = node.availability in (objects.AVAILABILITY_CORDONED, objects.AVAILABILITY_DRAINING)
+        is_cordoned = node.availability in (objects.AVAILABILITY_CORDONED, objects.AVAILABILITY_DRAINING)
         yield "cluster_host_up", Sample(labels, up)
-        yield "cluster_host_active", Sample(labels, not held_back)
+        yield "cluster_host_active", Sample(labels, not is_cordoned)
         if node.voter:
             voters.append(up)
     yield "cluster_voters", Sample({}, len(voters))
     yield "cluster_voters_up", Sample({}, sum(voters))
 
 
-def _of_volumes(store: Store) -> Found:
+def _volume_samples(store: Store) -> NamedSamples:
     for volume in store.table(objects.Volume).where(is_listed):
         owner = Owner(tenant_of(volume), volume.app)
         yield (
@@ -132,7 +133,7 @@ def _of_volumes(store: Store) -> Found:
         )
 
 
-def _of_certificates(store: Store) -> Found:
+def _certificate_samples(store: Store) -> NamedSamples:
     for certificate in store.table(Certificate):
         if not (certificate.issuer or certificate.own.secret):  # no route needs it, so it is not renewed
             continue

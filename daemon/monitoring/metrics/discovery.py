@@ -50,8 +50,8 @@ async def service_targets(store: Store, visible: Visible, boundary: FaultBoundar
         service.meta.id: service for service in store.table(objects.Service) if service.spec.HasField("metrics")
     }
     boundary.keep_only(services)
-    shown = [service for service in services.values() if visible(Owner(tenant_of(service), service.app))]
-    async for service, tasks in with_tasks(store, shown):
+    visible_services = [service for service in services.values() if visible(Owner(tenant_of(service), service.app))]
+    async for service, tasks in with_tasks(store, visible_services):
         groups += boundary.run(service.meta.id, _targets_of, store, service, tasks) or ()
     return groups
 
@@ -59,12 +59,12 @@ async def service_targets(store: Store, visible: Visible, boundary: FaultBoundar
 def _targets_of(store: Store, service: objects.Service, tasks: Iterable[objects.Task]) -> list[Group]:
     groups = []
     cluster = cluster_of(store).meta.name
-    served = service.spec.metrics
+    endpoint = service.spec.metrics
     name = service.meta.name
-    common = {CLUSTER_LABEL: cluster, "tenant": tenant_of(service), "app": service.app, "service": name}
-    common |= {"__metrics_path__": without_query(served.path) or METRICS_PATH}
-    common |= {f"__param_{key}": value for key, value in query_parameters(served.path)[0].items()}
-    common |= {"__scheme__": "https" if served.tls else "http"} | _meta_labels("service", service.meta.labels)
+    common_labels = {CLUSTER_LABEL: cluster, "tenant": tenant_of(service), "app": service.app, "service": name}
+    common_labels |= {"__metrics_path__": without_query(endpoint.path) or METRICS_PATH}
+    common_labels |= {f"__param_{key}": value for key, value in query_parameters(endpoint.path)[0].items()}
+    common_labels |= {"__scheme__": "https" if endpoint.tls else "http"} | _meta_labels("service", service.meta.labels)
     for task in tasks:
         node = store.get(objects.Node, task.node_id)
         on_host = spec_of(task).container.host_network
@@ -73,8 +73,8 @@ def _targets_of(store: Store, service: objects.Service, tasks: Iterable[objects.
         labels = {"instance": f"{service.app}/{task.meta.name}", "slot": str(task.slot), "task": task.meta.id}
         labels |= {"host": node.meta.name, "__meta_fairway_host_address": node.address}
         labels |= {"__meta_fairway_task_ready": str(task.status.ready).lower()}
-        target = host_port_text(_host_address(store, node) if on_host else task.address, served.port)
-        groups.append({"targets": [target], "labels": common | labels})
+        target = host_port_text(_host_address(store, node) if on_host else task.address, endpoint.port)
+        groups.append({"targets": [target], "labels": common_labels | labels})
     return groups
 
 

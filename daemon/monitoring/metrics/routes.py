@@ -23,8 +23,8 @@ class RouteMetrics:
         return route_metrics(*self._totals)
 
 
-def route_metrics(counts: Mapping[Flow, Counts], answered: Mapping[tuple[str, str], int]) -> Iterator[Family]:
-    """Yields the route metrics. `answered` counts the proxy's own responses by full route name and status.
+def route_metrics(counts: Mapping[Flow, Counts], proxy_responses: Mapping[tuple[str, str], int]) -> Iterator[Family]:
+    """Yields the route metrics. `proxy_responses` counts the proxy's own responses by full route name and status.
 
     The number of routes in the cluster bounds the number of series.
     """
@@ -35,7 +35,7 @@ def route_metrics(counts: Mapping[Flow, Counts], answered: Mapping[tuple[str, st
         labels = {"service": service, "route": route, "caller": caller}
         owner = _owner(service)
         if caller != INGRESS and _owner(caller).tenant != owner.tenant:
-            owner = Owner()  # it names two tenants
+            owner = Owner()  # the series names two tenants, so it belongs to neither
         requests += [
             Sample({**labels, "status": name}, count, "", owner) for name, count in route_counts.by_class.items()
         ]
@@ -45,17 +45,17 @@ def route_metrics(counts: Mapping[Flow, Counts], answered: Mapping[tuple[str, st
         }
         durations += [Sample({**labels, "le": bound}, count, "_bucket", owner) for bound, count in buckets.items()]
         durations += [Sample(labels, route_counts.sum_ms / 1000, "_sum", owner), Sample(labels, total, "_count", owner)]
-    own = []
-    for (name, status), count in sorted(answered.items()):
+    proxy_samples = []
+    for (name, status), count in sorted(proxy_responses.items()):
         service, _, route = name.rpartition("/")
-        own.append(Sample({"service": service, "route": route, "code": status}, count, "", _owner(service)))
+        proxy_samples.append(Sample({"service": service, "route": route, "code": status}, count, "", _owner(service)))
     yield Family("fairway_http_requests_total", "counter", "Requests that routes passed on to services.", requests)
     yield Family("fairway_http_request_seconds", "histogram", "Time until a service had answered.", durations)
     yield Family(
         "fairway_http_proxy_responses_total",
         "counter",
         "Requests that the ingress answered itself: redirects, refusals, fixed responses and gateway errors.",
-        own,
+        proxy_samples,
     )
 
 

@@ -29,8 +29,8 @@ from proto.process.grpc_trio import call
 from proto.rules.roles import Verb
 from raft.store import Store
 
-FRESH_S = 60.0  # for which a worker caches an answer. Revocations reach it at once, through its session.
-STALE_S_MAX = 24 * 3600.0  # while no voter answers, which is when metrics matter most
+FRESH_S = 60.0  # how long a worker caches a voter's answer; revocations reach it at once, through its session
+STALE_S_MAX = 24 * 3600.0  # how long the cache is used while no voter answers, which is when metrics matter most
 VOTER_S_MAX = 1.5
 VOTERS_ASKED_MAX = 4
 CACHED_MAX = 4096  # credentials
@@ -39,17 +39,17 @@ _UNKNOWN = "the cluster does not know this token"
 _Key = tuple[str, str, bytes]
 
 
-def check_scraper(store: Store, asked: CheckScraperRequest, now_unix_ms: int) -> CheckScraperReply:
+def check_scraper(store: Store, request: CheckScraperRequest, now_unix_ms: int) -> CheckScraperReply:
     """Returns the scopes that a credential may view, or a refusal. Pure."""
-    if asked.kind not in (PeerKind.ACCOUNT.value, PeerKind.OPERATOR.value):
+    if request.kind not in (PeerKind.ACCOUNT.value, PeerKind.OPERATOR.value):
         return CheckScraperReply(refusal="a host's certificate gives no access to metrics")
-    if asked.HasField("secret"):
-        account = store.get(Account, asked.name) or Account()
-        proven = hmac.compare_digest(tickets.digest(asked.secret), account.secret_sha256)
-        if not proven or account.kind != Account.KIND_TOKEN or asked.kind != PeerKind.ACCOUNT.value:
+    if request.HasField("secret"):
+        account = store.get(Account, request.name) or Account()
+        is_secret_valid = hmac.compare_digest(tickets.digest(request.secret), account.secret_sha256)
+        if not is_secret_valid or account.kind != Account.KIND_TOKEN or request.kind != PeerKind.ACCOUNT.value:
             return CheckScraperReply(refusal=_UNKNOWN)
     try:
-        rights = rights_of(store, PeerIdentity(PeerKind(asked.kind), asked.name), now_unix_ms)
+        rights = rights_of(store, PeerIdentity(PeerKind(request.kind), request.name), now_unix_ms)
     except Refused as refused:
         return CheckScraperReply(refusal=refused.message)
     scopes = [CheckScraperReply.Scope(tenant=grant.tenant, app=grant.app) for grant in rights.with_verb(Verb.VIEW)]
@@ -79,22 +79,24 @@ class Scrapers:
         self._store = store
         self._peers = peers
         self._voters = voters
-        self._known: OrderedDict[_Key, tuple[float, CheckScraperReply]] = OrderedDict()
-        self._wrong = AttemptLimiter(WRONG_PER_MINUTE_MAX, 60_000, CACHED_MAX)
+        self._cache: OrderedDict[_Key, tuple[float, CheckScraperReply]] = OrderedDict()
+        self._failed_attempts = AttemptLimiter(WRONG_PER_MINUTE_MAX, 60_000, CACHED_MAX)
 
     async def admit(self, authorization: str, certificate_der: bytes | None, address: str) -> Visible:
-        """Returns what the caller may see. Runs per request: a connection may outlast its credential. Raises
-        Refused."""
-        asked = (
+        """Returns a filter for what the caller may see, or raises Refused.
+
+        It runs for each request, because a connection may outlast its credential.
+        """
+        request = (
             self._by_certificate(certificate_der) if certificate_der and not authorization else _by_token(authorization)
         )
         if (store := self._store()) is not None:
-            reply = check_scraper(store, asked, clock.unix_ms())
+            reply = check_scraper(store, request, clock.unix_ms())
         else:
-            reply = await self._check_cached(asked, address)
+            reply = await self._check_cached(request, address)
         if reply.refusal:
             raise Refused(reply.refusal, Kind.DENIED)
-        self._revocations.check(PeerIdentity(PeerKind(asked.kind), asked.name))
+        self._revocations.check(PeerIdentity(PeerKind(request.kind), request.name))
         if 0 < reply.expires_unix_ms <= clock.unix_ms():
             raise Refused("this credential has expired; ask an admin for a new one", Kind.DENIED)
         if not reply.scopes:
@@ -106,7 +108,8 @@ class Scrapers:
 
     def _by_certificate(self, der: bytes) -> CheckScraperRequest:
         try:
-            peer, certificate = parse_peer(der, self._identity.cluster_id), x509.load_der_x509_certificate(der)
+            peer = parse_peer(der, self._identity.cluster_id)
+            certificate = x509.load_der_x509_certificate(der)
             issuer = self._identity.issuer_of(certificate)
             if issuer is None:
                 raise ValueError("this certificate is from a CA that has been replaced")
@@ -115,33 +118,33 @@ class Scrapers:
             raise Refused(str(error), Kind.DENIED) from error
         return CheckScraperRequest(kind=peer.kind.value, name=peer.name)
 
-    async def _check_cached(self, asked: CheckScraperRequest, address: str) -> CheckScraperReply:
-        key = (asked.kind, asked.name, tickets.digest(asked.secret))
+    async def _check_cached(self, request: CheckScraperRequest, address: str) -> CheckScraperReply:
+        key = (request.kind, request.name, tickets.digest(request.secret))
         now_s = trio.current_time()
-        since_s, known = self._known.get(key, (now_s, None))
-        if known is not None and now_s - since_s < FRESH_S:
-            return known
-        if known is None and self._wrong.wait_ms(address, now_s * 1000):
+        cached_at_s, cached_reply = self._cache.get(key, (now_s, None))
+        if cached_reply is not None and now_s - cached_at_s < FRESH_S:
+            return cached_reply
+        if cached_reply is None and self._failed_attempts.wait_ms(address, now_s * 1000):
             raise Refused(f"too many wrong credentials came from {address}; try again in a minute", Kind.EXHAUSTED)
-        reply = await self._ask(asked)
-        if reply is None and known is not None and now_s - since_s < STALE_S_MAX:
-            return known
-        self._known.pop(key, None)
+        reply = await self._ask(request)
+        if reply is None and cached_reply is not None and now_s - cached_at_s < STALE_S_MAX:
+            return cached_reply
+        self._cache.pop(key, None)
         if reply is None:
             raise Refused("this host reaches no voter that could check the credential", Kind.UNAVAILABLE)
         if reply.refusal:
-            self._wrong.note(address, now_s * 1000)
+            self._failed_attempts.note(address, now_s * 1000)
         else:
-            self._known[key] = now_s, reply
-            if len(self._known) > CACHED_MAX:
-                self._known.popitem(last=False)
+            self._cache[key] = now_s, reply
+            if len(self._cache) > CACHED_MAX:
+                self._cache.popitem(last=False)
         return reply
 
-    async def _ask(self, asked: CheckScraperRequest) -> CheckScraperReply | None:
+    async def _ask(self, request: CheckScraperRequest) -> CheckScraperReply | None:
         for voter in list({voter.node_id: voter for voter in self._voters()}.values())[:VOTERS_ASKED_MAX]:
             stub = self._peers.host(voter.node_id, voter.address, voter.api_port)
             try:
-                return await call(stub.CheckScraper(asked, timeout=VOTER_S_MAX))  # type: ignore[arg-type]
+                return await call(stub.CheckScraper(request, timeout=VOTER_S_MAX))  # type: ignore[arg-type]
             except grpc.aio.AioRpcError:
                 continue
         return None

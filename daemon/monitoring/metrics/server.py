@@ -27,7 +27,7 @@ CONNECTIONS_MAX = 128
 CONNECTIONS_PER_ADDRESS_MAX = 64  # a Prometheus keeps three for each tenant that it scrapes
 ANSWERS_AT_ONCE_MAX = 4  # each is built in memory
 HEAD_BYTES_MAX = 16 << 10
-FIRST_REQUEST_S_MAX = 10.0  # with the handshake
+FIRST_REQUEST_S_MAX = 10.0  # includes the TLS handshake
 IDLE_S_MAX = 330.0  # Prometheus closes its idle connections after 5 minutes
 ANSWER_S_MAX = 30.0
 CLOSE_S_MAX = 1.0
@@ -37,7 +37,7 @@ _ACCEPT_BACK_OFF_S = 0.2
 _TEXT = "text/plain; charset=utf-8"
 _STATUS = {Kind.DENIED: 401, Kind.NOT_FOUND: 404, Kind.EXHAUSTED: 429}
 
-Admit = Callable[[str, bytes | None, str], Awaitable[Visible]]  # by Authorization, certificate and address
+Admit = Callable[[str, bytes | None, str], Awaitable[Visible]]  # takes Authorization header, certificate and address
 
 
 @dataclass(frozen=True)
@@ -48,22 +48,27 @@ class Page:
 
 class MetricsServer:
     def __init__(
-        self, identity: Identity, sockets: Sockets, admit: Admit, pages: Mapping[str, Page], opened: Callable[[], None]
+        self,
+        identity: Identity,
+        sockets: Sockets,
+        admit: Admit,
+        pages: Mapping[str, Page],
+        on_listening: Callable[[], None],
     ) -> None:
         self._identity = identity
         self._sockets = sockets
         self._admit = admit
         self._pages = pages
-        self._opened = opened
-        self._tls: tuple[int, ssl.SSLContext] | None = None  # with the identity's generation
-        self._open = Connections(JoinPortLimits(CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX))
+        self._on_listening = on_listening
+        self._tls: tuple[int, ssl.SSLContext] | None = None  # cached with the identity's generation
+        self._connections = Connections(JoinPortLimits(CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX))
         self._limiter = trio.CapacityLimiter(ANSWERS_AT_ONCE_MAX)
 
     async def run(self, address: str, port: int) -> None:
         """Serves until cancelled. If the port is taken it keeps retrying, since the host works without it."""
         listener = await self._listen(address, port)
         async with trio.open_nursery() as nursery, listener:
-            self._opened()
+            self._on_listening()
             while True:
                 try:
                     nursery.start_soon(self._connection, await listener.accept())
@@ -90,7 +95,7 @@ class MetricsServer:
                 return
             scope = trio.CancelScope()
             connection = Connection(address, scope.cancel)
-            if not self._open.admit(connection, relays=False):
+            if not self._connections.admit(connection, relays=False):
                 return
             try:
                 with scope, contextlib.suppress(trio.BrokenResourceError, trio.ClosedResourceError):
@@ -98,7 +103,7 @@ class MetricsServer:
             except Exception:
                 logger.exception("answering %s on the metrics port failed", address)
             finally:
-                self._open.remove(connection)
+                self._connections.remove(connection)
 
     async def _serve(self, plain: trio.SocketStream, address: str, scope: trio.CancelScope) -> None:
         stream = trio.SSLStream(plain, self._context(), server_side=True, https_compatible=True)
@@ -108,16 +113,24 @@ class MetricsServer:
             while isinstance(request := await _next_event(http, stream), h11.Request):
                 scope.deadline = trio.current_time() + ANSWER_S_MAX
                 # A request with a body gets its answer, and then the connection is closed.
-                whole = isinstance(http.next_event(), h11.EndOfMessage)
-                status, kind, body = await self._answer(request, stream.getpeercert(binary_form=True), address)
-                await _send(http, stream, request, status, kind, body, keep=whole and status == HTTPStatus.OK)
+                is_complete = isinstance(http.next_event(), h11.EndOfMessage)
+                status, content_type, body = await self._answer(request, stream.getpeercert(binary_form=True), address)
+                await _send(
+                    http,
+                    stream,
+                    request,
+                    status,
+                    content_type,
+                    body,
+                    keep_alive=is_complete and status == HTTPStatus.OK,
+                )
                 if http.states != {h11.CLIENT: h11.DONE, h11.SERVER: h11.DONE}:
                     break
                 http.start_next_cycle()
                 scope.deadline = trio.current_time() + IDLE_S_MAX
         except h11.RemoteProtocolError as error:
-            if http.our_state in (h11.IDLE, h11.SEND_RESPONSE):  # its text may quote the token
-                await _send(http, stream, None, error.error_status_hint, _TEXT, "bad request\n", keep=False)
+            if http.our_state in (h11.IDLE, h11.SEND_RESPONSE):  # the error's text is not sent: it may quote the token
+                await _send(http, stream, None, error.error_status_hint, _TEXT, "bad request\n", keep_alive=False)
         scope.deadline = trio.current_time() + CLOSE_S_MAX
         await stream.aclose()
 
@@ -154,11 +167,15 @@ async def _send(
     content_type: str,
     text: str,
     *,
-    keep: bool,
+    keep_alive: bool,
 ) -> None:
     body = text.encode(errors="replace")
     headers = {"content-type": content_type, "cache-control": "no-store", "x-content-type-options": "nosniff"}
-    if request is not None and len(body) >= COMPRESSED_BYTES_MIN and _takes_gzip(_header(request, b"accept-encoding")):
+    if (
+        request is not None
+        and len(body) >= COMPRESSED_BYTES_MIN
+        and _accepts_gzip(_header(request, b"accept-encoding"))
+    ):
         body = await trio.to_thread.run_sync(zlib.compress, body, 1, zlib.MAX_WBITS | 16)
         headers["content-encoding"] = "gzip"
     headers["content-length"] = str(len(body))
@@ -166,7 +183,7 @@ async def _send(
         headers["www-authenticate"] = 'Bearer realm="fairway"'
     if status == HTTPStatus.METHOD_NOT_ALLOWED:
         headers["allow"] = "GET, HEAD"
-    if not keep:
+    if not keep_alive:
         headers["connection"] = "close"
     data = http.send(h11.Response(status_code=status, reason=HTTPStatus(status).phrase, headers=[*headers.items()]))
     if request is None or request.method != b"HEAD":
@@ -178,6 +195,6 @@ def _header(request: h11.Request, name: bytes) -> str:
     return next((value.decode("latin-1") for key, value in request.headers if key == name), "")
 
 
-def _takes_gzip(accepted: str) -> bool:
+def _accepts_gzip(accepted: str) -> bool:
     codings = (entry.partition(";q=") for entry in accepted.lower().replace(" ", "").split(","))
     return any(name == "gzip" and (not weight or weight.strip("0.")) for name, _, weight in codings)

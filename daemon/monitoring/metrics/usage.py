@@ -15,7 +15,7 @@ from daemon.node.metrics import Family, Owner, Sample, family
 from daemon.state.task_spec import spec_of
 from runtime.inside.usage import Pressure, Traffic
 
-SERVICE_KEPT_S = 3600.0  # after its last task here, so that the counters of a restart loop go on
+SERVICE_KEPT_S = 3600.0  # a service's counters outlive its last task here, so that they survive a restart loop
 
 _TASK_METRICS = (
     ("cpu_seconds_total", "cpu_s", "CPU time of a task, on all cores."),
@@ -109,38 +109,42 @@ class UsageMetrics:
 
 
 def task_families(tasks: Sequence[TaskSample]) -> Iterator[Family]:
-    named = [
+    labelled_tasks = [
         (task, {**task.slot._asdict(), "slot": str(task.slot.slot), "task": task.task_id}, Owner(*task.slot[:2]))
         for task in tasks
     ]
 
-    def of_each(name: str, help: str, read: Callable[[TaskSample], float | None]) -> Family:
-        found = ((labels, read(task), owner) for task, labels, owner in named)
-        samples = [Sample(labels, value, "", owner) for labels, value, owner in found if value is not None]
+    def task_family(name: str, help: str, read: Callable[[TaskSample], float | None]) -> Family:
+        values = ((labels, read(task), owner) for task, labels, owner in labelled_tasks)
+        samples = [Sample(labels, value, "", owner) for labels, value, owner in values if value is not None]
         return family(f"fairway_task_{name}", help, samples)
 
-    yield of_each(
+    yield task_family(
         "start_time_seconds", "Unix time at which a task started.", lambda task_usage: task_usage.started_unix_ms / 1000
     )
     for name, field, help in _TASK_METRICS:
-        yield of_each(name, help, attrgetter(f"counters.{field}"))
-    yield of_each(
+        yield task_family(name, help, attrgetter(f"counters.{field}"))
+    yield task_family(
         "cpu_limit_cores", "CPU limit of a task that has one.", lambda task_usage: task_usage.cpu_limit_cores or None
     )
-    yield of_each(
+    yield task_family(
         "memory_limit_bytes",
         "Memory limit of a task that has one.",
         lambda task_usage: task_usage.counters.memory_limit_bytes or None,
     )
-    for name, field, what in _INTERFACE_METRICS:
-        yield of_each(f"network_{name}_total", f"{what} in a task's own network namespace.", _of_network(field))
-    stalls = [sample for task, labels, owner in named for sample in _stalls(task.counters.pressure, labels, owner)]
+    for name, field, description in _INTERFACE_METRICS:
+        yield task_family(
+            f"network_{name}_total", f"{description} in a task's own network namespace.", _network_counter_reader(field)
+        )
+    stalls = [
+        sample for task, labels, owner in labelled_tasks for sample in _stalls(task.counters.pressure, labels, owner)
+    ]
     yield family("fairway_task_pressure_seconds_total", "Time for which a task waited for CPU, memory or I/O.", stalls)
 
 
-def _of_network(field: str) -> Callable[[TaskSample], float | None]:
-    at = Traffic._fields.index(field)
-    return lambda task: None if task.counters.network is None else task.counters.network[at]
+def _network_counter_reader(field: str) -> Callable[[TaskSample], float | None]:
+    index = Traffic._fields.index(field)
+    return lambda task: None if task.counters.network is None else task.counters.network[index]
 
 
 def _stalls(pressure: Pressure | None, labels: Mapping[str, str], owner: Owner) -> list[Sample]:
@@ -166,31 +170,31 @@ def host_families(host: HostCounters) -> Iterator[Family]:
     yield family(
         "fairway_host_pressure_seconds_total", "Time for which processes waited for CPU, memory or I/O.", stalls
     )
-    for name, field, what in _INTERFACE_METRICS:
+    for name, field, description in _INTERFACE_METRICS:
         samples = [
             Sample({"device": device}, getattr(interface, field)) for device, interface in host.interfaces.items()
         ]
-        yield family(f"fairway_host_network_{name}_total", f"{what} on an interface of the host.", samples)
+        yield family(f"fairway_host_network_{name}_total", f"{description} on an interface of the host.", samples)
     for name, field, help in _DEVICE_METRICS:
         samples = [Sample({"device": device}, getattr(counters, field)) for device, counters in host.devices.items()]
         yield family(f"fairway_host_disk_{name}", help, samples)
-    counted = [disk for disk in host.disks if disk.inodes]
+    disks_with_inodes = [disk for disk in host.disks if disk.inodes]
     for name, help, disks in (
         ("size_bytes", "Size of a file system that Fairway uses.", host.disks),
         ("free_bytes", "Free space on a file system that Fairway uses.", host.disks),
-        ("inodes", "Inodes of a file system that has a fixed number of them.", counted),
-        ("free_inodes", "Free inodes of a file system.", counted),
+        ("inodes", "Inodes of a file system that has a fixed number of them.", disks_with_inodes),
+        ("free_inodes", "Free inodes of a file system.", disks_with_inodes),
     ):
         yield family(f"fairway_disk_{name}", help, [Sample({"path": disk.path}, getattr(disk, name)) for disk in disks])
 
 
 def volume_families(volumes: Sequence[VolumeSample]) -> Iterator[Family]:
-    counted = [volume for volume in volumes if volume.inodes]
-    for name, help, chosen in (
+    volumes_with_inodes = [volume for volume in volumes if volume.inodes]
+    for name, help, selected_volumes in (
         ("used_bytes", "Space used in a mounted volume that has a size.", volumes),
         ("free_bytes", "Space left in a mounted volume that has a size.", volumes),
-        ("inodes", "Inodes of a mounted volume that has a fixed number of them.", counted),
-        ("free_inodes", "Free inodes of a mounted volume.", counted),
+        ("inodes", "Inodes of a mounted volume that has a fixed number of them.", volumes_with_inodes),
+        ("free_inodes", "Free inodes of a mounted volume.", volumes_with_inodes),
     ):
         samples = [
             Sample(
@@ -199,6 +203,6 @@ def volume_families(volumes: Sequence[VolumeSample]) -> Iterator[Family]:
                 "",
                 Owner(volume.tenant, volume.app),
             )
-            for volume in chosen
+            for volume in selected_volumes
         ]
         yield family(f"fairway_volume_{name}", help, samples)

@@ -26,45 +26,45 @@ from proto.summaries_pb2 import SummaryQuery as Query
 from raft.store import Store
 from spec.audit import record_line
 
-EXAMINED_MAX = 20_000  # for one page, which is cut short at this limit
-_NUMBER_MAX = (1 << 60) - 1  # keys count down from it
+EXAMINED_MAX = 20_000  # entries examined per page; the page is cut short at this limit
+_NUMBER_MAX = (1 << 60) - 1  # keys are this number minus the revision, so that the newest entry sorts first
 _KEY = re.compile(r"([0-9a-f]{15}) (\S+)")
 _EVENT_KEY = re.compile(r"([0-9a-f]{15}) ([0-9a-f]{15})")
 _BAD_KEY = "`after` must be the `next` of a page of the same kind"
 
 
-def events_of_caller(access: Access, wanted: EventFilter) -> EventFilter:
+def events_of_caller(access: Access, event_filter: EventFilter) -> EventFilter:
     """Narrows the filter to the caller's tenants and app, to use the indexes. It does not replace `may_see_event`."""
     grants = access.rights.with_verb(access.verb)
     tenants = {access.tenant} if access.tenant_scoped else {grant.tenant for grant in grants}
     apps = {"" if is_pattern(grant.app) else grant.app for grant in grants}
-    app = wanted.app or (apps.pop() if len(apps) == 1 else "")
-    return replace(wanted, tenants=() if "" in tenants else tuple(sorted(tenants)), app=app)
+    app = event_filter.app or (apps.pop() if len(apps) == 1 else "")
+    return replace(event_filter, tenants=() if "" in tenants else tuple(sorted(tenants)), app=app)
 
 
 async def newest_events(
     archive: EventArchive,
     store: Store,
     access: Access,
-    wanted: EventFilter,
+    event_filter: EventFilter,
     count: int,
     start: EventPosition | None = None,
 ) -> tuple[list[tuple[EventPosition, objects.Event]], EventPosition | None]:
     """Returns up to `count` events that the caller may see, and the position to continue from (None at the end)."""
-    found: list[tuple[EventPosition, objects.Event]] = []
-    wanted = events_of_caller(access, wanted)
-    looked_at = 0
+    visible_events: list[tuple[EventPosition, objects.Event]] = []
+    event_filter = events_of_caller(access, event_filter)
+    examined_count = 0
     step = count + 1
-    while looked_at < max(EXAMINED_MAX, 2 * count):
-        events, start = await archive.read(wanted, start, step, newest_first=True)
-        found += [event async for event in Yielder(events) if may_see_event(store, access, event[1])]
-        if len(found) > count:
-            return found[:count], found[count - 1][0]
+    while examined_count < max(EXAMINED_MAX, 2 * count):
+        events, start = await archive.read(event_filter, start, step, newest_first=True)
+        visible_events += [event async for event in Yielder(events) if may_see_event(store, access, event[1])]
+        if len(visible_events) > count:
+            return visible_events[:count], visible_events[count - 1][0]
         if start is None:
             break
-        looked_at = looked_at + min(step, archive.READ_MAX)
+        examined_count = examined_count + min(step, archive.READ_MAX)
         step = archive.READ_MAX
-    return found, start
+    return visible_events, start
 
 
 async def event_page(archive: EventArchive, store: Store, access: Access, query: Query) -> SummaryPage:
@@ -76,7 +76,7 @@ async def event_page(archive: EventArchive, store: Store, access: Access, query:
     node_id = lookup.find_node(store, query.node).meta.id if query.node else ""
     if node_id and query.id not in ("", node_id):
         return SummaryPage()
-    wanted = EventFilter(
+    event_filter = EventFilter(
         kind=query.event_kind,
         app=query.app,
         service=query.service,
@@ -86,11 +86,11 @@ async def event_page(archive: EventArchive, store: Store, access: Access, query:
         warnings=query.problems,
         terms=search_terms(query),
     )
-    found, rest = await newest_events(archive, store, access, wanted, limit_of(query), start)
-    page = SummaryPage(next=_event_key(rest) if rest is not None else "")
-    for place, event in found:
+    visible_events, next_position = await newest_events(archive, store, access, event_filter, limit_of(query), start)
+    page = SummaryPage(next=_event_key(next_position) if next_position is not None else "")
+    for position, event in visible_events:
         page.rows.add(
-            key=_event_key(place),
+            key=_event_key(position),
             id=event.subject_id,
             name=event.subject,
             tenant=event.tenant,
@@ -109,13 +109,13 @@ async def audit_page(index: AuditIndex, access: Access, query: Query) -> Summary
     request = ListAuditRequest(since_unix_ms=query.since_unix_ms, until_unix_ms=query.until_unix_ms, app=query.app)
     page = SummaryPage()
     terms = search_terms(query)
-    looked_at = 0
+    examined_count = 0
     last_key = ""
     async for key, identifier in Yielder(_records_after(index, query.after)):
-        if len(page.rows) == limit_of(query) or looked_at == EXAMINED_MAX:
+        if len(page.rows) == limit_of(query) or examined_count == EXAMINED_MAX:
             page.next = last_key
             break
-        looked_at = looked_at + 1
+        examined_count = examined_count + 1
         last_key = key
         record = store.get(AuditRecord, identifier)
         if record is None or (query.problems and record.outcome == record.OUTCOME_ALLOWED):
@@ -137,13 +137,13 @@ def _records_after(index: AuditIndex, after: str) -> Iterator[tuple[str, str]]:
         if (key := _KEY.fullmatch(after)) is None:
             raise Refused(_BAD_KEY)
         end = bisect_right(entries, _NUMBER_MAX - int(key[1], 16), key=attrgetter("revision"))
-    together: list[tuple[str, str]] = []  # of one transaction
+    transaction_rows: list[tuple[str, str]] = []
     for position in range(end - 1, -1, -1):
         entry = entries[position]
-        together.append((f"{_NUMBER_MAX - entry.revision:015x} {entry.id}", entry.id))
+        transaction_rows.append((f"{_NUMBER_MAX - entry.revision:015x} {entry.id}", entry.id))
         if not position or entries[position - 1].revision != entry.revision:
-            yield from (row for row in sorted(together) if row[0] > after)
-            together = []
+            yield from (row for row in sorted(transaction_rows) if row[0] > after)
+            transaction_rows = []
 
 
 def _audit_row(key: str, record: AuditRecord) -> Summary:
@@ -159,5 +159,5 @@ def _audit_row(key: str, record: AuditRecord) -> Summary:
     )
 
 
-def _event_key(place: EventPosition) -> str:
-    return " ".join(f"{_NUMBER_MAX - number:015x}" for number in place)
+def _event_key(position: EventPosition) -> str:
+    return " ".join(f"{_NUMBER_MAX - number:015x}" for number in position)

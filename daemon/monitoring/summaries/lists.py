@@ -33,7 +33,7 @@ from raft.store import Store
 from raft.view import unfiltered
 from spec.volumes.trash import is_listed
 
-Match = tuple[str, Callable[[], Summary]]  # a key, and what makes its row if it is on the page
+Match = tuple[str, Callable[[], Summary]]  # a sort key, and a function that builds the row if it is on the page
 
 
 class ListBuilder:
@@ -53,41 +53,43 @@ class ListBuilder:
 
     @cached_property
     def _volumes_by_app(self) -> dict[tuple[str, str], list[objects.Volume]]:
-        found: dict[tuple[str, str], list[objects.Volume]] = {}
+        by_app: dict[tuple[str, str], list[objects.Volume]] = {}
         for volume in self.store.table(objects.Volume).where(is_listed):
-            found.setdefault((tenant_of(volume), volume.app), []).append(volume)
-        return found
+            by_app.setdefault((tenant_of(volume), volume.app), []).append(volume)
+        return by_app
 
     async def page(self, query: Query) -> SummaryPage:
         """Returns the page that the query asks for. Raises Refused for an unknown node."""
         if query.kind == Query.KIND_TASK:
             matches, total = await self._task_matches(query)
         else:
-            matching = {
+            find_matches = {
                 Query.KIND_NODE: self._nodes,
                 Query.KIND_APP: self._apps,
                 Query.KIND_SERVICE: self._services,
                 Query.KIND_VOLUME: self._volumes,
                 Query.KIND_ROUTE: self._routes,
             }[query.kind]
-            matches = await matching(query)
+            matches = await find_matches(query)
             total = len(matches)
         page = SummaryPage(total=total)
         limit = limit_of(query)
         after = query.after
-        first = heapq.nsmallest(limit + 1, (match for match in matches if match[0] > after), key=lambda row: row[0])
-        async for key, make_row in Yielder(first[:limit]):
+        page_matches = heapq.nsmallest(
+            limit + 1, (match for match in matches if match[0] > after), key=lambda row: row[0]
+        )
+        async for key, make_row in Yielder(page_matches[:limit]):
             page.rows.append(make_row())
             page.rows[-1].key = key
-        page.next = page.rows[-1].key if len(first) > limit else ""
+        page.next = page.rows[-1].key if len(page_matches) > limit else ""
         return page
 
     # ---- which objects match --------------------------------------------------------------------------
 
     def _matching_objects(self, kind: type[Any], query: Query) -> list[Any]:
         table = self.store.table(kind)
-        found = filter(None, [table.get(query.id)]) if query.id else table
-        return [stored for stored in found if query.app in ("", app_of(stored))]
+        candidates = filter(None, [table.get(query.id)]) if query.id else table
+        return [stored for stored in candidates if query.app in ("", app_of(stored))]
 
     def _node_id(self, query: Query) -> str:
         return lookup.find_node(self.store, query.node).meta.id if query.node else ""
@@ -97,7 +99,7 @@ class ListBuilder:
         return node.meta.name if node is not None else ""
 
     async def _nodes(self, query: Query) -> list[Match]:
-        found: list[Match] = []
+        matches: list[Match] = []
         terms = search_terms(query)
         node_id = self._node_id(query)
         async for node in Yielder(self._matching_objects(objects.Node, query)):
@@ -105,8 +107,8 @@ class ListBuilder:
             if node_id not in ("", meta.id) or (query.problems and not self._has_problem(node)):
                 continue
             if not terms or contains_terms(terms, meta.name, meta.id, node.address, *_labels(meta)):
-                found.append((key_of(meta.name, identifier=meta.id), partial(self._node_row, node)))
-        return found
+                matches.append((key_of(meta.name, identifier=meta.id), partial(self._node_row, node)))
+        return matches
 
     async def _apps(self, query: Query) -> list[Match]:
         terms = search_terms(query)
@@ -117,7 +119,7 @@ class ListBuilder:
         ]
 
     async def _services(self, query: Query) -> list[Match]:
-        found: list[Match] = []
+        matches: list[Match] = []
         terms = search_terms(query)
         async for service in Yielder(self._matching_objects(objects.Service, query)):
             meta = service.meta
@@ -128,11 +130,11 @@ class ListBuilder:
             name = f"{service.app}/{meta.name}"
             image = service.spec.container.image
             if not terms or contains_terms(terms, name, meta.id, image, *_labels(meta)):
-                found.append((_key(service), partial(self._service_row, service)))
-        return found
+                matches.append((_key(service), partial(self._service_row, service)))
+        return matches
 
     async def _volumes(self, query: Query) -> list[Match]:
-        found: list[Match] = []
+        matches: list[Match] = []
         terms = search_terms(query)
         node_id = self._node_id(query)
         async for volume in Yielder([*filter(is_listed, self._matching_objects(objects.Volume, query))]):
@@ -140,26 +142,28 @@ class ListBuilder:
             if node_id not in ("", volume.node_id) or (query.problems and not self._has_problem(volume)):
                 continue
             if contains_terms(terms, f"{volume.app}/{meta.name}", meta.id, self._node_name(volume.node_id)):
-                found.append((_key(volume), partial(self._volume_row, volume)))
-        return found
+                matches.append((_key(volume), partial(self._volume_row, volume)))
+        return matches
 
     async def _routes(self, query: Query) -> list[Match]:
-        found: list[Match] = []
+        matches: list[Match] = []
         terms = search_terms(query)
         async for view in Yielder(list_routes(self.store, RouteNames(self.store))):
             row = _route_row(view)
             if query.app not in ("", row.app) or query.service not in ("", row.route.service):
                 continue
             if (row.problem or not query.problems) and contains_terms(terms, row.name, view.host + row.route.path):
-                found.append((key_of(view.host, identifier=view.name), partial(_route_row, view)))
-        return found
+                matches.append((key_of(view.host, identifier=view.name), partial(_route_row, view)))
+        return matches
 
     async def _task_matches(self, query: Query) -> tuple[list[Match], int]:
         """Returns at least the page's matches and one more, and the total number of matches."""
-        chosen = self._chosen_tasks(query)
+        named_tasks = self._named_tasks(query)
         services = sorted(
             (_key(service), service)
-            for service in (self.services.values() if chosen is None else filter(None, map(self.services.get, chosen)))
+            for service in (
+                self.services.values() if named_tasks is None else filter(None, map(self.services.get, named_tasks))
+            )
             if query.app in ("", service.app) and query.service in ("", service.meta.name)
         )
         matches: list[Match] = []
@@ -171,10 +175,10 @@ class ListBuilder:
             if query.problems and not tally.troubled_count:
                 continue
             on_page = len(matches) <= limit_of(query) and prefix >= after[: len(prefix)]
-            if not (on_page or terms or query.problems or chosen is not None):
+            if not (on_page or terms or query.problems or named_tasks is not None):
                 total += tally.task_count - (0 if query.ended else tally.history_count)
                 continue
-            tasks = self._tasks.by("service", service.meta.id) if chosen is None else chosen[service.meta.id]
+            tasks = self._tasks.by("service", service.meta.id) if named_tasks is None else named_tasks[service.meta.id]
             async for task in Yielder(tasks):
                 if self._is_wanted(task, query, terms):
                     total += 1
@@ -182,16 +186,16 @@ class ListBuilder:
                         matches.append((key, partial(self._task_row, task)))
         return matches, total
 
-    def _chosen_tasks(self, query: Query) -> dict[str, list[objects.Task]] | None:
+    def _named_tasks(self, query: Query) -> dict[str, list[objects.Task]] | None:
         """Returns the tasks by service id if the query names a task or a node, and None otherwise."""
         node_id = self._node_id(query)
         if not (query.id or node_id):
             return None
-        chosen: dict[str, list[objects.Task]] = {}
+        named_tasks: dict[str, list[objects.Task]] = {}
         for task in [self._tasks.get(query.id)] if query.id else self._tasks.by("node", node_id):
             if task is not None and node_id in ("", task.node_id):
-                chosen.setdefault(task.service_id, []).append(task)
-        return chosen
+                named_tasks.setdefault(task.service_id, []).append(task)
+        return named_tasks
 
     def _is_wanted(self, task: objects.Task, query: Query, terms: tuple[str, ...]) -> bool:
         if (not (query.ended or query.id) and is_history(task)) or (query.problems and not task_problem(task)):
@@ -247,13 +251,13 @@ class ListBuilder:
             urls=self._urls.of(services),
             release=app.release,
         )
-        parts = [*services, *self._volumes_by_app.get((tenant_of(app), app.meta.name), ())]
-        found = filter(None, map(self.problems.worst, parts))
-        worst = min(found, key=lambda problem: (-problem.state, problem.subject.meta.name), default=None)
+        members = [*services, *self._volumes_by_app.get((tenant_of(app), app.meta.name), ())]
+        problems = filter(None, map(self.problems.worst, members))
+        worst = min(problems, key=lambda problem: (-problem.state, problem.subject.meta.name), default=None)
         problem = f"{worst.subject.meta.name}: {worst.one_line_reason}" if worst else ""
         if (release := current_release(self.store, app)).state == release.STATE_FAILED and worst:
             problem = f"release {release.number} has failed; {problem}"
-        return _row(app, problem, state=self.problems.state(parts), app_summary=details)
+        return _row(app, problem, state=self.problems.state(members), app_summary=details)
 
     def _service_row(self, service: objects.Service) -> Summary:
         tally = self.tallies.of(service)

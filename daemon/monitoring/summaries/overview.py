@@ -11,7 +11,9 @@ from proto.summaries_pb2 import Overview
 from spec.volumes.trash import is_listed
 
 PROBLEMS_MAX = 50
-NODE_PROBLEMS_MAX = 20  # where there are others too: a lost rack must not hide the services that it took down
+NODE_PROBLEMS_MAX = (
+    20  # applies if there are other problems too: a lost rack must not hide the services that it took down
+)
 
 
 async def overview_of(lists: ListBuilder) -> Overview:
@@ -29,13 +31,16 @@ async def overview_of(lists: ListBuilder) -> Overview:
         tally = lists.tallies.of(service)
         counts.tasks_wanted += tally.wanted
         counts.tasks_ready += 0 if is_job(service.spec) else tally.ready
-    counts.apps, counts.services = len(store.table(objects.App)), len(lists.services)
+    counts.apps = len(store.table(objects.App))
+    counts.services = len(lists.services)
     counts.volumes = len(store.table(objects.Volume).where(is_listed))
-    found = sorted([problem async for problem in Yielder(lists.problems.of_overview())], key=_urgency)
-    first = [problem for problem in found if isinstance(problem.subject, objects.Node)]
-    rest = [problem for problem in found if not isinstance(problem.subject, objects.Node)]
-    overview.problem_count = len(found)
-    shown = [*first[: max(NODE_PROBLEMS_MAX, PROBLEMS_MAX - len(rest))], *rest][:PROBLEMS_MAX]
+    problems = sorted([problem async for problem in Yielder(lists.problems.of_overview())], key=_urgency)
+    node_problems = [problem for problem in problems if isinstance(problem.subject, objects.Node)]
+    other_problems = [problem for problem in problems if not isinstance(problem.subject, objects.Node)]
+    overview.problem_count = len(problems)
+    shown = [*node_problems[: max(NODE_PROBLEMS_MAX, PROBLEMS_MAX - len(other_problems))], *other_problems][
+        :PROBLEMS_MAX
+    ]
     overview.problems.extend(map(lists.problems.entry, shown))
     return overview
 

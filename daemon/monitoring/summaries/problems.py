@@ -34,8 +34,8 @@ class RowProblems:
         self._visible = VisibleProblems(store, health)
 
     def state(self, subjects: Iterable[Any]) -> HealthState.ValueType:
-        found = (problem for subject in subjects for problem in self._health.of(subject.meta.id))
-        return max((problem.state for problem in found), default=HEALTH_STATE_HEALTHY)
+        problems = (problem for subject in subjects for problem in self._health.of(subject.meta.id))
+        return max((problem.state for problem in problems), default=HEALTH_STATE_HEALTHY)
 
     def worst(self, subject: Any) -> Problem | None:
         """Returns the subject's worst visible problem.

@@ -12,7 +12,7 @@ ROWS_MAX = 1_000
 TEXT_CHARACTERS_MAX = 1_024
 WORDS_MAX = 16
 _DIGITS = re.compile(r"[0-9]+")
-_FOR_ALL = {"kind", "limit", "after", "search", "problems"}
+_COMMON_FIELDS = {"kind", "limit", "after", "search", "problems"}
 _FILTERS = {
     Query.KIND_NODE: {"id", "node"},
     Query.KIND_APP: {"id", "app"},
@@ -30,7 +30,7 @@ def check_query(query: Query) -> None:
     if query.kind not in _FILTERS:
         raise Refused(f"a query needs a kind: {', '.join(map(Query.Kind.Name, _FILTERS))}")
     for field, value in query.ListFields():
-        if field.name not in _FOR_ALL | _FILTERS[query.kind]:
+        if field.name not in _COMMON_FIELDS | _FILTERS[query.kind]:
             raise Refused(f"the filter `{field.name}` does not apply to {Query.Kind.Name(query.kind)}")
         if isinstance(value, str) and len(value) > TEXT_CHARACTERS_MAX:
             raise Refused(f"`{field.name}` is longer than {TEXT_CHARACTERS_MAX} characters")

@@ -13,7 +13,7 @@ from daemon.state.tasks import alive, done_well, end_reason, ended, is_history, 
 from proto import objects_pb2 as objects
 from raft.store import Store
 
-CHANGES_KEPT_MAX = 2_000  # between two queries; after more, everything is counted again
+CHANGES_KEPT_MAX = 2_000  # store changes buffered between two queries; with more, everything is counted again
 
 
 @dataclass(slots=True)
@@ -37,15 +37,15 @@ class Tallies:
         self._store = store
         self._changes = store.watch(CHANGES_KEPT_MAX)
         self._revision = store.revision
-        self._known: dict[str, Tally] = {}
+        self._cache: dict[str, Tally] = {}
 
     def of(self, service: objects.Service) -> Tally:
         self._forget_changed()
         identifier = service.meta.id
-        if (tally := self._known.get(identifier)) is None:
+        if (tally := self._cache.get(identifier)) is None:
             tally = tally_of(service, self._store.table(objects.Task).by("service", identifier))
             if (stored := self._store.get(objects.Service, identifier)) and stored.meta.version == service.meta.version:
-                self._known[identifier] = tally
+                self._cache[identifier] = tally
         return tally
 
     def _forget_changed(self) -> None:
@@ -54,13 +54,13 @@ class Tallies:
         batch = self._changes.take()
         self._revision = self._store.revision
         if batch.resync:
-            self._known.clear()
+            self._cache.clear()
         for change in batch.changes:
             if change.table == "tasks":
                 task: Any = change.after or change.before
-                self._known.pop(task.service_id, None)
+                self._cache.pop(task.service_id, None)
             elif change.table == "services":
-                self._known.pop(change.id, None)
+                self._cache.pop(change.id, None)
 
 
 def tally_of(service: objects.Service, tasks: Sequence[objects.Task]) -> Tally:

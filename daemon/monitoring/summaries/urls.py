@@ -16,7 +16,7 @@ from spec.http.matching import names_covering
 from spec.http.routes import forwards
 from spec.http.service import HTTP_PORT, HTTPS_PORT, INGRESS_LABEL
 
-URLS_MAX = 20  # of one row
+URLS_MAX = 20  # per row
 _SCHEME_BY_USUAL_PORT = {**dict.fromkeys((80, 3000, 5000, 8000, 8080), "http"), 443: "https", 8443: "https"}
 _DEFAULT_PORTS = {("http", HTTP_PORT), ("https", HTTPS_PORT)}
 
@@ -29,14 +29,14 @@ class Urls:
 
     def of(self, services: Iterable[objects.Service]) -> list[ServiceUrl]:
         """Returns routes that lead to tasks, then published ports, then routes that the proxy answers itself."""
-        found: dict[str, tuple[int, str]] = {}
+        ranked_urls: dict[str, tuple[int, str]] = {}
         for service in sorted(
             (service for service in services if not is_leaving(service)), key=lambda service: service.meta.name
         ):
-            for rank, url in (*self._of_routes(service), *((1, url) for url in self._of_ports(service))):
-                found.setdefault(url, (rank, service.meta.name))
-        first = sorted(found, key=lambda url: found[url][0])[:URLS_MAX]
-        return [ServiceUrl(url=url, service=found[url][1]) for url in first]
+            for rank, url in (*self._route_urls(service), *((1, url) for url in self._port_urls(service))):
+                ranked_urls.setdefault(url, (rank, service.meta.name))
+        best_urls = sorted(ranked_urls, key=lambda url: ranked_urls[url][0])[:URLS_MAX]
+        return [ServiceUrl(url=url, service=ranked_urls[url][1]) for url in best_urls]
 
     @cached_property
     def _any_address(self) -> str:
@@ -48,13 +48,13 @@ class Urls:
     def _wildcards(self) -> set[tuple[str, str]]:
         return wildcards_with_tls(unfiltered(self._store).table(objects.Service).where(has_routes))
 
-    def _of_routes(self, service: objects.Service) -> Iterator[tuple[int, str]]:
+    def _route_urls(self, service: objects.Service) -> Iterator[tuple[int, str]]:
         """Yields the URLs of a service's routes.
 
         If another service gives a name its TLS without a wildcard, the URL has `http`, which the proxy redirects.
         """
         routes = service.spec.http.routes
-        secured = {host for route in routes if route.HasField("tls") for host in route.hosts}
+        tls_hosts = {host for route in routes if route.HasField("tls") for host in route.hosts}
         for route in routes:
             if not route.path_pattern:
                 path = (route.exact_path or route.path).removeprefix("/")
@@ -63,12 +63,12 @@ class Urls:
                         yield 1, f"tls://{host}:{HTTPS_PORT}"
                     else:
                         is_secured = (
-                            host in secured or (service.meta.tenant, names_covering(host)[1]) in self._wildcards
+                            host in tls_hosts or (service.meta.tenant, names_covering(host)[1]) in self._wildcards
                         )
                         url = f"{'https' if is_secured else 'http'}://{host}{'/' if path else ''}{path}"
                         yield 0 if forwards(route) else 2, url
 
-    def _of_ports(self, service: objects.Service) -> Iterator[str]:
+    def _port_urls(self, service: objects.Service) -> Iterator[str]:
         spec = service.spec
         for port in spec.ports:
             if port.published:

@@ -15,7 +15,7 @@ from spec.volumes.trash import listed_snapshots
 
 def volume_summary(store: Store, volume: objects.Volume, node_name: Callable[[str], str]) -> VolumeSummary:
     """Builds a volume's summary. `store` is the caller's view."""
-    able = capabilities(volume.storage) if volume.node_id else DriverCapability(0)
+    supported = capabilities(volume.storage) if volume.node_id else DriverCapability(0)
     services = store.table(objects.Service).by("app", (volume.meta.tenant, volume.app))
     return VolumeSummary(
         node=node_name(volume.node_id),
@@ -31,8 +31,8 @@ def volume_summary(store: Store, volume: objects.Volume, node_name: Callable[[st
         backup_target=volume.backup.target,
         backup_unix_ms=volume.backup_status.good.snapshot.unix_ms,
         services=sorted(service.meta.name for service in services if _mounts(service, volume)),
-        can_grow=DriverCapability.GROW in able,
-        can_snapshot=DriverCapability.SNAPSHOT in able,
+        can_grow=DriverCapability.GROW in supported,
+        can_snapshot=DriverCapability.SNAPSHOT in supported,
     )
 
 

@@ -20,11 +20,11 @@ from proto.webhooks_pb2 import Notice, Webhook
 from spec.webhooks import gets_alerts
 
 POLL_INTERVAL_S = 600.0
-GATHER_S = 2.0  # from a change to its message
+GATHER_S = 2.0  # delay between a change and its message, to batch changes
 PACE_S = 1.0  # between messages; Slack and Telegram take no more in the long run
-RETRY_WAITS_S = (1.0, 5.0, 15.0, 30.0, 60.0)  # and the last one from then on
+RETRY_WAITS_S = (1.0, 5.0, 15.0, 30.0, 60.0)  # the last wait repeats
 REFUSED_WAITS_S = (15.0, 60.0, 300.0)  # after a wrong password or the like, which may get an account locked
-REFUSALS_MAX = 5  # in one round
+REFUSALS_MAX = 5  # rejected messages per round
 
 
 class AlertSender:
@@ -58,8 +58,8 @@ class AlertSender:
             changed = self._changed.next
             repeats = webhook.type == Webhook.TYPE_ALERTMANAGER
             repeat = repeats and trio.current_time() >= repeat_at_s
-            found = due_messages(store, webhook, clock.unix_ms(), repeat)
-            if found.messages:
+            due = due_messages(store, webhook, clock.unix_ms(), repeat)
+            if due.messages:
                 if failure := await self._send_all(webhook, repeat):
                     await self._back_off(webhook, failure, failures)
                     failures += 1
@@ -67,7 +67,7 @@ class AlertSender:
                 failures = 0
                 repeat_at_s = trio.current_time() + ALERTMANAGER_REPEAT_S if repeat else repeat_at_s
                 continue
-            wake_at_s = math.inf if found.again_ms is None else trio.current_time() + found.again_ms / 1000
+            wake_at_s = math.inf if due.again_ms is None else trio.current_time() + due.again_ms / 1000
             with trio.move_on_at(repeat_at_s if repeats and not repeat else wake_at_s):
                 await changed.wait()
                 await trio.sleep(GATHER_S)
@@ -75,31 +75,35 @@ class AlertSender:
     async def _send_all(self, webhook: Webhook, repeat: bool) -> DeliveryResult | None:
         """Sends the due messages and returns the last failure, if any. A rejected message does not block the others."""
         context = self._context
-        tried = set[str]()
+        tried_alert_ids = set[str]()
         failures = list[DeliveryResult]()
         while len(failures) < REFUSALS_MAX and not any(failure.again for failure in failures):
             try:
                 store = await context.current_store()  # a leader that was replaced must not send it too
             except Refused as refused:
                 return DeliveryResult(refused.message, again=True)
-            waiting = due_messages(store, webhook, clock.unix_ms(), repeat).messages
+            pending = due_messages(store, webhook, clock.unix_ms(), repeat).messages
             message = next(
-                (message for message in waiting if not tried.issuperset(alert.meta.id for alert in message.alerts)),
+                (
+                    message
+                    for message in pending
+                    if not tried_alert_ids.issuperset(alert.meta.id for alert in message.alerts)
+                ),
                 None,
             )
             if message is None:
                 break
-            tried.update(alert.meta.id for alert in message.alerts)
-            answer = await deliver(context, webhook, message)
-            if answer.taken:
-                await self._mark(webhook, message)
+            tried_alert_ids.update(alert.meta.id for alert in message.alerts)
+            result = await deliver(context, webhook, message)
+            if result.taken:
+                await self._record_delivery(webhook, message)
             else:
-                failures.append(answer)
-            await record_outcome(context, webhook, (failures[-1] if failures else answer).problem)
-            await trio.sleep(0 if answer.again else PACE_S)
+                failures.append(result)
+            await record_outcome(context, webhook, (failures[-1] if failures else result).problem)
+            await trio.sleep(0 if result.again else PACE_S)
         return failures[-1] if failures else None
 
-    async def _mark(self, webhook: Webhook, message: Message) -> None:
+    async def _record_delivery(self, webhook: Webhook, message: Message) -> None:
         """Records a delivery, retrying while this host leads, since the message would otherwise be sent again."""
         while True:
             try:
@@ -114,8 +118,8 @@ class AlertSender:
         def notices() -> set[str]:
             return {notice.meta.id for notice in self._context.store.table(Notice).by("webhook", webhook.meta.id)}
 
-        known = notices()
+        known_ids = notices()
         with trio.move_on_after(failure.wait_s(RETRY_WAITS_S if failure.again else REFUSED_WAITS_S, failures)):
             await trio.sleep(max(failure.retry_after_s, PACE_S))
-            while notices() <= known:
+            while notices() <= known_ids:
                 await self._changed.next.wait()

@@ -23,11 +23,11 @@ from spec.webhooks import ALERT, gets_alerts
 
 GROUP_INTERVAL_MS = 60_000  # further changes of a group are batched this long, unless all of it has resolved
 UNSENT_KEPT_MS = 86_400_000  # a resolved alert that a webhook never accepted is retried for this long
-UNSENT_MS_MAX = 300_000  # until an alert that a receiver does not take stops the heartbeat
-SEPARATE_MESSAGES_MAX = 5  # more groups at once reach people as one message
+UNSENT_MS_MAX = 300_000  # an alert that stays undelivered for this long stops the heartbeat
+SEPARATE_MESSAGES_MAX = 5  # if more groups are due at once, people get a single digest
 DIGEST_GROUPS_MAX = 1_000
 ALERTMANAGER_GROUPS_MAX = 64  # in one request
-_FOR_PROGRAMS = (Webhook.TYPE_JSON, Webhook.TYPE_TEMPLATE)  # which match a group's end to its beginning
+_FOR_PROGRAMS = (Webhook.TYPE_JSON, Webhook.TYPE_TEMPLATE)  # no digests: these match a resolution to its group
 
 
 @dataclass(frozen=True)
@@ -101,8 +101,10 @@ def _notice_id(webhook: Webhook, alert: Alert) -> str:
 
 
 def _current_alert(store: Store, notice: Notice) -> Alert:
-    """Returns the current alert, with the notice's group and at least its severity. A deleted one counts as
-    resolved."""
+    """Returns the current alert, with the notice's group and at least its severity.
+
+    A deleted alert counts as resolved.
+    """
     stored = store.get(Alert, notice.alert.meta.id)
     alert = deepcopy(stored or notice.alert)
     alert.group = notice.alert.group
@@ -138,8 +140,10 @@ def due_messages(store: Store, webhook: Webhook, now_unix_ms: int, repeat: bool 
             waits_ms.append(GROUP_INTERVAL_MS - quiet_ms)
             continue
         affected = sort_alerts(alert for cause in firing for alert in explained[cause.meta.id])
-        milder = [sent.alert for sent, alert in members if sent.sent_unix_ms and sent.alert.severity < alert.severity]
-        messages.append(Message(firing, alerts[len(firing) :], affected, milder))
+        superseded = [
+            notice.alert for notice, alert in members if notice.sent_unix_ms and notice.alert.severity < alert.severity
+        ]
+        messages.append(Message(firing, alerts[len(firing) :], affected, superseded))
     messages.sort(
         key=lambda message: (not message.firing, message.severity, message.alerts[0].since_unix_ms, message.group)
     )
@@ -203,9 +207,9 @@ def why_no_heartbeat(store: Store, webhook: Webhook, now_unix_ms: int) -> str:
 
 
 def _alerts_for(webhook: Webhook, alerts: Iterable[Alert]) -> list[Alert]:
-    of_apps = webhook.confined or webhook.only_app
-    found = (alert for alert in alerts if wants(webhook, alert) and (of_apps or not alert.app))
-    return sorted(found, key=lambda alert: (alert.since_unix_ms, alert.meta.id))
+    includes_apps = webhook.confined or webhook.only_app
+    relevant = (alert for alert in alerts if wants(webhook, alert) and (includes_apps or not alert.app))
+    return sorted(relevant, key=lambda alert: (alert.since_unix_ms, alert.meta.id))
 
 
 def _owner(webhook: Webhook) -> tuple[str, str]:

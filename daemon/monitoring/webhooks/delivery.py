@@ -41,18 +41,18 @@ _KEY = re.compile(r"[\w.~+%-]{8,}")  # what may be a key in a URL, header or tem
 
 
 async def deliver(context: VoterContext, webhook: Webhook, message: Message) -> DeliveryResult:
-    """Makes one attempt. The answer quotes no secret and, for a tenant, no response from a private network."""
+    """Makes one attempt. The result quotes no secret and, for a tenant, no response from a private network."""
     if is_rehearsal(context.store):
         return DeliveryResult(HELD_BACK, again=True)
     try:
-        opened = {name: unseal_field(context.identity, webhook, name) for name in kind_of_message(Webhook).secret}
+        unsealed = {name: unseal_field(context.identity, webhook, name) for name in kind_of_message(Webhook).secret}
     except Refused as refused:
         return DeliveryResult(refused.message)
     store = context.store
-    url = opened["sealed_url"].decode()
-    password = opened["sealed_password"]
+    url = unsealed["sealed_url"].decode()
+    password = unsealed["sealed_password"]
     cluster = next((cluster.meta.name for cluster in store.table(objects.Cluster)), "")
-    template, headers = (opened[name].decode(errors="replace") for name in ("sealed_template", "sealed_headers"))
+    template, headers = (unsealed[name].decode(errors="replace") for name in ("sealed_template", "sealed_headers"))
     envelope = Envelope(webhook, url, cluster, clock.unix_ms(), template, headers_in(headers))
     addresses: list[str] = []
 
@@ -62,15 +62,15 @@ async def deliver(context: VoterContext, webhook: Webhook, message: Message) -> 
 
     login = base64.b64encode(webhook.user.encode() + b":" + password).decode() if password else ""
     if webhook.type == Webhook.TYPE_EMAIL:
-        answer = await _mail(message, envelope, password, guard)
+        result = await _mail(message, envelope, password, guard)
     else:
-        answer = await _request(message, envelope, opened["sealed_secret"], login, guard)
+        result = await _request(message, envelope, unsealed["sealed_secret"], login, guard)
     if webhook.confined and not all(map(is_public, addresses)):
-        return replace(answer, said="")
+        return replace(result, said="")
     path = urlsplit(url)._replace(scheme="", netloc="").geturl()
     keys = _KEY.findall(" ".join((path, template, *envelope.headers.values())))
     secrets = [path if len(path) > 1 else "", login, password.decode(errors="replace"), *keys]
-    return replace(answer, said=_redact(secrets, answer.said))
+    return replace(result, said=_redact(secrets, result.said))
 
 
 async def _request(message: Message, envelope: Envelope, secret: bytes, login: str, guard: Guard) -> DeliveryResult:
@@ -90,7 +90,7 @@ async def _mail(message: Message, envelope: Envelope, password: bytes, guard: Gu
     from daemon.monitoring.webhooks import mail
 
     webhook = envelope.webhook
-    (subject, text) = mail_text(message, envelope.cluster)
+    subject, text = mail_text(message, envelope.cluster)
     return await mail.send(
         mail.Server(envelope.url, webhook.user, password, webhook.ca_pem),
         mail.Mail(webhook.sender, webhook.recipients, subject, text, message.id(webhook.meta.id), envelope.now_unix_ms),
@@ -105,10 +105,11 @@ def _redact(secrets: Iterable[str], text: str) -> str:
 
 
 def plan_outcome(draft: Draft, webhook_id: str, problem: str, audit_revision: int = 0) -> None:
-    known = draft.store.get(Webhook, webhook_id)
-    if known is not None and (known.problem != problem or audit_revision > known.audit_revision):
-        after = draft.edit(known)
-        after.problem, after.audit_revision = problem, max(known.audit_revision, audit_revision)
+    stored = draft.store.get(Webhook, webhook_id)
+    if stored is not None and (stored.problem != problem or audit_revision > stored.audit_revision):
+        after = draft.edit(stored)
+        after.problem = problem
+        after.audit_revision = max(stored.audit_revision, audit_revision)
 
 
 async def record_outcome(context: VoterContext, webhook: Webhook, problem: str, audit_revision: int = 0) -> None:

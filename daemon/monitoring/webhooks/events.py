@@ -28,8 +28,8 @@ from spec.webhooks import ALERT, ALL, AUDIT, WARNING, names_alerts
 logger = logging.getLogger(__name__)
 WAITING_MAX = 1_000  # events for one webhook; older ones are dropped
 BATCH_EVENTS_MAX = 50  # events in one request
-RETRY_WAITS_S = (1.0, 5.0, 25.0, 60.0, *(300.0,) * 12)  # an hour
-AUDIT_RETRY_WAITS_S = (1.0, 5.0, 15.0, 30.0)  # and the last one from then on
+RETRY_WAITS_S = (1.0, 5.0, 25.0, 60.0, *(300.0,) * 12)  # about an hour in total
+AUDIT_RETRY_WAITS_S = (1.0, 5.0, 15.0, 30.0)  # the last wait repeats
 AUDIT_GATHER_S = 1.0  # between requests that are not full, since each one costs a commit
 
 
@@ -75,8 +75,8 @@ class WebhookSender:
                 events, position = self._events.after(position)
                 if self._context.leadership.current is not None:
                     for webhook in self._context.store.table(Webhook):
-                        if wanted := [event for event in events if wants(webhook, event)]:
-                            self._add(nursery, webhook.meta.id, wanted)
+                        if matching_events := [event for event in events if wants(webhook, event)]:
+                            self._add(nursery, webhook.meta.id, matching_events)
                 await changed.wait()
 
     def _add(self, nursery: trio.Nursery, webhook_id: str, events: Sequence[objects.Event]) -> None:
@@ -86,10 +86,10 @@ class WebhookSender:
         self._waiting[webhook_id].extend(events)
 
     async def _send_waiting(self, webhook_id: str) -> None:
-        waiting = self._waiting[webhook_id]
+        queue = self._waiting[webhook_id]
         try:
-            while waiting and (webhook := self._context.store.get(Webhook, webhook_id)) is not None:
-                await self._send(webhook, waiting.take(BATCH_EVENTS_MAX))
+            while queue and (webhook := self._context.store.get(Webhook, webhook_id)) is not None:
+                await self._send(webhook, queue.take(BATCH_EVENTS_MAX))
         except Exception:
             logger.exception("sending events to a webhook failed")
         finally:
@@ -98,12 +98,12 @@ class WebhookSender:
     async def _send(self, webhook: Webhook, events: Sequence[objects.Event]) -> None:
         """Sends the events until they are accepted or retrying is pointless. A rehearsal drops them."""
         for wait_s in (*RETRY_WAITS_S, 0.0):
-            answer = await deliver(self._context, webhook, Message(events=events))
-            await record_outcome(self._context, webhook, answer.problem)
+            result = await deliver(self._context, webhook, Message(events=events))
+            await record_outcome(self._context, webhook, result.problem)
             store = self._context.store
-            if not answer.again or is_rehearsal(store) or store.get(Webhook, webhook.meta.id) is None:
+            if not result.again or is_rehearsal(store) or store.get(Webhook, webhook.meta.id) is None:
                 return
-            await trio.sleep(max(wait_s, answer.retry_after_s))
+            await trio.sleep(max(wait_s, result.retry_after_s))
 
 
 class AuditSender:
@@ -128,10 +128,10 @@ class AuditSender:
             revision = max(revision, webhook.audit_revision)
             page = index.page(revision, functools.partial(wants_record, webhook))
             if page.records:
-                answer = await deliver(context, webhook, Message(records=page.records))
-                await record_outcome(context, webhook, answer.problem, 0 if answer.problem else page.revision)
-                if answer.problem:
-                    await trio.sleep(answer.wait_s(AUDIT_RETRY_WAITS_S, failures))
+                result = await deliver(context, webhook, Message(records=page.records))
+                await record_outcome(context, webhook, result.problem, 0 if result.problem else page.revision)
+                if result.problem:
+                    await trio.sleep(result.wait_s(AUDIT_RETRY_WAITS_S, failures))
                     failures += 1
                     continue
             revision = page.revision

@@ -159,8 +159,10 @@ def _ntfy(message: Message, envelope: Envelope) -> Request:
     title = message.title(envelope.cluster)
     if not title.isascii() or "=?" in title:
         title = f"=?UTF-8?B?{base64.b64encode(title.encode()).decode()}?="
-    looks = {"critical": ("5", "rotating_light"), "warning": ("4", "warning"), RESOLVED: ("3", "white_check_mark")}
-    priority, tag = looks.get(RESOLVED if message.status == RESOLVED else message.severity, ("3", "information_source"))
+    styles = {"critical": ("5", "rotating_light"), "warning": ("4", "warning"), RESOLVED: ("3", "white_check_mark")}
+    priority, tag = styles.get(
+        RESOLVED if message.status == RESOLVED else message.severity, ("3", "information_source")
+    )
     headers = {"content-type": TEXT, "title": title, "priority": priority, "tags": tag}
     return Request(envelope.url, text_of(message, _NTFY).encode(), headers)
 
@@ -196,11 +198,11 @@ def _for_alertmanager(alert: Alert, envelope: Envelope, firing: bool) -> dict[st
         "app": alert.app,
         "subject": alert.subject,
     }
-    notes = {"summary": alert.reason, "description": alert.advice, "logs": "\n".join(alert.log_lines)}
+    annotations_by_name = {"summary": alert.reason, "description": alert.advice, "logs": "\n".join(alert.log_lines)}
     ends_unix_ms = now_unix_ms + ALERTMANAGER_VALID_MS if firing else alert.resolved_unix_ms or now_unix_ms
     return {
         "labels": {name: value for name, value in labels.items() if value},
-        "annotations": {name: value for name, value in notes.items() if value},
+        "annotations": {name: value for name, value in annotations_by_name.items() if value},
         "startsAt": _rfc_3339(min(alert.since_unix_ms, now_unix_ms, ends_unix_ms)),
         "endsAt": _rfc_3339(ends_unix_ms),
     }

@@ -30,10 +30,10 @@ class Heartbeats:
         while (webhook := self._context.store.get(Webhook, webhook_id)) is not None:
             began_s = trio.current_time()
             interval_s = webhook.interval_ms / 1000
-            answer = await self._beat(webhook)
-            if answer.problem != webhook.problem:
-                await record_outcome(self._context, webhook, answer.problem)
-            await trio.sleep_until(began_s + (answer.wait_s([RETRY_S], 0) if answer.again else interval_s))
+            result = await self._beat(webhook)
+            if result.problem != webhook.problem:
+                await record_outcome(self._context, webhook, result.problem)
+            await trio.sleep_until(began_s + (result.wait_s([RETRY_S], 0) if result.again else interval_s))
 
     async def _beat(self, webhook: Webhook) -> DeliveryResult:
         try:
@@ -42,9 +42,9 @@ class Heartbeats:
         except Refused as refused:
             return DeliveryResult(refused.message, again=True)
         now_unix_ms = clock.unix_ms()
-        for name, failure in failing.items():  # such as the one that would raise an alert
+        for name, failure in failing.items():  # a failing loop may be the one that would raise an alert
             if now_unix_ms - failure.since_unix_ms >= FAILING_MS_MAX:
                 return DeliveryResult(f"held back while the leader's loop {name!r} fails", again=True)
-        if why := why_no_heartbeat(store, webhook, now_unix_ms):
-            return DeliveryResult(why, again=True)
+        if reason := why_no_heartbeat(store, webhook, now_unix_ms):
+            return DeliveryResult(reason, again=True)
         return await deliver(self._context, webhook, Message())

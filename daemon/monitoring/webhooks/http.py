@@ -17,7 +17,7 @@ from proto.process import clock
 from spec.webhook_bodies import JSON
 from spec.webhooks import address_problem
 
-ANSWER_S_MAX = 1.0  # for the body of an answer, whose status is known
+ANSWER_S_MAX = 1.0  # time to read a response's body, once its status is known
 ANSWER_BYTES_MAX = 4096
 RETRY_AFTER_S_MAX = 3600.0
 
@@ -33,9 +33,9 @@ class Options:
 
 
 async def post(
-    url: str, body: bytes, secret: bytes, refused: Guard = address_problem, options: Options | None = None
+    url: str, body: bytes, secret: bytes, guard: Guard = address_problem, options: Options | None = None
 ) -> DeliveryResult:
-    """Makes one attempt."""
+    """Sends the request once, with an HMAC signature if there is a secret, and returns the result."""
     options = options or Options()
     headers = {"content-type": JSON} if body else {}
     if secret:
@@ -46,7 +46,7 @@ async def post(
         headers={**headers, **options.headers},
         body=body,
         ca_pem=options.ca_pem,
-        guard=refused,
+        guard=guard,
         use_proxy=options.use_proxy,
         response_bytes_max=ANSWER_BYTES_MAX,
         response_s_max=ANSWER_S_MAX,

@@ -23,7 +23,7 @@ from spec.webhooks import IMPLICIT_TLS, PLAIN_SMTP, STARTTLS, port_of
 
 TRY_S_MAX = 45.0  # servers delay their greeting, and scan a message before they take it
 QUIT_S_MAX = 1.0
-ANSWER_LINES_MAX = 1_000  # of one connection
+ANSWER_LINES_MAX = 1_000  # reply lines per connection
 _SEVEN_BITS = policy.SMTP.clone(cte_type="7bit")
 
 
@@ -38,7 +38,8 @@ class Mail:
 
     def encoded(self) -> bytes:
         message = EmailMessage(_SEVEN_BITS)
-        message["From"], message["To"] = f"Fairway <{self.sender}>", ", ".join(self.recipients)
+        message["From"] = f"Fairway <{self.sender}>"
+        message["To"] = ", ".join(self.recipients)
         message["Subject"] = self.subject
         message["Date"] = formatdate(self.unix_ms / 1000, usegmt=True)
         message["Message-ID"] = f"<{self.id}@{self.sender.rpartition('@')[2]}>"
@@ -55,12 +56,12 @@ class Server:
     ca_pem: str = ""
 
 
-async def send(server: Server, mail: Mail, refused: Guard) -> DeliveryResult:
+async def send(server: Server, mail: Mail, guard: Guard) -> DeliveryResult:
     """Makes one attempt to send the mail."""
     host = urlsplit(server.url).hostname or ""
     port = port_of(server.url)
     try:
-        with trio.fail_after(TRY_S_MAX), await _connect(await addresses_of(host, port, refused), port) as connection:
+        with trio.fail_after(TRY_S_MAX), await _connect(await addresses_of(host, port, guard), port) as connection:
             try:
                 return await trio.to_thread.run_sync(
                     _run_session,
@@ -91,8 +92,8 @@ async def _connect(addresses: Sequence[str], port: int) -> trio.socket.SocketTyp
 class _Session(smtplib.SMTP):
     """Speaks SMTP over an already open connection, whose address the guard has approved."""
 
-    def __init__(self, connection: socket.socket, host: str, own_name: str) -> None:
-        super().__init__(local_hostname=own_name)
+    def __init__(self, connection: socket.socket, host: str, local_hostname: str) -> None:
+        super().__init__(local_hostname=local_hostname)
         self.sock = connection
         self._host = host
         self._lines = 0
@@ -100,7 +101,8 @@ class _Session(smtplib.SMTP):
     def getreply(self) -> tuple[int, bytes]:
         if self.file is None and self.sock is not None:
             self.file = self.sock.makefile("rb")
-            self._read_line, self.file.readline = self.file.readline, self._counted_line  # type: ignore[method-assign]
+            self._read_line = self.file.readline
+            self.file.readline = self._counted_line  # type: ignore[method-assign]
         return super().getreply()
 
     def _counted_line(self, size: Any = -1) -> bytes:
@@ -111,26 +113,27 @@ class _Session(smtplib.SMTP):
 
 
 class _Declined(Exception):
-    def __init__(self, what: str, reply: tuple[int, bytes]) -> None:
-        self.what = what
-        (self.code, self.said) = reply
+    def __init__(self, step: str, reply: tuple[int, bytes]) -> None:
+        self.step = step
+        self.code, self.reply_text = reply
 
 
-def _expect(what: str, reply: tuple[int, bytes], *codes: int) -> tuple[int, bytes]:
+def _expect(step: str, reply: tuple[int, bytes], *codes: int) -> tuple[int, bytes]:
     if reply[0] not in codes:
-        raise _Declined(what, reply)
+        raise _Declined(step, reply)
     return reply
 
 
 def _run_session(connection: socket.socket, server: Server, mail: Mail) -> DeliveryResult:
     """Runs the SMTP session, blocking. Raises OSError."""
     parts = urlsplit(server.url)
-    own_name = socket.gethostname()
+    local_hostname = socket.gethostname()
     host = parts.hostname or ""
-    if "." not in own_name or own_name.startswith("localhost") or not own_name.isascii():  # which relays refuse
-        own_name = mail.sender.rpartition("@")[2]
+    # Relays refuse such host names.
+    if "." not in local_hostname or local_hostname.startswith("localhost") or not local_hostname.isascii():
+        local_hostname = mail.sender.rpartition("@")[2]
     connection.settimeout(TRY_S_MAX)
-    with contextlib.closing(_Session(connection, host, own_name)) as session:
+    with contextlib.closing(_Session(connection, host, local_hostname)) as session:
         try:
             if parts.scheme == IMPLICIT_TLS:
                 session.sock = trust(server.ca_pem).wrap_socket(connection, server_hostname=host)
@@ -147,14 +150,14 @@ def _run_session(connection: socket.socket, server: Server, mail: Mail) -> Deliv
                 return DeliveryResult(f"{host} {problem}")
             return _submit(session, host, mail)
         except _Declined as error:
-            return _declined_result(host, error.what, error.code, error.said)
+            return _declined_result(host, error.step, error.code, error.reply_text)
         except smtplib.SMTPResponseException as error:
             return _declined_result(host, "the session", error.smtp_code, error.smtp_error)
 
 
-def _declined_result(host: str, what: str, code: int, said: bytes | str, partly: bool = False) -> DeliveryResult:
-    text = said if isinstance(said, str) else said.decode(errors="replace")
-    problem = f"{host} refuses {what} with status {code}" if code > 0 else f"{host} does not speak SMTP"
+def _declined_result(host: str, step: str, code: int, reply_text: bytes | str, partly: bool = False) -> DeliveryResult:
+    text = reply_text if isinstance(reply_text, str) else reply_text.decode(errors="replace")
+    problem = f"{host} refuses {step} with status {code}" if code > 0 else f"{host} does not speak SMTP"
     return DeliveryResult(
         problem, again=400 <= code < 500 and not partly, partly=partly, status=f"status {code}", said=text
     )
@@ -165,13 +168,13 @@ def _log_in(session: _Session, server: Server) -> str:
 
     smtplib's own login accepts only ASCII, and tries a wrong password several times.
     """
-    offered = session.esmtp_features.get("auth", "").upper().replace("=", " ").split()
+    mechanisms = session.esmtp_features.get("auth", "").upper().replace("=", " ").split()
     user = server.user.encode()
     if not isinstance(session.sock, ssl.SSLSocket):
         return "gets no password without TLS"
-    if "PLAIN" in offered:
+    if "PLAIN" in mechanisms:
         steps = ["AUTH PLAIN", b"\0".join((b"", user, server.password))]
-    elif "LOGIN" in offered:
+    elif "LOGIN" in mechanisms:
         steps = ["AUTH LOGIN", user, server.password]
     else:
         return "offers no login by PLAIN or LOGIN"
@@ -188,7 +191,7 @@ def _submit(session: _Session, host: str, mail: Mail) -> DeliveryResult:
     if len(declined) == len(replies):
         raise _Declined("all recipients", min(declined.values()))
     code, reply_text = _expect("the message", session.data(mail.encoded()), 250)
-    with contextlib.suppress(OSError):  # it has the message
+    with contextlib.suppress(OSError):  # the server has already accepted the message
         assert session.sock is not None
         session.sock.settimeout(QUIT_S_MAX)
         session.quit()

@@ -22,7 +22,7 @@ EVENT = "event"
 TITLE_CHARACTERS_MAX = 160
 LINE_CHARACTERS_MAX = 400
 AFFECTED_NAMES_MAX = 10
-WITH_LOGS_MAX = 3  # alerts of one message
+WITH_LOGS_MAX = 3  # alerts per message whose log lines are included
 _LEFT_OUT = "... and {} more"
 _CONTROLS = re.compile(r"\x1b\[[0-9;]{0,32}m|[\x00-\x08\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
 
@@ -84,12 +84,14 @@ class Message:
             yield f"{name_of(alert)} since {_time(alert.since_unix_ms)}: {alert.reason}".removesuffix(": ")
         for alert in self.resolved:
             lasted_ms = alert.resolved_unix_ms - alert.since_unix_ms
-            lasted = f" after {duration_text(lasted_ms // 1000 * 1000)}" if lasted_ms >= 1000 else ""
-            ended = "Removed" if alert.subject_removed else "Resolved"
-            yield f"{ended}{lasted}: {name_of(alert)}" + (f" (was: {alert.reason})" if alert.reason else "")
+            duration = f" after {duration_text(lasted_ms // 1000 * 1000)}" if lasted_ms >= 1000 else ""
+            outcome = "Removed" if alert.subject_removed else "Resolved"
+            yield f"{outcome}{duration}: {name_of(alert)}" + (f" (was: {alert.reason})" if alert.reason else "")
         if names := list(dict.fromkeys(map(subject_of, self.affected))):
-            more = len(names) - AFFECTED_NAMES_MAX
-            yield f"Affected: {', '.join(names[:AFFECTED_NAMES_MAX])}" + (f" and {more} more" if more > 0 else "")
+            omitted_count = len(names) - AFFECTED_NAMES_MAX
+            yield f"Affected: {', '.join(names[:AFFECTED_NAMES_MAX])}" + (
+                f" and {omitted_count} more" if omitted_count > 0 else ""
+            )
         yield from (f"What to do: {alert.advice}" for alert in self.firing[:1] if alert.advice)
         yield from map(event_line, self.events)
         yield from map(record_line, self.records)
@@ -109,27 +111,27 @@ class Style:
 def text_of(message: Message, style: Style, title: str = "") -> str:
     """Renders whole lines only, so that no escape or fence is cut. Log lines fill the rest, the newest first."""
     lines = [*filter(None, [title]), *message.lines()]
-    kept: list[str] = []
-    room = style.size_max - len(_LEFT_OUT) - 8
+    output: list[str] = []
+    remaining = style.size_max - len(_LEFT_OUT) - 8
 
     def fits(line: str) -> bool:
-        nonlocal room
-        room -= style.size(line) + 1
-        return room >= 0
+        nonlocal remaining
+        remaining -= style.size(line) + 1
+        return remaining >= 0
 
     for line in lines:
         if not fits(escaped := style.escape(one_line(line))):
-            return "\n".join([*kept, _LEFT_OUT.format(len(lines) - len(kept))])
-        kept.append(escaped)
+            return "\n".join([*output, _LEFT_OUT.format(len(lines) - len(output))])
+        output.append(escaped)
     fence = [style.fence] if style.fence else []
     for alert in [alert for alert in message.firing if alert.log_lines][:WITH_LOGS_MAX]:
         heading = style.escape(one_line(f"Last log lines of {alert.task or alert.subject}:"))
         if fits("\n".join(["", heading, *fence, *fence])):
             escape = style.escape_log or style.escape
-            indent = "" if fence else "| "  # so that none passes for a line of Fairway
+            indent = "" if fence else "| "  # so that no log line can pass for Fairway's own text
             log = list(filter(fits, (indent + escape(one_line(line)) for line in reversed(alert.log_lines))))
-            kept += ["", heading, *fence, *reversed(log), *fence] if log else []
-    return "\n".join(kept)
+            output += ["", heading, *fence, *reversed(log), *fence] if log else []
+    return "\n".join(output)
 
 
 def one_line(text: str, characters_max: int = LINE_CHARACTERS_MAX) -> str:

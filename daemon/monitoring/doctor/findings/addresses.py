@@ -21,20 +21,20 @@ CHECK = "cluster addresses"
 
 @dataclass(frozen=True)
 class HostAddresses:
-    """Says which addresses the hosts can serve. A member is None if that cannot be judged."""
+    """Holds the addresses that the hosts can serve. A field is None if it cannot be determined."""
 
-    known: Collection[str] | None  # the hosts' own and the floating ones
-    held: Collection[str] | None  # the floating ones that have a holder
+    known: Collection[str] | None  # the hosts' own addresses and all floating addresses
+    held: Collection[str] | None  # the floating addresses that some host currently holds
 
     @classmethod
     def of(cls, store: Store) -> HostAddresses:
         nodes = store.table(objects.Node)
         known = {address for node in nodes for address in (*node.description.addresses, node.address)}
         known.update(address for service in store.table(objects.Service) for address in service.spec.floating_addresses)
-        reported = all(node.description.addresses for node in nodes if node.state == objects.NODE_STATE_READY)
+        all_reported = all(node.description.addresses for node in nodes if node.state == objects.NODE_STATE_READY)
         leases = store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS)
         held = {lease.meta.name.removeprefix(FLOATING_PREFIX) for lease in leases if lease.holder_id}
-        return cls(known if reported else None, None if is_rehearsal(store) else held)
+        return cls(known if all_reported else None, None if is_rehearsal(store) else held)
 
 
 def has_own_addresses(spec: objects.ServiceSpec) -> bool:
@@ -101,10 +101,13 @@ def _warnings(store: Store, address: ClusterAddress) -> Iterator[Finding]:
     status = address.status
     subject = address.ip or address.dns_name
     hosts = list(filter(None, (store.get(objects.Node, host_id) for host_id in status.host_ids)))
-    for what, serves in (("the API", any(host.voter for host in hosts)), ("routes", any(map(serves_ingress, hosts)))):
-        if hosts and not serves:
+    for traffic_kind, is_served in (
+        ("the API", any(host.voter for host in hosts)),
+        ("routes", any(map(serves_ingress, hosts))),
+    ):
+        if hosts and not is_served:
             advice = "that needs a healthy voter without the label ingress=false, which matches the constraints"
-            yield warning(CHECK, f"{subject} does not serve {what}", advice)
+            yield warning(CHECK, f"{subject} does not serve {traffic_kind}", advice)
     if len({is_private(published) for published in status.published if address.dns_name and ":" not in published}) > 1:
         yield warning(
             CHECK,

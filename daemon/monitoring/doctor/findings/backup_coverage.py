@@ -36,17 +36,19 @@ def coverage_findings(
     by_app: dict[App, list[Service]] = defaultdict(list)
     for service in present:
         by_app[tenant_of(service), service.app].append(service)
-    held = sorted(filter(_holds_data, volumes), key=name_in_cluster)
-    lasting = [service for service in present if not is_job(service.spec)]
-    found = [
-        *_live_copies(held, lasting, by_app),
-        *_without_schedule([*filter(is_named, held)], by_app, targets),
-        *_anonymous(held),
+    data_volumes = sorted(filter(_holds_data, volumes), key=name_in_cluster)
+    long_running = [service for service in present if not is_job(service.spec)]
+    findings = [
+        *_live_copies(data_volumes, long_running, by_app),
+        *_without_schedule([*filter(is_named, data_volumes)], by_app, targets),
+        *_anonymous(data_volumes),
         *(finding for service in present for finding in _external_mounts(service)),
     ]
-    if (more := len(found) - FINDINGS_MAX) > 0:
-        found[FINDINGS_MAX:] = [shown_note(CHECK, f"{more} more notes on data without a sound backup are left out", "")]
-    return found
+    if (omitted_count := len(findings) - FINDINGS_MAX) > 0:
+        findings[FINDINGS_MAX:] = [
+            shown_note(CHECK, f"{omitted_count} more notes on data without a sound backup are left out", "")
+        ]
+    return findings
 
 
 def _holds_data(volume: Volume) -> bool:
@@ -59,8 +61,8 @@ def _without_schedule(
 ) -> Iterator[Finding]:
     """Yields notes on volumes without a scheduled backup. Copies do not count: damage reaches them within a minute."""
     target = targets[0].meta.name if len(targets) == 1 else "TARGET"
-    first = "" if targets else "create a target (`fairway backup target create --help`), and "
-    in_files: dict[App, dict[str, None]] = defaultdict(dict)
+    first_step = "" if targets else "create a target (`fairway backup target create --help`), and "
+    compose_keys: dict[App, dict[str, None]] = defaultdict(dict)
     for volume in volumes:
         if not volume.backup.cron:
             app = (tenant_of(volume), volume.app)
@@ -68,28 +70,28 @@ def _without_schedule(
             if DriverCapability.FILES not in capabilities(volume.storage):
                 yield shown_note(CHECK, message, "Fairway cannot back up a block device; use the tools of its service")
             elif key := key_in_file(volume, by_app.get(app, ())):
-                in_files[app][key] = None
+                compose_keys[app][key] = None
             else:
                 options = f"--to {volume.backup.target or target} --schedule {SCHEDULE}"
-                advice = f"{first}run `fairway volume backup {full_name(volume)} {options}`"
+                advice = f"{first_step}run `fairway volume backup {full_name(volume)} {options}`"
                 yield shown_note(CHECK, message, advice_on(volume, advice))
-    for (tenant, name), keys in in_files.items():
+    for (tenant, name), keys in compose_keys.items():
         names = in_tenant(", ".join(f"{name}/{key}" for key in keys), tenant)
         entry = f"{next(iter(keys))}: {{x-fairway: {{backup: {{to: {target}, schedule: {SCHEDULE}}}}}}}"
-        advice = f"{first}give each a schedule under the top-level `volumes` of the Compose file, as in `{entry}`"
+        advice = f"{first_step}give each a schedule under the top-level `volumes` of the Compose file, as in `{entry}`"
         yield shown_note(CHECK, f"no scheduled backup has volume{'s' * (len(keys) > 1)} {names}", advice)
 
 
 def _anonymous(volumes: Sequence[Volume]) -> Iterator[Finding]:
     """Yields one note for each mount point of a service that has anonymous volumes without a schedule."""
     unscheduled = (volume for volume in reversed(volumes) if volume.HasField("anonymous") and not volume.backup.cron)
-    first = {
+    first_volumes = {
         (tenant_of(volume), volume.app, volume.anonymous.service, volume.anonymous.target): volume
         for volume in unscheduled
     }
-    for (tenant, app, service, target), volume in sorted(first.items()):
-        where = f"at {target}" if target else "that its image declares"
-        message = f"no backup has the anonymous volume of {in_tenant(f'{app}/{service}', tenant)} {where}"
+    for (tenant, app, service, target), volume in sorted(first_volumes.items()):
+        location = f"at {target}" if target else "that its image declares"
+        message = f"no backup has the anonymous volume of {in_tenant(f'{app}/{service}', tenant)} {location}"
         advice = (
             "if its data matter, mount a named volume with x-fairway.backup there, deploy, and run "
             f"`fairway volume rename {full_name(volume)} {app}/NAME --replace`"
@@ -111,7 +113,7 @@ def _external_mounts(service: Service) -> Iterator[Finding]:
 def _live_copies(
     volumes: Sequence[Volume], services: Sequence[Service], by_app: dict[App, list[Service]]
 ) -> Iterator[Finding]:
-    live: dict[str | tuple[str, str, str], Volume] = {}  # by id, and by app and key in its file
+    live: dict[str | tuple[str, str, str], Volume] = {}  # by id, and by tenant, app and key in the Compose file
     for volume in filter(_is_copied_live, volumes):
         app = tenant_of(volume), volume.app
         live[volume.meta.id] = live[*app, key_in_file(volume, by_app.get(app, ()))] = volume
@@ -120,12 +122,12 @@ def _live_copies(
             spec = service.spec
             if has_dump(spec.backup) or not is_database(spec.container.image):
                 continue
-            written = (
+            writable_mounts = (
                 mount for mount in spec.container.mounts if mount.kind == Mount.KIND_VOLUME and not mount.read_only
             )
             keys = (
                 spec.external_volumes.get(mount.source) or (tenant_of(service), service.app, mount.source)
-                for mount in written
+                for mount in writable_mounts
             )
             if names := sorted({full_name(live[key]) for key in keys if key in live and key[-1]}):
                 message = (

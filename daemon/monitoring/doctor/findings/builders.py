@@ -33,5 +33,5 @@ def shown_note(check: str, message: str, advice: str) -> Finding:
 
 def format_list(items: Sequence[str]) -> str:
     """Joins the first few items of a list and says how many more there are."""
-    more = len(items) - LIST_ITEMS_MAX
-    return "; ".join(items[:LIST_ITEMS_MAX]) + (f"; and {more} more" if more > 0 else "")
+    omitted_count = len(items) - LIST_ITEMS_MAX
+    return "; ".join(items[:LIST_ITEMS_MAX]) + (f"; and {omitted_count} more" if omitted_count > 0 else "")

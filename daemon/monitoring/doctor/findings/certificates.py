@@ -13,24 +13,25 @@ from proto.http_pb2 import Certificate
 from spec.formatting import utc_text
 from spec.pages import Page
 
-LIFETIME_LEFT_MIN = 0.05  # of a certificate; it is renewed long before
+LIFETIME_LEFT_MIN = 0.05  # with less than this fraction of its lifetime left, a certificate's renewal is overdue
 
 
 def certificate_findings(certificates: Sequence[Certificate], now_unix_ms: int) -> Iterator[Finding]:
-    own: dict[tuple[str, ...], list[Certificate]] = {}  # one secret may serve many host names
+    by_secret: dict[tuple[str, ...], list[Certificate]] = {}  # one secret may serve many host names
     for certificate in sorted(certificates, key=lambda certificate: certificate.meta.name):
         if certificate.own.problem:
-            own.setdefault(tuple(certificate.own.file_ids), []).append(certificate)
-    yield from (_own_certificate_finding(group, now_unix_ms) for group in own.values())
+            by_secret.setdefault(tuple(certificate.own.file_ids), []).append(certificate)
+    yield from (_own_certificate_finding(group, now_unix_ms) for group in by_secret.values())
     yield from filter(None, (_certificate_finding(certificate, now_unix_ms) for certificate in certificates))
 
 
-def _own_certificate_finding(users: Sequence[Certificate], now_unix_ms: int) -> Finding:
-    own = users[0].own
-    hosts = format_list([certificate.meta.name for certificate in users])
-    works_tomorrow = own.not_before_unix_ms <= now_unix_ms < own.not_after_unix_ms - 86_400_000
-    advice = advice_on(users[0], f"deploy a new one, or run `fairway secret rotate {own.secret} FILE`")
-    return (warning if works_tomorrow else error)("route certificates", f"{hosts}: {own.problem}", advice)
+def _own_certificate_finding(certificates: Sequence[Certificate], now_unix_ms: int) -> Finding:
+    """Returns one finding for all host names that use the same user-supplied certificate."""
+    supplied = certificates[0].own
+    hosts = format_list([certificate.meta.name for certificate in certificates])
+    works_tomorrow = supplied.not_before_unix_ms <= now_unix_ms < supplied.not_after_unix_ms - 86_400_000
+    advice = advice_on(certificates[0], f"deploy a new one, or run `fairway secret rotate {supplied.secret} FILE`")
+    return (warning if works_tomorrow else error)("route certificates", f"{hosts}: {supplied.problem}", advice)
 
 
 def _certificate_finding(certificate: Certificate, now_unix_ms: int) -> Finding | None:

@@ -48,7 +48,7 @@ from spec.http.service import WEB_PAGE_CONDITION
 from spec.pages import Page
 from spec.volumes.storage import full_name
 
-_SENT_TO = {Webhook.TYPE_JSON: "events", Webhook.TYPE_HEARTBEAT: "heartbeats"}
+_PAYLOAD_NAMES = {Webhook.TYPE_JSON: "events", Webhook.TYPE_HEARTBEAT: "heartbeats"}
 CLOCK_SKEW_MS_WARN = 500
 CLOCK_SKEW_MS_ERROR = 5_000
 CA_LEFT_MS_WARN = 90 * 86_400_000
@@ -92,7 +92,7 @@ class Answer:
 
     reply: ExamineReply
     clock_offset_ms: float = 0.0
-    clock_error_ms: float = 0.0  # the offset may be wrong by so much
+    clock_error_ms: float = 0.0  # uncertainty of the offset
 
 
 @dataclass(frozen=True)
@@ -114,14 +114,14 @@ class ClusterFacts:
     backup_targets: Sequence[BackupTarget] = ()
     faults: Sequence[PlannerFault] = ()
     rehearsal: bool = False  # what a rehearsal suppresses is not a fault
-    lacks_state: bool = False  # the voter that was asked; its own finding says what to do
+    lacks_state: bool = False  # the voter that was asked has lost the state; its own finding says what to do
     accounts: Sequence[Account] = ()
 
 
 def cluster_findings(facts: ClusterFacts) -> list[Finding]:
     """Returns all findings, including those of hosts, the worst first and each with `where` set."""
     names = {node.meta.id: node.meta.name for node in facts.nodes}
-    found = [
+    findings = [
         *([rehearsal_finding()] if facts.rehearsal else ()),
         *_consensus(facts),
         *zone_findings(facts.nodes, _round_trips_ms(facts)),
@@ -140,16 +140,16 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
         *coverage_findings(facts.volumes, facts.services, facts.backup_targets),
         *filter(None, (stuck_maintenance(run, facts.now_unix_ms) for run in facts.maintenances)),
     ]
-    for finding in found:
+    for finding in findings:
         finding.where = finding.where or CLUSTER
     for node_id, answer in facts.answers.items():
         if isinstance(answer, Answer):
-            for own in answer.reply.findings:
-                finding = deepcopy(own)
+            for host_finding in answer.reply.findings:
+                finding = deepcopy(host_finding)
                 finding.where = names.get(node_id, node_id)
-                found.append(finding)
-    found += _conditions(facts, names)
-    return sort_findings(found)
+                findings.append(finding)
+    findings += _conditions(facts, names)
+    return sort_findings(findings)
 
 
 def sort_findings(findings: Iterable[Finding]) -> list[Finding]:
@@ -172,19 +172,19 @@ def is_majority_at_risk(voter_count: int, voters_up: int) -> bool:
 
 
 def volume_finding(volume: objects.Volume, problem: VolumeProblem) -> Finding:
-    make = {VolumeProblem.LEVEL_ERROR: error, VolumeProblem.LEVEL_WARNING: warning}.get(problem.level, note)
+    build_finding = {VolumeProblem.LEVEL_ERROR: error, VolumeProblem.LEVEL_WARNING: warning}.get(problem.level, note)
     advice = problem.advice or f"see `fairway volume why {full_name(volume)}`"
-    return make("volumes", problem.message, advice_on(volume, advice))
+    return build_finding("volumes", problem.message, advice_on(volume, advice))
 
 
 def _volumes(facts: ClusterFacts) -> Iterator[Finding]:
     answers = (answer.reply for answer in facts.answers.values() if isinstance(answer, Answer))
-    told = {
+    reported_ids = {
         finding.volume_id for reply in answers for finding in reply.findings if finding.level == FINDING_LEVEL_ERROR
     }
     for volume in facts.volumes:
         for problem in volume.problems:
-            if problem.kind == "full" and volume.full and volume.meta.id in told:
+            if problem.kind == "full" and volume.full and volume.meta.id in reported_ids:
                 continue  # its host has just reported this, with figures
             finding = volume_finding(volume, problem)
             finding.message = f"volume {name_in_cluster(volume)}: {finding.message}"
@@ -195,7 +195,7 @@ def webhook_findings(webhooks: Iterable[Webhook], rehearsal: bool) -> list[Findi
     return [
         warning(
             "webhooks",
-            f"{_SENT_TO.get(webhook.type, 'messages')} could not be sent to webhook {webhook.meta.name}: "
+            f"{_PAYLOAD_NAMES.get(webhook.type, 'messages')} could not be sent to webhook {webhook.meta.name}: "
             f"{webhook.problem}",
             f"check that the hosts can reach it, then run `fairway alert test {webhook.meta.name}`",
         )
@@ -206,12 +206,13 @@ def webhook_findings(webhooks: Iterable[Webhook], rehearsal: bool) -> list[Findi
 
 def _consensus(facts: ClusterFacts) -> Iterator[Finding]:
     raft = facts.raft
-    full = [member.name for member in raft.members if member.disk_full]
+    full_disk_hosts = [member.name for member in raft.members if member.disk_full]
     if not raft.quorum:
         advice = (
-            f"first free space on the disk of {names_text(full, 'hosts')}: `fairway df -v` and `fairway prune` work on "
+            f"first free space on the disk of {names_text(full_disk_hosts, 'hosts')}: "
+            "`fairway df -v` and `fairway prune` work on "
             "the host itself without a majority. It then rejoins without a restart. Its containers keep running"
-            if full
+            if full_disk_hosts
             else "this host has lost the cluster's state: see its finding `consensus`"
             if facts.lacks_state
             else "start the voters that are down, or repair their network; `fairway raft status` lists them. "
@@ -239,25 +240,25 @@ def _round_trips_ms(facts: ClusterFacts) -> dict[str, Mapping[str, int]]:
 
 
 def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
-    waiting: Counter[str] = Counter()  # tasks by host
-    keeping = Counter(task.node_id for task in facts.tasks if kept(task))
+    waiting_counts: Counter[str] = Counter()  # tasks by host
+    kept_counts = Counter(task.node_id for task in facts.tasks if kept(task))
     for node in facts.nodes:
         answer = facts.answers.get(node.meta.id)
         finding: Finding | None = None
         left_ms = node.awaited_until_unix_ms - facts.now_unix_ms
         if node.state == objects.NODE_STATE_DOWN and left_ms > 0:
-            waiting = waiting or Counter(task.node_id for task in facts.tasks if alive(task))
-            why = "fell silent with many others" if node.held else "is not back since the whole cluster stopped"
+            waiting_counts = waiting_counts or Counter(task.node_id for task in facts.tasks if alive(task))
+            reason = "fell silent with many others" if node.held else "is not back since the whole cluster stopped"
             finding = error(
                 "hosts",
-                f"the host {why}: {waiting[node.meta.id]} of its tasks wait for it, "
+                f"the host {reason}: {waiting_counts[node.meta.id]} of its tasks wait for it, "
                 f"and start elsewhere in {left_ms // 1000 + 1} s",
                 f"switch it on; {MOVED_ADVICE}; if it is lost, `fairway host rm --force` ends the wait "
                 f"(`timing.{'host_hold_s' if node.held else 'host_return_s'}` in fairwayd.toml)",
             )
         elif node.state == objects.NODE_STATE_DOWN:
             silent_s = max(0, facts.now_unix_ms - node.state_since_unix_ms) // 1000
-            count = keeping[node.meta.id]
+            count = kept_counts[node.meta.id]
             finding = error(
                 "hosts",
                 f"the host has been down for {silent_s} s: {node.state_message or 'not heard of'}; "
@@ -285,14 +286,18 @@ def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
             finding = warning(
                 "hosts", "the host joined and was never heard of", "look at `journalctl -u fairwayd` there"
             )
-        elif held := [cordon.owner for cordon in node.cordons if cordon.holder]:
-            finding = note("hosts", f"the host is cordoned for {held[0]}", "`fairway host show` has the details")
+        elif cordon_owners := [cordon.owner for cordon in node.cordons if cordon.holder]:
+            finding = note(
+                "hosts", f"the host is cordoned for {cordon_owners[0]}", "`fairway host show` has the details"
+            )
         elif node.availability in (objects.AVAILABILITY_CORDONED, objects.AVAILABILITY_DRAINING):
-            word = "cordoned" if node.availability == objects.AVAILABILITY_CORDONED else "draining"
-            finding = note("hosts", f"the host is {word}: it gets no new tasks", "`fairway host activate` ends that")
+            availability = "cordoned" if node.availability == objects.AVAILABILITY_CORDONED else "draining"
+            finding = note(
+                "hosts", f"the host is {availability}: it gets no new tasks", "`fairway host activate` ends that"
+            )
         if finding is not None:
             finding.where = node.meta.name
-            yield (finding)
+            yield finding
     if facts.rebalance_pending:
         yield note(
             "hosts",
@@ -323,38 +328,38 @@ def _clocks(facts: ClusterFacts, names: Mapping[str, str]) -> Iterator[Finding]:
     answers = {node_id: answer for node_id, answer in facts.answers.items() if isinstance(answer, Answer)}
     if len(answers) < 2:
         return
-    middle = median(answer.clock_offset_ms for answer in answers.values())
+    median_offset_ms = median(answer.clock_offset_ms for answer in answers.values())
     for node_id, answer in answers.items():
-        skew_ms = answer.clock_offset_ms - middle
-        certain_ms = abs(skew_ms) - answer.clock_error_ms
-        if certain_ms < CLOCK_SKEW_MS_WARN:
+        skew_ms = answer.clock_offset_ms - median_offset_ms
+        minimum_skew_ms = abs(skew_ms) - answer.clock_error_ms
+        if minimum_skew_ms < CLOCK_SKEW_MS_WARN:
             continue
-        make = error if certain_ms >= CLOCK_SKEW_MS_ERROR else warning
+        build_finding = error if minimum_skew_ms >= CLOCK_SKEW_MS_ERROR else warning
         direction = "ahead of" if skew_ms > 0 else "behind"
-        finding = make(
+        finding = build_finding(
             "clocks",
             f"the clock is {abs(skew_ms) / 1000:.1f} s {direction} that of the other hosts",
             "run chrony or systemd-timesyncd there; certificates may be refused when clocks differ by much",
         )
         finding.where = names.get(node_id, node_id)
-        yield (finding)
+        yield finding
 
 
 def _misplaced_findings(facts: ClusterFacts) -> list[Finding]:
     """Returns warnings for tasks that are no longer allowed on their host and cannot move."""
     nodes = {node.meta.id: node for node in facts.nodes}
     services: dict[tuple[str, str, str], list[objects.Task]] = {}
-    for task, why in misplaced_tasks(facts.tasks, nodes):
-        services.setdefault((task.meta.tenant, f"{task.app}/{task.service}", why), []).append(task)
+    for task, reason in misplaced_tasks(facts.tasks, nodes):
+        services.setdefault((task.meta.tenant, f"{task.app}/{task.service}", reason), []).append(task)
     return [
         warning(
             "services",
             f"{in_tenant(name, tenant)}: {format_list(sorted(task.meta.name for task in tasks))} may not run there any "
-            f"more: {why}",
+            f"more: {reason}",
             "they move when another host fits that has room, unless their data are there; "
             + advice_on(tasks[0], f"`fairway why {name}`"),
         )
-        for (tenant, name, why), tasks in sorted(services.items())
+        for (tenant, name, reason), tasks in sorted(services.items())
     ][:SERVICES_MAX]
 
 
@@ -368,10 +373,10 @@ def _encryption(facts: ClusterFacts) -> Iterator[Finding]:
                 "install the kernel's WireGuard, or the package wireguard-go; see `fairway network encryption status`",
             )
             finding.where = node.meta.name
-            yield (finding)
+            yield finding
 
 
-# Pages of the manual, by the kinds of conditions.
+# The page of the manual for each kind of condition.
 _PAGES = {
     "device specification": Page.DEVICES,
     CPU: Page.OPERATIONS,
@@ -396,8 +401,10 @@ def _conditions(facts: ClusterFacts, names: Mapping[str, str]) -> Iterator[Findi
             if stale or (condition.kind in FAILING_PATH_KINDS and isinstance(answer, Answer)):
                 continue  # a host that answers reports its failing paths itself
             seconds = max(0, facts.now_unix_ms - condition.since_unix_ms) // 1000
-            make = note if condition.kind in (CPU, REBOOT_NEEDED, SECURITY_UPDATES, CLOSED_PROBE_PORT) else warning
-            finding = make(
+            build_finding = (
+                note if condition.kind in (CPU, REBOOT_NEEDED, SECURITY_UPDATES, CLOSED_PROBE_PORT) else warning
+            )
+            finding = build_finding(
                 "conditions",
                 f"{condition.kind}: {condition.message} (since {seconds} s)",
                 f"`fairway network trace {node.meta.name} {names.get(condition.node_id, 'HOST')}`"
@@ -405,4 +412,4 @@ def _conditions(facts: ClusterFacts, names: Mapping[str, str]) -> Iterator[Findi
                 else f"see {_PAGES.get(condition.kind, Page.NETWORK_CHECKS)}",
             )
             finding.where = node.meta.name
-            yield (finding)
+            yield finding

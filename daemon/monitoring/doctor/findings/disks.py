@@ -26,9 +26,11 @@ def _findings(tenants: Iterable[objects.Tenant]) -> Iterator[Finding]:
         name = tenant.meta.name
         used = written_bytes(tenant)
         limit = written_bytes_max(tenant)
-        has = f"tenant {name} keeps {bytes_text(used)} outside sized volumes"
+        usage_text = f"tenant {name} keeps {bytes_text(used)} outside sized volumes"
         if limit is None and used > INITIAL_WRITTEN_BYTES:
-            yield warning("disk", f"{has}, and has no limit", f"set one: `fairway quota set {name} --written SIZE`")
+            yield warning(
+                "disk", f"{usage_text}, and has no limit", f"set one: `fairway quota set {name} --written SIZE`"
+            )
         elif limit is not None and used > NEAR_SHARE * limit:
-            message = f"{has}; beyond {bytes_text(limit)}, its tasks that keep growing are stopped"
+            message = f"{usage_text}; beyond {bytes_text(limit)}, its tasks that keep growing are stopped"
             yield warning("disk", message, f"delete data, or raise the quota: `fairway quota show {name}`")

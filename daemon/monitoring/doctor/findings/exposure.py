@@ -1,4 +1,7 @@
-"""Says what the cluster leaves open. These are choices, so they do not change the exit status. Pure."""
+"""Reports the security settings that the cluster leaves open. Pure.
+
+These are choices, so they do not change the exit status.
+"""
 
 from __future__ import annotations
 
@@ -24,9 +27,9 @@ GRANTS_SHOWN_MAX = 20
 def exposure_findings(store: Store) -> Iterator[Finding]:
     if names := hosts_in_the_clear(store):
         message = f"tasks' traffic is not encrypted, and leaves {names_text(names, 'hosts')} at a public address"
-        yield _open(message, ENCRYPT_ADVICE)
+        yield _security_note(message, ENCRYPT_ADVICE)
     if not is_strict(store):
-        yield _open(
+        yield _security_note(
             "the cluster is not strict: join tokens admit any number of hosts, workers get the keys of routes, and "
             "tasks may have any capability",
             "`fairway strict --dry-run` lists what is open, and what would change",
@@ -34,40 +37,40 @@ def exposure_findings(store: Store) -> Iterator[Finding]:
 
 
 def grant_findings(store: Store, now_unix_ms: int) -> Iterator[Finding]:
-    """Names the grants for apps that allow more than they seem to."""
+    """Yields notes on grants for apps that allow more than they seem to."""
     accounts = (
         account for account in store.table(Account) if state_of(account, now_unix_ms) in (State.ACTIVE, State.INVITED)
     )
-    held = [
+    grants = [
         (actor_of(account), grant)
         for account in accounts
         if not account.HasField("old_secret")
         for grant in account.grants
     ]
-    held += [(f"rule {rule.meta.name}", rule.grant) for rule in store.table(OidcRule)]
-    found: dict[tuple[str, str], set[str]] = {}
-    for holder, grant in held:
+    grants += [(f"rule {rule.meta.name}", rule.grant) for rule in store.table(OidcRule)]
+    holders_by_gap: dict[tuple[str, str], set[str]] = {}
+    for holder, grant in grants:
         if grant.app and not grant.rule_id and Verb.DEPLOY in verbs_of(grant.role):
             for gap in _gaps(store, grant):
-                found.setdefault(gap, set()).add(f"{holder} ({grant.app})")
-    for (what, advice), holders in found.items():
-        yield _open(f"{names_text(sorted(holders), 'grants', GRANTS_SHOWN_MAX)} may {what}", advice)
+                holders_by_gap.setdefault(gap, set()).add(f"{holder} ({grant.app})")
+    for (action, advice), holders in holders_by_gap.items():
+        yield _security_note(f"{names_text(sorted(holders), 'grants', GRANTS_SHOWN_MAX)} may {action}", advice)
 
 
 def _gaps(store: Store, grant: Grant) -> Iterator[tuple[str, str]]:
-    again = "repeat the grant with `fairway auth grant`, or create the rule again, and add"
+    regrant_advice = "repeat the grant with `fairway auth grant`, or create the rule again, and add"
     if is_pattern(grant.app) and not grant.previews:
-        yield "create apps that never expire", f"if they are meant to be previews, {again} --previews"
+        yield "create apps that never expire", f"if they are meant to be previews, {regrant_advice} --previews"
     if not grant.domains and not isolated_tenant(store, grant.tenant):
-        yield "take any domain name that is free", f"{again} --domain"
+        yield "take any domain name that is free", f"{regrant_advice} --domain"
     if not (grant.previews or grant.domains):
-        yield "give secrets, configs, volumes and networks names that other apps expect", f"{again} --domain"
+        yield "give secrets, configs, volumes and networks names that other apps expect", f"{regrant_advice} --domain"
     permanent = (app.meta for app in store.table(App) if not app.lifetime_ms)
     if grant.previews and any(app.tenant == grant.tenant and covers_app(grant.app, app.name) for app in permanent):
         yield "read apps that are not previews, and stop their tasks", "remove those apps, or grant a narrower --app"
 
 
-def _open(message: str, advice: str) -> Finding:
+def _security_note(message: str, advice: str) -> Finding:
     finding = shown_note("security", message, advice)
     finding.where = "cluster"
     return finding

@@ -20,5 +20,5 @@ def fault_finding(fault: PlannerFault) -> Finding:
 def fault_findings(faults: Iterable[PlannerFault]) -> Iterator[Finding]:
     ranked = sorted(faults, key=lambda fault: (not fault.blocking, fault.subject, fault.meta.id))
     yield from map(fault_finding, ranked[:FINDINGS_MAX])
-    if more := len(ranked[FINDINGS_MAX:]):
-        yield warning(CHECK, f"{more} more objects cannot be planned", "`fairway ps --all-tenants` lists them")
+    if omitted_count := len(ranked[FINDINGS_MAX:]):
+        yield warning(CHECK, f"{omitted_count} more objects cannot be planned", "`fairway ps --all-tenants` lists them")

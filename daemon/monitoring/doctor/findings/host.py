@@ -100,7 +100,7 @@ class HostFacts:
     forwarding: bool = True
     address: str = ""
     address_conflict: str = ""  # MAC of another machine with this host's address
-    address_missing: bool = False  # no interface has it
+    address_missing: bool = False  # no interface has this host's address
     network_error: str = ""
     drift: Sequence[tuple[float, str]] = ()  # (seconds ago, message), newest last
     path_problems: Sequence[str] = ()
@@ -113,12 +113,12 @@ class HostFacts:
     other_programs: OtherPrograms = field(default_factory=OtherPrograms)
     raft_error: str = ""
     raft_disk_full: bool = False
-    raft_advice: str = ""  # where it lacks the cluster's state
+    raft_advice: str = ""  # what to do if this voter lacks the cluster's state
     quarantined_files: Sequence[str] = ()  # paths of damaged files that were replaced
-    cleanup_advice: Mapping[int, str] = field(default_factory=dict)  # device of a file system -> what frees room there
+    cleanup_advice: Mapping[int, str] = field(default_factory=dict)  # by file system device: how to free space
     backup_problem: str = ""
-    loops_failing: Sequence[tuple[str, float, str]] = ()  # of the leader: name, for how many seconds, last error
-    overload: Overload | None = None  # of the leader
+    loops_failing: Sequence[tuple[str, float, str]] = ()  # the leader's loops: (name, seconds failing, last error)
+    overload: Overload | None = None  # set only on the leader
     background_loops_failing: Sequence[tuple[str, float, str]] = ()  # the same for this host's own loops
     in_cluster: bool = True
 
@@ -131,7 +131,7 @@ def host_findings(facts: HostFacts) -> list[Finding]:
         *(finding for volume in facts.volumes for finding in volume_findings(volume)),
         *_network(facts),
         *other_program_findings(facts.other_programs, facts.blocking_firewalls, in_cluster=facts.in_cluster),
-        *(_names(facts) if facts.in_cluster else ()),
+        *(_dns(facts) if facts.in_cluster else ()),
         *_consensus(facts),
     ]
 
@@ -172,16 +172,16 @@ def _runtime(facts: HostFacts) -> Iterator[Finding]:
             f"this host lacks {format_list(facts.missing_features)}; it gets no tasks",
             "load the module or install a kernel that has it, then `fairway doctor` again",
         )
-    left = facts.certificate_left_ms
-    if left is not None and (
-        (left < CERTIFICATE_LEFT_MS_WARN and facts.renewal_problem) or left < CERTIFICATE_LEFT_MS_ERROR
+    left_ms = facts.certificate_left_ms
+    if left_ms is not None and (
+        (left_ms < CERTIFICATE_LEFT_MS_WARN and facts.renewal_problem) or left_ms < CERTIFICATE_LEFT_MS_ERROR
     ):
-        make = error if left < CERTIFICATE_LEFT_MS_ERROR else warning
-        when = f"expires in {left / 3_600_000:.0f} hours" if left > 0 else "has expired"
-        why = f": {facts.renewal_problem}" if facts.renewal_problem else ""
-        yield make(
+        build_finding = error if left_ms < CERTIFICATE_LEFT_MS_ERROR else warning
+        expiry = f"expires in {left_ms / 3_600_000:.0f} hours" if left_ms > 0 else "has expired"
+        reason = f": {facts.renewal_problem}" if facts.renewal_problem else ""
+        yield build_finding(
             "certificate",
-            f"this host's certificate {when} and was not renewed{why}",
+            f"this host's certificate {expiry} and was not renewed{reason}",
             "let the host reach the leader (its clock must be right); it renews by itself, or let it join again",
         )
 
@@ -190,8 +190,8 @@ def _resources(facts: HostFacts) -> Iterator[Finding]:
     for disk in facts.disks:
         free = disk.free_bytes / disk.size_bytes if disk.size_bytes else 1.0
         if free < DISK_FREE_FRACTION_WARN:
-            make = error if free < DISK_FREE_FRACTION_ERROR else warning
-            yield make(
+            build_finding = error if free < DISK_FREE_FRACTION_ERROR else warning
+            yield build_finding(
                 "disk",
                 f"{disk.path} ({disk.what}) has {free:.1%} free, {disk.free_bytes >> 20} MiB",
                 facts.cleanup_advice.get(disk.device)
@@ -199,8 +199,8 @@ def _resources(facts: HostFacts) -> Iterator[Finding]:
             )
         inodes = disk.free_inodes / disk.inodes if disk.inodes else 1.0
         if inodes < INODES_FREE_FRACTION_WARN:
-            make = error if inodes < INODES_FREE_FRACTION_ERROR else warning
-            yield make(
+            build_finding = error if inodes < INODES_FREE_FRACTION_ERROR else warning
+            yield build_finding(
                 "inodes",
                 f"{disk.path} ({disk.what}) has {inodes:.1%} of its inodes free",
                 "find the folder with very many small files (`du --inodes -x`) and remove what nobody needs",
@@ -208,27 +208,27 @@ def _resources(facts: HostFacts) -> Iterator[Finding]:
     if facts.memory_bytes:
         free = facts.memory_available_bytes / facts.memory_bytes
         if free < MEMORY_FREE_FRACTION_WARN:
-            make = error if free < MEMORY_FREE_FRACTION_ERROR else warning
-            yield make(
+            build_finding = error if free < MEMORY_FREE_FRACTION_ERROR else warning
+            yield build_finding(
                 "memory",
                 f"{free:.1%} of the memory is available ({facts.memory_available_bytes >> 20} MiB)",
                 "give tasks memory limits and reservations, move some away, or add memory",
             )
-    yield from _table(
+    yield from _table_usage_findings(
         "file descriptors",
         "fairwayd's file descriptors",
         facts.own_descriptors,
         facts.own_descriptors_max,
         "raise LimitNOFILE of fairwayd's systemd unit, and report it: it should not need so many",
     )
-    yield from _table(
+    yield from _table_usage_findings(
         "file descriptors",
         "the system's file descriptors",
         facts.descriptors,
         facts.descriptors_max,
         "raise fs.file-max with sysctl, or find the program that leaks them (`lsof | wc -l`)",
     )
-    yield from _table(
+    yield from _table_usage_findings(
         "conntrack table",
         "entries of the kernel's connection table",
         facts.connections,
@@ -241,23 +241,23 @@ def volume_findings(volume: VolumeSample) -> Iterator[Finding]:
     """Yields findings for a volume whose own file system is low on space or inodes."""
     name = f"{volume.app}/{volume.name}".removeprefix("/")
     advice = advice_in(volume.tenant, f"delete files or snapshots, or enlarge it: `fairway volume grow {name} SIZE`")
-    for free, whole, what in (
+    for free, total, resource in (
         (volume.size_bytes - volume.used_bytes, volume.size_bytes, bytes_text(volume.size_bytes)),
         (volume.free_inodes, volume.inodes, "inodes"),
     ):
-        if whole and free / whole < DISK_FREE_FRACTION_WARN:
-            make = error if free / whole < DISK_FREE_FRACTION_ERROR else warning
-            message = f"volume {in_tenant(name, volume.tenant)} has {free / whole:.1%} of its {what} free"
-            finding = make("disk", message, advice)
+        if total and free / total < DISK_FREE_FRACTION_WARN:
+            build_finding = error if free / total < DISK_FREE_FRACTION_ERROR else warning
+            message = f"volume {in_tenant(name, volume.tenant)} has {free / total:.1%} of its {resource} free"
+            finding = build_finding("disk", message, advice)
             finding.volume_id = volume.volume_id
             yield finding
 
 
-def _table(check: str, what: str, used: int, limit: int, advice: str) -> list[Finding]:
+def _table_usage_findings(check: str, resource: str, used: int, limit: int, advice: str) -> list[Finding]:
     if limit <= 0 or used < TABLE_USED_FRACTION_WARN * limit:
         return []
-    make = error if used >= TABLE_USED_FRACTION_ERROR * limit else warning
-    return [make(check, f"{used} of {limit} {what} are used", advice)]
+    build_finding = error if used >= TABLE_USED_FRACTION_ERROR * limit else warning
+    return [build_finding(check, f"{used} of {limit} {resource} are used", advice)]
 
 
 def _network(facts: HostFacts) -> Iterator[Finding]:
@@ -324,7 +324,7 @@ def _network(facts: HostFacts) -> Iterator[Finding]:
         )
 
 
-def _names(facts: HostFacts) -> Iterator[Finding]:
+def _dns(facts: HostFacts) -> Iterator[Finding]:
     if not facts.local_dns_ok:
         yield error(
             "DNS",
@@ -333,8 +333,8 @@ def _names(facts: HostFacts) -> Iterator[Finding]:
         )
     if facts.upstreams_silent:
         all_silent = len(facts.upstreams_silent) == len(facts.upstreams)
-        make = error if all_silent else warning
-        yield make(
+        build_finding = error if all_silent else warning
+        yield build_finding(
             "upstream DNS",
             f"the upstream name server{'s' if len(facts.upstreams_silent) > 1 else ''} "
             f"{', '.join(facts.upstreams_silent)} {'do' if len(facts.upstreams_silent) > 1 else 'does'} not answer"
@@ -364,15 +364,15 @@ def _consensus(facts: HostFacts) -> Iterator[Finding]:
         yield warning("backup", facts.backup_problem, "make the folder writable and large enough")
     for problem, advice in overload_texts(facts.overload or Overload()):
         yield warning("leader", problem, advice)
-    for check, whose, loops in (
+    for check, owner, loops in (
         ("leader", "leader", facts.loops_failing),
         ("loops", "host", facts.background_loops_failing),
     ):
-        for name, seconds, last in loops:
+        for name, seconds, last_error in loops:
             if seconds >= LOOP_FAILING_S_MIN:
-                since = duration_text(int(seconds) * 1000)
+                duration = duration_text(int(seconds) * 1000)
                 yield error(
                     check,
-                    f'the {whose}\'s loop "{name}" has been failing for {since}: {last}',
+                    f'the {owner}\'s loop "{name}" has been failing for {duration}: {last_error}',
                     "the others go on; `journalctl -u fairwayd` on this host has more",
                 )

@@ -1,4 +1,4 @@
-"""Finds hosts whose new address the cluster refuses, that have a copy, or whose next port is closed. Pure."""
+"""Finds problems with hosts' addresses: a refused new address, a running copy of the host, or a closed port. Pure."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from proto.doctor_pb2 import Finding
 
 
 def host_address_findings(node: objects.Node) -> Iterator[Finding]:
-    found = []
+    findings = []
     if node.refused_address and node.state != objects.NODE_STATE_DOWN:
         message = f"the host has moved to {node.refused_address}, but {node.refused_address_reason}; it gets no tasks"
-        found.append(error("hosts", message, "give it an address of its own, or set advertise_address in [host]"))
+        findings.append(error("hosts", message, "give it an address of its own, or set advertise_address in [host]"))
     if has_running_copy(node):
-        found.append(warning("hosts", copy_text(node), copy_advice(node.meta.name)))
+        findings.append(warning("hosts", copy_text(node), copy_advice(node.meta.name)))
     if port := node.network.closed_port:
         message = f"a change of the encryption waits, because probes do not reach UDP port {port} of the host"
-        found.append(warning("encryption", message, f"open UDP port {port} between all hosts"))
-    for finding in found:
+        findings.append(warning("encryption", message, f"open UDP port {port} between all hosts"))
+    for finding in findings:
         finding.where = node.meta.name
         yield finding

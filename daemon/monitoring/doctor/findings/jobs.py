@@ -11,25 +11,25 @@ from spec.formatting import utc_text
 
 LATE_MS_MIN = 180_000
 DEPENDENCY_WAIT_MS_MAX = 900_000
-OVERLAPPING_RUN_MS = 1_800_000  # assumed of a job whose runs may overlap, until one has succeeded
-SLOWER_FACTOR_MAX = 2  # than its longest run that succeeded
+OVERLAPPING_RUN_MS = 1_800_000  # assumed run time of a job whose runs may overlap, until a run has succeeded
+SLOWER_FACTOR_MAX = 2  # a run is slow once it takes this many times as long as the longest successful run
 
 
 def why_overdue(service: objects.Service, tasks: Sequence[objects.Task], now_unix_ms: int) -> str:
     """Returns why the job is overdue, or "" if it is not."""
     for run in active_runs(service):
-        if why := _cannot_start(service, run, tasks, now_unix_ms) or _hangs(service, run, now_unix_ms):
-            return why
+        if reason := _cannot_start(service, run, tasks, now_unix_ms) or _hangs(service, run, now_unix_ms):
+            return reason
     if not service.spec.HasField("schedule"):
         return ""
     if 0 < service.next_run_unix_ms < now_unix_ms - LATE_MS_MIN:
         return f"its start at {utc_text(service.next_run_unix_ms)} has not happened"
     if len(service.runs) > 1:
-        before, last = service.runs[-2:]
-        replaced = before.outcome == objects.JobRun.OUTCOME_STOPPED and before.generation == last.generation
-        replaced = replaced and not before.by_service_stop
-        if replaced and before.moment_unix_ms and last.moment_unix_ms and not last.outcome:
-            return f"run {before.number} was stopped unfinished, because the next one was due"
+        previous, last = service.runs[-2:]
+        replaced = previous.outcome == objects.JobRun.OUTCOME_STOPPED and previous.generation == last.generation
+        replaced = replaced and not previous.by_service_stop
+        if replaced and previous.moment_unix_ms and last.moment_unix_ms and not last.outcome:
+            return f"run {previous.number} was stopped unfinished, because the next one was due"
     return ""
 
 
@@ -48,9 +48,9 @@ def _cannot_start(
 
 def _hangs(service: objects.Service, run: objects.JobRun, now_unix_ms: int) -> str:
     """Reports a run that has outlasted the next scheduled start, unless earlier runs took about as long."""
-    good = (other for other in service.runs if other.outcome == objects.JobRun.OUTCOME_SUCCEEDED)
-    guess_ms = OVERLAPPING_RUN_MS if service.spec.schedule.overlap == objects.Schedule.OVERLAP_ALLOW else 0
-    usual_ms = max((other.finished_unix_ms - other.started_unix_ms for other in good), default=guess_ms)
+    successful_runs = (other for other in service.runs if other.outcome == objects.JobRun.OUTCOME_SUCCEEDED)
+    default_ms = OVERLAPPING_RUN_MS if service.spec.schedule.overlap == objects.Schedule.OVERLAP_ALLOW else 0
+    usual_ms = max((other.finished_unix_ms - other.started_unix_ms for other in successful_runs), default=default_ms)
     is_slow = now_unix_ms - run.started_unix_ms >= max(LATE_MS_MIN, SLOWER_FACTOR_MAX * usual_ms)
     if not is_slow or not service.spec.HasField("schedule") or (cron := schedule_of(service)) is None:
         return ""

@@ -30,58 +30,59 @@ _PROGRAMS = {
 }
 
 
-def _without_our_table(path: str) -> str:
+def _remove_table_command(path: str) -> str:
     return f"sed -i '/^table inet fairway_/,/^}}/d' {path}"
 
 
-def other_program_findings(seen: OtherPrograms, firewalls: Sequence[str], *, in_cluster: bool) -> Iterator[Finding]:
+def other_program_findings(programs: OtherPrograms, firewalls: Sequence[str], *, in_cluster: bool) -> Iterator[Finding]:
     """Yields the conflicts. `firewalls` lists other programs' chains that drop the cluster's traffic."""
-    yield from _programs(seen, in_cluster=in_cluster)
-    if seen.ports_taken:
+    yield from _programs(programs, in_cluster=in_cluster)
+    if programs.ports_taken:
         yield error(
             "ports",
-            f"other programs have ports that fairwayd needs: {format_list(seen.ports_taken)}",
+            f"other programs have ports that fairwayd needs: {format_list(programs.ports_taken)}",
             "stop them, or give fairwayd others: `port` in [api], [raft] and [join] of /etc/fairway/fairwayd.toml",
         )
-    if seen.metrics_port_taken:
+    if programs.metrics_port_taken:
         yield warning(
             "metrics port",
-            f"another program has the port for metrics, so none are served: {format_list(seen.metrics_port_taken)}",
+            f"another program has the port for metrics, so none are served: {format_list(programs.metrics_port_taken)}",
             "stop it, or set `port` in [metrics] of /etc/fairway/fairwayd.toml to another, or to 0 for none",
         )
-    for path in seen.saved_firewalls:
+    for path in programs.saved_firewalls:
         yield error(
             "saved firewall",
             f"{path} was saved with the table of an older Fairway, which nft cannot load: after a restart this host "
             "has no firewall",
-            f"{_without_our_table(path)}   (fairwayd makes its table by itself)",
+            f"{_remove_table_command(path)}   (fairwayd makes its table by itself)",
         )
-    for path in seen.stale_firewalls:
+    for path in programs.stale_firewalls:
         yield warning(
             "saved firewall",
             f"{path} holds the table of a cluster that this host is not in: after a restart, ports published there "
             "do not reach this host's programs",
-            _without_our_table(path),
+            _remove_table_command(path),
         )
     if in_cluster:
-        for network in seen.networks_hidden:
+        for network in programs.networks_hidden:
             yield error(
                 "address pools",
                 f"this host does not reach {network}, a pool of the cluster",
                 "give that network other addresses",
             )
-        for network in seen.networks_partly_hidden:
+        for network in programs.networks_partly_hidden:
             yield note("address pools", f"a pool of the cluster hides a part of {network}")
-    elif meeting := [*seen.networks_hidden, *seen.networks_partly_hidden]:
+    elif overlapping_networks := [*programs.networks_hidden, *programs.networks_partly_hidden]:
         yield note(
             "address pools",
-            f"the default address pools meet networks of this host: {format_list(meeting)}",
+            f"the default address pools meet networks of this host: {format_list(overlapping_networks)}",
             "`fairway init` takes others by itself; a cluster that has these pools is not for this host",
         )
-    if seen.locked_firewalls:
+    if programs.locked_firewalls:
         yield error(
             "packet filters",
-            f"a firewall drops packets of tasks and lets nobody add rules: table {format_list(seen.locked_firewalls)}",
+            "a firewall drops packets of tasks and lets nobody add rules: "
+            f"table {format_list(programs.locked_firewalls)}",
             "for firewalld, set NftablesTableOwner=no in /etc/firewalld/firewalld.conf, then restart firewalld",
         )
     if firewalls and not in_cluster:
@@ -91,22 +92,23 @@ def other_program_findings(seen: OtherPrograms, firewalls: Sequence[str], *, in_
             "fairwayd adds rules there for what the cluster sends; open port 7445/tcp for hosts that are to join, "
             f"5353/udp if they use `lan`, and {_OUTSIDE_PORTS}",
         )
-    if seen.closed_inputs and in_cluster:
+    if programs.closed_inputs and in_cluster:
         yield shown_note(
             "packet filters",
-            f"another program's firewall admits only the ports that you have opened: {format_list(seen.closed_inputs)}",
+            "another program's firewall admits only the ports that you have opened: "
+            f"{format_list(programs.closed_inputs)}",
             f"Fairway opens none to the outside, and cannot test them from here; open {_OUTSIDE_PORTS}",
         )
 
 
-def _programs(seen: OtherPrograms, *, in_cluster: bool) -> Iterator[Finding]:
-    for program, names in seen.programs.items():
+def _programs(programs: OtherPrograms, *, in_cluster: bool) -> Iterator[Finding]:
+    for program, names in programs.programs.items():
         message, advice = _PROGRAMS[program]
         yield note("other programs", message.format(format_list(names)), "" if in_cluster else advice)
-    if seen.overlay_port_owner:
+    if programs.overlay_port_owner:
         yield warning(
             "ports",
-            f"{seen.overlay_port_owner} has {VXLAN_PORT}/udp, the default port of the overlay; "
+            f"{programs.overlay_port_owner} has {VXLAN_PORT}/udp, the default port of the overlay; "
             "only plain VXLAN devices, such as Docker Swarm's, can share it",
             "if it is something else, the cluster needs another port: `fairway init --vxlan-port 4790`",
         )

@@ -20,19 +20,19 @@ def region_findings(regions: Iterable[Region]) -> Iterator[Finding]:
 
 def region_finding(region: Region) -> Finding | None:
     name = region.meta.name
-    why = f": {region.problem}" * bool(region.problem)
+    detail = f": {region.problem}" * bool(region.problem)
     if region.state == Region.STATE_SILENT:
         advice = (
             f"run `fairway doctor` in {name}, and see that its API port and join port are open to this region's "
             f"voters; if it has moved, run `fairway region update {name} --address HOST`"
         )
-        return warning(_CHECK, f"region {name} does not answer{why}", advice)
+        return warning(_CHECK, f"region {name} does not answer{detail}", advice)
     if region.state == Region.STATE_REFUSING:
         advice = f"run `fairway region rm {name}`, or pair them again"
         return warning(_CHECK, f"region {name} no longer accepts this one", advice)
     if region.state == Region.STATE_PAIRING and region.problem:
         advice = f"it is tried again until `fairway region rm {name}`"
-        return warning(_CHECK, f"region {name} has not confirmed the pairing{why}", advice)
+        return warning(_CHECK, f"region {name} has not confirmed the pairing{detail}", advice)
     if region.gateway_problem:
         message = f"the exports of region {name} cannot be reached: {region.gateway_problem}"
         return warning(_CHECK, message, gateway_advice(name))

@@ -29,8 +29,8 @@ from proto import objects_pb2 as objects
 from spec.formatting import duration_text, plural
 
 RECENT_MS = 600_000  # for how long a crash counts
-LOOP_WINDOW_MS = 3_600_000  # for how long it counts towards a loop, if a recent one has followed it
-CRASHES_MIN = 3  # of one slot; the store remembers no more (HISTORY_PER_SLOT_MAX)
+LOOP_WINDOW_MS = 3_600_000  # how long a crash counts towards a restart loop, if a recent crash has followed it
+CRASHES_MIN = 3  # crashes of one slot that make a restart loop; the store keeps no more (HISTORY_PER_SLOT_MAX)
 ROLLOUT_STALLED_MS_MAX = 900_000
 ROLLED_BACK_MS_MAX = 86_400_000  # for how long a rollback is reported, unless a deploy follows
 FAILURE_ADVICE = "`fairway ps -a {name}` and `fairway logs {name}` say more"
@@ -73,28 +73,32 @@ class ServiceHealth:
 
     def _crashes_within(self, age_ms: int) -> list[objects.Task]:
         """Returns crashed tasks, oldest first, except those of replaced versions or removed slots."""
-        kept = {(task.slot, task.generation) for task in self.tasks if wanted(task)}
+        current_slots = {(task.slot, task.generation) for task in self.tasks if wanted(task)}
         recent = (task for task in self.tasks if _has_crashed(task) and self.now_unix_ms < _end_unix_ms(task) + age_ms)
-        return sorted((task for task in recent if (task.slot, task.generation) in kept), key=_end_unix_ms)
+        return sorted((task for task in recent if (task.slot, task.generation) in current_slots), key=_end_unix_ms)
 
     def shortfall(self) -> ServiceProblem | None:
         if self.ready >= self.wanted:
             return None
-        why = format_list(sorted(set(map(_why_unready, self.unready)) or {"no task was made yet"}))
+        reason = format_list(sorted(set(map(_why_unready, self.unready)) or {"no task was made yet"}))
         slots = {task.slot for task in self.unready}
-        ran = [task for task in self.tasks if task.slot in slots and task.status.started_unix_ms]
-        message = f"{self.ready} of {self.wanted} tasks are ready ({why})"
+        started_tasks = [task for task in self.tasks if task.slot in slots and task.status.started_unix_ms]
+        message = f"{self.ready} of {self.wanted} tasks are ready ({reason})"
         advice = "`fairway ps {name}` and `fairway logs {name}` say more"
         if given_up := next(filter(self._is_given_up, self.unready), None):
             policy = spec_of(given_up).restart
-            never = policy.condition == objects.RestartPolicy.CONDITION_NONE
-            limit = "its restart policy allows none" if never else f"`max_attempts: {policy.max_attempts}` is used up"
+            never_restarts = policy.condition == objects.RestartPolicy.CONDITION_NONE
+            limit = (
+                "its restart policy allows none"
+                if never_restarts
+                else f"`max_attempts: {policy.max_attempts}` is used up"
+            )
             message += f"; {given_up.meta.name} gets no restart, since {limit}"
             advice = GIVEN_UP_ADVICE
-        return self._trouble(
+        return self._problem(
             message,
             advice,
-            self.crashes[-1] if self.crashes else max(ran or self.unready, key=age_key, default=None),
+            self.crashes[-1] if self.crashes else max(started_tasks or self.unready, key=age_key, default=None),
             self._unready_since_unix_ms(),
         )
 
@@ -109,7 +113,7 @@ class ServiceHealth:
         if not done or is_job(self.service.spec):
             return None
         last = max(done, key=_end_unix_ms)
-        return self._trouble(
+        return self._problem(
             f"{last.meta.name} has exited with code 0, and its restart policy does not start it again",
             "see `fairway logs {name}`; `fairway restart {name}` starts it, and `restart: always` keeps it running",
             last,
@@ -124,21 +128,23 @@ class ServiceHealth:
         if not failing:
             return None
         names = format_list(sorted(task.meta.name for task in failing))
-        why = "" if failing[0].status.spared else ", and `on_unhealthy: keep` lets it serve"
-        return self._trouble(
-            f"the health check of {names} fails{why} ({failing[0].status.message})",
+        explanation = "" if failing[0].status.spared else ", and `on_unhealthy: keep` lets it serve"
+        return self._problem(
+            f"the health check of {names} fails{explanation} ({failing[0].status.message})",
             "see `fairway logs {name}`; `fairway restart {name}` replaces the tasks",
             failing[0],
         )
 
     def _unready_since_unix_ms(self) -> int:
         """Returns when the oldest series of failed or waiting tasks began, as far as the stored tasks tell."""
-        firsts: dict[int, objects.Task] = {}
+        first_tasks: dict[int, objects.Task] = {}
         slots = {task.slot for task in self.unready}
         for task in sorted((task for task in self.tasks if task.slot in slots), key=age_key):
-            if not task.attempt or task.slot not in firsts:
-                firsts[task.slot] = task
-        return min((task.status.finished_unix_ms or task.meta.created_unix_ms for task in firsts.values()), default=0)
+            if not task.attempt or task.slot not in first_tasks:
+                first_tasks[task.slot] = task
+        return min(
+            (task.status.finished_unix_ms or task.meta.created_unix_ms for task in first_tasks.values()), default=0
+        )
 
     def restart_loop(self) -> ServiceProblem | None:
         if is_job(self.service.spec) or not self.crashes:
@@ -151,16 +157,20 @@ class ServiceHealth:
         if not looping:
             return None
         last = looping[-1]
-        others = len({task.slot for task in looping}) - 1
-        who = f"{last.meta.name} and {plural(others, 'other task')} keep" if others else f"{last.meta.name} keeps"
+        other_count = len({task.slot for task in looping}) - 1
+        subject = (
+            f"{last.meta.name} and {plural(other_count, 'other task')} keep"
+            if other_count
+            else f"{last.meta.name} keeps"
+        )
         advice = GIVEN_UP_ADVICE if wanted(last) and self._is_given_up(last) else FAILURE_ADVICE
-        if all(self._is_back(slot) for slot in {task.slot for task in looping}):
-            return self._trouble(
+        if all(self._has_recovered(slot) for slot in {task.slot for task in looping}):
+            return self._problem(
                 f"{last.meta.name} is ready again, after it kept failing: {end_reason(last)}", advice, last
             )
-        return self._trouble(f"{who} failing: {end_reason(last)}", advice, last)
+        return self._problem(f"{subject} failing: {end_reason(last)}", advice, last)
 
-    def _is_back(self, slot: int) -> bool:
+    def _has_recovered(self, slot: int) -> bool:
         """Returns whether the slot has been ready for clearly longer than any of its failed tasks ran."""
         longest_ms = max(ran_for_ms(task) for task in self.crashes if task.slot == slot)
         ready_ms = (self.now_unix_ms - task.meta.updated_unix_ms for task in self.ready_tasks if task.slot == slot)
@@ -169,13 +179,13 @@ class ServiceHealth:
     def last_crash(self) -> ServiceProblem:
         """Describes the last crash of a loop whose earlier ones the store has forgotten."""
         last = self.crashes[-1]
-        return self._trouble(f"{last.meta.name} has failed again: {end_reason(last)}", FAILURE_ADVICE, last)
+        return self._problem(f"{last.meta.name} has failed again: {end_reason(last)}", FAILURE_ADVICE, last)
 
     def oom_kill(self) -> ServiceProblem | None:
         last = next((task for task in reversed(self.crashes) if task.status.out_of_memory), None)
         if last is None:
             return None
-        return self._trouble(f"{last.meta.name} was killed for lack of memory", OOM_ADVICE, last)
+        return self._problem(f"{last.meta.name} was killed for lack of memory", OOM_ADVICE, last)
 
     def disk_stop(self, replaced_ms_max: int = 0) -> ServiceProblem | None:
         """Reports tasks that were stopped for their disk use and await an operator, or were only just replaced."""
@@ -187,11 +197,13 @@ class ServiceHealth:
         if not stopped:
             return None
         task = min(stopped, key=_end_unix_ms)
-        others = len(stopped) - 1
+        other_count = len(stopped) - 1
         stop = task.status.disk_stop
-        more = f"; so {'were' if others > 1 else 'was'} {plural(others, 'other task')}"
+        others_text = f"; so {'were' if other_count > 1 else 'was'} {plural(other_count, 'other task')}"
         message = f"task {task.app}/{task.meta.name} of tenant {tenant_of(task)} {stop_reason(stop)}"
-        return ServiceProblem(message + (more if others else ""), advice_on(task, stop_advice(task, stop)), task)
+        return ServiceProblem(
+            message + (others_text if other_count else ""), advice_on(task, stop_advice(task, stop)), task
+        )
 
     def failed_run(self) -> ServiceProblem | None:
         runs = self.service.runs
@@ -202,7 +214,7 @@ class ServiceHealth:
         return self._failure_of(runs[-1], "its last run", "; `fairway trigger {name}` runs it again")
 
     def failure_before_run(self) -> ServiceProblem | None:
-        """Reports that the same version has failed in the last run before the one that is under way."""
+        """Reports that the last finished run failed with the same version, while a newer run is in progress."""
         last = next((run for run in reversed(self.service.runs) if run.outcome), objects.JobRun())
         if last.outcome != objects.JobRun.OUTCOME_FAILED or last.generation != self.service.generation:
             return None
@@ -214,17 +226,17 @@ class ServiceHealth:
         failed = (run for run in self.service.runs if run.outcome == objects.JobRun.OUTCOME_FAILED)
         return any(run.finished_unix_ms > began_unix_ms for run in failed)
 
-    def _failure_of(self, run: objects.JobRun, which: str, more_advice: str) -> ServiceProblem:
+    def _failure_of(self, run: objects.JobRun, run_description: str, more_advice: str) -> ServiceProblem:
         failed = (task for task in self.tasks if task.run == run.number and not succeeded(task))
-        return self._trouble(
-            f"{which}, {run.number}, has failed ({run.message})",
+        return self._problem(
+            f"{run_description}, {run.number}, has failed ({run.message})",
             FAILURE_ADVICE + more_advice,
             max(failed, key=age_key, default=None),
             run.finished_unix_ms,
         )
 
     def overdue_run(self) -> ServiceProblem | None:
-        if self.service.spec.job.once or not (why := why_overdue(self.service, self.tasks, self.now_unix_ms)):
+        if self.service.spec.job.once or not (reason := why_overdue(self.service, self.tasks, self.now_unix_ms)):
             return None
         oldest = min(filter(alive, self.tasks), key=age_key, default=None)
         advice = FAILURE_ADVICE
@@ -232,22 +244,22 @@ class ServiceHealth:
             advice += (
                 f"; `fairway cancel {oldest.app}/{oldest.service}` ends the run, as `x-fairway.job.deadline` would"
             )
-        return self._trouble(why, advice, oldest)
+        return self._problem(reason, advice, oldest)
 
     def automatic_rollback(self) -> ServiceProblem | None:
-        """Reports that the cluster took a version back. Only its own rollbacks have a message and no actor."""
+        """Reports an automatic rollback. Unlike a user's rollback, it has a message and no actor."""
         rollout = self.service.rollout
         if not (rollout.back_to and rollout.message) or rollout.actor or rollout.generation != self.service.generation:
             return None
         if self.now_unix_ms - rollout.started_unix_ms > ROLLED_BACK_MS_MAX:
             return None
-        left = [task for task in self.tasks if task.generation == rollout.generation - 1]
-        if any(map(is_disk_stopped, left)):  # `disk_stop` has told of it
+        rolled_back_tasks = [task for task in self.tasks if task.generation == rollout.generation - 1]
+        if any(map(is_disk_stopped, rolled_back_tasks)):  # `disk_stop` reports this
             return None
-        return self._trouble(
+        return self._problem(
             f"its new version was rolled back to revision {rollout.back_to}: {rollout.message}",
             "see `fairway logs {name}`, and deploy a corrected version",
-            max(filter(_has_crashed, left), key=age_key, default=None),
+            max(filter(_has_crashed, rolled_back_tasks), key=age_key, default=None),
             rollout.started_unix_ms,
         )
 
@@ -257,25 +269,25 @@ class ServiceHealth:
         rollout = self.service.rollout
         if rollout.generation != service.generation or service.removing:
             return None
-        new = [task for task in self.tasks if task.generation == service.generation]
-        unready = (task for task in new if not task.status.ready)
+        new_tasks = [task for task in self.tasks if task.generation == service.generation]
+        unready = (task for task in new_tasks if not task.status.ready)
         task = max(unready, key=lambda task: (ended(task), age_key(task)), default=None)
         advice = "`fairway why {name}` says more; `fairway service rollback {name}` goes back"
         if rollout.state == objects.Rollout.STATE_FAILED:
-            return self._trouble(f"its rollout has stopped: {rollout.message}", advice, task, rollout.started_unix_ms)
+            return self._problem(f"its rollout has stopped: {rollout.message}", advice, task, rollout.started_unix_ms)
         if rollout.state != objects.Rollout.STATE_GOING:
             return None
         if rollout.settled_unix_ms and not rollout.message:
             return self._stuck_canary(advice)
-        moved_unix_ms = max(
-            rollout.started_unix_ms, 0, *(task.meta.created_unix_ms for task in new if not task.attempt)
+        progress_unix_ms = max(
+            rollout.started_unix_ms, 0, *(task.meta.created_unix_ms for task in new_tasks if not task.attempt)
         )
         limit_ms = ROLLOUT_STALLED_MS_MAX + start_period_ms(service.spec) + service.spec.update.delay_ms
-        if self.now_unix_ms - moved_unix_ms < limit_ms:
+        if self.now_unix_ms - progress_unix_ms < limit_ms:
             return None
-        why = rollout.message or format_list(sorted(set(map(_why_unready, self.unready))))
-        message = f"its rollout has made no progress for {duration_text(limit_ms)}: {why}"
-        return self._trouble(message.removesuffix(": "), advice, task, moved_unix_ms)
+        reason = rollout.message or format_list(sorted(set(map(_why_unready, self.unready))))
+        message = f"its rollout has made no progress for {duration_text(limit_ms)}: {reason}"
+        return self._problem(message.removesuffix(": "), advice, task, progress_unix_ms)
 
     def _stuck_canary(self, advice: str) -> ServiceProblem | None:
         """Reports a step whose wait is long over, and whose check does not pass."""
@@ -287,9 +299,9 @@ class ServiceHealth:
         if self.now_unix_ms - due_unix_ms < ROLLOUT_STALLED_MS_MAX:
             return None
         message = f"the check of its canary has not passed for {duration_text(ROLLOUT_STALLED_MS_MAX)}"
-        return self._trouble(f"{message}: {rollout.check_message}".removesuffix(": "), advice, None, due_unix_ms)
+        return self._problem(f"{message}: {rollout.check_message}".removesuffix(": "), advice, None, due_unix_ms)
 
-    def _trouble(self, message: str, advice: str, task: objects.Task | None, since_unix_ms: int = 0) -> ServiceProblem:
+    def _problem(self, message: str, advice: str, task: objects.Task | None, since_unix_ms: int = 0) -> ServiceProblem:
         return ServiceProblem(message, advice_on(self.service, advice.format(name=self.name)), task, since_unix_ms)
 
 

@@ -23,36 +23,38 @@ class SiteFacts:
     own: objects.Node
     nodes: Collection[objects.Node]
     relay: objects.Node | None
-    mtu_bytes: Mapping[str, int]  # of the overlay, by node id; 0: not known yet
-    problem: str = ""  # of its tunnel
-    connected: bool = True  # with the leader
+    mtu_bytes: Mapping[str, int]  # overlay MTU by node id; 0 if not known yet
+    problem: str = ""  # the problem of this host's tunnel between sites, if any
+    connected: bool = True  # whether this host is connected to the leader
     listen_addresses: Mapping[str, str] = field(default_factory=dict)  # by section of fairwayd.toml
 
 
-def format_path(here: objects.Node, there: objects.Node, relay: objects.Node | None) -> str:
-    """Describes how `here` reaches `there`."""
-    match path_between(here, there, True):
+def format_path(source: objects.Node, destination: objects.Node, relay: objects.Node | None) -> str:
+    """Describes how `source` reaches `destination`."""
+    match path_between(source, destination, True):
         case Path.DIRECT:
-            return f"directly at {there.address}, in the same zone"
+            return f"directly at {destination.address}, in the same zone"
         case Path.PUBLIC:
-            return f"through WireGuard to its public address {public_place(there)}"
+            return f"through WireGuard to its public address {public_place(destination)}"
         case Path.DIALLED_IN:
-            return f"through the WireGuard tunnel kept open to {public_place(here)}"
+            return f"through the WireGuard tunnel kept open to {public_place(source)}"
         case Path.RELAYED:
             return f"through WireGuard, relayed by {relay.meta.name if relay is not None else 'no host'}"
 
 
-def path_advice(here: objects.Node, there: objects.Node, relay: objects.Node | None) -> str:
+def path_advice(source: objects.Node, destination: objects.Node, relay: objects.Node | None) -> str:
     """Returns advice for a tunnel that carries no traffic between two hosts in different zones."""
-    dialled = [node for node in (there, here) if node.public_address] or [node for node in (relay,) if node is not None]
-    if not dialled:
+    listening_nodes = [node for node in (destination, source) if node.public_address] or [
+        node for node in (relay,) if node is not None
+    ]
+    if not listening_nodes:
         return "give a host a public address: `fairway host public-address`"
-    places = " and ".join(f"{node.public_port or SITE_PORT} to {node.public_address}" for node in dialled)
-    return f"allow UDP port {places} in firewalls and security groups, and run `fairway host check` on both hosts"
+    endpoints = " and ".join(f"{node.public_port or SITE_PORT} to {node.public_address}" for node in listening_nodes)
+    return f"allow UDP port {endpoints} in firewalls and security groups, and run `fairway host check` on both hosts"
 
 
 def site_findings(facts: SiteFacts) -> Iterator[Finding]:
-    own = facts.own
+    local = facts.own
     if facts.problem:
         advice = "fix the reported problem; fairwayd retries automatically"
         yield error(CHECK, f"this host reaches no other site: {facts.problem}", advice)
@@ -60,17 +62,19 @@ def site_findings(facts: SiteFacts) -> Iterator[Finding]:
         if address not in ("::", "0.0.0.0"):  # noqa: S104 - compared, not bound
             advice = f"remove listen_address from [{section}] in fairwayd.toml, and close the port in the firewall"
             yield error(CHECK, f"[{section}] listens only on {address}, which other sites do not reach", advice)
-    far = sorted((node for node in facts.nodes if path_between(own, node, True) is not Path.DIRECT), key=_voters_first)
-    if not facts.connected and not facts.problem and far and far[0].voter:
-        message = f"no leader answers; {far[0].meta.name} is reached {format_path(own, far[0], facts.relay)}"
-        yield warning(CHECK, message, path_advice(own, far[0], facts.relay))
-    kinds = ([node for node in far if path_between(own, node, True) is path] for path in Path)
-    if paths := [_format_kind(facts, nodes) for nodes in kinds if nodes]:
-        yield note(CHECK, f"from zone {zone_of(own) or '(none)'}: {format_list(paths)}")
+    remote = sorted(
+        (node for node in facts.nodes if path_between(local, node, True) is not Path.DIRECT), key=_voters_first
+    )
+    if not facts.connected and not facts.problem and remote and remote[0].voter:
+        message = f"no leader answers; {remote[0].meta.name} is reached {format_path(local, remote[0], facts.relay)}"
+        yield warning(CHECK, message, path_advice(local, remote[0], facts.relay))
+    nodes_by_path = ([node for node in remote if path_between(local, node, True) is path] for path in Path)
+    if paths := [_format_kind(facts, nodes) for nodes in nodes_by_path if nodes]:
+        yield note(CHECK, f"from zone {zone_of(local) or '(none)'}: {format_list(paths)}")
 
 
 def small_path_findings(mtu_bytes: Mapping[str, int]) -> Iterator[Finding]:
-    """Takes the overlay's MTU by host name, in a cluster with IPv6."""
+    """Yields a note on paths whose MTU is too small for IPv6. `mtu_bytes` is the overlay's MTU by host name."""
     if names := sorted(name for name, size in mtu_bytes.items() if 0 < size < IPV6_MTU_BYTES_MIN):
         yield shown_note(
             "paths",
@@ -86,35 +90,37 @@ def _voters_first(node: objects.Node) -> tuple[bool, str]:
 
 def _format_kind(facts: SiteFacts, nodes: list[objects.Node]) -> str:
     """Describes the path to hosts that are all reached in the same way."""
-    how = format_path(facts.own, nodes[0], facts.relay)
+    path_text = format_path(facts.own, nodes[0], facts.relay)
     if len(nodes) > 1 and nodes[0].public_address:
-        how = "through WireGuard to their public addresses"
+        path_text = "through WireGuard to their public addresses"
     sizes = sorted({size for node in nodes if (size := facts.mtu_bytes.get(node.meta.id))})
     mtu = f", MTU {sizes[0]}" + (f" to {sizes[-1]}" if len(sizes) > 1 else "") if sizes else ""
-    return f"{names_text(sorted(node.meta.name for node in nodes), 'hosts')} {how}{mtu}"
+    return f"{names_text(sorted(node.meta.name for node in nodes), 'hosts')} {path_text}{mtu}"
 
 
-def configured_findings(configured: str, own: objects.Node | None) -> Iterator[Finding]:
+def configured_findings(configured: str, local_node: objects.Node | None) -> Iterator[Finding]:
     """Warns if `public_address` in fairwayd.toml, which applies only on joining, differs from the cluster's."""
-    if own is None or configured in ("", AUTOMATIC):
+    if local_node is None or configured in ("", AUTOMATIC):
         return
-    if read_public_place(configured) != (own.public_address, own.public_port):
+    if read_public_place(configured) != (local_node.public_address, local_node.public_port):
         yield warning(
             CHECK,
-            f"fairwayd.toml has the public address {configured}, the cluster has {public_place(own) or 'none'}",
-            f"correct the file, or run `fairway host public-address {own.meta.name} {configured}`",
+            f"fairwayd.toml has the public address {configured}, the cluster has {public_place(local_node) or 'none'}",
+            f"correct the file, or run `fairway host public-address {local_node.meta.name} {configured}`",
         )
 
 
 def relay_findings(nodes: Collection[objects.Node]) -> list[Finding]:
     """Reports a stretched cluster that has no relay between its sites, or no spare one."""
-    up = [node for node in nodes if node.public_address and node.state != objects.NODE_STATE_DOWN]
-    if len(up) > 1 or len({zone_of(node) for node in nodes if not node.public_address}) <= 1:
+    public_nodes = [node for node in nodes if node.public_address and node.state != objects.NODE_STATE_DOWN]
+    if len(public_nodes) > 1 or len({zone_of(node) for node in nodes if not node.public_address}) <= 1:
         return []
     advice = "add a host with a public address, or give one to a host: `fairway host public-address`"
-    if up:
-        found = note(CHECK, f"{up[0].meta.name} relays between sites, and no other host could take its place", advice)
+    if public_nodes:
+        finding = note(
+            CHECK, f"{public_nodes[0].meta.name} relays between sites, and no other host could take its place", advice
+        )
     else:
-        found = error(CHECK, "no host with a public address is up: sites without one cannot reach each other", advice)
-    found.where = CLUSTER
-    return [found]
+        finding = error(CHECK, "no host with a public address is up: sites without one cannot reach each other", advice)
+    finding.where = CLUSTER
+    return [finding]

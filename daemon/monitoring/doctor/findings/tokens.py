@@ -16,7 +16,7 @@ def token_expiry(account: Account, now_unix_ms: int) -> Finding | None:
 
 
 def token_findings(accounts: Iterable[Account], now_unix_ms: int) -> Iterator[Finding]:
-    """Leaves out the tokens that have expired already."""
+    """Returns warnings for the tokens that expire soon, but not for those that have already expired."""
     return filter(
         None, (token_expiry(account, now_unix_ms) for account in accounts if account.expires_unix_ms > now_unix_ms)
     )

@@ -17,9 +17,11 @@ from spec.volumes.trash import undo_command
 
 
 def unused_findings(store: Store) -> Iterator[Finding]:
-    for volume_id, found in unused_data.set_aside(store).items():
+    for volume_id, set_aside in unused_data.set_aside(store).items():
         volume = store.get(Volume, volume_id)
-        yield shown_note("volumes", *unused_data.format_set_aside(full_name(volume) if volume else volume_id, found))
+        yield shown_note(
+            "volumes", *unused_data.format_set_aside(full_name(volume) if volume else volume_id, set_aside)
+        )
     for entry in all_entries(store):
         if entry.record.cause == Trashed.CAUSE_DIVERGED and not entry.is_being_deleted:
             advice = f"to use them: `{undo_command(entry.id)}`; to delete them: `fairway trash rm {entry.id}`"

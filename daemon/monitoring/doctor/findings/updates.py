@@ -38,7 +38,7 @@ class PendingUpdates:
         return filter(None, map(self.finding, self._store.table(objects.Node).where(has_security_updates)))
 
     def finding(self, node: objects.Node) -> Finding | None:
-        """Returns a warning if a patch has left the host's updates, or if none has come in time."""
+        """Returns a warning if updates are still pending after a patch run, or if no patch run has come in time."""
         condition = next((condition for condition in node.conditions if condition.kind == SECURITY_UPDATES), None)
         if condition is None or node.state == objects.NODE_STATE_DOWN:
             return None
@@ -62,12 +62,12 @@ class PendingUpdates:
     @cached_property
     def _scheduled_ids(self) -> set[str]:
         """Returns the ids of the hosts that a schedule patches."""
-        found: set[str] = set()
+        node_ids: set[str] = set()
         for schedule in self._store.table(MaintenanceSchedule):
             if schedule.spec.patch and schedule.next_end_unix_ms:
                 with contextlib.suppress(Refused):  # it names a host that has left, and starts no run
-                    found.update(node.meta.id for node in selected_nodes(self._store, schedule.spec))
-        return found
+                    node_ids.update(node.meta.id for node in selected_nodes(self._store, schedule.spec))
+        return node_ids
 
     @cached_property
     def _last_patches(self) -> dict[str, tuple[int, str]]:
@@ -75,10 +75,12 @@ class PendingUpdates:
 
         A patch that has paused its run before the confirmation is left out, since that raises an alert of its own.
         """
-        found: dict[str, tuple[int, str]] = {}
+        last_patches: dict[str, tuple[int, str]] = {}
         for run in self._store.table(Maintenance):
             if run.spec.patch:
                 for host in run.hosts:
                     if host.ended_unix_ms and (step_of(host) == CONFIRM or host.failure):
-                        found[host.node_id] = max(found.get(host.node_id, (0, "")), (host.ended_unix_ms, run.meta.name))
-        return found
+                        last_patches[host.node_id] = max(
+                            last_patches.get(host.node_id, (0, "")), (host.ended_unix_ms, run.meta.name)
+                        )
+        return last_patches

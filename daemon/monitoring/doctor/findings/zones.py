@@ -24,16 +24,16 @@ def zone_findings(nodes: Sequence[objects.Node], round_trips_ms: Mapping[str, Ma
                 f"zone {zone} has {votes} of {len(voters)} voters: without it, the other zones have no leader",
                 "have voters in three zones; or give the services of the other zones `on_disconnect: keep`",
             )
-    measured = [
-        (ms, *sorted((voters[one].meta.name, voters[other].meta.name)))
-        for one in voters.keys() & round_trips_ms.keys()
-        for other, ms in round_trips_ms[one].items()
-        if other in voters and ms > ROUND_TRIP_MS_MAX
+    slow_pairs = [
+        (rtt_ms, *sorted((voters[first].meta.name, voters[second].meta.name)))
+        for first in voters.keys() & round_trips_ms.keys()
+        for second, rtt_ms in round_trips_ms[first].items()
+        if second in voters and rtt_ms > ROUND_TRIP_MS_MAX
     ]
-    if measured:
-        ms, one, other = max(measured)
+    if slow_pairs:
+        rtt_ms, first, second = max(slow_pairs)
         yield warning(
             "zones",
-            f"the round trip between the voters {one} and {other} takes {ms} ms: changes and elections are slow",
+            f"the round trip between the voters {first} and {second} takes {rtt_ms} ms: changes and elections are slow",
             f"keep voters within {ROUND_TRIP_MS_MAX} ms of each other, and make distant hosts workers or a region",
         )

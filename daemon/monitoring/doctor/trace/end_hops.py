@@ -17,20 +17,20 @@ from proto.rules.primary import STANDBY, is_primary, role_of
 _ANY_ADDRESS = ("0.0.0.0", "[::]")  # noqa: S104 - what a process may listen on
 
 
-def source(walk: HopRecorder, where: str, end: Source, here: PathObservation) -> None:
+def source(recorder: HopRecorder, location: str, end: Source, at_source: PathObservation) -> None:
     """Checks the task or host that the packet leaves from."""
     if end.task is None:
-        walk.ok("source", where, f"the host itself, with {end.address}")
+        recorder.ok("source", location, f"the host itself, with {end.address}")
     else:
-        _end(walk, "source", where, end.task, here.task)
+        _end(recorder, "source", location, end.task, at_source.task)
 
 
-def interface(walk: HopRecorder, where: str, task: objects.Task, there: PathObservation) -> None:
+def interface(recorder: HopRecorder, location: str, task: objects.Task, at_destination: PathObservation) -> None:
     """Checks the interface of the destination task."""
-    _end(walk, "interface", where, task, there.task)
+    _end(recorder, "interface", location, task, at_destination.task)
 
 
-def _end(walk: HopRecorder, hop: str, where: str, task: objects.Task, end: TaskEnd) -> None:
+def _end(recorder: HopRecorder, hop: str, location: str, task: objects.Task, end: TaskEnd) -> None:
     name = task.meta.name
     problem = ""
     if not end.known:
@@ -54,87 +54,94 @@ def _end(walk: HopRecorder, hop: str, where: str, task: objects.Task, end: TaskE
     elif end.error:
         problem = end.error
     if problem:
-        walk.fail(
-            hop, where, problem, f"{REPAIRED} (`ip link`, `ip addr`, `ip route get {end.address or task.address}`)"
+        recorder.fail(
+            hop, location, problem, f"{REPAIRED} (`ip link`, `ip addr`, `ip route get {end.address or task.address}`)"
         )
     else:
-        walk.ok(hop, where, f"{name} has {end.address} on {end.interface}")
+        recorder.ok(hop, location, f"{name} has {end.address} on {end.interface}")
 
 
-def name(walk: HopRecorder, where: str, target: Target, here: PathObservation, policy: Verdict) -> None:
+def name(recorder: HopRecorder, location: str, target: Target, at_source: PathObservation, policy: Verdict) -> None:
     """Compares the answer of the source host's name server with the cluster state."""
-    answer = here.name
-    asked = target.name
-    found = ", ".join(answer.addresses)
+    answer = at_source.name
+    query = target.name
+    addresses_text = ", ".join(answer.addresses)
     if not answer.code:
-        walk.fail(
+        recorder.fail(
             "name",
-            where,
-            f"the name server at {answer.server or 'the gateway'} did not answer the question for {asked}",
+            location,
+            f"the name server at {answer.server or 'the gateway'} did not answer the question for {query}",
             "`fairway doctor` says whether it runs; look for packet filters",
         )
     elif answer.code in ("SERVFAIL", "REFUSED") and target.kind == NAME:
-        walk.fail(
+        recorder.fail(
             "name",
-            where,
-            f"{asked} is no name of the cluster, and the upstream name servers did not answer ({answer.code})",
+            location,
+            f"{query} is no name of the cluster, and the upstream name servers did not answer ({answer.code})",
             "correct /etc/resolv.conf of the host, or dns_upstreams in fairwayd.toml; `fairway doctor` asks each",
         )
     elif not answer.addresses:
-        _no_address(walk, where, target, answer.code, policy)
+        _no_address(recorder, location, target, answer.code, policy)
     elif target.kind not in (NAME, OUTSIDE) and not set(answer.addresses) & set(target.addresses):
-        walk.fail(
+        recorder.fail(
             "name",
-            where,
-            f"{asked} is answered with {found}, the state says {', '.join(target.addresses) or 'no address'}",
+            location,
+            f"{query} is answered with {addresses_text}, the state says {', '.join(target.addresses) or 'no address'}",
             "an old answer, or another name server: wait some seconds and try again",
         )
     else:
-        walk.ok("name", where, f"{asked} is {found}")
+        recorder.ok("name", location, f"{query} is {addresses_text}")
 
 
-def _no_address(walk: HopRecorder, where: str, target: Target, code: str, policy: Verdict) -> None:
+def _no_address(recorder: HopRecorder, location: str, target: Target, code: str, policy: Verdict) -> None:
     if target.kind != NAME and not policy.allowed:
-        walk.fail("name", where, f"{target.name} is not known there ({code}): {policy.message}", policy.advice)
+        recorder.fail("name", location, f"{target.name} is not known there ({code}): {policy.message}", policy.advice)
     elif target.kind == SERVICE and not target.backends:
-        walk.fail("name", where, f"{target.name} has no address: {_unready(target)}", _unready_advice(target))
+        recorder.fail("name", location, f"{target.name} has no address: {_unready(target)}", _unready_advice(target))
     elif target.kind == NAME:
         hint = f"; did you mean {' or '.join(target.similar)}?" if target.similar else ""
-        walk.fail(
+        recorder.fail(
             "name",
-            where,
+            location,
             f"there is no name {target.name} ({code}){hint}",
             "`fairway ls` and `fairway show` list services; names from outside must exist in DNS",
         )
     else:
-        walk.fail(
+        recorder.fail(
             "name",
-            where,
+            location,
             f"{target.name} is not known there ({code})",
             "wait some seconds and try again; `fairway doctor`",
         )
 
 
-def balancer(walk: HopRecorder, where: str, target: Target, here: PathObservation) -> None:
+def balancer(recorder: HopRecorder, location: str, target: Target, at_source: PathObservation) -> None:
     """Checks load balancing from a service's address to its tasks."""
     if not target.backends:
-        walk.fail("balancer", where, f"no task of {target.label} is ready: {_unready(target)}", _unready_advice(target))
+        recorder.fail(
+            "balancer", location, f"no task of {target.label} is ready: {_unready(target)}", _unready_advice(target)
+        )
         return
-    places = format_list([f"{task.meta.name} at {task.address}" for task in target.backends])
-    if here.vip_differences and target.service is not None and target.service.vip:
-        walk.fail("balancer", where, format_list(here.vip_differences), f"{REPAIRED}: `nft list table inet fairway_fw`")
+    backends_text = format_list([f"{task.meta.name} at {task.address}" for task in target.backends])
+    if at_source.vip_differences and target.service is not None and target.service.vip:
+        recorder.fail(
+            "balancer",
+            location,
+            format_list(at_source.vip_differences),
+            f"{REPAIRED}: `nft list table inet fairway_fw`",
+        )
     elif target.service is not None and not target.service.vip:
-        walk.ok("balancer", where, f"{target.label} has no address of its own; its tasks: {places}")
+        recorder.ok("balancer", location, f"{target.label} has no address of its own; its tasks: {backends_text}")
     else:
-        walk.ok("balancer", where, f"{target.addresses[0]} leads to {places}")
+        recorder.ok("balancer", location, f"{target.addresses[0]} leads to {backends_text}")
     if target.unready:
-        walk.note("balancer", where, f"not ready and left out: {_unready(target)}", _unready_advice(target))
+        recorder.note("balancer", location, f"not ready and left out: {_unready(target)}", _unready_advice(target))
 
 
 def _unready(target: Target) -> str:
     if not target.unready:
         return "it has no tasks"
-    parts = []
+    descriptions = []
     for task in target.unready:
         state = objects.TaskState.Name(task.status.state)[11:].lower()
         if task.status.health == objects.HEALTH_UNHEALTHY:
@@ -150,69 +157,81 @@ def _unready(target: Target) -> str:
             state = "is one of several primaries" if has_rival else "is the primary, but gets no new connections"
         elif task.status.state == objects.TASK_STATE_RUNNING:
             state = "runs, and does not listen on every port that it declares"
-        parts.append(f"{task.meta.name} {state}{f' ({task.status.message})' if task.status.message else ''}")
-    return format_list(parts)
+        descriptions.append(f"{task.meta.name} {state}{f' ({task.status.message})' if task.status.message else ''}")
+    return format_list(descriptions)
 
 
 def _unready_advice(target: Target) -> str:
     return f"`fairway ps {target.label}` and `fairway logs {target.label}` say why"
 
 
-def policy(walk: HopRecorder, where: str, verdict: Verdict) -> None:
+def policy(recorder: HopRecorder, location: str, verdict: Verdict) -> None:
     """Records whether policy allows the packets."""
     if verdict.allowed:
-        walk.ok("policy", where, verdict.message)
+        recorder.ok("policy", location, verdict.message)
     else:
-        walk.fail("policy", where, verdict.message, verdict.advice)
+        recorder.fail("policy", location, verdict.message, verdict.advice)
 
 
-def process(walk: HopRecorder, where: str, target: Target, task: objects.Task, there: PathObservation) -> None:
+def process(
+    recorder: HopRecorder, location: str, target: Target, task: objects.Task, at_destination: PathObservation
+) -> None:
     """Checks that a process in the task listens on the target address and port."""
     if not target.port:
-        walk.skip("process", where, "no port is known: write TARGET:PORT")
+        recorder.skip("process", location, "no port is known: write TARGET:PORT")
         return
-    if there.task.error or not there.task.namespace_there:
-        walk.skip("process", where, "the task's namespace could not be looked at")
+    if at_destination.task.error or not at_destination.task.namespace_there:
+        recorder.skip("process", location, "the task's namespace could not be looked at")
         return
-    at_port = [listener for listener in there.task.listeners if listener.rpartition(":")[2] == str(target.port)]
-    addresses = {listener.rpartition(":")[0] for listener in at_port}
+    port_listeners = [
+        listener for listener in at_destination.task.listeners if listener.rpartition(":")[2] == str(target.port)
+    ]
+    addresses = {listener.rpartition(":")[0] for listener in port_listeners}
     if addresses & {*_ANY_ADDRESS, task.address}:
-        walk.ok("process", where, f"{task.meta.name} listens on {', '.join(at_port)}")
-    elif at_port:
-        walk.fail(
+        recorder.ok("process", location, f"{task.meta.name} listens on {', '.join(port_listeners)}")
+    elif port_listeners:
+        recorder.fail(
             "process",
-            where,
-            f"{task.meta.name} listens on {', '.join(at_port)} only, which nobody outside of it reaches",
+            location,
+            f"{task.meta.name} listens on {', '.join(port_listeners)} only, which nobody outside of it reaches",
             "let the program listen on 0.0.0.0 (all addresses) instead of its loopback",
         )
     else:
-        others = format_list(sorted({listener.rpartition(":")[2] for listener in there.task.listeners}, key=int))
-        walk.fail(
+        other_ports = format_list(
+            sorted({listener.rpartition(":")[2] for listener in at_destination.task.listeners}, key=int)
+        )
+        recorder.fail(
             "process",
-            where,
+            location,
             f"nothing in {task.meta.name} listens on {target.protocol} port {target.port}; "
-            + (f"it listens on {others}" if others else "it listens on no port at all"),
+            + (f"it listens on {other_ports}" if other_ports else "it listens on no port at all"),
             "correct the port (in the Compose file, or of the client), or let the program listen there",
         )
 
 
 def connection(
-    walk: HopRecorder, where: str, target: Target, here: PathObservation, filters_there: Collection[str]
+    recorder: HopRecorder,
+    location: str,
+    target: Target,
+    at_source: PathObservation,
+    destination_filters: Collection[str],
 ) -> None:
     """Records the results of real connection attempts, which catch what the other hops do not check."""
-    for result in here.connects:
-        place = host_port_text(result.address, result.port)
+    for result in at_source.connects:
+        endpoint = host_port_text(result.address, result.port)
         if result.connected:
             accepts = f"accepts in {milliseconds(result.seconds)}"
-            walk.ok("connection", where, f"{place} {'does not refuse' if target.protocol == 'udp' else accepts}")
+            recorder.ok(
+                "connection", location, f"{endpoint} {'does not refuse' if target.protocol == 'udp' else accepts}"
+            )
             continue
-        filters = [*here.other_filters, *filters_there]
-        walk.fail(
+        filters = [*at_source.other_filters, *destination_filters]
+        recorder.fail(
             "connection",
-            where,
-            f"{place}: {result.error}{format_filters(filters)}",
+            location,
+            f"{endpoint}: {result.error}{format_filters(filters)}",
             "every part of Fairway on the way that is listed as ok is in place: look at what is named here, "
             "and at the program itself",
         )
-    if not here.connects:
-        walk.skip("connection", where, "nothing to connect to: write TARGET:PORT")
+    if not at_source.connects:
+        recorder.skip("connection", location, "nothing to connect to: write TARGET:PORT")

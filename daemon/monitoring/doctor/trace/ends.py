@@ -23,7 +23,7 @@ from proto.rules.primary import STANDBY, role_of
 from raft.store import Store
 from raft.view import unfiltered
 
-BACKENDS_MAX = 4  # are traced; the rest behave alike
+BACKENDS_MAX = 4  # only this many tasks of a service are traced; the rest behave alike
 SERVICE = "service"
 TASK = "task"
 HOST = "host"
@@ -63,15 +63,15 @@ class Target:
     kind: str
     label: str
     name: str = ""  # to be resolved on the way; empty: an address was given
-    addresses: tuple[str, ...] = ()  # that a client connects to
+    addresses: tuple[str, ...] = ()  # the addresses that a client connects to
     port: int = 0  # 0: not known
     protocol: str = "tcp"
     service: objects.Service | None = None
     node: objects.Node | None = None
     backends: tuple[objects.Task, ...] = ()
     unready: tuple[objects.Task, ...] = ()
-    networks: tuple[str, ...] = ()  # ids
-    similar: tuple[str, ...] = ()  # names that were perhaps meant
+    networks: tuple[str, ...] = ()  # network ids
+    similar: tuple[str, ...] = ()  # similar names, to suggest if the name is unknown
     ipv6_prefix: str = ""  # the cluster's prefix, if the path uses IPv6
     exported: Exported | None = None
 
@@ -100,10 +100,10 @@ def find_source(store: Store, text: str) -> Source:
     chosen = next((task for task in running if task.status.ready), running[0] if running else None)
     if chosen is None:
         raise Refused(f"no task of {text!r} is running; `fairway ps {text}` says why", Kind.NOT_POSSIBLE)
-    found = store.get(objects.Node, chosen.node_id)
-    if found is None:
+    task_node = store.get(objects.Node, chosen.node_id)
+    if task_node is None:
         raise Refused(f"the host of {label_of(chosen)} is not known any more", Kind.NOT_POSSIBLE)
-    return Source(found, chosen)
+    return Source(task_node, chosen)
 
 
 def find_target(store: Store, text: str, source: Source, port: int, protocol: str) -> Target:
@@ -115,7 +115,7 @@ def find_target(store: Store, text: str, source: Source, port: int, protocol: st
     node = _node(store, text)
     services = _services(store, text, source)
     if node is not None and not services:
-        address = node.address if _is_near(store, source.node, node) else node.network.tunnel_address
+        address = node.address if _reaches_directly(store, source.node, node) else node.network.tunnel_address
         return Target(HOST, node.meta.name, addresses=(address,), port=port, protocol=protocol, node=node)
     if len(services) == 1:
         return _service(store, services[0], _name_of(services[0], text, source), port, protocol)
@@ -123,8 +123,8 @@ def find_target(store: Store, text: str, source: Source, port: int, protocol: st
     if tasks:
         return _task(store, tasks[0], text, port, protocol)
     names = [f"{service.app}/{service.meta.name}" for service in store.table(objects.Service)]
-    plain = [service.meta.name for service in store.table(objects.Service)]
-    similar = difflib.get_close_matches(text, [*names, *plain], n=3, cutoff=0.6)
+    short_names = [service.meta.name for service in store.table(objects.Service)]
+    similar = difflib.get_close_matches(text, [*names, *short_names], n=3, cutoff=0.6)
     return Target(NAME, text, name=text, port=port, protocol=protocol, similar=tuple(dict.fromkeys(similar)))
 
 
@@ -132,25 +132,25 @@ def with_resolved_addresses(store: Store, source: Source, target: Target, addres
     """Completes a target known only by name with the addresses that a name server returned."""
     if not addresses:
         return target
-    found = _by_address(store, addresses[0], target.port, target.protocol, source.node)
-    return replace(found, label=target.label if found.kind == OUTSIDE else found.label, name=target.name)
+    resolved = _by_address(store, addresses[0], target.port, target.protocol, source.node)
+    return replace(resolved, label=target.label if resolved.kind == OUTSIDE else resolved.label, name=target.name)
 
 
-def _is_near(store: Store, here: objects.Node, there: objects.Node) -> bool:
-    """Returns whether `here` reaches `there` directly at its private address."""
-    return path_between(here, there, is_any_stretched(store)) is Path.DIRECT
+def _reaches_directly(store: Store, source_node: objects.Node, target_node: objects.Node) -> bool:
+    """Returns whether `source_node` reaches `target_node` directly at its private address."""
+    return path_between(source_node, target_node, is_any_stretched(store)) is Path.DIRECT
 
 
-def _by_address(store: Store, address: str, port: int, protocol: str, here: objects.Node) -> Target:
+def _by_address(store: Store, address: str, port: int, protocol: str, source_node: objects.Node) -> Target:
     parsed = parse_address(address)
     for cluster in store.table(objects.Cluster):
         prefix = cluster.network.ipv6_prefix
         if prefix and parsed in parse_network(prefix):
-            ours = str(ipaddress.IPv4Address(int(parsed) & 0xFFFFFFFF))
-            found = _by_address(store, ours, port, protocol, here)
+            ipv4_address = str(ipaddress.IPv4Address(int(parsed) & 0xFFFFFFFF))
+            target = _by_address(store, ipv4_address, port, protocol, source_node)
             return replace(
-                found,
-                label=address if found.kind == UNASSIGNED else found.label,
+                target,
+                label=address if target.kind == UNASSIGNED else target.label,
                 addresses=(address,),
                 ipv6_prefix=prefix,
             )
@@ -161,7 +161,9 @@ def _by_address(store: Store, address: str, port: int, protocol: str, here: obje
         if task.address == address and task.status.state == objects.TASK_STATE_RUNNING:
             return _task(store, task, "", port, protocol)
     for node in store.table(objects.Node):
-        if address == node.network.tunnel_address or (address == node.address and _is_near(store, here, node)):
+        if address == node.network.tunnel_address or (
+            address == node.address and _reaches_directly(store, source_node, node)
+        ):
             return Target(HOST, node.meta.name, "", (address,), port, protocol, node=node)
     items = region_items(unfiltered(store)).values()
     for imported in (item.imported for item in items if item.imported.vip == address):
@@ -233,9 +235,9 @@ def _services(store: Store, text: str, source: Source) -> list[objects.Service]:
     if slash:
         return [service for service in table if (service.app, service.meta.name) == (app, name)]
     if source.task is not None:
-        own = [service for service in table if (service.app, service.meta.name) == (source.task.app, text)]
-        if own:
-            return own
+        in_source_app = [service for service in table if (service.app, service.meta.name) == (source.task.app, text)]
+        if in_source_app:
+            return in_source_app
     by_app = [service for service in table if f"{service.meta.name}.{service.app}" == text]
     if source.task is not None and len(by_app) > 1:
         by_app = [service for service in by_app if service.meta.tenant == source.task.meta.tenant]
@@ -247,19 +249,19 @@ def _services(store: Store, text: str, source: Source) -> list[objects.Service]:
 
 def _tasks(store: Store, text: str, source: Source) -> list[objects.Task]:
     try:
-        found = lookup.find_tasks(store, text)
+        tasks = lookup.find_tasks(store, text)
     except Refused:
         return []
-    live = [task for task in found if task.desired == objects.DESIRED_STATE_RUNNING] or found
-    own = [task for task in live if source.task is not None and task.app == source.task.app]
-    return own or live
+    live = [task for task in tasks if task.desired == objects.DESIRED_STATE_RUNNING] or tasks
+    in_source_app = [task for task in live if source.task is not None and task.app == source.task.app]
+    return in_source_app or live
 
 
 def _name_of(service: objects.Service, text: str, source: Source) -> str:
     """Returns the DNS name by which the source looks up a service."""
     if source.task is None or "/" in text or text == service.meta.id:
-        same = source.task is None or source.task.meta.tenant == service.meta.tenant
-        return f"{service.meta.name}.{service.app}" + ("" if same else f".{service.meta.tenant}")
+        is_same_tenant = source.task is None or source.task.meta.tenant == service.meta.tenant
+        return f"{service.meta.name}.{service.app}" + ("" if is_same_tenant else f".{service.meta.tenant}")
     return text  # as typed, so the trace shows when an app cannot resolve another app's names
 
 

@@ -10,37 +10,45 @@ from proto.rules.addresses import host_port_text
 
 
 def to_export(
-    walk: HopRecorder, where: str, target: Target, exported: Exported, here: PathObservation, far: PathObservation | str
+    recorder: HopRecorder,
+    location: str,
+    target: Target,
+    exported: Exported,
+    at_source: PathObservation,
+    gateways: PathObservation | str,
 ) -> None:
     """Adds the hops to another region's export to the trace.
 
-    `far` is what the source's host has seen of the gateways.
+    `gateways` is what the source's host has seen of the gateways.
     """
     region = exported.peer.name
     ports = [port.number for port in exported.export.ports]
     if target.protocol != "tcp" or target.port not in (0, *ports):
-        listed = ", ".join(map(str, ports))
-        walk.fail(
-            "export", region, f"{target.label} is exported at the TCP ports {listed}", "see x-fairway.export there"
+        ports_text = ", ".join(map(str, ports))
+        recorder.fail(
+            "export", region, f"{target.label} is exported at the TCP ports {ports_text}", "see x-fairway.export there"
         )
         return
-    walk.ok("export", region, f"{target.label} is exported to this region")
-    for result in here.connects:
+    recorder.ok("export", region, f"{target.label} is exported to this region")
+    for result in at_source.connects:
         if result.connected:
-            walk.ok("proxy", where, f"the proxy for other regions accepts in {milliseconds(result.seconds)}")
+            recorder.ok("proxy", location, f"the proxy for other regions accepts in {milliseconds(result.seconds)}")
         else:
             advice = "the export must admit this service, and a policy here must allow it; see `fairway doctor` too"
-            walk.fail("proxy", where, f"{host_port_text(result.address, result.port)}: {result.error}", advice)
-    if isinstance(far, str):
-        walk.fail("gateway", where, f"the host {far}", "look at `fairway doctor`")
-    elif reached := [attempt for attempt in far.connects if attempt.connected]:
-        for result in reached:
-            walk.ok("gateway", region, f"{result.address} accepts in {milliseconds(result.seconds)}")
-        walk.note("tasks", region, "they were not traced", f"`fairway ps {exported.export.app} --regions {region}`")
+            recorder.fail("proxy", location, f"{host_port_text(result.address, result.port)}: {result.error}", advice)
+    if isinstance(gateways, str):
+        recorder.fail("gateway", location, f"the host {gateways}", "look at `fairway doctor`")
+    elif successes := [attempt for attempt in gateways.connects if attempt.connected]:
+        for result in successes:
+            recorder.ok("gateway", region, f"{result.address} accepts in {milliseconds(result.seconds)}")
+        recorder.note("tasks", region, "they were not traced", f"`fairway ps {exported.export.app} --regions {region}`")
     else:
-        tried = "; ".join(
-            f"{host_port_text(attempt.address, attempt.port)}: {attempt.error}" for attempt in far.connects
+        failures_text = "; ".join(
+            f"{host_port_text(attempt.address, attempt.port)}: {attempt.error}" for attempt in gateways.connects
         )
-        walk.fail(
-            "gateway", region, tried or "the region has no healthy host that serves routes", gateway_advice(region)
+        recorder.fail(
+            "gateway",
+            region,
+            failures_text or "the region has no healthy host that serves routes",
+            gateway_advice(region),
         )

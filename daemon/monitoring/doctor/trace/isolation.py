@@ -37,7 +37,7 @@ def decide(store: Store, source: Source, target: Target) -> Verdict:
         return Verdict(True, "hosts answer their tasks")
     if source.task is None or not target.port:  # without a port, the rule that applies is unknown
         return by_networks
-    judged = evaluate(
+    policy_verdict = evaluate(
         store,
         Connection(
             party_of_task(store, source.task),
@@ -47,14 +47,17 @@ def decide(store: Store, source: Source, target: Target) -> Verdict:
             bool(target.ipv6_prefix),
         ),
     )
-    if judged.allowed:
-        would = next((step.would for step in judged.steps if step.would), "")
-        return Verdict(True, judged.rule + (f"; a policy that only counts would say: {would}" if would else ""))
+    if policy_verdict.allowed:
+        counted_rule = next((step.would for step in policy_verdict.steps if step.would), "")
+        return Verdict(
+            True,
+            policy_verdict.rule + (f"; a policy that only counts would say: {counted_rule}" if counted_rule else ""),
+        )
     if not by_networks.allowed:
         return by_networks
     return Verdict(
         False,
-        judged.rule,
+        policy_verdict.rule,
         f"`fairway network policy test {source.label} {target.label} {target.port}` and `fairway network policy ls` "
         "say more",
     )
@@ -77,11 +80,11 @@ def network_verdict(
     common = sorted(set(source.networks) & set(target_networks))
     if common:
         return Verdict(True, f"both are in network {_network_name(common[0], networks)}")
-    own = _list(source.networks, networks)
-    other = _list(target_networks, networks)
+    source_names = _list(source.networks, networks)
+    target_names = _list(target_networks, networks)
     return Verdict(
         False,
-        f"{source.app}/{source.meta.name} is in {own}, {target} in {other}: they share no network",
+        f"{source.app}/{source.meta.name} is in {source_names}, {target} in {target_names}: they share no network",
         "let both services name a common network in the Compose file and deploy again"
         if _same_app(source, target_networks, networks)
         else "apps are kept apart; publish a port, or deploy both services as one app with a common network",
@@ -92,8 +95,8 @@ def to_outside(source: objects.Task | None, networks: Mapping[str, objects.Netwo
     """Decides by networks alone whether a task (None for a host) reaches addresses outside the cluster."""
     if source is None:
         return Verdict(True, "hosts reach what their own network reaches")
-    known = [networks[network_id] for network_id in source.networks if network_id in networks]
-    if known and all(network.internal for network in known):
+    source_networks = [networks[network_id] for network_id in source.networks if network_id in networks]
+    if source_networks and all(network.internal for network in source_networks):
         return Verdict(
             False,
             f"{source.app}/{source.meta.name} is in internal networks only ({_list(source.networks, networks)}): "

@@ -35,11 +35,11 @@ def checked_target(store: Store, source: Source, target: Target, sees_hosts: boo
     return target
 
 
-def without_details(seen: PathObservation | str) -> PathObservation | str:
+def without_details(observation: PathObservation | str) -> PathObservation | str:
     """Redacts a host's rules and repairs, which name the networks, policies and addresses of all tenants."""
-    if isinstance(seen, str):
-        return seen
-    public = deepcopy(seen)
+    if isinstance(observation, str):
+        return observation
+    public = deepcopy(observation)
     del public.differences[:], public.recent_drift[:]
     for details in (public.broken_rules, public.vip_differences, public.other_filters):
         details[:] = ["(an admin sees the details)"] if details else []

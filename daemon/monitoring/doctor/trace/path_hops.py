@@ -11,246 +11,274 @@ from proto.doctor_pb2 import PathObservation, PeerObservation
 from proto.rules.paths import zone_of
 
 # Hosts of release 0.1 do not fill `broken_rules`; their differences with these prefixes stand in for it.
-_OLD_BROKEN = ("missing chain", "missing set", "other rules in chain")
+_LEGACY_BROKEN_PREFIXES = ("missing chain", "missing set", "other rules in chain")
 
 
-def kernel(walk: HopRecorder, where: str, seen: PathObservation) -> None:
+def kernel(recorder: HopRecorder, location: str, observation: PathObservation) -> None:
     """Checks a host's packet rules, connection table and recent repairs, which no single hop covers."""
-    broken = seen.broken_rules or [difference for difference in seen.differences if difference.startswith(_OLD_BROKEN)]
+    broken = observation.broken_rules or [
+        difference for difference in observation.differences if difference.startswith(_LEGACY_BROKEN_PREFIXES)
+    ]
     if broken:
-        walk.fail(
-            "rules", where, f"the kernel's packet rules are not as they should be: {format_list(broken)}", REPAIRED
+        recorder.fail(
+            "rules", location, f"the kernel's packet rules are not as they should be: {format_list(broken)}", REPAIRED
         )
-    if seen.conntrack_full:
-        walk.fail(
+    if observation.conntrack_full:
+        recorder.fail(
             "connections",
-            where,
+            location,
             "the kernel's table of connections is full: new connections are dropped",
             "raise net.netfilter.nf_conntrack_max with sysctl, and look who has so many (`conntrack -L`)",
         )
-    if seen.recent_drift:
-        walk.note(
+    if observation.recent_drift:
+        recorder.note(
             "repairs",
-            where,
-            f"{len(seen.recent_drift)} differences were repaired within the last minute: "
-            f"{format_list(seen.recent_drift)}",
+            location,
+            f"{len(observation.recent_drift)} differences were repaired within the last minute: "
+            f"{format_list(observation.recent_drift)}",
             "find who changes the kernel's objects (a firewall's reload, a network manager, a script)",
         )
 
 
-def egress(walk: HopRecorder, where: str, target: Target, here: PathObservation) -> None:
+def egress(recorder: HopRecorder, location: str, target: Target, at_source: PathObservation) -> None:
     """Checks the route to an address outside the cluster."""
-    if not here.forwarding:
-        _no_forwarding(walk, where)
-    for found in here.routes:
-        if found.error:
-            walk.fail("route", where, f"{found.address}: {found.error}", "give the host a route to it (`ip route`)")
-        elif found.device == here.tunnel.device:
-            walk.fail(
-                "route", where, f"{found.address} would go by the overlay", "its address overlaps the cluster's pools"
+    if not at_source.forwarding:
+        _no_forwarding(recorder, location)
+    for lookup in at_source.routes:
+        if lookup.error:
+            recorder.fail(
+                "route", location, f"{lookup.address}: {lookup.error}", "give the host a route to it (`ip route`)"
+            )
+        elif lookup.device == at_source.tunnel.device:
+            recorder.fail(
+                "route",
+                location,
+                f"{lookup.address} would go by the overlay",
+                "its address overlaps the cluster's pools",
             )
         else:
-            walk.ok("route", where, f"{found.address} goes by {found.device}{_format_gateway(found.gateway)}")
+            recorder.ok("route", location, f"{lookup.address} goes by {lookup.device}{_format_gateway(lookup.gateway)}")
 
 
 def route(
-    walk: HopRecorder,
-    where: str,
+    recorder: HopRecorder,
+    location: str,
     target: Target,
-    end: Source,
+    source: Source,
     node: objects.Node,
     task: objects.Task,
-    here: PathObservation,
-    there: PathObservation | str,
+    at_source: PathObservation,
+    at_destination: PathObservation | str,
 ) -> None:
     """Checks how the source host routes packets to one task."""
-    if end.task is not None and not here.forwarding:
-        _no_forwarding(walk, where)
+    if source.task is not None and not at_source.forwarding:
+        _no_forwarding(recorder, location)
     address = target.over(task.address)
     gateway = target.over(node.network.tunnel_address)
-    found = next((route for route in here.routes if route.address == address), None)
-    if found is None:
-        walk.skip("route", where, f"the route to {address} was not looked up")
+    lookup = next((route for route in at_source.routes if route.address == address), None)
+    if lookup is None:
+        recorder.skip("route", location, f"the route to {address} was not looked up")
         return
-    local = node.meta.id == end.node.meta.id
-    if local:
-        wanted = there.task.interface if not isinstance(there, str) else ""
-        right = not found.error and found.device == wanted
+    is_local = node.meta.id == source.node.meta.id
+    if is_local:
+        expected_device = at_destination.task.interface if not isinstance(at_destination, str) else ""
+        is_correct = not lookup.error and lookup.device == expected_device
     else:
-        wanted = here.tunnel.device
-        right = not found.error and (found.device, found.gateway) == (wanted, gateway)
-    goes = found.error or f"it goes by {found.device}{_format_gateway(found.gateway)}"
-    if right:
-        walk.ok("route", where, f"{address} ({task.meta.name}): {goes}")
+        expected_device = at_source.tunnel.device
+        is_correct = not lookup.error and (lookup.device, lookup.gateway) == (expected_device, gateway)
+    actual = lookup.error or f"it goes by {lookup.device}{_format_gateway(lookup.gateway)}"
+    if is_correct:
+        recorder.ok("route", location, f"{address} ({task.meta.name}): {actual}")
         return
-    should = f"it should go by {wanted}" if local else f"it should go by {wanted} via {gateway}"
-    walk.fail(
+    expected = f"it should go by {expected_device}" if is_local else f"it should go by {expected_device} via {gateway}"
+    recorder.fail(
         "route",
-        where,
-        f"{address} ({task.meta.name}): {goes}; {should}",
+        location,
+        f"{address} ({task.meta.name}): {actual}; {expected}",
         f"look for a route or rule of another program: `ip rule`, `ip route get {address}`",
     )
 
 
-def _no_forwarding(walk: HopRecorder, where: str) -> None:
-    walk.fail(
+def _no_forwarding(recorder: HopRecorder, location: str) -> None:
+    recorder.fail(
         "forwarding",
-        where,
+        location,
         "IPv4 forwarding is off (net.ipv4.ip_forward=0): packets of tasks are not forwarded",
         "fairwayd turns it on again within seconds; find what turns it off",
     )
 
 
-def tunnel(walk: HopRecorder, where: str, node: objects.Node, here: PathObservation) -> None:
+def tunnel(recorder: HopRecorder, location: str, node: objects.Node, at_source: PathObservation) -> None:
     """Checks the VXLAN device and its entries for the other host."""
-    device = here.tunnel.device
-    if not here.tunnel.there or not here.tunnel.up:
-        walk.fail(
-            "tunnel", where, f"the VXLAN device {device} is {'down' if here.tunnel.there else 'missing'}", REPAIRED
+    device = at_source.tunnel.device
+    if not at_source.tunnel.there or not at_source.tunnel.up:
+        recorder.fail(
+            "tunnel",
+            location,
+            f"the VXLAN device {device} is {'down' if at_source.tunnel.there else 'missing'}",
+            REPAIRED,
         )
         return
-    found = _peer_of(here, node.meta.id)
-    if found is None:
-        walk.skip("tunnel", where, f"{node.meta.name} is not known there yet")
+    observed = _peer_of(at_source, node.meta.id)
+    if observed is None:
+        recorder.skip("tunnel", location, f"{node.meta.name} is not known there yet")
         return
-    problem = _entries(found, node)
+    problem = _tunnel_entries_problem(observed, node)
     if problem:
-        walk.fail("tunnel", where, problem, f"{REPAIRED}: `ip neigh show dev {device}`, `bridge fdb show dev {device}`")
+        recorder.fail(
+            "tunnel", location, problem, f"{REPAIRED}: `ip neigh show dev {device}`, `bridge fdb show dev {device}`"
+        )
     else:
-        walk.ok("tunnel", where, f"{device} leads to {node.meta.name} at {found.forwarding}")
+        recorder.ok("tunnel", location, f"{device} leads to {node.meta.name} at {observed.forwarding}")
 
 
-def _entries(found: PeerObservation, node: objects.Node) -> str:
-    if found.error and not found.route:
-        return found.error
-    if not found.route_right:
-        return f"the route to {node.meta.name}'s tunnel address {node.network.tunnel_address}: {found.route}"
-    if not found.neighbour_right:
-        there = f"it says {found.neighbour}" if found.neighbour else "it is missing"
-        return f"the neighbour entry of {node.network.tunnel_address} ({node.meta.name}) is not right: {there}"
-    if not found.forwarding_right:
-        there = f"it says {found.forwarding}" if found.forwarding else "it is missing"
-        return f"the FDB entry of {node.network.tunnel_mac} ({node.meta.name}) is not right: {there}"
+def _tunnel_entries_problem(observed: PeerObservation, node: objects.Node) -> str:
+    if observed.error and not observed.route:
+        return observed.error
+    if not observed.route_right:
+        return f"the route to {node.meta.name}'s tunnel address {node.network.tunnel_address}: {observed.route}"
+    if not observed.neighbour_right:
+        actual = f"it says {observed.neighbour}" if observed.neighbour else "it is missing"
+        return f"the neighbour entry of {node.network.tunnel_address} ({node.meta.name}) is not right: {actual}"
+    if not observed.forwarding_right:
+        actual = f"it says {observed.forwarding}" if observed.forwarding else "it is missing"
+        return f"the FDB entry of {node.network.tunnel_mac} ({node.meta.name}) is not right: {actual}"
     return ""
 
 
-def underlay(walk: HopRecorder, where: str, node: objects.Node, here: PathObservation) -> None:
+def underlay(recorder: HopRecorder, location: str, node: objects.Node, at_source: PathObservation) -> None:
     """Checks that the other host's fairwayd answers a small UDP packet on the underlay."""
-    found = _peer_of(here, node.meta.id)
-    if found is None:
-        walk.skip("underlay", where, f"{node.meta.name} was not probed")
-    elif found.underlay.answered:
-        walk.ok(
+    observed = _peer_of(at_source, node.meta.id)
+    if observed is None:
+        recorder.skip("underlay", location, f"{node.meta.name} was not probed")
+    elif observed.underlay.answered:
+        recorder.ok(
             "underlay",
-            where,
-            f"{node.meta.name} answers at {node.address} in {milliseconds(found.underlay.latency_seconds)}",
+            location,
+            f"{node.meta.name} answers at {node.address} in {milliseconds(observed.underlay.latency_seconds)}",
         )
-    elif found.underlay_neighbour:
-        walk.fail("underlay", where, found.underlay_neighbour, f"`ip neigh flush to {node.address}`, and who set it?")
+    elif observed.underlay_neighbour:
+        recorder.fail(
+            "underlay", location, observed.underlay_neighbour, f"`ip neigh flush to {node.address}`, and who set it?"
+        )
     else:
-        walk.fail(
+        recorder.fail(
             "underlay",
-            where,
-            f"{node.meta.name} does not answer at {node.address}{format_filters(here.other_filters)}",
+            location,
+            f"{node.meta.name} does not answer at {node.address}{format_filters(at_source.other_filters)}",
             f"is it up? `ping {node.address}`; look at cables, addresses and firewalls between the two",
         )
 
 
 def sites(
-    walk: HopRecorder, own: objects.Node, node: objects.Node, relay: objects.Node | None, here: PathObservation
+    recorder: HopRecorder,
+    source_node: objects.Node,
+    node: objects.Node,
+    relay: objects.Node | None,
+    at_source: PathObservation,
 ) -> None:
-    """Does the check of `underlay` for a host in another site."""
-    found = _peer_of(here, node.meta.id)
-    where = own.meta.name
-    who = f"{node.meta.name} in zone {zone_of(node) or '(none)'}"
-    how = format_path(own, node, relay)
-    if found is None:
-        walk.skip("sites", where, f"{node.meta.name} was not probed")
-    elif found.underlay.answered:
-        latency = milliseconds(found.underlay.latency_seconds)
-        mtu_bytes = found.overlay_large.size_bytes
-        walk.ok("sites", where, f"{who} answers in {latency} {how}; MTU {mtu_bytes}")
+    """Checks that a host in another site answers, as `underlay` does within a site."""
+    observed = _peer_of(at_source, node.meta.id)
+    location = source_node.meta.name
+    host_text = f"{node.meta.name} in zone {zone_of(node) or '(none)'}"
+    path_text = format_path(source_node, node, relay)
+    if observed is None:
+        recorder.skip("sites", location, f"{node.meta.name} was not probed")
+    elif observed.underlay.answered:
+        latency = milliseconds(observed.underlay.latency_seconds)
+        mtu_bytes = observed.overlay_large.size_bytes
+        recorder.ok("sites", location, f"{host_text} answers in {latency} {path_text}; MTU {mtu_bytes}")
     else:
-        message = f"{who} does not answer {how}{format_filters(here.other_filters)}"
-        walk.fail("sites", where, message, path_advice(own, node, relay))
+        message = f"{host_text} does not answer {path_text}{format_filters(at_source.other_filters)}"
+        recorder.fail("sites", location, message, path_advice(source_node, node, relay))
 
 
 def overlay(
-    walk: HopRecorder,
-    where: str,
+    recorder: HopRecorder,
+    location: str,
     node: objects.Node,
-    here: PathObservation,
-    there: PathObservation | str,
+    at_source: PathObservation,
+    at_destination: PathObservation | str,
     tunnel_ports: str,
 ) -> None:
     """Checks that small and full-size VXLAN packets get through. `tunnel_ports` names the UDP ports, for advice."""
-    found = _peer_of(here, node.meta.id)
-    if found is None:
-        walk.skip("overlay", where, f"{node.meta.name} was not probed")
+    observed = _peer_of(at_source, node.meta.id)
+    if observed is None:
+        recorder.skip("overlay", location, f"{node.meta.name} was not probed")
         return
-    if not found.overlay.answered:
-        if not found.underlay.answered:
-            walk.skip("overlay", where, "nothing gets through on the underlay")
+    if not observed.overlay.answered:
+        if not observed.underlay.answered:
+            recorder.skip("overlay", location, "nothing gets through on the underlay")
             return
-        filters = [*here.other_filters]
-        if not isinstance(there, str):
-            filters += [f"{packet_filter} on {node.meta.name}" for packet_filter in there.other_filters]
-        walk.fail(
+        filters = [*at_source.other_filters]
+        if not isinstance(at_destination, str):
+            filters += [f"{packet_filter} on {node.meta.name}" for packet_filter in at_destination.other_filters]
+        recorder.fail(
             "overlay",
-            where,
+            location,
             f"{node.meta.name} answers on the underlay and not over VXLAN: the UDP packets of the tunnel are lost"
             f"{format_filters(filters)}",
             f"allow UDP port {tunnel_ports} between the hosts, in both directions",
         )
-    elif not found.overlay_large.answered:
-        walk.fail(
+    elif not observed.overlay_large.answered:
+        recorder.fail(
             "MTU",
-            where,
-            f"packets of {found.overlay_large.size_bytes} bytes do not arrive at {node.meta.name}, small ones do: "
+            location,
+            f"packets of {observed.overlay_large.size_bytes} bytes do not arrive at {node.meta.name}, small ones do: "
             "the path carries less than the hosts' MTU says",
             "correct the MTU on the path; fairwayd lowers that of the overlay once it has measured the path",
         )
     else:
-        walk.ok(
-            "overlay", where, f"{node.meta.name} answers over VXLAN in {milliseconds(found.overlay.latency_seconds)}"
+        recorder.ok(
+            "overlay",
+            location,
+            f"{node.meta.name} answers over VXLAN in {milliseconds(observed.overlay.latency_seconds)}",
         )
 
 
-def peer(walk: HopRecorder, node: objects.Node, there: PathObservation | str, back: objects.Node) -> None:
+def peer(
+    recorder: HopRecorder, node: objects.Node, at_destination: PathObservation | str, source_node: objects.Node
+) -> None:
     """Checks the other host and its return path."""
-    where = node.meta.name
-    if isinstance(there, str):
-        walk.fail("peer", where, f"the host {there}", "look at `fairway doctor`")
+    location = node.meta.name
+    if isinstance(at_destination, str):
+        recorder.fail("peer", location, f"the host {at_destination}", "look at `fairway doctor`")
         return
-    if not there.forwarding:
-        _no_forwarding(walk, where)
-    if not there.tunnel.there or not there.tunnel.up:
-        word = "down" if there.tunnel.there else "missing"
-        walk.fail("peer", where, f"the VXLAN device {there.tunnel.device} is {word}", REPAIRED)
+    if not at_destination.forwarding:
+        _no_forwarding(recorder, location)
+    if not at_destination.tunnel.there or not at_destination.tunnel.up:
+        state = "down" if at_destination.tunnel.there else "missing"
+        recorder.fail("peer", location, f"the VXLAN device {at_destination.tunnel.device} is {state}", REPAIRED)
         return
-    found = _peer_of(there, back.meta.id)
-    problem = _entries(found, back) if found is not None else f"it does not know {back.meta.name}"
-    problem = problem or next(
-        (f"the way back to {route.address}: {route.error}" for route in there.routes if route.error), ""
+    observed = _peer_of(at_destination, source_node.meta.id)
+    problem = (
+        _tunnel_entries_problem(observed, source_node)
+        if observed is not None
+        else f"it does not know {source_node.meta.name}"
     )
-    strays = [route for route in there.routes if not route.error and route.device != there.tunnel.device]
+    problem = problem or next(
+        (f"the way back to {route.address}: {route.error}" for route in at_destination.routes if route.error), ""
+    )
+    stray_routes = [
+        route for route in at_destination.routes if not route.error and route.device != at_destination.tunnel.device
+    ]
     if problem:
-        walk.fail("peer", where, problem, REPAIRED)
-    elif strays:
-        walk.fail(
+        recorder.fail("peer", location, problem, REPAIRED)
+    elif stray_routes:
+        recorder.fail(
             "peer",
-            where,
-            f"the way back to {strays[0].address} goes by "
-            f"{strays[0].device}{_format_gateway(strays[0].gateway)}, not the overlay",
-            f"look for a route or rule of another program: `ip rule`, `ip route get {strays[0].address}`",
+            location,
+            f"the way back to {stray_routes[0].address} goes by "
+            f"{stray_routes[0].device}{_format_gateway(stray_routes[0].gateway)}, not the overlay",
+            f"look for a route or rule of another program: `ip rule`, `ip route get {stray_routes[0].address}`",
         )
     else:
-        walk.ok("peer", where, f"the way back to {back.meta.name} is there")
-    kernel(walk, where, there)
+        recorder.ok("peer", location, f"the way back to {source_node.meta.name} is there")
+    kernel(recorder, location, at_destination)
 
 
-def _peer_of(seen: PathObservation, node_id: str) -> PeerObservation | None:
-    return next((peer for peer in seen.peers if peer.node_id == node_id), None)
+def _peer_of(observation: PathObservation, node_id: str) -> PeerObservation | None:
+    return next((peer for peer in observation.peers if peer.node_id == node_id), None)
 
 
 def _format_gateway(gateway: str) -> str:

@@ -24,31 +24,31 @@ class Evidence:
     source: Source
     target: Target
     policy: Verdict
-    here: PathObservation | str  # of the source's host
-    there: Mapping[str, PathObservation | str]  # at the other end, by id of the task there, or of the host
+    here: PathObservation | str  # as observed on the source's host
+    there: Mapping[str, PathObservation | str]  # as observed at the destination, by task id or host id
     nodes: Mapping[str, objects.Node]
     tunnel_ports: str  # the underlay's UDP ports, formatted for messages
     partial: bool = False  # the source's host receives only the endpoints that it needs
-    sites: objects.Sites | None = None  # of a stretched cluster
+    sites: objects.Sites | None = None  # set only in a cluster that spans several sites
     gateways: PathObservation | str = ""  # as the source's host reaches them, if the target is in another region
 
 
 def trace(evidence: Evidence) -> TracePathReply:
     """Returns every hop, whether the target is reached, and a one-sentence verdict."""
-    walk = HopRecorder()
-    _walk(evidence, walk)
-    reply = TracePathReply(hops=walk.hops)
-    failed = next((hop for hop in walk.hops if hop.outcome == HOP_OUTCOME_FAILED), None)
+    recorder = HopRecorder()
+    _record_hops(evidence, recorder)
+    reply = TracePathReply(hops=recorder.hops)
+    failed = next((hop for hop in recorder.hops if hop.outcome == HOP_OUTCOME_FAILED), None)
     if failed is None:
-        notes = [hop for hop in walk.hops if hop.outcome == HOP_OUTCOME_NOTE]
+        notes = [hop for hop in recorder.hops if hop.outcome == HOP_OUTCOME_NOTE]
         reply.reached = True
         reply.verdict = f"{evidence.source.label} reaches {_label(evidence.target)}"
         if notes:
             reply.verdict += f"; but on {notes[0].where}: {notes[0].message}"
             reply.advice = notes[0].advice
     else:
-        where = f" on {failed.where}" if failed.where else ""
-        reply.verdict = f"{failed.hop}{where}: {failed.message}"
+        location = f" on {failed.where}" if failed.where else ""
+        reply.verdict = f"{failed.hop}{location}: {failed.message}"
         reply.advice = failed.advice
         if evidence.partial and evidence.source.task is None and evidence.target.backends:
             name = evidence.source.node.meta.name
@@ -63,24 +63,26 @@ def _label(target: Target) -> str:
     return f"{target.label}:{target.port}" if target.port else target.label
 
 
-def _walk(evidence: Evidence, walk: HopRecorder) -> None:
+def _record_hops(evidence: Evidence, recorder: HopRecorder) -> None:
     source = evidence.source
     target = evidence.target
-    here = evidence.here
+    at_source = evidence.here
     name = source.node.meta.name
-    if isinstance(here, str):
-        walk.fail("source", name, f"the host {here}", "look at `fairway doctor` and `journalctl -u fairwayd` there")
+    if isinstance(at_source, str):
+        recorder.fail(
+            "source", name, f"the host {at_source}", "look at `fairway doctor` and `journalctl -u fairwayd` there"
+        )
         return
-    hops.source(walk, name, source, here)
+    hops.source(recorder, name, source, at_source)
     if target.name:
-        hops.name(walk, name, target, here, evidence.policy)
+        hops.name(recorder, name, target, at_source, evidence.policy)
     if target.kind == NAME or not (target.addresses or target.backends or target.kind == SERVICE):
         return
     if target.exported is not None:
-        to_export(walk, name, target, target.exported, here, evidence.gateways)
+        to_export(recorder, name, target, target.exported, at_source, evidence.gateways)
         return
     if target.kind == UNASSIGNED:
-        walk.fail(
+        recorder.fail(
             "address",
             name,
             f"{target.label} is in the cluster's pools, and no service, task or host has it",
@@ -88,76 +90,85 @@ def _walk(evidence: Evidence, walk: HopRecorder) -> None:
         )
         return
     if target.kind == SERVICE:
-        hops.balancer(walk, name, target, here)
-    hops.policy(walk, name, evidence.policy)
-    path.kernel(walk, name, here)
+        hops.balancer(recorder, name, target, at_source)
+    hops.policy(recorder, name, evidence.policy)
+    path.kernel(recorder, name, at_source)
     if target.kind == OUTSIDE:
-        path.egress(walk, name, target, here)
+        path.egress(recorder, name, target, at_source)
     elif target.kind == HOST:
-        _to_host(evidence, walk, here)
+        _to_host(evidence, recorder, at_source)
     for task in target.backends:
-        _to_task(evidence, walk, here, task)
-    hops.connection(walk, name, target, here, _filters_there(evidence))
+        _to_task(evidence, recorder, at_source, task)
+    hops.connection(recorder, name, target, at_source, _destination_filters(evidence))
 
 
-def _to_host(evidence: Evidence, walk: HopRecorder, here: PathObservation) -> None:
+def _to_host(evidence: Evidence, recorder: HopRecorder, at_source: PathObservation) -> None:
     node = evidence.target.node
     assert node is not None
     if node.meta.id == evidence.source.node.meta.id:
         return
-    there = evidence.there.get(node.meta.id, "was not asked")
+    at_destination = evidence.there.get(node.meta.id, "was not asked")
     if node.state == objects.NODE_STATE_DOWN:
-        walk.fail(
+        recorder.fail(
             "host",
             node.meta.name,
             f"the host is down: {node.state_message or 'not heard of'}",
             "look at its power, its network and `systemctl status fairwayd`",
         )
-    _trace_overlay(evidence, walk, node, here, there)
-    path.peer(walk, node, there, evidence.source.node)
+    _trace_overlay(evidence, recorder, node, at_source, at_destination)
+    path.peer(recorder, node, at_destination, evidence.source.node)
 
 
-def _to_task(evidence: Evidence, walk: HopRecorder, here: PathObservation, task: objects.Task) -> None:
+def _to_task(evidence: Evidence, recorder: HopRecorder, at_source: PathObservation, task: objects.Task) -> None:
     source = evidence.source
     node = evidence.nodes.get(task.node_id)
     if node is None:
-        walk.fail("peer", "", f"the host of {task.meta.name} is not known", "`fairway ps` shows where it is")
+        recorder.fail("peer", "", f"the host of {task.meta.name} is not known", "`fairway ps` shows where it is")
         return
     name = source.node.meta.name
-    there = evidence.there.get(task.meta.id, "was not asked")
-    local = node.meta.id == source.node.meta.id
-    path.route(walk, name, evidence.target, source, node, task, here, there)
-    if not local:
-        _trace_overlay(evidence, walk, node, here, there)
-    if isinstance(there, str):
-        walk.fail(
-            "peer", node.meta.name, f"the host {there}", "look at `fairway doctor`; its tasks may go on all the same"
+    at_destination = evidence.there.get(task.meta.id, "was not asked")
+    is_local = node.meta.id == source.node.meta.id
+    path.route(recorder, name, evidence.target, source, node, task, at_source, at_destination)
+    if not is_local:
+        _trace_overlay(evidence, recorder, node, at_source, at_destination)
+    if isinstance(at_destination, str):
+        recorder.fail(
+            "peer",
+            node.meta.name,
+            f"the host {at_destination}",
+            "look at `fairway doctor`; its tasks may go on all the same",
         )
         return
-    if not local:
-        path.peer(walk, node, there, source.node)
-    hops.interface(walk, node.meta.name, task, there)
-    hops.process(walk, node.meta.name, evidence.target, task, there)
+    if not is_local:
+        path.peer(recorder, node, at_destination, source.node)
+    hops.interface(recorder, node.meta.name, task, at_destination)
+    hops.process(recorder, node.meta.name, evidence.target, task, at_destination)
 
 
 def _trace_overlay(
-    evidence: Evidence, walk: HopRecorder, node: objects.Node, here: PathObservation, there: PathObservation | str
+    evidence: Evidence,
+    recorder: HopRecorder,
+    node: objects.Node,
+    at_source: PathObservation,
+    at_destination: PathObservation | str,
 ) -> None:
-    own = evidence.source.node
+    source_node = evidence.source.node
     sites = evidence.sites
-    path.tunnel(walk, own.meta.name, node, here)
-    if sites is None or path_between(own, node, True) is Path.DIRECT:
-        path.underlay(walk, own.meta.name, node, here)
+    path.tunnel(recorder, source_node.meta.name, node, at_source)
+    if sites is None or path_between(source_node, node, True) is Path.DIRECT:
+        path.underlay(recorder, source_node.meta.name, node, at_source)
     else:
-        path.sites(walk, own, node, evidence.nodes.get(sites.relay_node_id), here)
-    path.overlay(walk, own.meta.name, node, here, there, evidence.tunnel_ports)
+        path.sites(recorder, source_node, node, evidence.nodes.get(sites.relay_node_id), at_source)
+    path.overlay(recorder, source_node.meta.name, node, at_source, at_destination, evidence.tunnel_ports)
 
 
-def _filters_there(evidence: Evidence) -> list[str]:
-    found: dict[str, None] = {}
-    ends = {task.meta.id: task.node_id for task in evidence.target.backends}
-    for key, there in evidence.there.items():
-        node = evidence.nodes.get(ends.get(key, key))
-        if not isinstance(there, str) and node is not None and node.meta.id != evidence.source.node.meta.id:
-            found |= dict.fromkeys(f"{packet_filter} on {node.meta.name}" for packet_filter in there.other_filters)
-    return list(found)
+def _destination_filters(evidence: Evidence) -> list[str]:
+    filters: dict[str, None] = {}
+    node_ids_by_task = {task.meta.id: task.node_id for task in evidence.target.backends}
+    for key, at_destination in evidence.there.items():
+        node = evidence.nodes.get(node_ids_by_task.get(key, key))
+        if not isinstance(at_destination, str) and node is not None and node.meta.id != evidence.source.node.meta.id:
+            filters |= dict.fromkeys(
+                f"{packet_filter} on {node.meta.name}" for packet_filter in at_destination.other_filters
+            )
+    return list(filters)

@@ -40,11 +40,11 @@ CONNECTS_MAX = 4
 class PathTracer:
     """Runs traces on any voter, with or without a majority, using that voter's copy of the state."""
 
-    def __init__(self, context: VoterContext, own: DoctorAgent, sees_hosts: bool) -> None:
+    def __init__(self, context: VoterContext, local_agent: DoctorAgent, sees_hosts: bool) -> None:
         """`sees_hosts` says whether the caller may see hosts; see `Access`."""
         self._sees_hosts = sees_hosts
         self._context = context
-        self._own = own
+        self._local_agent = local_agent
 
     async def trace(self, request: doctor.TracePathRequest) -> doctor.TracePathReply:
         """Traces the requested path. Raises Refused if the request is invalid or not permitted."""
@@ -58,47 +58,61 @@ class PathTracer:
         check_source(source, self._sees_hosts)
         target = find_target(store, request.target, source, request.port, protocol)
         target = checked_target(store, source, target, self._sees_hosts)
-        here: doctor.PathObservation | str = ""
+        at_source: doctor.PathObservation | str = ""
         if target.kind == NAME:
-            here = await self._observe(source.node, self._source_request(source, target))
-            if not isinstance(here, str):
+            at_source = await self._observe(source.node, self._source_request(source, target))
+            if not isinstance(at_source, str):
                 target = checked_target(
-                    store, source, with_resolved_addresses(store, source, target, here.name.addresses), self._sees_hosts
+                    store,
+                    source,
+                    with_resolved_addresses(store, source, target, at_source.name.addresses),
+                    self._sees_hosts,
                 )
         policy = isolation.decide(store, source, target)
-        there: dict[str, doctor.PathObservation | str] = {}
-        seen: list[doctor.PathObservation | str] = [here]
+        at_destination: dict[str, doctor.PathObservation | str] = {}
+        source_observations: list[doctor.PathObservation | str] = [at_source]
         async with trio.open_nursery() as nursery:
             if target.kind != NAME:
-                nursery.start_soon(self._observe_local, source, target, seen)
-            questions = self._target_requests(store, source, target)
-            await ask_each(questions, lambda question: self._observe_remote(*question, there))
+                nursery.start_soon(self._observe_local, source, target, source_observations)
+            observe_requests = self._target_requests(store, source, target)
+            await ask_each(
+                observe_requests, lambda observe_request: self._observe_remote(*observe_request, at_destination)
+            )
         gateways = await self._observe_gateways(source, target)
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
         ports = next((_tunnel_ports(cluster) for cluster in store.table(objects.Cluster)), "of the tunnel")
         partial = is_partial(source.node, partial_by_default(store))
         sites = next((cluster.sites for cluster in store.table(objects.Cluster) if is_stretched(cluster)), None)
-        return trace(Evidence(source, target, policy, seen[-1], there, nodes, ports, partial, sites, gateways))
+        return trace(
+            Evidence(
+                source, target, policy, source_observations[-1], at_destination, nodes, ports, partial, sites, gateways
+            )
+        )
 
     async def _observe_gateways(self, source: Source, target: Target) -> doctor.PathObservation | str:
         if target.exported is None:
             return ""
-        question = doctor.ObservePathRequest(protocol="tcp")
+        request = doctor.ObservePathRequest(protocol="tcp")
         for gateway in target.exported.peer.gateways[:CONNECTS_MAX]:
-            question.connects.add(address=gateway.address, port=gateway.port)
-        return await self._observe(source.node, question)
+            request.connects.add(address=gateway.address, port=gateway.port)
+        return await self._observe(source.node, request)
 
-    async def _observe_local(self, source: Source, target: Target, seen: list[doctor.PathObservation | str]) -> None:
-        seen.append(await self._observe(source.node, self._source_request(source, target)))
+    async def _observe_local(
+        self, source: Source, target: Target, observations: list[doctor.PathObservation | str]
+    ) -> None:
+        observations.append(await self._observe(source.node, self._source_request(source, target)))
 
     async def _observe_remote(
-        self, node: objects.Node, question: doctor.ObservePathRequest, there: dict[str, doctor.PathObservation | str]
+        self,
+        node: objects.Node,
+        request: doctor.ObservePathRequest,
+        at_destination: dict[str, doctor.PathObservation | str],
     ) -> None:
-        there[question.task_id or node.meta.id] = await self._observe(node, question)
+        at_destination[request.task_id or node.meta.id] = await self._observe(node, request)
 
     def _source_request(self, source: Source, target: Target) -> doctor.ObservePathRequest:
         """Builds the observation request for the source's host."""
-        question = doctor.ObservePathRequest(
+        request = doctor.ObservePathRequest(
             task_id=source.task.meta.id if source.task is not None else "",
             name=target.name,
             addresses=[target.over(task.address) for task in target.backends],
@@ -106,52 +120,52 @@ class PathTracer:
             protocol=target.protocol,
         )
         if target.kind == HOST and target.node is not None and target.node.meta.id != source.node.meta.id:
-            question.node_ids.append(target.node.meta.id)
+            request.node_ids.append(target.node.meta.id)
         if target.kind == OUTSIDE:
-            question.addresses.extend(target.addresses)
+            request.addresses.extend(target.addresses)
         if target.kind == SERVICE and target.service is not None and target.service.vip:
-            question.vips.append(target.service.vip)
+            request.vips.append(target.service.vip)
         if target.port:
             # Try the service's address, then each task: differing results locate the fault.
-            places = [*target.addresses, *(target.over(task.address) for task in target.backends)]
-            for address in list(dict.fromkeys(places))[:CONNECTS_MAX]:
-                question.connects.add(address=address, port=target.port)
-        return question
+            addresses = [*target.addresses, *(target.over(task.address) for task in target.backends)]
+            for address in list(dict.fromkeys(addresses))[:CONNECTS_MAX]:
+                request.connects.add(address=address, port=target.port)
+        return request
 
     def _target_requests(
         self, store: Store, source: Source, target: Target
     ) -> list[tuple[objects.Node, doctor.ObservePathRequest]]:
         """Builds the observation requests for the destination hosts."""
-        back = [source.node.meta.id]
+        source_node_ids = [source.node.meta.id]
         if target.kind == HOST and target.node is not None and target.node.meta.id != source.node.meta.id:
             address = target.over(source.node.network.tunnel_address)
-            return [(target.node, doctor.ObservePathRequest(addresses=[address], node_ids=back))]
-        found = []
+            return [(target.node, doctor.ObservePathRequest(addresses=[address], node_ids=source_node_ids))]
+        requests = []
         for task in target.backends:
             node = store.get(objects.Node, task.node_id)
             if node is not None:
-                question = doctor.ObservePathRequest(
+                request = doctor.ObservePathRequest(
                     task_id=task.meta.id,
                     addresses=[target.over(source.address)] if node.meta.id != source.node.meta.id else [],
-                    node_ids=[node_id for node_id in back if node_id != node.meta.id],
+                    node_ids=[node_id for node_id in source_node_ids if node_id != node.meta.id],
                     listen_port=target.port,
                     protocol=target.protocol,
                 )
-                found.append((node, question))
-        return found
+                requests.append((node, request))
+        return requests
 
-    async def _observe(self, node: objects.Node, question: doctor.ObservePathRequest) -> doctor.PathObservation | str:
-        seen = await self._ask(node, question)
-        return seen if self._sees_hosts else without_details(seen)
+    async def _observe(self, node: objects.Node, request: doctor.ObservePathRequest) -> doctor.PathObservation | str:
+        observation = await self._ask(node, request)
+        return observation if self._sees_hosts else without_details(observation)
 
-    async def _ask(self, node: objects.Node, question: doctor.ObservePathRequest) -> doctor.PathObservation | str:
+    async def _ask(self, node: objects.Node, request: doctor.ObservePathRequest) -> doctor.PathObservation | str:
         if node.meta.id == self._context.identity.node_id:
-            return await self._own.observe_path(question)
+            return await self._local_agent.observe_path(request)
         if node.state == objects.NODE_STATE_DOWN:
             return f"is down ({node.state_message or 'not heard of'})"
         stub = self._context.host(node)
         try:
-            return await call(stub.ObservePath(question, timeout=OBSERVE_S_MAX))  # type: ignore[arg-type]
+            return await call(stub.ObservePath(request, timeout=OBSERVE_S_MAX))  # type: ignore[arg-type]
         except grpc.aio.AioRpcError as error:
             return describe_no_answer(node, error)
 
