@@ -1,8 +1,8 @@
 """Reconnects hosts whose addresses have changed, as long as one of them still knows where another one is.
 
 A host that has moved announces its address to every address that it knows, whichever host is there now. That host
-announces its own in return, and names the voters' addresses. Only an announcement, which mutual TLS authenticates,
-says where a host is; whatever else is heard is merely an address to try. Without a move, nothing is sent.
+announces its own address in return, and lists the voters' addresses. Only an announcement, which mutual TLS
+authenticates, says where a host is. Any other address is merely a candidate to try. Without a move, nothing is sent.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ logger = logging.getLogger(__name__)
 WAIT_S_MIN = 1.0  # between rounds
 WAIT_S_MAX = 16.0
 ANSWER_S_MAX = 2.0
-TRY_S_MAX = 600.0  # for how long an address that was heard of is tried
-ADDRESSES_MAX = 64  # that were heard of, or wait for an answer
+TRY_S_MAX = 600.0  # how long a candidate address is tried
+ADDRESSES_MAX = 64  # limits both the candidates and the hosts that wait for an announcement in return
 HOSTS_A_ROUND_MAX = 16  # besides the voters
 VOTERS_MAX = 16  # in a reply
 
@@ -51,7 +51,7 @@ class AddressSearch:
         view: HostView,
         peers: Peers,
         voter: VoterContext | None,
-        own: Callable[[], Address],
+        local_address: Callable[[], Address],
         voters: Callable[[], Sequence[Leader]],
         voter_found: Callable[[Leader], None],
         connected: Callable[[], bool],
@@ -60,19 +60,19 @@ class AddressSearch:
         self._view = view
         self._peers = peers
         self._voter = voter
-        self._own = own
+        self._local_address = local_address
         self._voters = voters
         self._voter_found = voter_found
         self._connected = connected
-        self._had = {identity.membership.address}  # addresses of this host
-        self._heard_s: dict[Address, float] = {}
-        self._owed: dict[str, Address] = {}  # by node id: hosts that wait for an announcement in return
+        self._local_addresses = {identity.membership.address}  # current and former addresses of this host
+        self._candidates_s: dict[Address, float] = {}  # when each candidate was learned
+        self._awaiting_reply: dict[str, Address] = {}  # by node id: hosts that wait for an announcement in return
         self._wake = trio.Event()  # there is a new address to try
-        self._asked = trio.Event()  # an answer is owed
-        self._note_own()
+        self._reply_due = trio.Event()  # an answer is owed
+        self._record_local_addresses()
 
     def moved(self, address: str) -> None:
-        self._had.add(address)
+        self._local_addresses.add(address)
         self._wake.set()
 
     async def run(self) -> None:
@@ -81,20 +81,24 @@ class AddressSearch:
             nursery.start_soon(self._answer)
             backoff = Backoff(WAIT_S_MIN, WAIT_S_MAX)
             await trio.sleep(WAIT_S_MIN)
-            self._note_own()  # the saved state has been read by now
+            self._record_local_addresses()  # the saved state has been read by now
             while True:
                 self._wake = trio.Event()
-                await self._tell(self._to_try())
-                with trio.move_on_after(backoff.next() if len(self._had) > 1 or self._heard_s else float("inf")):
+                await self._announce_to(self._addresses_to_try())
+                with trio.move_on_after(
+                    backoff.next() if len(self._local_addresses) > 1 or self._candidates_s else float("inf")
+                ):
                     await self._wake.wait()
                     backoff.reset()
                     await trio.sleep(WAIT_S_MIN)
 
     async def _answer(self) -> None:
         while True:
-            await self._asked.wait()
-            self._asked, owed, self._owed = trio.Event(), self._owed, {}
-            await self._tell(owed.values(), is_answer=True)
+            await self._reply_due.wait()
+            self._reply_due = trio.Event()
+            awaiting_reply = self._awaiting_reply
+            self._awaiting_reply = {}
+            await self._announce_to(awaiting_reply.values(), is_answer=True)
             await trio.sleep(WAIT_S_MIN)
 
     async def try_addresses(self, addresses: Sequence[Address]) -> list[Address]:
@@ -103,8 +107,8 @@ class AddressSearch:
             raise Refused(f"give at most {ADDRESSES_MAX} addresses at a time")
         for address in addresses:
             _check(address)
-        self._hear(addresses)
-        return await self._tell(addresses)
+        self._add_candidates(addresses)
+        return await self._announce_to(addresses)
 
     async def announce(self, request: AnnounceRequest, caller: Caller) -> AnnounceReply:
         node_id = require_node(caller)
@@ -112,70 +116,80 @@ class AddressSearch:
         _check(address)
         if node_id != self._node_id and self._is_direct(node_id, address[0]):
             self._on_found(node_id, address)
-            if not request.is_answer and len(self._owed) < ADDRESSES_MAX:
-                self._owed[node_id] = address
-                self._asked.set()
+            if not request.is_answer and len(self._awaiting_reply) < ADDRESSES_MAX:
+                self._awaiting_reply[node_id] = address
+                self._reply_due.set()
         voters = [voter for voter in self._voters() if self._is_direct(voter.node_id, voter.address)][:VOTERS_MAX]
         return AnnounceReply(voters=[ApiAddress(address=voter.address, api_port=voter.api_port) for voter in voters])
 
     def _on_found(self, node_id: str, address: Address) -> None:
         if all(voter.node_id != node_id for voter in self._voters()):
-            return  # a worker finds the voters, and not they it
+            return  # workers look for the voters, not the other way round
         self._voter_found(Leader(node_id, *address))
         if (voter := self._voter) is not None and not voter.member.status().quorum:
             node = voter.store.get(objects.Node, node_id) or self._view.node(node_id)
             if node is not None:
                 voter.member.update_peer_address(Peer(node_id, address[0], node.raft_port))
 
-    def _note_own(self) -> None:
+    def _record_local_addresses(self) -> None:
         stored = self._voter.store.get(objects.Node, self._node_id) if self._voter is not None else None
-        self._had.update(node.address for node in (stored, self._view.node(self._node_id)) if node is not None)
-        self._had.add(self._own()[0])
+        self._local_addresses.update(
+            node.address for node in (stored, self._view.node(self._node_id)) if node is not None
+        )
+        self._local_addresses.add(self._local_address()[0])
 
-    def _to_try(self) -> list[Address]:
+    def _addresses_to_try(self) -> list[Address]:
         now_s = trio.current_time()
-        self._heard_s = {address: at_s for address, at_s in self._heard_s.items() if now_s - at_s < TRY_S_MAX}
-        if len(self._had) == 1 and not self._heard_s:
+        self._candidates_s = {address: at_s for address, at_s in self._candidates_s.items() if now_s - at_s < TRY_S_MAX}
+        if len(self._local_addresses) == 1 and not self._candidates_s:
             return []
         nodes: Iterable[objects.Node]
         if self._voter is not None and self._voter.leadership.current is not None:
             voters = []
             nodes = self._voter.store.table(objects.Node).where(is_not_ready)
-            missing = bool(nodes)
+            has_lost_contact = bool(nodes)
         else:
             voters = list(self._voters())
             nodes = self._view.nodes
-            missing = not self._connected()
-        if not missing:
-            self._heard_s.clear()
+            has_lost_contact = not self._connected()
+        if not has_lost_contact:
+            self._candidates_s.clear()
             if self._voter is None:  # a voter may yet lead, and find hosts missing
-                self._had = {self._own()[0]}
+                self._local_addresses = {self._local_address()[0]}
             return []
         hosts = [Leader(node.meta.id, node.address, node.api_port) for node in nodes]
         hosts = [*voters, *random.sample(hosts, min(len(hosts), HOSTS_A_ROUND_MAX))]
-        known = [(host.address, host.api_port) for host in hosts if self._is_direct(host.node_id, host.address)]
-        return [*self._heard_s, *known, *((address, self._own()[1]) for address in sorted(self._had))]
+        known_addresses = [
+            (host.address, host.api_port) for host in hosts if self._is_direct(host.node_id, host.address)
+        ]
+        return [
+            *self._candidates_s,
+            *known_addresses,
+            *((address, self._local_address()[1]) for address in sorted(self._local_addresses)),
+        ]
 
     def _is_direct(self, node_id: str, address: str) -> bool:
         """Returns False for a host of another site, whose private address means nothing here."""
         return self._peers.address_of(node_id, address) == address
 
-    def _hear(self, addresses: Iterable[Address]) -> None:
+    def _add_candidates(self, addresses: Iterable[Address]) -> None:
         for address in addresses:
-            if address not in self._heard_s:
-                self._heard_s[address] = trio.current_time()
+            if address not in self._candidates_s:
+                self._candidates_s[address] = trio.current_time()
                 self._wake.set()
-        self._heard_s = dict(list(self._heard_s.items())[-ADDRESSES_MAX:])
+        self._candidates_s = dict(list(self._candidates_s.items())[-ADDRESSES_MAX:])
 
-    async def _tell(self, addresses: Collection[Address], *, is_answer: bool = False) -> list[Address]:
+    async def _announce_to(self, addresses: Collection[Address], *, is_answer: bool = False) -> list[Address]:
         """Announces this host's address, and returns the addresses that answered."""
         if not addresses:
             return []
-        own = self._own()
+        local_address = self._local_address()
         answered = []
-        request = AnnounceRequest(own=ApiAddress(address=own[0], api_port=own[1]), is_answer=is_answer)
+        request = AnnounceRequest(
+            own=ApiAddress(address=local_address[0], api_port=local_address[1]), is_answer=is_answer
+        )
 
-        async def tell(address: Address) -> None:
+        async def announce_to_one(address: Address) -> None:
             try:
                 async with self._peers.any_host(*address) as stub:
                     reply: AnnounceReply = await call(stub.Announce(request, timeout=ANSWER_S_MAX))  # type: ignore[arg-type]
@@ -185,10 +199,12 @@ class AddressSearch:
             answered.append(address)
             if not self._connected():
                 voter_addresses = ((voter.address, voter.api_port) for voter in reply.voters[:VOTERS_MAX])
-                known = {own, *((voter.address, voter.api_port) for voter in self._voters())}
-                self._hear(heard for heard in voter_addresses if heard not in known and not _problem(heard))
+                known_addresses = {local_address, *((voter.address, voter.api_port) for voter in self._voters())}
+                self._add_candidates(
+                    address for address in voter_addresses if address not in known_addresses and not _problem(address)
+                )
 
-        await ask_each((address for address in dict.fromkeys(addresses) if address != own), tell)
+        await ask_each((address for address in dict.fromkeys(addresses) if address != local_address), announce_to_one)
         return answered
 
 

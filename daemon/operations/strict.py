@@ -45,22 +45,23 @@ def plan_strict(draft: Draft, actor: str) -> MakeStrictReply:
     if cluster.strict:
         return reply
     tenants = (tenant for tenant in store.table(objects.Tenant) if not tenant.isolated)
-    kept = [permission for tenant in tenants for permission in permissions_to_keep(store, tenant)]
-    for permission in kept:
+    kept_permissions = [permission for tenant in tenants for permission in permissions_to_keep(store, tenant)]
+    for permission in kept_permissions:
         permission.actor = actor
         permission.since_unix_ms = draft.now_unix_ms
-        what = f"{KIND_NAMES[permission.kind]} {permission.value}".rstrip()
+        description = f"{KIND_NAMES[permission.kind]} {permission.value}".rstrip()
         reply.keeps.append(
-            f"{in_tenant(f'{permission.app}/{permission.service}', permission.tenant)} is allowed {what}, which it uses"
+            f"{in_tenant(f'{permission.app}/{permission.service}', permission.tenant)} is allowed {description}, "
+            "which it uses"
         )
     reply.keeps[:] = dict.fromkeys(reply.keeps)
-    limited = {
+    limited_kinds = {
         permission.kind
         for permission in cluster.permissions
         if permission.limit and not (permission.node_id or permission.tenant)
     }
-    limits = [limit for limit in all_limits(actor, draft.now_unix_ms) if limit.kind not in limited]
-    set_permissions(draft, [*cluster.permissions, *limits, *kept])
+    limits = [limit for limit in all_limits(actor, draft.now_unix_ms) if limit.kind not in limited_kinds]
+    set_permissions(draft, [*cluster.permissions, *limits, *kept_permissions])
     after = draft.edit(cluster)
     after.strict = after.strict_later = True
     after.network.encryption = cluster.network.encryption or objects.ENCRYPTION_NONE  # no join turns it on
@@ -81,16 +82,16 @@ def _connections_that_stop(store: Store) -> Iterator[str]:
     if isolated := sorted(isolated_tenants(store)):
         yield f"tasks of {_names(isolated, 'tenants')} can no longer connect to other programs on the hosts"
     voters = (node for node in store.table(objects.Node) if node.role == objects.NODE_ROLE_VOTER)
-    own = {address for node in voters for address in (node.address, *node.description.addresses)}
+    voter_addresses = {address for node in voters for address in (node.address, *node.description.addresses)}
     hosts = {
         f"the webhook {webhook.meta.name}": webhook.host for webhook in store.table(Webhook) if not webhook.confined
     }
     for auth in wanted_key_sets(store).values():
         host = urlsplit(auth.url).hostname or ""
         hosts[f"the fetch of JWT keys from {host}"] = host
-    for what, host in sorted(hosts.items()):
-        if host in own or is_loopback(host):
-            yield f"{what} needs `fairway allow log-receiver` for its URL's origin, which is on a voter"
+    for description, host in sorted(hosts.items()):
+        if host in voter_addresses or is_loopback(host):
+            yield f"{description} needs `fairway allow log-receiver` for its URL's origin, which is on a voter"
 
 
 def _still_open(store: Store) -> Iterator[str]:

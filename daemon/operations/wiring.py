@@ -86,24 +86,24 @@ def joining_features(parts: Parts) -> Iterator[Feature]:
     if (voter := parts.voter) is None:
         return
 
-    def reached(node: objects.Node) -> str:
+    def address_of(node: objects.Node) -> str:
         return parts.peer_addresses.address_of(node.meta.id, node.address)
 
-    def place() -> LeaderEndpoint | None:
+    def leader_endpoint() -> LeaderEndpoint | None:
         # A learner hears from consensus only when there are new entries, so its session must say who leads.
         leader = voter.leader() or parts.link.other_leader()
         node = voter.store.get(objects.Node, leader.node_id) if leader is not None else None
         if node is None:
             return None
         return LeaderEndpoint(
-            node.meta.id, reached(node), node.join_port, feature_level_of(voter.store) >= ACCESS_LEVEL
+            node.meta.id, address_of(node), node.join_port, feature_level_of(voter.store) >= ACCESS_LEVEL
         )
 
     registration = Registration(parts.identity, lambda: voter.leading().writer, tunnel_mac)
     server = JoinServer(
         parts.identity,
         registration.register,
-        place,
+        leader_endpoint,
         parts.machine.sockets,
         authorities=lambda: [
             authority for cluster in voter.store.table(objects.Cluster) for authority in cluster.authorities
@@ -112,7 +112,7 @@ def joining_features(parts: Parts) -> Iterator[Feature]:
         exchanges=parts.exchanges,
         is_genuine=lambda request: is_authenticated(voter.store, request),
         is_voter=lambda address: any(
-            reached(node) == address for node in voter.store.table(objects.Node).where(has_voter_role)
+            address_of(node) == address for node in voter.store.table(objects.Node).where(has_voter_role)
         ),
     )
     settings = parts.config.join
@@ -140,24 +140,28 @@ def rotation(parts: Parts) -> Iterator[Feature]:
         if voter is not None:
             voter.member.moved(parts.places.own_address())
 
-    follower = RotationAgent(identity, parts.view, parts.trust, peers, parts.renewal, reconnect, parts.proxy.follows)
+    rotation_agent = RotationAgent(
+        identity, parts.view, parts.trust, peers, parts.renewal, reconnect, parts.proxy.follows
+    )
     sockets = parts.machine.sockets
     port = parts.config.join.port
-    catching_up = CatchUp(identity, follower, peers, sockets, port, lambda: session.connected, parts.agent.removed)
+    catch_up = CatchUp(identity, rotation_agent, peers, sockets, port, lambda: session.connected, parts.agent.removed)
     yield Feature(
-        background_loops={"trusted CAs": follower.follow_cas, "missed rotations": catching_up.run},
-        followers=[follower.changed],
-        host_handlers=[follower],
+        background_loops={"trusted CAs": rotation_agent.follow_cas, "missed rotations": catch_up.run},
+        followers=[rotation_agent.changed],
+        host_handlers=[rotation_agent],
     )
-    if (own := parts.voter_parts) is not None:
-        voter = own.context
-        driver = RotationController(voter)
+    if (voter_parts := parts.voter_parts) is not None:
+        voter = voter_parts.context
+        controller = RotationController(voter)
         yield Feature(
-            background_loops={"cluster key": partial(follower.follow_key, voter.store)},
-            leader_loops=lambda _: [driver.loop()],
-            control_handlers=[ControlRotation(driver)],
+            background_loops={"cluster key": partial(rotation_agent.follow_key, voter.store)},
+            leader_loops=lambda _: [controller.loop()],
+            control_handlers=[ControlRotation(controller)],
             exchanges={
-                "old_certificate_pem": with_audit(partial(trade_certificate, voter, parts.revocations), own.audit)
+                "old_certificate_pem": with_audit(
+                    partial(trade_certificate, voter, parts.revocations), voter_parts.audit
+                )
             },
         )
 
@@ -173,11 +177,11 @@ def maintenance(parts: Parts) -> Iterator[Feature]:
         parts.view,
         lambda: parts.link.connection.connected,
     )
-    steps = MaintenanceAgent(parts.machine.programs(), verified, parts.reports, packages)
+    agent = MaintenanceAgent(parts.machine.programs(), verified, parts.reports, packages)
     yield Feature(
         vital_loops=[packages.run],
-        background_loops={"pending updates": steps.run},
-        host_handlers=[MaintenanceApi(parts.link.leader, steps)],
+        background_loops={"pending updates": agent.run},
+        host_handlers=[MaintenanceApi(parts.link.leader, agent)],
     )
     if (voter := parts.voter) is not None:
         yield Feature(
@@ -192,9 +196,9 @@ def chaos(parts: Parts) -> Iterator[Feature]:
 
 
 def backups(parts: Parts) -> Iterator[Feature]:
-    if (own := parts.voter_parts) is not None:
+    if (voter_parts := parts.voter_parts) is not None:
         yield Feature(
-            background_loops={"scheduled backups": own.backups.run},
+            background_loops={"scheduled backups": voter_parts.backups.run},
             control_handlers=[ControlBackup(parts.file_archives)],
         )
 
@@ -207,8 +211,14 @@ def data_backups(parts: Parts) -> Iterator[Feature]:
     maker = BackupMaker(parts.host_volumes.host, parts.serving, hooks, meter)
     room = RoomMaker(parts.host_volumes.host, parts.serving, meter)
     restorer = Restorer(parts.view, parts.imports, hooks, parts.restore_gate, agent.may_have, room)
-    own = BackupAgent(parts.host_volumes.host, hooks, maker, restorer, agent.running, agent.settled, repository)
-    yield Feature(background_loops={"backups of volumes": own.run}, followers=[own.changed], host_handlers=[own])
+    backup_agent = BackupAgent(
+        parts.host_volumes.host, hooks, maker, restorer, agent.running, agent.settled, repository
+    )
+    yield Feature(
+        background_loops={"backups of volumes": backup_agent.run},
+        followers=[backup_agent.changed],
+        host_handlers=[backup_agent],
+    )
     if (voter := parts.voter) is not None:
         state = StateWriter(voter, parts.file_archives, parts.images, parts.runtime.images)
         controller = BackupController(voter, repository, state)

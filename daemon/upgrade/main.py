@@ -93,30 +93,30 @@ def _uses_dpkg() -> bool:
 
 def _installed_from(source: Path, versions: Versions, running: service.Process | None) -> Path | None:
     """Returns the current build if it is that of the package, runs, and is completely installed."""
-    own = Path(sys.prefix).resolve()
-    if running is None or not running.build == versions.current() == own:
+    running_prefix = Path(sys.prefix).resolve()
+    if running is None or not running.build == versions.current() == running_prefix:
         return None
     if not own_build().digest or identify(source) != own_build():
         return None
-    return None if _uses_dpkg() and (dpkg_has_another_build() or package.dpkg_was_interrupted()) else own
+    return None if _uses_dpkg() and (dpkg_has_another_build() or package.dpkg_was_interrupted()) else running_prefix
 
 
 def _make_current(
     versions: Versions, build: package.Build, running: service.Process | None, arguments: argparse.Namespace
 ) -> None:
-    before = versions.current()
-    kept = [before, running.build if running is not None else None]
-    if running is None or arguments.no_restart or running.build == build.folder == before:
+    previous = versions.current()
+    builds_to_keep = [previous, running.build if running is not None else None]
+    if running is None or arguments.no_restart or running.build == build.folder == previous:
         versions.try_out(build.folder)
         versions.accept()
     else:
         try:
             switch(versions, build, running)
         except NotUpgraded:
-            versions.keep_only(kept)
+            versions.keep_only(builds_to_keep)
             raise
-    if build.folder != before:
-        versions.keep_only(kept)
+    if build.folder != previous:
+        versions.keep_only(builds_to_keep)
 
 
 def _interrupted(number: int, _frame: FrameType | None) -> None:

@@ -27,7 +27,7 @@ class ChaosAgent:
     def __init__(self, runtime: Runtime, disk_percent_max: int) -> None:
         self._runtime = runtime
         self._disk_percent_max = disk_percent_max
-        self._beginning = trio.Lock()  # or two faults would count on the same free space
+        self._beginning = trio.Lock()  # otherwise two faults would count on the same free space
 
     async def hold(self, request: HoldFaultRequest, send: Send) -> None:
         """Keeps the fault active until its deadline, the end of the task, or cancellation. Raises Refused."""
@@ -55,22 +55,26 @@ class ChaosAgent:
             case TaskFault.KIND_CPU:
                 return FaultResources(workers=request.fault.workers, groups=groups)
             case TaskFault.KIND_DISK:
-                return FaultResources(*self._filler(process_id, request.fault, request.isolated), groups=groups)
+                return FaultResources(
+                    *self._create_filler_file(process_id, request.fault, request.isolated), groups=groups
+                )
         raise Refused("a kill is no fault that lasts")
 
-    def _filler(self, process_id: int, fault: TaskFault, tenant_isolated: bool) -> tuple[int, int]:
+    def _create_filler_file(self, process_id: int, fault: TaskFault, tenant_isolated: bool) -> tuple[int, int]:
         """Returns the descriptor of an empty unlinked file in the task's folder, and its target size in bytes."""
         with contextlib.ExitStack() as stack:
             stack.callback(os.close, root := os.open(f"/proc/{process_id}/root", os.O_PATH))
             stack.callback(os.close, folder := open_in_root(root, fault.path, os.O_RDONLY | os.O_DIRECTORY))
             info = os.fstat(folder)
-            own = info.st_dev in _tmpfs_devices(process_id) - _tmpfs_devices(os.getpid())
-            if tenant_isolated and not own:
+            is_private_tmpfs = info.st_dev in _tmpfs_devices(process_id) - _tmpfs_devices(os.getpid())
+            if tenant_isolated and not is_private_tmpfs:
                 raise Refused(
                     f"{fault.path} is on a disk that other tenants use too; mount a tmpfs there", Kind.NOT_POSSIBLE
                 )
-            used, whole = used_and_total_bytes(os.fstatvfs(folder))
-            size_bytes = fill_bytes(fault, used, whole, None if own else self._disk_percent_max)
+            used_bytes, total_bytes = used_and_total_bytes(os.fstatvfs(folder))
+            size_bytes = fill_bytes(
+                fault, used_bytes, total_bytes, None if is_private_tmpfs else self._disk_percent_max
+            )
             name = f".fairway-chaos-{secrets.token_hex(8)}"  # not every file system has O_TMPFILE
             with creating_as(info.st_uid, info.st_gid):
                 file = os.open(name, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=folder)

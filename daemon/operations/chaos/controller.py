@@ -33,19 +33,19 @@ class ControlChaos:
 
     async def run_chaos(self, request: RunChaosRequest, call: Call, send: Send) -> None:
         store = await call.current_store()
-        busy = call.under_experiment
+        busy_service_ids = call.under_experiment
         service = find_service(store, request.service)
-        if service.meta.id in busy:
+        if service.meta.id in busy_service_ids:
             raise Refused("another experiment runs on this service; wait for its end", Kind.NOT_POSSIBLE)
         tasks = choose(store, service, request, random.SystemRandom())
         if request.fault.kind in (TaskFault.KIND_CPU, TaskFault.KIND_DISK):
             tasks = [call.require_entry(task) for task in tasks]
-        busy.add(service.meta.id)
+        busy_service_ids.add(service.meta.id)
         try:
             await call.audit(*tasks)
             report = await _Experiment(call, service, request, send).run(tasks)
         finally:
-            busy.remove(service.meta.id)
+            busy_service_ids.remove(service.meta.id)
         await send(report)
 
 
@@ -91,9 +91,9 @@ class _Experiment:
         await self._send(report)
         await trio.sleep(POLL_INTERVAL_S)
         self._count()
-        if why := self._failure or self._abort_reason():
+        if reason := self._failure or self._abort_reason():
             report.outcome = ChaosReport.OUTCOME_ABORTED
-            report.message = why
+            report.message = reason
 
     def _count(self) -> None:
         report = self._report
@@ -120,7 +120,7 @@ class _Experiment:
         node = context.node_name(task.node_id)
         duration_s = fault.duration_ms / 1000
 
-        async def begun(_reply: object) -> None:
+        async def on_started(_reply: object) -> None:
             self._report.tasks.add(id=task_id, name=task.meta.name, node=node)
             if fault.kind in (TaskFault.KIND_KILL, TaskFault.KIND_PARTITION):
                 self._silenced.add(task_id)
@@ -129,12 +129,12 @@ class _Experiment:
         try:
             if fault.kind == TaskFault.KIND_KILL:
                 kill = SignalTasksRequest(task_id=task_id, signal="KILL")
-                await begun(await context.forward_to(task.node_id, "SignalTask", kill, timeout=BEGIN_S_MAX))
+                await on_started(await context.forward_to(task.node_id, "SignalTask", kill, timeout=BEGIN_S_MAX))
                 await trio.sleep(duration_s)
             else:
                 isolated = isolated_tenant(context.store, task.meta.tenant) is not None
                 hold = HoldFaultRequest(task_id=task_id, fault=fault, isolated=isolated)
-                await context.forward_to(task.node_id, "HoldFault", hold, begun, timeout=BEGIN_S_MAX + duration_s)
+                await context.forward_to(task.node_id, "HoldFault", hold, on_started, timeout=BEGIN_S_MAX + duration_s)
                 self._silenced.discard(task_id)
         except Refused as error:
             self._failure = f"{task.meta.name} on {node}: {error}"

@@ -36,36 +36,36 @@ read -r _
 
 @dataclass(frozen=True)
 class FaultResources:
-    descriptor: int | None = None  # `held` closes the daemon's copy
+    descriptor: int | None = None  # `hold_fault` closes the daemon's copy
     fill_bytes: int = 0  # allocated in the descriptor's file
     workers: int = 0
     groups: Sequence[Path] = ()  # control groups charged for the file and the workers
 
 
 @contextlib.asynccontextmanager
-async def hold_fault(holding: FaultResources, duration_ms: int) -> AsyncIterator[trio.Process]:
+async def hold_fault(resources: FaultResources, duration_ms: int) -> AsyncIterator[trio.Process]:
     """Starts the fault, which ends with the block at the latest. Raises Refused, OSError."""
     assert duration_ms > 0, "timeout(1) takes 0 for no limit"
-    passed = () if holding.descriptor is None else (holding.descriptor,)
-    arguments = map(str, (holding.workers, holding.fill_bytes, holding.descriptor, *holding.groups))
+    descriptors = () if resources.descriptor is None else (resources.descriptor,)
+    arguments = map(str, (resources.workers, resources.fill_bytes, resources.descriptor, *resources.groups))
     try:
         process = await trio.lowlevel.open_process(
             ["timeout", "--signal=KILL", f"{duration_ms / 1000}", "sh", "-ec", _SCRIPT, "fairway-chaos", *arguments],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
-            pass_fds=passed,
+            pass_fds=descriptors,
             start_new_session=True,
         )
     finally:
-        for descriptor in passed:
+        for descriptor in descriptors:
             os.close(descriptor)
     assert process.stdio is not None
     async with process.stdio as pipes:
         try:
-            if (answer := await pipes.receive_some()) != _BEGUN:
-                why = answer.decode(errors="replace").strip() or "its time or the task's memory ran out"
-                raise Refused(f"the fault did not begin: {why}", Kind.NOT_POSSIBLE)
+            if (output := await pipes.receive_some()) != _BEGUN:
+                reason = output.decode(errors="replace").strip() or "its time or the task's memory ran out"
+                raise Refused(f"the fault did not begin: {reason}", Kind.NOT_POSSIBLE)
             yield process
         finally:
             if process.returncode is None:

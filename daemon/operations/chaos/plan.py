@@ -34,9 +34,7 @@ def check_fault(fault: TaskFault) -> None:
         raise Refused("name a folder in the task by its absolute path, and a size that is not negative")
 
 
-def choose(
-    store: Store, service: objects.Service, request: RunChaosRequest, chance: random.Random
-) -> list[objects.Task]:
+def choose(store: Store, service: objects.Service, request: RunChaosRequest, rng: random.Random) -> list[objects.Task]:
     """Picks random ready tasks that the service's disruption budget can spare."""
     check_fault(request.fault)
     if not 1 <= request.task_count <= TASKS_MAX:
@@ -46,7 +44,7 @@ def choose(
     ready = [task for task in store.table(objects.Task).by("service", service.meta.id) if serving(task)]
     if len(ready) < request.task_count:
         raise Refused(f"too few tasks are ready: {len(ready)}, and --tasks is {request.task_count}", Kind.NOT_POSSIBLE)
-    chosen = chance.sample(ready, request.task_count)
+    chosen = rng.sample(ready, request.task_count)
     problem = _why_unsuitable(store, service, request.fault) or over_budget(
         store, service, {task.meta.id for task in chosen}
     )
@@ -63,8 +61,10 @@ def _why_unsuitable(store: Store, service: objects.Service, fault: TaskFault) ->
     if fault.kind == TaskFault.KIND_PARTITION and service.spec.container.host_network:
         return "it shares its host's network, which would be cut off too"
     others = store.table(objects.Service).by("app", (service.meta.tenant, service.app))
-    joined = is_companion(service.spec) or any(owner_name(other.spec) == service.meta.name for other in others)
-    if joined and fault.kind != TaskFault.KIND_CPU:
+    shares_namespaces = is_companion(service.spec) or any(
+        owner_name(other.spec) == service.meta.name for other in others
+    )
+    if shares_namespaces and fault.kind != TaskFault.KIND_CPU:
         return "it shares namespaces with another service, which could be hit too; only `chaos cpu` is possible"
     return ""
 
@@ -94,20 +94,20 @@ def standing_without(store: Store, service: objects.Service, task_ids: Collectio
 
 def over_budget(store: Store, service: objects.Service, task_ids: Collection[str]) -> str:
     """Returns why the service cannot spare these tasks, or "" if it can."""
-    left = standing_without(store, service, task_ids)
-    if left.room >= 0:
+    status = standing_without(store, service, task_ids)
+    if status.room >= 0:
         return ""
     return (
-        f"the disruption budget is {budget_text(service.spec.disruption_budget)}: {left.required} of {left.wanted} "
-        f"tasks must stay ready, and the experiment leaves {left.available}"
+        f"the disruption budget is {budget_text(service.spec.disruption_budget)}: {status.required} of {status.wanted} "
+        f"tasks must stay ready, and the experiment leaves {status.available}"
     )
 
 
-def fill_bytes(fault: TaskFault, used_bytes: int, whole_bytes: int, shared_percent_max: int | None) -> int:
+def fill_bytes(fault: TaskFault, used_bytes: int, total_bytes: int, shared_percent_max: int | None) -> int:
     """Returns the bytes to allocate. `shared_percent_max` limits how full a shared disk gets; None if not shared."""
     if shared_percent_max is None:
-        return min(fault.size_bytes or whole_bytes, whole_bytes - used_bytes)
-    room_bytes = max(whole_bytes * shared_percent_max // 100 - used_bytes, 0)
+        return min(fault.size_bytes or total_bytes, total_bytes - used_bytes)
+    room_bytes = max(total_bytes * shared_percent_max // 100 - used_bytes, 0)
     if not 0 < fault.size_bytes <= room_bytes:
         raise Refused(
             f"{fault.path} is on a disk that others use too, which may be filled to {shared_percent_max} %: give a "

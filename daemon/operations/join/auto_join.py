@@ -27,7 +27,7 @@ logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 1.0  # for the token file; also the first backoff delay
 SEARCH_PAUSE_S_MAX = 10.0
-REFUSED_PAUSE_S_MAX = 30.0  # well within the join port's limit of wrong tokens
+REFUSED_PAUSE_S_MAX = 30.0  # keeps retries well within the join port's limit on wrong tokens
 PROBLEMS_SHOWN_MAX = 3
 REFUSERS_MAX = 64
 TOKEN_FILE_BYTES_MAX = 4096
@@ -42,13 +42,17 @@ class AutoJoin:
         self._config = config
         self._discovery = discovery
         self._sockets = sockets
-        self._refusers: list[str] = []  # newest last; another voter or address family may do better
+        # Endpoints where joining failed, newest last. They are tried last: another voter or address family may work.
+        self._refusers: list[str] = []
 
     async def run(
         self, wait_outside: Callable[[], Awaitable[str]], join: Callable[[JoinClusterRequest], Awaitable[None]]
     ) -> None:
-        """Keeps joining until cancelled. `wait_outside` returns once the host is in no cluster, with whatever
-        prevents it from joining. `join` raises Refused."""
+        """Keeps trying to join until cancelled.
+
+        `wait_outside` waits until the host is in no cluster, and returns what prevents it from joining, if anything.
+        `join` raises Refused.
+        """
         backoff = Backoff(POLL_INTERVAL_S, SEARCH_PAUSE_S_MAX)
         while True:
             obstacle = await wait_outside()
@@ -62,23 +66,25 @@ class AutoJoin:
                 await self._attempt(token, join)
             except (Refused, IdentityBroken, OSError) as error:
                 self._report(str(error))
-                searches = isinstance(error, Refused) and error.kind is Kind.UNAVAILABLE
-                backoff.longest = SEARCH_PAUSE_S_MAX if searches else REFUSED_PAUSE_S_MAX
+                is_unreachable = isinstance(error, Refused) and error.kind is Kind.UNAVAILABLE
+                backoff.longest = SEARCH_PAUSE_S_MAX if is_unreachable else REFUSED_PAUSE_S_MAX
                 backoff.increase()
                 with trio.move_on_after(backoff.delay * random.uniform(0.5, 1)):  # noqa: S311
                     await self._wait_for_other_token(token)
                     backoff.reset()
 
     async def _attempt(self, token: str, join: Callable[[JoinClusterRequest], Awaitable[None]]) -> None:
-        finder, port = Finder(self._config, self._discovery), self._config.join.port
-        place = await finder.find(
-            lambda at: fetch_ca_fingerprints(at, port, token, clock.unix_ms(), self._sockets), self._refusers
+        finder = Finder(self._config, self._discovery)
+        port = self._config.join.port
+        endpoint = await finder.find(
+            lambda address: fetch_ca_fingerprints(address, port, token, clock.unix_ms(), self._sockets), self._refusers
         )
-        if place is None:
+        if endpoint is None:
             raise Refused(_summary(finder.problems), Kind.UNAVAILABLE)
-        self._refusers = [*(each for each in self._refusers if each != place), place][-REFUSERS_MAX:]
-        await join(JoinClusterRequest(address=place, token=token))
-        self._refusers, self.problem = [], _SEARCHING
+        self._refusers = [*(other for other in self._refusers if other != endpoint), endpoint][-REFUSERS_MAX:]
+        await join(JoinClusterRequest(address=endpoint, token=token))
+        self._refusers = []
+        self.problem = _SEARCHING
 
     async def _wait_for_other_token(self, token: str) -> None:
         while (await trio.to_thread.run_sync(self._token))[0] == token:
@@ -124,16 +130,16 @@ def read_token(path: Path) -> str:
 
 def _summary(problems: list[Refused]) -> str:
     """Joins the problems into one message, in a stable order: refusals come before unreachable addresses."""
-    ordered = sorted(problems, key=lambda each: (each.kind is Kind.UNAVAILABLE, each.message))
-    texts = list(dict.fromkeys(each.message for each in ordered))
-    more = [f"and {len(texts) - PROBLEMS_SHOWN_MAX} more"] if len(texts) > PROBLEMS_SHOWN_MAX else []
-    return "; ".join([*texts[:PROBLEMS_SHOWN_MAX], *more])
+    ordered = sorted(problems, key=lambda problem: (problem.kind is Kind.UNAVAILABLE, problem.message))
+    texts = list(dict.fromkeys(problem.message for problem in ordered))
+    omitted = [f"and {len(texts) - PROBLEMS_SHOWN_MAX} more"] if len(texts) > PROBLEMS_SHOWN_MAX else []
+    return "; ".join([*texts[:PROBLEMS_SHOWN_MAX], *omitted])
 
 
-async def announce(discovery: Discovery, node_id: str, own_address: Callable[[], str], port: int) -> None:
+async def announce(discovery: Discovery, node_id: str, local_address: Callable[[], str], port: int) -> None:
     """Announces a voter's join port on its LAN until cancelled, also after its address has changed."""
     while True:
-        address = own_address()
+        address = local_address()
         async with discovery.announced(node_id, address, port):
-            while own_address() == address:
+            while local_address() == address:
                 await ticker.sleep(ticker.IDLE_INTERVAL_S)

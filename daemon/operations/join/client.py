@@ -24,7 +24,8 @@ from proto.process.sockets import Sockets
 from proto.rules.host_names import node_name_from_hostname
 from proto.rules.paths import AddressOf, as_given
 
-ELECTION_WAIT_S_MAX, ELECTION_PAUSE_S = 10.0, 1.0
+ELECTION_WAIT_S_MAX = 10.0
+ELECTION_PAUSE_S = 1.0
 
 
 async def join_cluster(
@@ -35,16 +36,17 @@ async def join_cluster(
     sockets: Sockets,
     before_saving: Callable[[], None] = lambda: None,
 ) -> tuple[Identity, list[str]]:
-    """Asks the voter at `request.address` to admit this host, saves the identity, and returns it with the cluster's
-    warnings. `before_saving` is called once the host is admitted.
+    """Asks the voter at `request.address` to admit this host, and saves the identity.
 
-    Raises Refused, leaving only the host's key on disk; IdentityBroken; OSError if the identity cannot be written.
+    Returns the identity and the cluster's warnings. `before_saving` is called once the host is admitted. Raises
+    Refused, leaving only the host's key on disk; IdentityBroken; OSError if the identity cannot be written.
     """
     token = tokens.parse(request.token)
     host, port = parse_host_port(request.address, config.join.port)
     message = _request(config, request, description)
     key = load_or_create_key(config.identity_folder)
-    message.token_id, message.token_secret = token.token_id, token.secret
+    message.token_id = token.token_id
+    message.token_secret = token.secret
     message.certificate_request_pem = certificate_request_pem(key)
     message.site_key = public_site_key(key)
     until_s = trio.current_time() + ELECTION_WAIT_S_MAX
@@ -77,14 +79,16 @@ async def join_cluster(
 async def renew_by_join_port(
     identity: Identity,
     request: host_pb2.RenewCertificateRequest,
-    usual_port: int,
+    default_port: int,
     now_unix_ms: int,
     sockets: Sockets,
     address_of: AddressOf = as_given,
 ) -> host_pb2.RenewCertificateReply:
-    """Renews an expired certificate by asking each known voter in turn. The host presents no certificate; its key
-    signs the request. `usual_port` is for voters whose join port an earlier version did not record. Raises the last
-    Refused."""
+    """Renews an expired certificate by asking each known voter in turn.
+
+    The host presents no certificate; its key signs the request. `default_port` is for voters whose join port an earlier
+    version did not record. Raises the last Refused.
+    """
     trusted = fingerprints(identity.ca_pem)
     problem = Refused("this host knows no voter of its cluster", Kind.UNAVAILABLE)
     for node in identity.membership.nodes:
@@ -92,7 +96,7 @@ async def renew_by_join_port(
         address = address_of(node.node_id, node.address)
         try:
             reply, _ = await request_join_port(
-                address, node.join_port or usual_port, trusted, message, now_unix_ms, sockets
+                address, node.join_port or default_port, trusted, message, now_unix_ms, sockets
             )
         except Refused as refused:
             problem = refused
@@ -102,12 +106,13 @@ async def renew_by_join_port(
 
 
 async def fetch_ca_fingerprints(
-    address: str, usual_port: int, token: str, now_unix_ms: int, sockets: Sockets
+    address: str, default_port: int, token: str, now_unix_ms: int, sockets: Sockets
 ) -> list[bytes]:
     """Returns the fingerprints of all CAs that the token's cluster has had. Sends nothing. Raises Refused."""
-    known, request = [tokens.parse(token).ca_sha256], host_pb2.JoinRequest()
+    trusted = [tokens.parse(token).ca_sha256]
+    request = host_pb2.JoinRequest()
     _, greeting = await request_join_port(
-        *parse_host_port(address, usual_port), known, request, now_unix_ms, sockets, lambda _: False
+        *parse_host_port(address, default_port), trusted, request, now_unix_ms, sockets, lambda _: False
     )
     return all_fingerprints(greeting)
 

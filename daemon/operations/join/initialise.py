@@ -40,13 +40,16 @@ from raft.store import Store
 from raft.transaction import TransactionBuilder
 from spec.app import DEFAULT_TENANT
 
-FOUNDER = "local/init"  # the actor of what a cluster begins with
+FOUNDER = "local/init"  # the actor that is recorded for a new cluster's first objects
 
 
 @dataclass(frozen=True)
 class NewCluster:
-    """Holds the result of `initialise`. None of it is on disk: the caller writes the identity's keys, starts Raft,
-    commits the transaction, saves the identity, and only then sends the reply."""
+    """Holds the result of `initialise`.
+
+    None of it is on disk yet. The caller writes the identity's keys, starts Raft, commits the transaction, saves the
+    identity, and only then sends the reply.
+    """
 
     identity: Identity
     transaction: Transaction
@@ -68,7 +71,9 @@ def initialise(
     problem = node_name_error(node_name) or labels_error(request.labels) or _cluster_name_error(cluster_name)
     if problem is not None:
         raise Refused(f"cannot initialise: {problem}")
-    cluster_id, cluster_key, key = new_id(), new_key(), keys.new_private_key()
+    cluster_id = new_id()
+    cluster_key = new_key()
+    key = keys.new_private_key()
     settings = complete(request.network, address, cluster_id, description.routes)
     authority = CertificateAuthority.create(cluster_id, now_unix_ms)
     cluster = objects.Cluster(
@@ -87,29 +92,34 @@ def initialise(
     cluster.encryption.CopyFrom(state_at_start(cluster.network, now_unix_ms))
     certificate = load_certificate(authority.sign_node(key.public_key(), cluster_id, now_unix_ms))
     node = first_node(config, key.public_key(), validity_unix_ms(certificate)[1])
-    node.meta.name, node.address, node.state_since_unix_ms = node_name, address, now_unix_ms
+    node.meta.name = node_name
+    node.address = address
+    node.state_since_unix_ms = now_unix_ms
     node.meta.labels.update(request.labels)
     node.description.CopyFrom(description)
     node.site_key = public_site_key(key)
     rules.set_public_address(node, request.public_address or config.host.public_address)
-    alone = _store_of(cluster, now_unix_ms)
-    rules.require_zone(alone, node)
-    cluster = rules.with_node(alone, cluster, node)
+    initial_store = _store_of(cluster, now_unix_ms)
+    rules.require_zone(initial_store, node)
+    cluster = rules.with_node(initial_store, cluster, node)
     voter_token, voter_text = _token(authority, objects.NODE_ROLE_VOTER, now_unix_ms)
     worker_token, worker_text = _token(authority, objects.NODE_ROLE_WORKER, now_unix_ms)
     mac = tunnel_mac(node.meta.id)
     first_tokens = () if request.strict else (voter_token, worker_token)
     membership = Membership(cluster_id, cluster_name, node.meta.id, node_name, True, address)
-    folder, ca = config.identity_folder, authority.certificate_pem()
+    folder = config.identity_folder
+    ca = authority.certificate_pem()
     identity = Identity(folder, membership, key, certificate, ca, cluster_key)
     route_ca = first_route_ca(identity, now_unix_ms, new_id)
     transaction = _first_transaction(cluster, node, (route_ca, *first_tokens), mac, now_unix_ms)
     reply = first_operator(authority, cluster_id, now_unix_ms)
-    reply.node_id, reply.on_internet = node.meta.id, is_on_internet(address)
+    reply.node_id = node.meta.id
+    reply.on_internet = is_on_internet(address)
     reply.encrypted = cluster.network.encryption == objects.ENCRYPTION_WIREGUARD
     reply.address = host_port_text(node.public_address or address, config.api.port)
     if first_tokens:
-        reply.voter_token, reply.worker_token = voter_text, worker_text
+        reply.voter_token = voter_text
+        reply.worker_token = worker_text
     return NewCluster(identity, transaction, reply)
 
 
@@ -156,7 +166,7 @@ def first_operator(
 def _first_transaction(
     cluster: objects.Cluster,
     node: objects.Node,
-    others: tuple[Message, ...],
+    other_objects: tuple[Message, ...],
     mac: str,
     now_unix_ms: int,
 ) -> Transaction:
@@ -170,8 +180,8 @@ def _first_transaction(
     )
     builder = TransactionBuilder().create(cluster).create(tenant).create(node)
     builder.create(block_lease).create(ordinal_lease)
-    for each in others:
-        builder.create(each)
+    for stored in other_objects:
+        builder.create(stored)
     return builder.build(new_id(), FOUNDER, now_unix_ms)
 
 
@@ -184,9 +194,9 @@ def _store_of(cluster: objects.Cluster, now_unix_ms: int) -> Store:
     return store
 
 
-def first_address(config: Config, wanted: str, sockets: Sockets, suggested: str = "") -> str:
+def first_address(config: Config, requested: str, sockets: Sockets, suggested: str = "") -> str:
     """Returns the address for a cluster's first host, which no other host has seen yet. Raises Refused."""
-    address = wanted or config.host.advertise_address
+    address = requested or config.host.advertise_address
     if not address:
         # An IPv6 cluster could take no host without IPv6, so a client that happens to use it does not decide that.
         usable = ":" not in suggested and not unicast_address_error(suggested) and not is_loopback(suggested)

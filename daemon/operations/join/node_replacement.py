@@ -36,19 +36,22 @@ def predecessor(store: Store, token: objects.JoinToken, node_id: str) -> objects
     old = store.get(objects.Node, token.replaces_node_id)
     if old is None:
         raise Refused("the host that this token replaces is no longer in the cluster", Kind.NOT_POSSIBLE)
-    if (own := store.get(objects.Node, node_id)) is not None:
-        raise Refused(f"this host is {own.meta.name}, and the token is for {old.meta.name}", Kind.CONFLICT)
+    if (existing := store.get(objects.Node, node_id)) is not None:
+        raise Refused(f"this host is {existing.meta.name}, and the token is for {old.meta.name}", Kind.CONFLICT)
     if old.state == objects.NODE_STATE_READY:  # it takes some seconds to notice that a daemon is gone
-        why = f"{old.meta.name} is up, so no other host can take its place; if it has just gone down, try again"
-        raise Refused(why, Kind.UNAVAILABLE)
+        message = f"{old.meta.name} is up, so no other host can take its place; if it has just gone down, try again"
+        raise Refused(message, Kind.UNAVAILABLE)
     return old
 
 
 def transfer_node(draft: Draft, cluster: objects.Cluster, old: objects.Node, node: objects.Node) -> objects.Cluster:
-    """Transfers what `old` had to `node`, a changed copy of it with another id. Returns the updated cluster; the
-    caller stores it and `node`. The tasks are replaced, as when a host is removed."""
+    """Transfers what `old` had to `node`, a changed copy of it with another id.
+
+    Returns the updated cluster; the caller stores it and `node`. The tasks are replaced, as when a host is removed.
+    """
     store = draft.store
-    old_id, node_id = old.meta.id, node.meta.id
+    old_id = old.meta.id
+    node_id = node.meta.id
     for name in _DAEMON_STATE_FIELDS:
         node.ClearField(name)  # type: ignore[arg-type]
     draft.delete(old)
@@ -68,7 +71,7 @@ def transfer_node(draft: Draft, cluster: objects.Cluster, old: objects.Node, nod
                 after.node_id = node_id
             if (copy := copy_on(after, old_id)) is not None:
                 copy.node_id = node_id
-    for image in (deepcopy(each) for each in store.table(objects.Image) if old_id in each.node_ids):
+    for image in (deepcopy(image) for image in store.table(objects.Image) if old_id in image.node_ids):
         image.node_ids.remove(old_id)  # the host reports what it has
         draft.update(image)
     cluster = deepcopy(without_its_route_keys(store, cluster, old))

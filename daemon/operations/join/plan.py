@@ -42,7 +42,7 @@ class HostLeases(Protocol):
     def node_ordinal(self, node_id: str) -> tuple[objects.Lease, int]: ...
 
 
-# The certificate's PEM and when it expires (Unix time in ms).
+# Signs a key, and returns the certificate's PEM and its expiry (Unix time in ms).
 Sign = Callable[[PublicKey], tuple[bytes, int]]
 
 
@@ -54,13 +54,12 @@ def plan_join(
     tunnel_mac: Callable[[str], str],
     sign: Sign,
     cluster_key: bytes,
-    seen: str = "",
+    source_address: str = "",
 ) -> host_pb2.JoinReply:
     """Adds the node (or renews it, for the same key) and returns the reply.
 
-    `key` is the request's, proven to be the host's; `seen` is the request's source address. Raises Refused: DENIED
-    for the token, INVALID for what the host reports about itself, CONFLICT for another node's name or address,
-    EXHAUSTED.
+    `key` is the request's public key, proven to be the host's. Raises Refused: DENIED for the token, INVALID for what
+    the host reports about itself, CONFLICT for another node's name or address, EXHAUSTED.
     """
     store = draft.store
     cluster = cluster_of(store)
@@ -70,19 +69,19 @@ def plan_join(
     if problem is not None or token is None:
         raise Refused(problem or "the join token is not known", Kind.DENIED)
     _check_request(store, cluster, request, token.strict or cluster.strict)
-    about = request.description
-    old = why_too_old(store, request.name, about.feature_level, about.fairway_version)
-    if old:
-        raise Refused(f"host {request.name!r} cannot join: {old}, then join again", Kind.NOT_POSSIBLE)
+    description = request.description
+    version_problem = why_too_old(store, request.name, description.feature_level, description.fairway_version)
+    if version_problem:
+        raise Refused(f"host {request.name!r} cannot join: {version_problem}, then join again", Kind.NOT_POSSIBLE)
     replaced = predecessor(store, token, node_id)
-    before = replaced or store.get(objects.Node, node_id)
-    asked_name = request.name
-    if token.replaces_node_id and before is not None:
+    existing = replaced or store.get(objects.Node, node_id)
+    requested_name = request.name
+    if token.replaces_node_id and existing is not None:
         request = deepcopy(request)
-        request.name = before.meta.name
-    _check_free(store, request, (before.meta.id if before is not None else node_id))
+        request.name = existing.meta.name
+    _check_free(store, request, (existing.meta.id if existing is not None else node_id))
     certificate_pem, expires_unix_ms = sign(key)
-    if before is None:
+    if existing is None:
         node = objects.Node(
             meta=objects.Meta(id=node_id, tenant="default", format=1),
             availability=objects.AVAILABILITY_ACTIVE,
@@ -92,70 +91,73 @@ def plan_join(
             network=_lease_network(draft, leases, node_id, tunnel_mac),
         )
     else:
-        node = deepcopy(before)
-        if replaced is None and before.state == objects.NODE_STATE_READY and before.address != request.address:
+        node = deepcopy(existing)
+        if replaced is None and existing.state == objects.NODE_STATE_READY and existing.address != request.address:
             raise Refused(
-                f"{before.meta.name} is up at {before.address} with this host's key; "
+                f"{existing.meta.name} is up at {existing.address} with this host's key; "
                 "if this is a copy, run `fairway leave`",
                 Kind.CONFLICT,
             )
-        # What a host with a vote becomes is for the leader's membership to decide, not for a token.
-        if before.voter and token.role != objects.NODE_ROLE_VOTER:
+        # Only the leader's membership logic may take a vote away, not a token.
+        if existing.voter and token.role != objects.NODE_ROLE_VOTER:
             raise Refused(
-                f"{before.meta.name} votes in this cluster; a worker's token cannot change that. "
+                f"{existing.meta.name} votes in this cluster; a worker's token cannot change that. "
                 "Use a voter's token, or remove the host first with `fairway host rm`",
                 Kind.CONFLICT,
             )
     _describe(node, request, token, expires_unix_ms)
-    _set_site(store, node, request, seen)
-    stretched = rules.with_node(store, cluster, node)
-    if before is None:
-        rules.check_reachable(store, stretched, node, seen)
+    _set_site(store, node, request, source_address)
+    new_cluster = rules.with_node(store, cluster, node)
+    if existing is None:
+        rules.check_reachable(store, new_cluster, node, source_address)
     if replaced is not None:  # up to here it had the old id, so that its name and addresses count as its own
-        node.meta.id, node.meta.version, node.public_key_sha256 = node_id, 0, public_key_sha256(key)
+        node.meta.id = node_id
+        node.meta.version = 0
+        node.public_key_sha256 = public_key_sha256(key)
         node.network.CopyFrom(host_network(replaced.network.block, replaced.network.ordinal, tunnel_mac(node_id)))
         node.state_since_unix_ms = draft.now_unix_ms
-        stretched = transfer_node(draft, stretched, replaced, node)
-    if before is None:
-        _check_encryption_started(store, stretched, node)
-    if before is None and len(store.table(objects.Node)) > 1:
-        _check_not_in_the_clear(store, stretched, node)
-    elif before is None and encrypts_for(cluster, node.address):
-        stretched = deepcopy(stretched)
-        stretched.network.encryption = objects.ENCRYPTION_WIREGUARD
-    if stretched != cluster:
-        draft.update(stretched)
+        new_cluster = transfer_node(draft, new_cluster, replaced, node)
+    if existing is None:
+        _check_encryption_started(store, new_cluster, node)
+    if existing is None and len(store.table(objects.Node)) > 1:
+        _check_not_in_the_clear(store, new_cluster, node)
+    elif existing is None and encrypts_for(cluster, node.address):
+        new_cluster = deepcopy(new_cluster)
+        new_cluster.network.encryption = objects.ENCRYPTION_WIREGUARD
+    if new_cluster != cluster:
+        draft.update(new_cluster)
     node.public_key = public_key_der(key) if node.role == objects.NODE_ROLE_VOTER else b""
     # Replaying the log may take a host that was a member before back to an older key; this brings it up to date.
     node.wrapped_cluster_key = wrap(cluster_key, node) if node.public_key and cluster.rotation.number else b""
-    new_worker = before is None and node.role != objects.NODE_ROLE_VOTER
-    if left_out := cluster.strict and new_worker and INGRESS_LABEL not in node.meta.labels:
+    new_worker = existing is None and node.role != objects.NODE_ROLE_VOTER
+    if serves_no_routes := cluster.strict and new_worker and INGRESS_LABEL not in node.meta.labels:
         node.meta.labels[INGRESS_LABEL] = "false"
-    if before is None or replaced is not None:
+    if existing is None or replaced is not None:
         draft.create(node)
     else:
         draft.update(node)
-    used = draft.edit(token)
-    used.used_count += 1
-    if node_id not in used.used_by:
-        used.used_by.append(node_id)
-        del used.used_by[: -tokens.USED_BY_HOSTS_MAX]
+    used_token = draft.edit(token)
+    used_token.used_count += 1
+    if node_id not in used_token.used_by:
+        used_token.used_by.append(node_id)
+        del used_token.used_by[: -tokens.USED_BY_HOSTS_MAX]
     reply = _reply(store, cluster, node, certificate_pem, cluster_key)
-    reply.roster.CopyFrom(stored_roster(store, node, stretched))
-    for known in (reply.nodes, reply.roster.nodes) if replaced is not None else ():
-        for stale in [each for each in known if each.meta.id == token.replaces_node_id]:
-            known.remove(stale)
-    if node.meta.name != asked_name:
+    reply.roster.CopyFrom(stored_roster(store, node, new_cluster))
+    if replaced is not None:
+        for node_list in (reply.nodes, reply.roster.nodes):
+            for stale in [other for other in node_list if other.meta.id == token.replaces_node_id]:
+                node_list.remove(stale)
+    if node.meta.name != requested_name:
         reply.warnings.append(
-            f"this host is called {node.meta.name}, like the host that it replaces, and not {asked_name}"
+            f"this host is called {node.meta.name}, like the host that it replaces, and not {requested_name}"
         )
-    reply.warnings.extend(rules.join_warnings(store, stretched, node, seen))
+    reply.warnings.extend(rules.join_warnings(store, new_cluster, node, source_address))
     reply.warnings.extend(
         f"this host does not reach the part of {network_text(network)} any more that lies in the cluster's pool {pool}"
-        for network, pool in partly_hidden(_pools(cluster), about.routes)
+        for network, pool in partly_hidden(_pools(cluster), description.routes)
     )
-    reply.warnings.extend(_encryption_warnings(cluster, stretched, node))
-    if left_out:
+    reply.warnings.extend(_encryption_warnings(cluster, new_cluster, node))
+    if serves_no_routes:
         reply.warnings.append(
             "workers of a strict cluster serve no routes and get none of their keys; to change that, run "
             f"`fairway host label {node.meta.name} {INGRESS_LABEL}=true`"
@@ -164,7 +166,11 @@ def plan_join(
 
 
 def _check_not_in_the_clear(store: Store, cluster: objects.Cluster, node: objects.Node) -> None:
-    """Leaves the choice to an admin where hosts talk already: WireGuard's ports may be closed between them."""
+    """Raises Refused if a public address would join an unencrypted cluster.
+
+    Encryption is not turned on automatically once hosts talk to each other: WireGuard's ports may be closed between
+    them.
+    """
     if encrypts_for(cluster, address := exposed_address(store, cluster, node)):
         raise Refused(
             f"{address} is a public address, and the cluster's traffic is not encrypted. First {ENCRYPT_ADVICE}; "
@@ -222,9 +228,9 @@ def _check_request(store: Store, cluster: objects.Cluster, request: host_pb2.Joi
         or unicast_address_error(request.address)
     )
     ports = {"API": request.api_port, "raft": request.raft_port, "join": request.join_port}
-    for what, port in ports.items():
+    for purpose, port in ports.items():
         if not 0 < port < 65_536:
-            problem = problem or f"{port} is not a port for its {what}"
+            problem = problem or f"{port} is not a port for its {purpose}"
     if problem is not None:
         raise Refused(f"host {request.name[:64]!r} cannot join: {problem}")
     check_outside_pools(cluster.network, request.address)
@@ -234,13 +240,13 @@ def _check_request(store: Store, cluster: objects.Cluster, request: host_pb2.Joi
 
 def _check_family(store: Store, request: host_pb2.JoinRequest) -> None:
     """Raises Refused unless the host has the same IP family as all others, since the overlay uses only one."""
-    wanted = ipaddress.ip_address(request.address).version
-    other = 10 - wanted  # 4 and 6
-    for node in store.table(objects.Node).grouped(_family, str(other)):
+    version = ipaddress.ip_address(request.address).version
+    other_version = 10 - version  # 6 for 4, and 4 for 6
+    for node in store.table(objects.Node).grouped(_family, str(other_version)):
         raise Refused(
-            f"host {request.name!r} cannot join: its address {request.address} is an IPv{wanted} address, and the "
-            f"cluster's hosts reach each other by IPv{other} ({node.meta.name} is at {node.address}); "
-            f"give the host's IPv{other} address: --address ADDRESS"
+            f"host {request.name!r} cannot join: its address {request.address} is an IPv{version} address, and the "
+            f"cluster's hosts reach each other by IPv{other_version} ({node.meta.name} is at {node.address}); "
+            f"give the host's IPv{other_version} address: --address ADDRESS"
         )
 
 
@@ -249,13 +255,14 @@ def _family(node: objects.Node) -> list[str]:
 
 
 def _check_free(store: Store, request: host_pb2.JoinRequest, node_id: str) -> None:
-    named = store.table(objects.Node).unique("name", request.name)
-    if named is not None and named.meta.id != node_id:
-        free = _free_name(store, request.name)
+    namesake = store.table(objects.Node).unique("name", request.name)
+    if namesake is not None and namesake.meta.id != node_id:
+        suggestion = _free_name(store, request.name)
         raise Refused(
-            f"the cluster has a host named {request.name} already, at {named.address}. If this is another server, "
-            f"give it a name of its own: `fairway host add USER@HOST --name {free}`, or `fairway join` with "
-            f"`--name {free}`. If it is that host after a reinstallation, it gets back its place and its volumes with "
+            f"the cluster has a host named {request.name} already, at {namesake.address}. If this is another server, "
+            f"give it a name of its own: `fairway host add USER@HOST --name {suggestion}`, or `fairway join` with "
+            f"`--name {suggestion}`. If it is that host after a reinstallation, "
+            "it gets back its place and its volumes with "
             f"`fairway host add USER@HOST --replace {request.name}`, or with a token from "
             f"`fairway host token create --replace {request.name}`",
             Kind.CONFLICT,
@@ -269,10 +276,10 @@ def _free_name(store: Store, taken: str) -> str:
     return next(name for name in names if store.table(objects.Node).unique("name", name) is None)
 
 
-def _set_site(store: Store, node: objects.Node, request: host_pb2.JoinRequest, seen: str) -> None:
+def _set_site(store: Store, node: objects.Node, request: host_pb2.JoinRequest, source_address: str) -> None:
     """Sets and checks the node's site. A host that rejoins keeps its public address unless it gives another."""
     if request.public_address:
-        rules.set_public_address(node, request.public_address, seen)
+        rules.set_public_address(node, request.public_address, source_address)
     if request.site_key and not rules.is_free_key(store, node.meta.id, request.site_key):
         raise Refused(f"host {request.name!r} cannot join: the key of its tunnel is not one of its own")
     node.site_key = request.site_key
@@ -299,10 +306,12 @@ def _describe(
     node.meta.labels.update(token.labels)
     node.role = token.role
     node.remove_after_ms = token.remove_after_ms
-    node.address, node.refused_address, node.refused_address_reason = request.address, "", ""
-    if own := [each for each in node.copies if each.address == request.address]:
-        for each in own:  # the other copies stay out
-            node.copies.remove(each)
+    node.address = request.address
+    node.refused_address = ""
+    node.refused_address_reason = ""
+    if matching_copies := [copy for copy in node.copies if copy.address == request.address]:
+        for copy in matching_copies:  # the other copies stay out
+            node.copies.remove(copy)
     else:
         node.ClearField("copies")
     node.api_port = request.api_port
@@ -317,8 +326,8 @@ def _reply(
 ) -> host_pb2.JoinReply:
     voter = node.role == objects.NODE_ROLE_VOTER
     others = (other for other in store.table(objects.Node).where(has_voter_role) if other.meta.id != node.meta.id)
-    # Those that have a vote first: they are sure to be there.
-    known = sorted(others, key=lambda other: (not other.voter, other.meta.id))
+    # Hosts that have a vote come first: they are sure to be there.
+    voters = sorted(others, key=lambda other: (not other.voter, other.meta.id))
     return host_pb2.JoinReply(
         node_id=node.meta.id,
         certificate_pem=certificate_pem,
@@ -326,5 +335,5 @@ def _reply(
         cluster_name=cluster.meta.name,
         voter=voter,
         cluster_key=cluster_key if voter else b"",
-        nodes=known[:KNOWN_NODES_MAX],
+        nodes=voters[:KNOWN_NODES_MAX],
     )

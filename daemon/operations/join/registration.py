@@ -42,7 +42,7 @@ def is_authenticated(store: Store, request: host_pb2.JoinRequest) -> bool:
     return tokens.check(store.get(objects.JoinToken, request.token_id), request.token_secret, clock.unix_ms()) is None
 
 
-def _member(store: Store, node_id: str) -> objects.Node:
+def _require_member(store: Store, node_id: str) -> objects.Node:
     if (node := store.get(objects.Node, node_id)) is None:
         raise Refused(
             "the join token is missing, and this host is not in the cluster", Kind.DENIED, removed_refusal().code
@@ -59,15 +59,18 @@ class Registration:
         self._tunnel_mac = tunnel_mac
 
     async def register(self, request: host_pb2.JoinRequest, peer_address: str) -> host_pb2.JoinReply:
-        """Adds the host; the reply is sent only after the commit. Without a token it must be a node of the cluster: its
-        certificate has expired or is from a dropped CA, and it gets a new one. Raises Refused."""
+        """Adds the host, and returns the reply only after the commit. Raises Refused.
+
+        A host without a token must already be a node of the cluster. Its certificate has expired or is from a dropped
+        CA, and it gets a new one.
+        """
         try:
             key = requested_key(request.certificate_request_pem)
         except ValueError as error:
             raise Refused(f"the host's certificate request was refused: {error}") from error
         if request.roster_only and not request.token_id:
             store = self._writer().store
-            return host_pb2.JoinReply(roster=stored_roster(store, _member(store, node_id_of(key))))
+            return host_pb2.JoinReply(roster=stored_roster(store, _require_member(store, node_id_of(key))))
 
         def plan(draft: Draft) -> host_pb2.JoinReply:
             if not request.token_id:
@@ -95,12 +98,14 @@ class Registration:
 
     def _renew(self, draft: Draft, request: host_pb2.JoinRequest, node_id: str) -> host_pb2.JoinReply:
         """Signs a new certificate. It is useless without the node's key, which signed the request."""
-        _member(draft.store, node_id)
+        _require_member(draft.store, node_id)
         pem = request.certificate_request_pem
         renewed = sign_renewal(draft, self._identity.cluster_key, node_id, pem)
         return host_pb2.JoinReply(node_id=node_id, certificate_pem=renewed.certificate_pem)
 
-    def _plan(self, draft: Draft, request: host_pb2.JoinRequest, key: PublicKey, seen: str) -> host_pb2.JoinReply:
+    def _plan(
+        self, draft: Draft, request: host_pb2.JoinRequest, key: PublicKey, source_address: str
+    ) -> host_pb2.JoinReply:
         store = draft.store
         cluster_key = cluster_key_for(store, self._identity)
         cluster = cluster_of(store)
@@ -109,8 +114,8 @@ class Registration:
             # Only now: a wrong token never gets as far as opening the CA's key.
             authority = open_authority(cluster, cluster_key)
             holders = store.get(objects.Node, node_id_of(public_key)), store.get(objects.JoinToken, request.token_id)
-            api_name = any(has_api_name(cluster, each.role) for each in holders if each is not None)
+            api_name = any(has_api_name(cluster, holder.role) for holder in holders if holder is not None)
             pem = authority.sign_node(public_key, cluster.meta.id, draft.now_unix_ms, api_name)
             return pem, validity_unix_ms(load_certificate(pem))[1]
 
-        return plan_join(draft, request, key, LeasePool(store), self._tunnel_mac, sign, cluster_key, seen)
+        return plan_join(draft, request, key, LeasePool(store), self._tunnel_mac, sign, cluster_key, source_address)

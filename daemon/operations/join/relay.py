@@ -26,7 +26,7 @@ class Incoming(trio.abc.HalfCloseableStream):
     async def receive_origin(self) -> str:
         """Returns the JoinOrigin's address, or "" if there is none. Raises FrameError, trio.BrokenResourceError."""
         self._peeked = bytes(await self._stream.receive_some(1))
-        if self._peeked != b"\0":  # the first byte of a short frame's length, and of no TLS record
+        if self._peeked != b"\0":  # a short frame's length starts with a zero byte; a TLS record never does
             return ""
         origin = await receive_frame(self, JoinOrigin, ORIGIN_BYTES_MAX)
         try:
@@ -35,7 +35,8 @@ class Incoming(trio.abc.HalfCloseableStream):
             raise FrameError("its origin is not an IP address") from None
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
-        peeked, self._peeked = self._peeked, b""
+        peeked = self._peeked
+        self._peeked = b""
         return peeked or await self._stream.receive_some(max_bytes)
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
@@ -51,18 +52,18 @@ class Incoming(trio.abc.HalfCloseableStream):
         await self._stream.aclose()
 
 
-async def relay(one: Incoming, other: trio.SocketStream, bytes_max: int, ms_max: int) -> None:
+async def relay(client: Incoming, upstream: trio.SocketStream, bytes_max: int, ms_max: int) -> None:
     """Copies both ways until both have ended, one failed, `bytes_max` went one way, or `ms_max` are over."""
     with trio.move_on_after(ms_max / 1000) as scope:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_copy, one, other, bytes_max, nursery.cancel_scope)
-            nursery.start_soon(_copy, other, one, bytes_max, nursery.cancel_scope)
+            nursery.start_soon(_copy, client, upstream, bytes_max, nursery.cancel_scope)
+            nursery.start_soon(_copy, upstream, client, bytes_max, nursery.cancel_scope)
     if scope.cancelled_caught:
         logger.info("a relayed join took longer than %d ms and was ended", ms_max)
 
 
 async def _copy(
-    source: trio.abc.ReceiveStream, sink: trio.abc.HalfCloseableStream, bytes_max: int, both: trio.CancelScope
+    source: trio.abc.ReceiveStream, sink: trio.abc.HalfCloseableStream, bytes_max: int, relay_scope: trio.CancelScope
 ) -> None:
     copied_bytes = 0
     try:
@@ -70,9 +71,9 @@ async def _copy(
             copied_bytes += len(data)
             if copied_bytes > bytes_max:
                 logger.warning("a relayed join sent more than %d bytes and was ended", bytes_max)
-                both.cancel()
+                relay_scope.cancel()
                 return
             await sink.send_all(data)
         await sink.send_eof()
     except (trio.BrokenResourceError, trio.ClosedResourceError):
-        both.cancel()
+        relay_scope.cancel()

@@ -1,7 +1,9 @@
-"""Fetches the roster, the few hosts that a tunnel to the leader needs, from the voters' join ports. A host does so
-when it gets no session in a stretched cluster, which is one that spans several sites.
+"""Fetches the roster from the voters' join ports.
 
-That port is reached outside the tunnel. So a host can reconnect after the voters were replaced while it was away,
+The roster lists the few hosts that a tunnel to the leader needs. A host fetches it when it gets no session in a
+stretched cluster, which is one that spans several sites.
+
+The join port is reached outside the tunnel. So a host can reconnect after the voters were replaced while it was away,
 and a removed host, which no tunnel accepts any more, learns of its removal.
 """
 
@@ -29,7 +31,8 @@ from proto.process.sockets import Sockets
 
 logger = logging.getLogger(__name__)
 
-WAIT_S_MIN, WAIT_S_MAX = 4.0, 16.0  # without a session, between tries
+WAIT_S_MIN = 4.0  # between attempts while the host has no session
+WAIT_S_MAX = 16.0
 ASK_S_MAX = 5.0
 
 
@@ -45,10 +48,14 @@ class RosterClient:
         connected: Callable[[], bool],
         removed: Callable[[], None],
     ) -> None:
-        self._identity, self._peer_addresses, self._sockets = identity, peer_addresses, sockets
-        self._stored_voters, self._connected, self._removed = stored_voters, connected, removed
-        self._given: list[tuple[str, int]] = []  # by an operator, with join ports
-        self._given_until_s = 0.0
+        self._identity = identity
+        self._peer_addresses = peer_addresses
+        self._sockets = sockets
+        self._stored_voters = stored_voters
+        self._connected = connected
+        self._removed = removed
+        self._operator_endpoints: list[tuple[str, int]] = []  # (address, join port) pairs that an operator gave
+        self._operator_endpoints_until_s = 0.0
         self._answered: set[str] = set()
 
     async def run(self) -> None:
@@ -67,34 +74,39 @@ class RosterClient:
             voter_ids = [node.meta.id for node in self._peer_addresses.voters()]
             with trio.move_on_after(ASK_S_MAX):
                 async with trio.open_nursery() as nursery:
-                    for place in self._given if trio.current_time() < self._given_until_s else ():
-                        nursery.start_soon(self._ask, *place, (), nursery.cancel_scope)
+                    if trio.current_time() < self._operator_endpoints_until_s:
+                        for endpoint in self._operator_endpoints:
+                            nursery.start_soon(self._ask, *endpoint, (), nursery.cancel_scope)
                     for node in self._peer_addresses.voters():
-                        usual = node.public_address or self._peer_addresses.address_of(node.meta.id, node.address)
-                        nursery.start_soon(self._ask, usual, node.join_port, (), nursery.cancel_scope)
-                        # The private address leads there if the zones were a mistake, and else to any machine here.
-                        if node.address != usual:
+                        address = node.public_address or self._peer_addresses.address_of(node.meta.id, node.address)
+                        nursery.start_soon(self._ask, address, node.join_port, (), nursery.cancel_scope)
+                        # The private address reaches the voter if the zones are set wrongly. Otherwise it may
+                        # reach any machine at this site, so the node id is checked.
+                        if node.address != address:
                             nursery.start_soon(self._ask, node.address, node.join_port, voter_ids, nursery.cancel_scope)
 
     async def try_addresses(self, addresses: Iterable[str], port: int) -> set[str]:
-        """Asks at addresses that an operator gave, now and for a while, unless the host has a session. Returns those
-        that gave a roster. `port` is the usual join port."""
+        """Asks at addresses that an operator gave, now and for a while, unless the host has a session.
+
+        Returns the addresses that gave a roster. `port` is the default join port.
+        """
         ports = {node.join_port for node in self._peer_addresses.voters()} or {port}
-        self._given = list(itertools.product(addresses, sorted(ports)))
-        self._given_until_s, self._answered = trio.current_time() + TRY_S_MAX, set()
+        self._operator_endpoints = list(itertools.product(addresses, sorted(ports)))
+        self._operator_endpoints_until_s = trio.current_time() + TRY_S_MAX
+        self._answered = set()
         with trio.move_on_after(0 if self._connected() else ASK_S_MAX):
             async with trio.open_nursery() as nursery:
-                for place in self._given:
-                    nursery.start_soon(self._ask, *place, (), trio.CancelScope())
+                for endpoint in self._operator_endpoints:
+                    nursery.start_soon(self._ask, *endpoint, (), trio.CancelScope())
         return self._answered
 
-    async def _ask(self, address: str, port: int, node_ids: Collection[str], others: trio.CancelScope) -> None:
+    async def _ask(self, address: str, port: int, node_ids: Collection[str], all_requests: trio.CancelScope) -> None:
         identity = self._identity
         request = JoinRequest(certificate_request_pem=certificate_request_pem(identity.key), roster_only=True)
         try:
-            known = fingerprints(identity.ca_pem)
+            trusted = fingerprints(identity.ca_pem)
             reply, _ = await request_join_port(
-                address, port, known, request, clock.unix_ms(), self._sockets, node_ids=node_ids
+                address, port, trusted, request, clock.unix_ms(), self._sockets, node_ids=node_ids
             )
         except Refused as refused:
             if is_removal(refused):
@@ -104,4 +116,4 @@ class RosterClient:
         self._answered.add(address)
         if reply.HasField("roster") and not self._connected():
             self._peer_addresses.learn(reply.roster)
-            others.cancel()
+            all_requests.cancel()

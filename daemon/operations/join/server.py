@@ -30,7 +30,7 @@ from proto.rotation_pb2 import Authority
 
 logger = logging.getLogger(__name__)
 
-RELAYED_TO_SENDER_MAX = 4  # connections at once
+RELAYED_TO_SENDER_MAX = 4  # concurrent connections from the leader's own address that are relayed back to it
 _ACCEPT_BACK_OFF_S = 0.2
 _CLOSE_S_MAX = 1.0
 
@@ -72,8 +72,10 @@ class JoinServer:
         is_voter: Callable[[str], bool] = lambda _: False,
     ) -> None:
         self._exchanges = exchanges if exchanges is not None else {}
-        self._is_genuine, self._is_voter = is_genuine, is_voter
-        self._authorities, self._renew_alone = authorities, renew_without_leader
+        self._is_genuine = is_genuine
+        self._is_voter = is_voter
+        self._authorities = authorities
+        self._renew_without_leader = renew_without_leader
         self._sockets = sockets
         self._identity = identity
         self._tls = NodeTls(identity)
@@ -81,8 +83,9 @@ class JoinServer:
         self._leader = leader
         self._limits = limits = limits if limits is not None else JoinPortLimits()
         bounds = limits.wrong_tokens_max, limits.wrong_token_window_ms, limits.wrong_token_addresses_max
-        self._wrong_tokens, self._logged = AttemptLimiter(*bounds), AttemptLimiter(*bounds)
-        self._open = Connections(limits)
+        self._wrong_tokens = AttemptLimiter(*bounds)
+        self._log_limiter = AttemptLimiter(*bounds)
+        self._connections = Connections(limits)
 
     async def run(
         self, listen_address: str, port: int, *, task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED
@@ -97,7 +100,7 @@ class JoinServer:
             while True:
                 try:
                     stream = await listener.accept()
-                except OSError as error:  # out of descriptors or memory: others will end and give theirs back
+                except OSError as error:  # out of descriptors or memory: wait for other connections to end
                     logger.error("cannot accept connections of joining hosts: %s", error)
                     await trio.sleep(_ACCEPT_BACK_OFF_S)
                     continue
@@ -122,7 +125,7 @@ class JoinServer:
             except Exception:
                 logger.exception("answering %s on the join port failed", connection.address)
             finally:
-                self._open.remove(connection)
+                self._connections.remove(connection)
 
     async def _serve(self, stream: Incoming, connection: Connection) -> None:
         from_voter = self._is_voter(connection.address)
@@ -131,14 +134,14 @@ class JoinServer:
         with trio.fail_after(self._limits.exchange_ms_max / 1000):
             origin = await stream.receive_origin()
         if origin and from_voter:
-            self._open.remove(connection)
+            self._connections.remove(connection)
             connection.address = origin
             if not self._admit(connection, False):
                 return
         await self._answer_or_relay(stream, connection.address, was_relayed=bool(origin))
 
     def _admit(self, connection: Connection, from_voter: bool) -> bool:
-        if self._open.admit(connection, from_voter):
+        if self._connections.admit(connection, from_voter):
             return True
         self._log(
             connection.address, "too many connections to the join port: one from %s was closed", connection.address
@@ -148,53 +151,54 @@ class JoinServer:
     def _log(self, address: str, text: str, *values: object) -> None:
         """Logs with a rate limit per address, so that unauthenticated clients cannot flood the log."""
         now_ms = trio.current_time() * 1000
-        if not self._logged.wait_ms(address, now_ms):
-            self._logged.note(address, now_ms)
+        if not self._log_limiter.wait_ms(address, now_ms):
+            self._log_limiter.note(address, now_ms)
             logger.info(text, *values)
 
     async def _answer_or_relay(self, stream: Incoming, address: str, was_relayed: bool) -> None:
-        place = self._leader()
-        if place is None:
+        leader = self._leader()
+        if leader is None:
             await self._answer(stream, address, "the cluster has no leader at the moment; try again in some seconds")
-        elif place.node_id == self._identity.node_id:
+        elif leader.node_id == self._identity.node_id:
             await self._answer(stream, address, "")
-        elif was_relayed or (place.address == address and self._open.count(address) > RELAYED_TO_SENDER_MAX):
-            # A client may run on the leader's host. But so many mean that two voters take each other for the leader.
+        elif was_relayed or (leader.address == address and self._connections.count(address) > RELAYED_TO_SENDER_MAX):
+            # A client may run on the leader's host, but this many connections from there mean that two voters each
+            # take the other for the leader.
             await self._answer(stream, address, "the cluster is just choosing its leader; try again in some seconds")
         else:
             try:
                 with trio.fail_after(self._limits.relay_connect_ms_max / 1000):
-                    upstream = await self._sockets.connect(place.address, place.join_port)
+                    upstream = await self._sockets.connect(leader.address, leader.join_port)
             except (OSError, trio.TooSlowError) as error:
-                self._log(address, "cannot relay a join to the leader at %s: %s", place.address, error)
-                where = f"{place.address} port {place.join_port}"
-                problem = f"the leader at {where} cannot be reached from here; try again"
+                self._log(address, "cannot relay a join to the leader at %s: %s", leader.address, error)
+                endpoint = f"{leader.address} port {leader.join_port}"
+                problem = f"the leader at {endpoint} cannot be reached from here; try again"
                 await self._answer(stream, address, problem)
                 return
             async with upstream:
-                if place.reads_origins:
+                if leader.reads_origins:
                     await send_frame(upstream, host_pb2.JoinOrigin(address=address))
                 await relay(stream, upstream, self._limits.relay_bytes_max, self._limits.relay_ms_max)
 
     async def _answer(self, stream: Incoming, address: str, problem: str) -> None:
         """Runs the exchange. A `problem` is sent as the error, unless `renew_without_leader` can answer."""
-        secure = trio.SSLStream(stream, self._tls.join_server_context(), server_side=True)
+        tls_stream = trio.SSLStream(stream, self._tls.join_server_context(), server_side=True)
         with trio.move_on_after(self._limits.exchange_ms_max / 1000) as scope:
-            await send_frame(secure, self._greeting())
-            request = await receive_frame(secure, host_pb2.JoinRequest, REQUEST_BYTES_MAX)
+            await send_frame(tls_stream, self._greeting())
+            request = await receive_frame(tls_stream, host_pb2.JoinRequest, REQUEST_BYTES_MAX)
         if scope.cancelled_caught:
             self._log(address, "%s was too slow on the join port", address)
             return
         if request.HasField("exchange"):
             reply = host_pb2.JoinReply(exchange=await self._exchange(request.exchange, address, problem))
         elif problem:
-            reply = self._renew_alone(request) or host_pb2.JoinReply(error=problem, try_again=True)
+            reply = self._renew_without_leader(request) or host_pb2.JoinReply(error=problem, try_again=True)
         else:
             reply = await self._reply(request, address)
         with trio.move_on_after(self._limits.exchange_ms_max / 1000):
-            await send_frame(secure, reply)
+            await send_frame(tls_stream, reply)
         with trio.move_on_after(_CLOSE_S_MAX):
-            await secure.aclose()
+            await tls_stream.aclose()
 
     def _greeting(self) -> host_pb2.JoinGreeting:
         issuer = self._identity.issuer_of(self._identity.certificate) or self._identity.ca_certificate
@@ -226,8 +230,8 @@ class JoinServer:
             if refused.kind is Kind.DENIED:
                 self._wrong_tokens.note(address, trio.current_time() * 1000)
             self._log(address, "%s (%r) was not let in: %s", address, request.name[:64], refused.message)
-            passes = refused.kind is Kind.UNAVAILABLE
-            return host_pb2.JoinReply(error=refused.message, removed=is_removal(refused), try_again=passes)
+            is_temporary = refused.kind is Kind.UNAVAILABLE
+            return host_pb2.JoinReply(error=refused.message, removed=is_removal(refused), try_again=is_temporary)
         except trio.TooSlowError:
             return host_pb2.JoinReply(error="the cluster did not commit the new host in time; try again")
 

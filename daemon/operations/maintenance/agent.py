@@ -57,14 +57,14 @@ class MaintenanceAgent:
         self._host = host
         self._reports = reports
         self._updates = maintenance.SecurityUpdates()
-        self._checked_stamp: tuple[int, ...] = ()  # of the packages that `_updates` describes
-        self._asked = Signal()
+        self._checked_stamp: tuple[int, ...] = ()  # identifies the package state that `_updates` describes
+        self._check_requested = Signal()
 
     async def run(self) -> None:
         """Keeps the host's conditions current, until cancelled."""
         due_s = 0.0
         while True:
-            asked = self._asked.next
+            check_requested = self._check_requested.next
             try:
                 stamp = await self._packages_stamp()
                 if stamp != self._checked_stamp or trio.current_time() >= due_s:
@@ -76,7 +76,7 @@ class MaintenanceAgent:
             except OSError as error:
                 logger.warning("cannot tell which updates this host needs: %s", error)
             with trio.move_on_at(ticker.next_tick(POLL_INTERVAL_S)):
-                await asked.wait()
+                await check_requested.wait()
 
     async def _packages_stamp(self) -> tuple[int, ...]:
         return await trio.to_thread.run_sync(self._system.packages_stamp, abandon_on_cancel=True)
@@ -84,13 +84,15 @@ class MaintenanceAgent:
     async def _check_updates(self) -> maintenance.SecurityUpdates:
         try:
             packages = await trio.to_thread.run_sync(self._system.security_updates, abandon_on_cancel=True)
-            held = await trio.to_thread.run_sync(self._system.held_packages, abandon_on_cancel=True) if packages else []
+            held_packages = (
+                await trio.to_thread.run_sync(self._system.held_packages, abandon_on_cancel=True) if packages else []
+            )
         except (OSError, subprocess.SubprocessError) as error:
             logger.warning("cannot tell which updates this host needs: %s", error)
             return maintenance.SecurityUpdates(error=str(error))
         self._report(SECURITY_UPDATES, f"for {names_text(packages, 'packages')}" if packages else "")
         return maintenance.SecurityUpdates(
-            pending=sorted(set(packages) - set(held)), held=sorted(set(packages) & set(held))
+            pending=sorted(set(packages) - set(held_packages)), held=sorted(set(packages) & set(held_packages))
         )
 
     async def run_program(self, request: maintenance.RunProgramRequest) -> maintenance.ProgramStatus:
@@ -104,12 +106,12 @@ class MaintenanceAgent:
         return maintenance.ReadMaintenanceLogReply(data=data)
 
     async def verify(self) -> maintenance.VerifyHostReply:
-        """Describes the host's state. apt may take longer than the leader waits, so `run` asks it."""
+        """Returns the host's state. The updates come from `run`, because apt may take longer than the leader waits."""
         problems = await self._problems()
         needs = await self._reboot_needs()
         is_current = await self._packages_stamp() == self._checked_stamp
         if not is_current:
-            self._asked.set()
+            self._check_requested.set()
         return maintenance.VerifyHostReply(
             problems=problems,
             reboot_needed=bool(needs.reasons),

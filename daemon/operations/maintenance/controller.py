@@ -27,7 +27,9 @@ from proto.process import clock
 from raft.status import RaftStatus
 from spec.maintenance.runs import step_of
 
-BUSY_POLL_S, WAITING_POLL_S, IDLE_POLL_S = 0.2, 1.0, 60.0
+BUSY_POLL_S = 0.2
+WAITING_POLL_S = 1.0
+IDLE_POLL_S = 60.0
 ANSWER_S_MAX = 10.0
 VOTER_SILENT_MS_MAX = 1_000
 VOTER_LAG_ENTRIES_MAX = 100
@@ -35,7 +37,8 @@ VOTER_LAG_ENTRIES_MAX = 100
 
 def voter_health(status: RaftStatus) -> VoterHealth:
     """Returns the voters and their health, as the leader sees them."""
-    leader_id, voters = status.leader_id or "", frozenset(status.voters)
+    leader_id = status.leader_id or ""
+    voters = frozenset(status.voters)
     following = {
         peer.node_id
         for peer in status.peers
@@ -63,27 +66,28 @@ class MaintenanceController:
         runs = open_runs(context.store)
         if not runs:
             return None
-        busy = in_progress(runs)
+        active_hosts = in_progress(runs)
         answers: dict[AnswerKey, steps.Answer] = {}
 
-        async def ask(visited: tuple[Maintenance, MaintenanceHost]) -> None:
+        async def ask(run_and_host: tuple[Maintenance, MaintenanceHost]) -> None:
             try:
-                answers[answer_key(*visited)] = await self._ask(*visited)
+                answers[answer_key(*run_and_host)] = await self._ask(*run_and_host)
             except Refused as refused:
-                answers[answer_key(*visited)] = refused.message
+                answers[answer_key(*run_and_host)] = refused.message
             except grpc.aio.AioRpcError as error:
-                said = error.details() if error.code() == grpc.StatusCode.FAILED_PRECONDITION else ""
-                answers[answer_key(*visited)] = said or "it does not answer"
+                details = error.details() if error.code() == grpc.StatusCode.FAILED_PRECONDITION else ""
+                answers[answer_key(*run_and_host)] = details or "it does not answer"
 
-        await ask_each(busy, ask)
+        await ask_each(active_hosts, ask)
         await context.leading().writer.commit(
             lambda draft: plan_runs(draft, voter_health(context.member.status()), answers)
         )
-        is_urgent = any(step_of(host) != CONFIRM for _, host in busy)  # no task waits for a confirmation
+        is_urgent = any(step_of(host) != CONFIRM for _, host in active_hosts)  # no task waits for a confirmation
         return BUSY_POLL_S if is_urgent else WAITING_POLL_S
 
     async def _ask(self, run: Maintenance, host: MaintenanceHost) -> steps.Answer:
-        context, step = self._context, step_of(host)
+        context = self._context
+        step = step_of(host)
         if hands_over(run.spec, host) and host.node_id == context.identity.node_id:
             await move_vote_before_reboot(context, run.spec)
             await context.leadership.hand_over()

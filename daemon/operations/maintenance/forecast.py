@@ -44,7 +44,7 @@ class Forecast:
     moved_count: int = 0
     interruptions: list[str] = field(default_factory=list)
     obstacles: list[Obstacle] = field(default_factory=list)
-    fates: dict[str, tuple[Fate, str]] = field(default_factory=dict)  # with their reasons, by task id
+    fates: dict[str, tuple[Fate, str]] = field(default_factory=dict)  # (fate, reason) by task id
 
 
 class Forecaster:
@@ -57,26 +57,30 @@ class Forecaster:
         self._scheduler = Scheduler(
             nodes.values(), self._tasks, now_unix_ms, permissions_of(store), isolated_tenants(store)
         )
-        self._standings = {
+        self._budgets = {
             service.meta.id: budget_status(service, self._tasks.by("service", service.meta.id), nodes)
             for service in store.table(objects.Service)
         }
 
     def of(self, node: objects.Node, allow_downtime: bool, temporary: bool = True) -> Forecast:
-        """`temporary` means that the host is expected back, as in maintenance, so that tasks wait for all its data."""
-        found = Forecast()
-        fates = found.fates
+        """Forecasts the drain of one host.
+
+        `temporary` means that the host is expected back, as in maintenance, so that tasks wait for all its data.
+        """
+        forecast = Forecast()
+        fates = forecast.fates
         stopped: dict[str, list[objects.Task]] = {}  # by service
-        stays_cordoned = temporary and any(not each.temporary for each in cordons_of(node))
+        stays_cordoned = temporary and any(not cordon.temporary for cordon in cordons_of(node))
         for task in sorted(filter(alive, self._tasks.by("node", node.meta.id)), key=_owners_first):
-            fate, why = fates[task.meta.id] = self._fate(task, fates, temporary)
+            fate, reason = fates[task.meta.id] = self._fate(task, fates, temporary)
             if fate is Fate.WAITS and stays_cordoned and not is_global(spec_of(task)):
-                fate, why = Fate.STUCK, f"{why}, and an operator's cordon would keep it from starting again"
+                fate = Fate.STUCK
+                reason = f"{reason}, and an operator's cordon would keep it from starting again"
             if fate is Fate.MOVES:
-                found.moved_count += 1
+                forecast.moved_count += 1
             elif fate is Fate.STUCK and not allow_downtime:
-                words = f"{name_in_cluster(task)} cannot move: {why}; --allow-downtime stops it"
-                found.obstacles.append(Obstacle(words))
+                message = f"{name_in_cluster(task)} cannot move: {reason}; --allow-downtime stops it"
+                forecast.obstacles.append(Obstacle(message))
             else:
                 stopped.setdefault(task.service_id, []).append(task)
         self._scheduler.undo(0)
@@ -88,114 +92,125 @@ class Forecaster:
                 temporary
                 and not allow_downtime
                 and any(map(serving, tasks))
-                and (why := self._missing_member(service, node))
+                and (reason := self._missing_member(service, node))
             ):
-                found.obstacles.append(Obstacle(f"{why}; --allow-downtime accepts that"))
+                forecast.obstacles.append(Obstacle(f"{reason}; --allow-downtime accepts that"))
             else:
-                self._interrupt(found, service, tasks, *fates[tasks[0].meta.id])
-        return found
+                self._interrupt(forecast, service, tasks, *fates[tasks[0].meta.id])
+        return forecast
 
     def _missing_member(self, service: objects.Service, node: objects.Node) -> str:
         if not service.spec.HasField("stateful") or has_budget(service.spec):
             return ""
-        leaving = {key for key, each in self._nodes.items() if each.availability == objects.AVAILABILITY_DRAINING}
-        return missing_member(service, self._tasks.by("service", service.meta.id), node.meta.id, leaving)
+        draining_ids = {
+            key for key, other in self._nodes.items() if other.availability == objects.AVAILABILITY_DRAINING
+        }
+        return missing_member(service, self._tasks.by("service", service.meta.id), node.meta.id, draining_ids)
 
     def _interrupt(
-        self, found: Forecast, service: objects.Service, tasks: list[objects.Task], fate: Fate, why: str
+        self, forecast: Forecast, service: objects.Service, tasks: list[objects.Task], fate: Fate, reason: str
     ) -> None:
-        name, standing = name_in_cluster(service), self._standings[service.meta.id]
+        name = name_in_cluster(service)
+        budget = self._budgets[service.meta.id]
         if is_job(service.spec):
-            found.interruptions.append(f"job {name} is stopped and starts again")
+            forecast.interruptions.append(f"job {name} is stopped and starts again")
             return
         ready = len({task.slot for task in tasks if serving(task)})
         lost = min(ready, 1) if fate is Fate.RESTARTS else ready
-        if lost and lost > standing.room:
-            never = lost > standing.wanted - standing.required
-            words = (
+        if lost and lost > budget.room:
+            is_permanent = lost > budget.wanted - budget.required
+            message = (
                 f"the disruption budget of {name} ({budget_text(service.spec.disruption_budget)}) "
-                f"{'can never' if never else 'cannot now'} be met: {lost} of {standing.available} ready tasks must stop"
+                f"{'can never' if is_permanent else 'cannot now'} be met: "
+                f"{lost} of {budget.available} ready tasks must stop"
             )
             if (tenant := isolated_tenant(self._store, service.meta.tenant)) is None:
-                found.obstacles.append(Obstacle(f"{words}, since {why}", never))
+                forecast.obstacles.append(Obstacle(f"{message}, since {reason}", is_permanent))
             else:
-                found.interruptions.append(f"{words}; they are stopped after {duration_text(drain_wait_ms(tenant))}")
+                forecast.interruptions.append(
+                    f"{message}; they are stopped after {duration_text(drain_wait_ms(tenant))}"
+                )
             return
-        left = standing.available - lost
-        state = f"runs with {left} of {standing.wanted} tasks" if left > 0 else "is down"
+        remaining = budget.available - lost
+        state = f"runs with {remaining} of {budget.wanted} tasks" if remaining > 0 else "is down"
         until = "until its task has started elsewhere" if fate is Fate.RESTARTS else "until the host is back"
-        found.interruptions.append(f"{name} {state} {until}: {why}")
+        forecast.interruptions.append(f"{name} {state} {until}: {reason}")
 
-    def _fate(self, task: objects.Task, known: Mapping[str, tuple[Fate, str]], temporary: bool) -> tuple[Fate, str]:
+    def _fate(self, task: objects.Task, fates: Mapping[str, tuple[Fate, str]], temporary: bool) -> tuple[Fate, str]:
         if is_job(spec_of(task)):
             return Fate.RESTARTS, ""
         if is_global(spec_of(task)):
             return Fate.WAITS, "it has one task on each host"
         if volumes := named_volumes(spec_of(task)):
             stored = [volume_of(self._store, task.meta.tenant, task.app, spec_of(task), name) for name in volumes]
-            if all(each and outlives_host(each) for each in stored) and self._place(task)[0] is Fate.RESTARTS:
+            if all(volume and outlives_host(volume) for volume in stored) and self._place(task)[0] is Fate.RESTARTS:
                 return Fate.RESTARTS, "its volumes move with it"
             return Fate.WAITS, f"the host has its data ({names_text(volumes, 'volumes')})"
-        if self._stands_in(task):
+        if self._serves_for_failing_version(task):
             return (
                 Fate.STUCK,
                 f"its new version fails, so `fairway service rollback {task.app}/{task.service}` comes first",
             )
-        if task.shares_with in known:
-            return known[task.shares_with][0], "it shares namespaces with a task that cannot be replaced first"
+        if task.shares_with in fates:
+            return fates[task.shares_with][0], "it shares namespaces with a task that cannot be replaced first"
         if temporary and has_local_data(task):
             return Fate.WAITS, "the host has its data (in a bind mount, an anonymous volume or its container)"
         return self._place(task)
 
-    def _stands_in(self, task: objects.Task) -> bool:
+    def _serves_for_failing_version(self, task: objects.Task) -> bool:
         """Returns whether the task serves in place of a newer version that fails. Only that one could replace it."""
-        in_slot = (each for each in self._tasks.by("service", task.service_id) if each.slot == task.slot)
-        newer = (each for each in in_slot if each.generation > task.generation and wanted(each))
-        return any(not serving(each) and (each.attempt or ended(each) or not each.image_digest) for each in newer)
+        in_slot = (other for other in self._tasks.by("service", task.service_id) if other.slot == task.slot)
+        newer = (other for other in in_slot if other.generation > task.generation and wanted(other))
+        return any(not serving(other) and (other.attempt or ended(other) or not other.image_digest) for other in newer)
 
     def _place(self, task: objects.Task) -> tuple[Fate, str]:
         image = image_of_digest(self._store, scopes_for(self._store, task), task.image_digest)
         if image is None:
             return Fate.STUCK, replaced_image(spec_of(task).container.image)
-        candidate, hosts, asked = Candidate(task, image), self._scheduler.hosts, spec_of(task).resources
+        candidate = Candidate(task, image)
+        hosts = self._scheduler.hosts
+        resources = spec_of(task).resources
         fits = self._scheduler.fits(candidate)
         fits[hosts.index[task.node_id]] = False
         rows = fits.nonzero()[0]
         if len(rows):
-            loads = hosts.load(rows, asked.cpu_reserved_millis, asked.memory_reserved_bytes)
+            loads = hosts.load(rows, resources.cpu_reserved_millis, resources.memory_reserved_bytes)
             self._scheduler.promise(int(rows[loads.argmin()]), task)
             return (Fate.RESTARTS, "it is stateful") if stops_first(spec_of(task)) else (Fate.MOVES, "")
-        refused = [(node, all_[0]) for node, all_ in self._scheduler.examine(candidate) if node.meta.id != task.node_id]
+        refused = [
+            (node, refusals[0]) for node, refusals in self._scheduler.examine(candidate) if node.meta.id != task.node_id
+        ]
         if not refused:
             return Fate.STUCK, "there is no other host"
-        kind, count = Counter(each.kind for _, each in refused).most_common(1)[0]
+        kind, count = Counter(objection.kind for _, objection in refused).most_common(1)[0]
         node, refusal = next(pair for pair in refused if pair[1].kind == kind)
-        why = f"{node.meta.name} {refusal.verb_one}" if count == 1 else f"{count} hosts {refusal.verb_many}"
-        waits = any(each.hindrance in lasting_obstacles(task) for _, each in refused)
-        return Fate.WAITS if waits else Fate.STUCK, why
+        reason = f"{node.meta.name} {refusal.verb_one}" if count == 1 else f"{count} hosts {refusal.verb_many}"
+        waits = any(objection.hindrance in lasting_obstacles(task) for _, objection in refused)
+        return Fate.WAITS if waits else Fate.STUCK, reason
 
 
 def forecast_drain(store: Store, node: objects.Node, now_unix_ms: int) -> UpdateNodeReply:
     """Returns what an operator's drain of the host interrupts, and which services it takes away from there."""
-    store, drained = unfiltered(store), dict[str, DrainedService]()  # only admins of the cluster drain hosts
+    store = unfiltered(store)  # only admins of the cluster drain hosts
+    drained = dict[str, DrainedService]()
     forecaster = Forecaster(store, store.table(objects.Node).by_id(), now_unix_ms)
     forecast = forecaster.of(node, allow_downtime=False, temporary=False)
     for task in store.table(objects.Task).by("node", node.meta.id):
         if is_job(spec_of(task)) or is_global(spec_of(task)):
             continue
-        fate, why = forecast.fates.get(task.meta.id, (None, ""))
+        fate, reason = forecast.fates.get(task.meta.id, (None, ""))
         if fate is Fate.STUCK:
-            forecast.interruptions.append(f"{name_in_cluster(task)} cannot move: {why}")
+            forecast.interruptions.append(f"{name_in_cluster(task)} cannot move: {reason}")
         if alive(task) and task.status.keeps_data and not named_volumes(spec_of(task)):
             forecast.interruptions.append(
                 f"{name_in_cluster(task)} starts elsewhere without the data in its anonymous volumes; "
                 f"`fairway why {task.app}/{task.service}` then says how to bring them along"
             )
         if serving(task) or _is_restarting_elsewhere(store, task, node):
-            new = DrainedService(
+            new_entry = DrainedService(
                 service_id=task.service_id, tenant=task.meta.tenant, app=task.app, service=task.service
             )
-            entry = drained.setdefault(task.service_id, new)
+            entry = drained.setdefault(task.service_id, new_entry)
             entry.slots.append(task.slot)
             restarts = not serving(task) or fate is Fate.RESTARTS
             entry.awaited |= restarts and isolated_tenant(store, task.meta.tenant) is None
@@ -204,11 +219,15 @@ def forecast_drain(store: Store, node: objects.Node, now_unix_ms: int) -> Update
 
 def _is_restarting_elsewhere(store: Store, task: objects.Task, node: objects.Node) -> bool:
     """Returns whether a drain that is under way already has stopped the task, and its successor is not ready yet."""
-    drains = (each for each in cordons_of(node) if each.availability == objects.AVAILABILITY_DRAINING)
-    if alive(task) or not any(each.since_unix_ms <= task.meta.updated_unix_ms for each in drains):
+    drains = (cordon for cordon in cordons_of(node) if cordon.availability == objects.AVAILABILITY_DRAINING)
+    if alive(task) or not any(drain.since_unix_ms <= task.meta.updated_unix_ms for drain in drains):
         return False
-    of_slot = [each for each in store.table(objects.Task).by("service", task.service_id) if each.slot == task.slot]
-    return not any(map(serving, of_slot)) and any(alive(each) and (each.node_id or each.attempt) for each in of_slot)
+    slot_tasks = [
+        other for other in store.table(objects.Task).by("service", task.service_id) if other.slot == task.slot
+    ]
+    return not any(map(serving, slot_tasks)) and any(
+        alive(other) and (other.node_id or other.attempt) for other in slot_tasks
+    )
 
 
 def _owners_first(task: objects.Task) -> tuple[bool, str, str]:

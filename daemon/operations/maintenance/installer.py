@@ -20,11 +20,11 @@ from pathlib import Path
 
 from daemon.node.host.updates import query_packages, replaced_libraries, security_source_files
 
-LOCK_WAIT_S_MAX = 1200  # in all; unattended-upgrades may have much to do
+LOCK_WAIT_S_MAX = 1200  # in total; unattended-upgrades may have much to do
 LOCK_POLL_S = 0.5
-TRIES_MAX = 5  # of a command that loses the race for a lock
+TRIES_MAX = 5  # attempts of a command that loses the race for a lock
 SYSTEMCTL_S_MAX = 120
-SOURCE_IS_DOWN = 20  # the exit status of a patch that has succeeded without a source that has no security archive
+SOURCE_IS_DOWN = 20  # exit status: the patch succeeded, but a source without security updates was unreachable
 LOCKS = ("/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock", "/var/lib/apt/lists/lock", "/var/cache/apt/archives/lock")
 # No task and no connection notices a restart of these. That is not true of fairwayd, which answers the DNS queries of
 # tasks, nor of D-Bus, Docker, network managers, firewalls and whatever else an operator runs.
@@ -77,7 +77,7 @@ class PackageManager:
     """Runs apt and dpkg when no other program does. apt itself waits for only some locks, and dpkg for none."""
 
     def __init__(self) -> None:
-        self._patience_s = float(LOCK_WAIT_S_MAX)
+        self._lock_wait_left_s = float(LOCK_WAIT_S_MAX)
 
     def run(self, *argv: str) -> bool:
         """Returns whether the command has succeeded. Raises StillLocked."""
@@ -92,12 +92,12 @@ class PackageManager:
     def wait_for_locks(self) -> None:
         """Returns when no lock is held. Raises StillLocked."""
         if lock := _held_lock():
-            _say(f"Waiting for the program that holds {lock}.")
+            _print_line(f"Waiting for the program that holds {lock}.")
         while _held_lock():
-            if self._patience_s <= 0:
+            if self._lock_wait_left_s <= 0:
                 raise StillLocked
             time.sleep(LOCK_POLL_S)
-            self._patience_s -= LOCK_POLL_S
+            self._lock_wait_left_s -= LOCK_POLL_S
 
 
 def _held_lock() -> str:
@@ -118,7 +118,7 @@ def patch() -> int:
     if shutil.which("apt-get") is None:
         return Failure.NO_APT
     packages = PackageManager()
-    # If these repairs fail, a newer version may still mend the package. The upgrade has the last word.
+    # If these repairs fail, a newer version may still fix the package. Only the upgrade's result counts.
     packages.run("dpkg", "--force-confold", "--configure", "--pending")
     # One source that is down must not keep the updates of the others from being installed.
     status = _fetch_lists(packages)
@@ -133,7 +133,7 @@ def patch() -> int:
 
 
 def _fetch_lists(packages: PackageManager) -> int:
-    """Updates the package lists, and returns an exit status. Only a failure beside a security archive is fatal."""
+    """Updates the package lists and returns an exit status. A failure is fatal only for a security source."""
     update = (*_APT, "--option=APT::Update::Error-Mode=any", "update")
     if packages.run(*update):
         return 0
@@ -141,8 +141,10 @@ def _fetch_lists(packages: PackageManager) -> int:
         files = security_source_files()
     except subprocess.SubprocessError:
         return Failure.LISTS
-    alone = ("--option=Dir::Etc::SourceParts=-", "--option=APT::Get::List-Cleanup=false")
-    are_fetched = all(packages.run(*update, *alone, f"--option=Dir::Etc::SourceList={file}") for file in files)
+    single_source_options = ("--option=Dir::Etc::SourceParts=-", "--option=APT::Get::List-Cleanup=false")
+    are_fetched = all(
+        packages.run(*update, *single_source_options, f"--option=Dir::Etc::SourceList={file}") for file in files
+    )
     return SOURCE_IS_DOWN if files and are_fetched else Failure.LISTS
 
 
@@ -159,8 +161,8 @@ def _remove_old_kernels(packages: PackageManager) -> None:
         unneeded = _KERNEL_PACKAGE.findall(query_packages("apt-get", "--simulate", "autoremove"))
     except subprocess.SubprocessError:
         return  # packages are broken, which the upgrade reports
-    if old := [name for name in unneeded if platform.release() not in name]:
-        packages.run(*_APT, "purge", *old)
+    if old_kernels := [name for name in unneeded if platform.release() not in name]:
+        packages.run(*_APT, "purge", *old_kernels)
 
 
 def _restart_services() -> bool:
@@ -170,18 +172,18 @@ def _restart_services() -> bool:
     results = [_run("systemctl", "daemon-reexec")] if replaced_libraries(Path("/proc/1")) else []
     for name in RESTARTABLE_SERVICES:
         argv = ["systemctl", "show", "--value", "--property=MainPID", f"{name}.service"]
-        shown = subprocess.run(argv, capture_output=True, text=True, timeout=SYSTEMCTL_S_MAX, check=False)
-        if replaced_libraries(Path("/proc", shown.stdout.strip() or "0")):
+        main_pid = subprocess.run(argv, capture_output=True, text=True, timeout=SYSTEMCTL_S_MAX, check=False)
+        if replaced_libraries(Path("/proc", main_pid.stdout.strip() or "0")):
             results.append(_run("systemctl", "try-restart", f"{name}.service"))
     return all(results)
 
 
 def _run(*argv: str) -> bool:
-    _say("$ " + shlex.join(word for word in argv if not word.startswith("--option=")))
+    _print_line("$ " + shlex.join(word for word in argv if not word.startswith("--option=")))
     return subprocess.run(argv, env=os.environ | _ENVIRONMENT, check=False).returncode == 0
 
 
-def _say(line: str) -> None:
+def _print_line(line: str) -> None:
     sys.stdout.write(f"{line}\n")
     sys.stdout.flush()
 

@@ -14,7 +14,7 @@ from raft.store import Store
 from spec.formatting import names_text, plural
 
 PACKAGES_SHOWN_MAX = 8
-RECOVERED_MS_MIN = 60_000  # until a task that follows a failed one counts as healthy before a patch
+RECOVERED_MS_MIN = 60_000  # before a patch, a failed task's successor counts as healthy only after this time
 _FAILING = (objects.HEALTH_UNHEALTHY, objects.HEALTH_NOT_READY)  # such a task may get traffic for want of a better one
 
 

@@ -40,15 +40,15 @@ def may_start_program(store: Store, run: Maintenance, host: MaintenanceHost, con
     nodes = {node.meta.id: node for node in store.table(objects.Node)}
     if store.get(Maintenance, run.meta.id) != run or host.node_id not in nodes:
         return False
-    others = _others(in_progress(open_runs(store)), host)
+    others = _other_active_ids(in_progress(open_runs(store)), host)
     spec = spec_in_force(run.spec, host)
     obstacles = host_obstacles(nodes[host.node_id], spec, nodes, consensus, others, disconnected_hosts(store))
     return step_of(host) not in RUN_ONCE_STEPS or not any(obstacles)
 
 
-def _others(busy: Sequence[tuple[Maintenance, MaintenanceHost]], host: MaintenanceHost) -> set[str]:
+def _other_active_ids(active: Sequence[tuple[Maintenance, MaintenanceHost]], host: MaintenanceHost) -> set[str]:
     """Returns the ids of the other hosts that may go down at any moment."""
-    return {other.node_id for _, other in busy if step_of(other) != PREFLIGHT} - {host.node_id}
+    return {other.node_id for _, other in active if step_of(other) != PREFLIGHT} - {host.node_id}
 
 
 def plan_runs(draft: Draft, consensus: VoterHealth, answers: Mapping[AnswerKey, Answer]) -> None:
@@ -60,12 +60,12 @@ def plan_runs(draft: Draft, consensus: VoterHealth, answers: Mapping[AnswerKey, 
             if host.node_id not in nodes:
                 end_host(draft, run, host, MaintenanceHost.STATE_SKIPPED, "it was removed from the cluster")
     skip_needless_hosts(draft, runs)
-    busy = in_progress(runs)
-    for run, host in busy:
+    active = in_progress(runs)
+    for run, host in active:
         if step_of(host) == PREFLIGHT and (run.state == Maintenance.STATE_PAUSED or _window_closed(draft, run)):
             end_host(draft, run, host, MaintenanceHost.STATE_WAITING)
             continue
-        others = _others(busy, host)
+        others = _other_active_ids(active, host)
         HostStepper(draft, run, host, nodes, consensus, others, answers.get(answer_key(run, host), "")).advance()
     for run in runs:
         if not hosts_in(run, *OPEN):
@@ -85,11 +85,11 @@ def _concurrency(run: Maintenance) -> int:
 def _start_next(
     draft: Draft,
     run: Maintenance,
-    busy: Sequence[tuple[Maintenance, MaintenanceHost]],
+    active: Sequence[tuple[Maintenance, MaintenanceHost]],
     nodes: Mapping[str, objects.Node],
     consensus: VoterHealth,
 ) -> str:
-    """Starts a host if one may. Returns what the run waits for, where that is not a host of its own."""
+    """Starts the next host, if one may start. Returns what the run waits for, unless that is one of its own hosts."""
     waiting = hosts_in(run, MaintenanceHost.STATE_WAITING)
     if not waiting:
         return ""
@@ -98,47 +98,54 @@ def _start_next(
     last_unix_ms = max((host.ended_unix_ms for host in hosts_in(run, MaintenanceHost.STATE_DONE)), default=0)
     if run.spec.pause_between_ms and last_unix_ms and draft.now_unix_ms < last_unix_ms + run.spec.pause_between_ms:
         return f"waits {duration_text(run.spec.pause_between_ms)} between hosts"
-    away = {host.node_id for _, host in busy}
-    zones = {nodes[node_id].meta.labels.get(ZONE_LABEL) for node_id in away}
+    active_ids = {host.node_id for _, host in active}
+    zones = {nodes[node_id].meta.labels.get(ZONE_LABEL) for node_id in active_ids}
 
     def may_join(host: MaintenanceHost) -> bool:
-        if host.node_id in away or host.node_id == consensus.leader_id:
+        if host.node_id in active_ids or host.node_id == consensus.leader_id:
             return False
-        if host.node_id in consensus.voters and not consensus.voters.isdisjoint(away):
+        if host.node_id in consensus.voters and not consensus.voters.isdisjoint(active_ids):
             return False
         return zones == {nodes[host.node_id].meta.labels.get(ZONE_LABEL)}
 
     # The next host's forecast must see the drains of the hosts before it.
     has_room = all(
-        len(busy) < min(_concurrency(run), _concurrency(its)) and step_of(host) >= DRAIN for its, host in busy
+        len(active) < min(_concurrency(run), _concurrency(other_run)) and step_of(host) >= DRAIN
+        for other_run, host in active
     )
-    able = [host for host in waiting if not busy or may_join(host)] if has_room else []
-    if not able:
-        rivals = sorted({its.meta.name for its, _ in busy} - {run.meta.name})
-        return f"waits for {names_text(rivals, 'runs')}" if rivals else ""
-    cut_off = disconnected_hosts(draft.store)  # these last, and a retry first
-    primaries = primaries_by_host(draft.store)  # these late, so that a role moves once, to a host that is done
+    eligible = [host for host in waiting if not active or may_join(host)] if has_room else []
+    if not eligible:
+        other_run_names = sorted({other_run.meta.name for other_run, _ in active} - {run.meta.name})
+        return f"waits for {names_text(other_run_names, 'runs')}" if other_run_names else ""
+    # Cut-off hosts go last, and retries first. Hosts with primaries go late, so that each role moves only once, to a
+    # host that is done.
+    cut_off = disconnected_hosts(draft.store)
+    primaries = primaries_by_host(draft.store)
 
-    def turn(host: MaintenanceHost) -> tuple[bool, bool, int, bool]:
+    def priority(host: MaintenanceHost) -> tuple[bool, bool, int, bool]:
         return host.node_id in cut_off, not host.steps, primaries[host.node_id], host.node_id == consensus.leader_id
 
-    host = min(able, key=turn)
+    host = min(eligible, key=priority)
     del host.steps[:]
-    if run.spec.patch:  # it starts over, since its cause of failure may be an update that is missing
+    if run.spec.patch:  # a patch starts over, since it may have failed because of a missing update
         del host.completed[:]
     host.steps.add(step=PREFLIGHT, started_unix_ms=draft.now_unix_ms)
-    host.state, host.ended_unix_ms = MaintenanceHost.STATE_RUNNING, 0
+    host.state = MaintenanceHost.STATE_RUNNING
+    host.ended_unix_ms = 0
     return ""
 
 
 def _finish(draft: Draft, run: Maintenance) -> None:
-    """Rebalances once: until now each drain has filled the host that came back before it."""
+    """Ends the run and requests one rebalancing, because each drain has filled the host that came back before it."""
     done, skipped = (len(hosts_in(run, state)) for state in (MaintenanceHost.STATE_DONE, MaintenanceHost.STATE_SKIPPED))
     end_run(draft, run, Maintenance.STATE_DONE, f"{done} done" + (f", {skipped} skipped" if skipped else ""))
     if any(_was_drained(run, host) for host in run.hosts):
         for cluster in draft.store.table(objects.Cluster):
             state = draft.edit(cluster).rebalancing
-            state.asked, state.target, state.service_id, state.moves = True, "", "", 0
+            state.asked = True
+            state.target = ""
+            state.service_id = ""
+            state.moves = 0
 
 
 def _was_drained(run: Maintenance, host: MaintenanceHost) -> bool:

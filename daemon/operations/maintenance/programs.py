@@ -69,15 +69,16 @@ class Programs:
 
     def _start(self, record: Path, request: RunProgramRequest, host_name: str) -> None:
         started = self._records.glob(f"*/*{STARTED}")
-        if any(self._status(each).state == ProgramStatus.STATE_RUNNING for each in started):
+        if any(self._status(path).state == ProgramStatus.STATE_RUNNING for path in started):
             raise Refused("a program of an earlier run is still running", Kind.NOT_POSSIBLE)
         for folder in (self._records, record.parent, self._orders):
             folder.mkdir(mode=0o700, exist_ok=True)
-        for old in sorted(self._records.iterdir(), key=lambda each: each.stat().st_mtime)[:-RUNS_KEPT_MAX]:
-            if old != record.parent:
-                shutil.rmtree(old)
+        for old_folder in sorted(self._records.iterdir(), key=lambda path: path.stat().st_mtime)[:-RUNS_KEPT_MAX]:
+            if old_folder != record.parent:
+                shutil.rmtree(old_folder)
         name = f"{request.run_id}-{request.number}"
-        order_file, script = self._orders / f"{name}.json", self._orders / name
+        order_file = self._orders / f"{name}.json"
+        script = self._orders / name
         order = {
             "record": str(record),
             "boot": self._boot_id(),
@@ -146,7 +147,7 @@ def _argv(request: RunProgramRequest, script: Path) -> list[str]:
             return ["reboot"]
         case "script":  # /run is often mounted noexec, so its first line is read here
             durable.write(script, request.script, 0o600)
-            first = request.script.partition(b"\n")[0].decode(errors="replace")
-            interpreter = first[2:].strip().split(maxsplit=1) if first.startswith("#!") else []
+            first_line = request.script.partition(b"\n")[0].decode(errors="replace")
+            interpreter = first_line[2:].strip().split(maxsplit=1) if first_line.startswith("#!") else []
             return [*(interpreter or [SHELL]), str(script)]
     raise Refused("its fairwayd does not know this kind of action", Kind.NOT_POSSIBLE)

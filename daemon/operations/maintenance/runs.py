@@ -42,10 +42,14 @@ def selected_nodes(store: Store, spec: MaintenanceSpec) -> list[objects.Node]:
 
 def chosen_nodes(store: Store, spec: MaintenanceSpec) -> list[objects.Node]:
     """Returns the spec's nodes that have the required condition, by name. Raises Refused."""
-    needed = {_CONDITIONS[spec.only_if]} if spec.only_if else set()
+    required_kinds = {_CONDITIONS[spec.only_if]} if spec.only_if else set()
     if spec.reboot_if_needed and not action_text(spec):
-        needed.add(REBOOT_NEEDED)
-    nodes = [node for node in selected_nodes(store, spec) if needed <= {each.kind for each in node.conditions}]
+        required_kinds.add(REBOOT_NEEDED)
+    nodes = [
+        node
+        for node in selected_nodes(store, spec)
+        if required_kinds <= {condition.kind for condition in node.conditions}
+    ]
     if len(nodes) > HOSTS_MAX:
         raise Refused(f"a run takes at most {HOSTS_MAX} hosts; choose some with --hosts", Kind.EXHAUSTED)
     return nodes
@@ -53,20 +57,21 @@ def chosen_nodes(store: Store, spec: MaintenanceSpec) -> list[objects.Node]:
 
 def _selected(nodes: Mapping[str, objects.Node], selector: str) -> list[objects.Node]:
     """Returns the hosts that have any of the selector's names and all of its labels."""
-    labels, named = [], set[str]()
+    labels = []
+    matched_names = set[str]()
     for term in map(str.strip, selector.split(",")):
         if label := _LABEL.fullmatch(term):
             labels.append(label.groups())
         elif names := [term] if term in nodes else fnmatch.filter(nodes, term):
-            named.update(names)
+            matched_names.update(names)
         else:
             raise Refused(f"there is no host {term!r}; `fairway host ls` lists them", Kind.NOT_FOUND)
-    found = [nodes[name] for name in named or nodes]
+    matches = [nodes[name] for name in matched_names or nodes]
     for key, operator, value in labels:
-        found = [node for node in found if (node.meta.labels.get(key) == value) == (operator != "!=")]
-    if not found:
+        matches = [node for node in matches if (node.meta.labels.get(key) == value) == (operator != "!=")]
+    if not matches:
         raise Refused(f"no host matches {selector!r}; `fairway host ls -o wide` shows the labels", Kind.NOT_FOUND)
-    return found
+    return matches
 
 
 def create_run(
@@ -97,45 +102,53 @@ def _supersede(draft: Draft, earlier: Maintenance, later: Maintenance) -> None:
     """Takes the hosts of an upgrade out of an earlier one, which would install its own package over the new one."""
     if later.number <= earlier.number or not (earlier.spec.HasField("package") and later.spec.HasField("package")):
         return
-    run, why = draft.edit(earlier), f"superseded by {later.meta.name}"
+    run = draft.edit(earlier)
+    reason = f"superseded by {later.meta.name}"
     node_ids = {
         host.node_id for host in hosts_in(later, MaintenanceHost.STATE_DONE, *(() if has_ended(later) else OPEN))
     }
-    taken = [host for host in untouched_hosts(run) if host.node_id in node_ids]
-    for host in taken:
-        end_host(draft, run, host, MaintenanceHost.STATE_SKIPPED, why)
-    if taken and not hosts_in(run, *OPEN):
-        end_run(draft, run, Maintenance.STATE_ABORTED, why)
+    superseded_hosts = [host for host in untouched_hosts(run) if host.node_id in node_ids]
+    for host in superseded_hosts:
+        end_host(draft, run, host, MaintenanceHost.STATE_SKIPPED, reason)
+    if superseded_hosts and not hosts_in(run, *OPEN):
+        end_run(draft, run, Maintenance.STATE_ABORTED, reason)
 
 
 def release(draft: Draft, run: Maintenance, host: MaintenanceHost) -> None:
     """Removes the run's own cordon."""
     node = draft.get(objects.Node, host.node_id)
-    if node is not None and any(each.holder == run.meta.id for each in node.cordons):
+    if node is not None and any(cordon.holder == run.meta.id for cordon in node.cordons):
         remove_cordon(draft.edit(node), run.meta.id)
 
 
 def end_host(
-    draft: Draft, run: Maintenance, host: MaintenanceHost, state: MaintenanceHost.State.ValueType, why: str = ""
+    draft: Draft, run: Maintenance, host: MaintenanceHost, state: MaintenanceHost.State.ValueType, reason: str = ""
 ) -> None:
     """Ends the host's attempt and removes its cordon in the same transaction."""
     release(draft, run, host)
-    host.state, host.message, host.ended_unix_ms, host.blocked_since_unix_ms = state, why, draft.now_unix_ms, 0
-    if state != MaintenanceHost.STATE_FAILED:  # else its next attempt waits for them
+    host.state = state
+    host.message = reason
+    host.ended_unix_ms = draft.now_unix_ms
+    host.blocked_since_unix_ms = 0
+    # A failed host keeps these records, so that its next attempt waits for the same tasks.
+    if state != MaintenanceHost.STATE_FAILED:
         del host.slots[:]
         del host.healthy_before[:]
 
 
-def abort(draft: Draft, run: Maintenance, why: str) -> None:
+def abort(draft: Draft, run: Maintenance, reason: str) -> None:
     for host in hosts_in(run, MaintenanceHost.STATE_WAITING, MaintenanceHost.STATE_RUNNING):
-        goes_on = host.state == MaintenanceHost.STATE_RUNNING and step_of(host) in RUN_ONCE_STEPS
-        more = f"; its {step_text(step_of(host))} is not stopped" if goes_on else ""
-        end_host(draft, run, host, MaintenanceHost.STATE_SKIPPED, f"the run was aborted{more}")
-    end_run(draft, run, Maintenance.STATE_ABORTED, why)
+        keeps_running = host.state == MaintenanceHost.STATE_RUNNING and step_of(host) in RUN_ONCE_STEPS
+        detail = f"; its {step_text(step_of(host))} is not stopped" if keeps_running else ""
+        end_host(draft, run, host, MaintenanceHost.STATE_SKIPPED, f"the run was aborted{detail}")
+    end_run(draft, run, Maintenance.STATE_ABORTED, reason)
 
 
 def end_run(draft: Draft, run: Maintenance, state: Maintenance.State.ValueType, message: str) -> None:
-    run.state, run.message, run.ended_unix_ms, run.sealed_script = state, message, draft.now_unix_ms, b""
+    run.state = state
+    run.message = message
+    run.ended_unix_ms = draft.now_unix_ms
+    run.sealed_script = b""
 
 
 def steer(draft: Draft, request: SteerMaintenanceRequest, actor: str) -> Maintenance:
@@ -149,12 +162,16 @@ def steer(draft: Draft, request: SteerMaintenanceRequest, actor: str) -> Mainten
     match request.verb:
         case SteerMaintenanceRequest.VERB_PAUSE:
             if run.state != Maintenance.STATE_PAUSED:
-                run.state, run.message = Maintenance.STATE_PAUSED, f"paused by {actor}"
+                run.state = Maintenance.STATE_PAUSED
+                run.message = f"paused by {actor}"
             run.paused_by_operator = True
         case SteerMaintenanceRequest.VERB_RESUME:
             for host in hosts_in(run, MaintenanceHost.STATE_FAILED):
-                host.state, host.message = MaintenanceHost.STATE_WAITING, ""
-            run.state, run.message, run.paused_by_operator = Maintenance.STATE_RUNNING, "", False
+                host.state = MaintenanceHost.STATE_WAITING
+                host.message = ""
+            run.state = Maintenance.STATE_RUNNING
+            run.message = ""
+            run.paused_by_operator = False
             for later in draft.store.table(Maintenance):  # a host may have been in progress when that one began
                 _supersede(draft, stored, later)
         case SteerMaintenanceRequest.VERB_SKIP:
@@ -171,14 +188,15 @@ def _skip(draft: Draft, run: Maintenance, name: str, actor: str) -> None:
     if host is None:
         raise Refused(f"{run.meta.name} has nothing left to do on {name!r}", Kind.NOT_FOUND)
     node = draft.get(objects.Node, host.node_id)
-    looks_well = node is not None and node.state == objects.NODE_STATE_READY
-    if host.state == MaintenanceHost.STATE_RUNNING and step_of(host) in RUN_ONCE_STEPS and looks_well:
+    is_ready = node is not None and node.state == objects.NODE_STATE_READY
+    if host.state == MaintenanceHost.STATE_RUNNING and step_of(host) in RUN_ONCE_STEPS and is_ready:
         raise Refused(
             f"the {step_text(step_of(host))} of {host.name} is in progress, so no other host can be spared; wait for "
             "its end, or abort the run",
             Kind.NOT_POSSIBLE,
         )
-    after = f" after: {host.message}" if host.state == MaintenanceHost.STATE_FAILED else ""
-    end_host(draft, run, host, MaintenanceHost.STATE_SKIPPED, f"skipped by {actor}{after}")
+    detail = f" after: {host.message}" if host.state == MaintenanceHost.STATE_FAILED else ""
+    end_host(draft, run, host, MaintenanceHost.STATE_SKIPPED, f"skipped by {actor}{detail}")
     if not run.paused_by_operator and not hosts_in(run, MaintenanceHost.STATE_FAILED):
-        run.state, run.message = Maintenance.STATE_RUNNING, ""
+        run.state = Maintenance.STATE_RUNNING
+        run.message = ""

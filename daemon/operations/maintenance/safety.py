@@ -13,7 +13,10 @@ from spec.formatting import names_text
 
 @dataclass(frozen=True)
 class Obstacle:
-    """Describes what blocks a host's maintenance. `permanent` means that waiting does not help."""
+    """Describes what blocks a host's maintenance.
+
+    `words` is the message for the operator, and `permanent` means that waiting does not help.
+    """
 
     words: str
     permanent: bool = False
@@ -39,8 +42,11 @@ def host_obstacles(
     in_maintenance: Collection[str] = (),
     cut_off: Collection[str] = (),
 ) -> Iterator[Obstacle]:
-    """Yields the reasons why the node cannot be spared. `in_maintenance` has the ids of other hosts that may go down
-    at any moment; `cut_off` has those of unreachable hosts that block only their own turn."""
+    """Yields the reasons why the node cannot be spared.
+
+    `in_maintenance` has the ids of other hosts that may go down at any moment. `cut_off` has the ids of unreachable
+    hosts, which block only their own turn.
+    """
     unready = sorted(
         other.meta.name
         for other in nodes.values()

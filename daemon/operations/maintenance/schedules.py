@@ -31,11 +31,13 @@ def set_schedule(draft: Draft, schedule: MaintenanceSchedule) -> None:
     elif len(table) >= SCHEDULES_MAX:
         raise Refused(f"there are {SCHEDULES_MAX} schedules already", Kind.EXHAUSTED)
     chosen_nodes(draft.store, schedule.spec)  # a mistyped name is refused now, not at night
-    start, end = _coming_window(schedule, draft.now_unix_ms)  # writing a schedule reboots nothing at once
+    start, end = _coming_window(schedule, draft.now_unix_ms)  # skip an open window: no reboot at once
     if not end:
         raise Refused("the blackout dates leave no window")
-    schedule.next_start_unix_ms, schedule.next_end_unix_ms = start, end
-    schedule.last_result, schedule.missed_count = "", 0
+    schedule.next_start_unix_ms = start
+    schedule.next_end_unix_ms = end
+    schedule.last_result = ""
+    schedule.missed_count = 0
     draft.create(schedule)
 
 
@@ -63,22 +65,25 @@ def remove_schedule(draft: Draft, name: str) -> None:
 
 def next_schedule(store: Store) -> MaintenanceSchedule | None:
     """Returns the schedule whose window opens first."""
-    coming = (each for each in store.table(MaintenanceSchedule) if each.next_end_unix_ms)
-    return min(coming, key=lambda each: each.next_start_unix_ms, default=None)
+    upcoming = (schedule for schedule in store.table(MaintenanceSchedule) if schedule.next_end_unix_ms)
+    return min(upcoming, key=lambda schedule: schedule.next_start_unix_ms, default=None)
 
 
 def plan_window(draft: Draft, copy_script: CopyScript) -> None:
     """Acts on one window that has opened, if there is one."""
-    stored, now = next_schedule(draft.store), draft.now_unix_ms
-    for each in draft.store.table(MaintenanceSchedule):
-        if each.meta.updated_unix_ms > now + CHANGE_MAX.total_seconds() * 1000:  # by a clock that was far ahead
-            again = draft.edit(each)
-            again.meta.updated_unix_ms = now
-            again.next_start_unix_ms, again.next_end_unix_ms = _coming_window(each, now)
+    stored = next_schedule(draft.store)
+    now = draft.now_unix_ms
+    for existing in draft.store.table(MaintenanceSchedule):
+        if existing.meta.updated_unix_ms > now + CHANGE_MAX.total_seconds() * 1000:  # the clock was far ahead
+            corrected = draft.edit(existing)
+            corrected.meta.updated_unix_ms = now
+            corrected.next_start_unix_ms, corrected.next_end_unix_ms = _coming_window(existing, now)
     if stored is None or stored.next_start_unix_ms > now:
         return
-    schedule, calendar = draft.edit(stored), _calendar(stored)
-    start, end = schedule.next_start_unix_ms, schedule.next_end_unix_ms
+    schedule = draft.edit(stored)
+    calendar = _calendar(stored)
+    start = schedule.next_start_unix_ms
+    end = schedule.next_end_unix_ms
     if end <= now and schedule.on_missed == maintenance.ON_MISSED_RUN:
         late_end = now + end - start
         end = end if calendar.blacked_out(now, late_end) else late_end
@@ -92,7 +97,8 @@ def plan_window(draft: Draft, copy_script: CopyScript) -> None:
     start_next, end_next = calendar.next_window(max(now, end))
     while end > now and end_next and start_next < end:  # windows that overlap start one run
         start_next, end_next = calendar.next_window(end_next)
-    schedule.next_start_unix_ms, schedule.next_end_unix_ms = start_next, end_next
+    schedule.next_start_unix_ms = start_next
+    schedule.next_end_unix_ms = end_next
     schedule.last_result = f"{calendar.text(start)}: {result}"
 
 
@@ -108,12 +114,12 @@ def _open_window(draft: Draft, schedule: MaintenanceSchedule, end_unix_ms: int, 
     nodes = chosen_nodes(draft.store, schedule.spec)
     if not nodes:
         return "no host needed it"
-    more = Maintenance(schedule_id=schedule.meta.id, window_end_unix_ms=end_unix_ms)
-    more.meta.id = draft.new_id()
-    copy_script(schedule, more)  # first: no run is to start without its script
+    run_fields = Maintenance(schedule_id=schedule.meta.id, window_end_unix_ms=end_unix_ms)
+    run_fields.meta.id = draft.new_id()
+    copy_script(schedule, run_fields)  # done first, so that no run starts without its script
     spec = spec_for_cluster(schedule.spec, len(draft.store.table(Node)))
-    run = create_run(draft, more.meta.id, spec, nodes, f"schedule {schedule.meta.name}")
-    run.MergeFrom(more)
+    run = create_run(draft, run_fields.meta.id, spec, nodes, f"schedule {schedule.meta.name}")
+    run.MergeFrom(run_fields)
     return f"started {run.meta.name}"
 
 

@@ -38,14 +38,20 @@ def next_step(spec: MaintenanceSpec, host: MaintenanceHost) -> Step | None:
 
 def needs(spec: MaintenanceSpec, host: MaintenanceHost, step: Step) -> bool:
     """Returns whether the host needs the step, given what it has completed."""
-    acts = bool(action_text(spec)) and ACTION not in host.completed
-    reboots = may_reboot(spec) and REBOOT not in host.completed
-    needed = {ACTION: acts, RECHECK: reboots, REBOOT: reboots, CHECK: bool(spec.check), CONFIRM: spec.patch}
+    needs_action = bool(action_text(spec)) and ACTION not in host.completed
+    needs_reboot = may_reboot(spec) and REBOOT not in host.completed
+    needed = {
+        ACTION: needs_action,
+        RECHECK: needs_reboot,
+        REBOOT: needs_reboot,
+        CHECK: bool(spec.check),
+        CONFIRM: spec.patch,
+    }
     if drains_only_for_reboot(spec):
-        needed |= dict.fromkeys((CORDON, DRAIN, HAND_OVER), reboots)
+        needed |= dict.fromkeys((CORDON, DRAIN, HAND_OVER), needs_reboot)
         needed[UNCORDON] = has_taken(host, CORDON) or bool(host.slots)
     else:
-        needed |= {DRAIN: (acts or reboots) and not spec.no_drain, HAND_OVER: acts or reboots}
+        needed |= {DRAIN: (needs_action or needs_reboot) and not spec.no_drain, HAND_OVER: needs_action or needs_reboot}
     return needed.get(step, True)
 
 

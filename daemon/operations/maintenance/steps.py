@@ -56,11 +56,11 @@ from spec.formatting import duration_text, in_tenant
 from spec.maintenance.runs import DEADLINE_MS, drains_only_for_reboot, hosts_in, step_of, step_text
 from spec.tenants import drain_wait_ms
 
-BLOCKED_MS_MAX = 60_000  # an obstacle may pass by itself
+BLOCKED_MS_MAX = 60_000  # how long to wait for an obstacle, which may go away by itself
 VERIFY_MS_MAX = 300_000
 HEALTHY_MS_MIN = 20_000  # after a patch, so that health checks and crashes have time to show
-UPDATES_WAIT_MS_MAX = 10_000  # for a mere warning about security updates, while tasks may wait for the host
-STOP_MS_MAX = 45_000  # from the deadline until a host has stopped its program
+UPDATES_WAIT_MS_MAX = 10_000  # short wait for the update check: it only warns, and tasks may wait for the host
+STOP_MS_MAX = 45_000  # time after the deadline for a host to stop its program
 IMAGE_WAIT_MS_MAX = 30_000  # a host with a full disk fetches an image only when it has a task for it
 MESSAGE_CHARACTERS_MAX = 600
 
@@ -71,7 +71,7 @@ Answer = ProgramStatus | VerifyHostReply | str  # a string says why the host did
 class Outcome:
     """Describes a step that has not succeeded: it is waiting, or has `failed`."""
 
-    words: str = ""
+    message: str = ""
     failed: bool = False
 
 
@@ -91,8 +91,11 @@ def in_canary(run: Maintenance) -> bool:
 
 @dataclass
 class HostStepper:
-    """Advances a host that is in progress, changing `run` and `host` in place. `others` has the ids of the other
-    hosts that are past their preflight. `answer` is the host's reply to this step's request."""
+    """Advances a host that is in progress, changing `run` and `host` in place.
+
+    `others` has the ids of the other hosts that are past their preflight. `answer` is the host's reply to this step's
+    request.
+    """
 
     draft: Draft
     run: Maintenance
@@ -112,39 +115,44 @@ class HostStepper:
 
     def advance(self) -> None:
         """Moves the host forward by at most one step."""
-        step, now = step_of(self.host), self.draft.now_unix_ms
+        step = step_of(self.host)
+        now = self.draft.now_unix_ms
         outcome = _STEPS[step](self)
-        runs = isinstance(self.answer, ProgramStatus) and self.answer.state == ProgramStatus.STATE_RUNNING
-        runs = runs or (step in (ACTION, CHECK) and isinstance(self.answer, str))  # its daemon may be restarting
+        is_running = isinstance(self.answer, ProgramStatus) and self.answer.state == ProgramStatus.STATE_RUNNING
+        # A host that does not answer may only be restarting its daemon.
+        is_running = is_running or (step in (ACTION, CHECK) and isinstance(self.answer, str))
         if outcome is None:
             self._next()
         elif outcome.failed:
-            self._fail(outcome.words)
-        elif step != PREFLIGHT and now >= deadline_unix_ms(self.run, self.host) + (STOP_MS_MAX if runs else 0):
-            words = f"the deadline of {duration_text(self.run.spec.deadline_ms or DEADLINE_MS)} has passed"
-            self._fail(f"{words}: {outcome.words}" if outcome.words else words)
+            self._fail(outcome.message)
+        elif step != PREFLIGHT and now >= deadline_unix_ms(self.run, self.host) + (STOP_MS_MAX if is_running else 0):
+            message = f"the deadline of {duration_text(self.run.spec.deadline_ms or DEADLINE_MS)} has passed"
+            self._fail(f"{message}: {outcome.message}" if outcome.message else message)
         else:
-            self.host.message = outcome.words[:MESSAGE_CHARACTERS_MAX]
+            self.host.message = outcome.message[:MESSAGE_CHARACTERS_MAX]
 
     def _next(self) -> None:
-        host, now = self.host, self.draft.now_unix_ms
-        ended = step_of(host)
-        host.steps[-1].ended_unix_ms, host.message, host.blocked_since_unix_ms = now, "", 0
-        if ended in RUN_ONCE_STEPS:
-            host.completed.append(ended)
+        host = self.host
+        now = self.draft.now_unix_ms
+        ended_step = step_of(host)
+        host.steps[-1].ended_unix_ms = now
+        host.message = ""
+        host.blocked_since_unix_ms = 0
+        if ended_step in RUN_ONCE_STEPS:
+            host.completed.append(ended_step)
         step = next_step(self.run.spec, host)
         if step is None:
             end_host(self.draft, self.run, host, MaintenanceHost.STATE_DONE, host.warning)
             return
         host.steps.add(step=step, started_unix_ms=now)
         if step == CORDON and not stays_schedulable(self.run.spec):
-            self._hold(objects.AVAILABILITY_CORDONED)
+            self._set_cordon(objects.AVAILABILITY_CORDONED)
         elif step == DRAIN:
-            self._hold(objects.AVAILABILITY_DRAINING)
+            self._set_cordon(objects.AVAILABILITY_DRAINING)
             slots = {
                 (task.service_id, task.slot) for task in self._tasks() if serving(task) and not is_job(spec_of(task))
             }
-            for service_id, slot in sorted(slots - {(each.service_id, each.slot) for each in host.slots}):
+            for service_id, slot in sorted(slots - {(entry.service_id, entry.slot) for entry in host.slots}):
                 host.slots.add(service_id=service_id, slot=slot)
         elif step == UNCORDON:
             release(self.draft, self.run, host)
@@ -153,7 +161,7 @@ class HostStepper:
         elif step == CONFIRM:
             host.healthy_since_unix_ms = 0
 
-    def _hold(self, availability: objects.Availability.ValueType) -> None:
+    def _set_cordon(self, availability: objects.Availability.ValueType) -> None:
         cordon = objects.Cordon(
             holder=self.run.meta.id,
             owner=f"maintenance {self.run.meta.name}",
@@ -165,17 +173,19 @@ class HostStepper:
         )
         set_cordon(self.draft.edit(self.node), cordon)
 
-    def _fail(self, words: str) -> None:
-        run, host = self.run, self.host
-        why = f"{step_text(step_of(host))}: {words}"[:MESSAGE_CHARACTERS_MAX]
+    def _fail(self, message: str) -> None:
+        run = self.run
+        host = self.host
+        reason = f"{step_text(step_of(host))}: {message}"[:MESSAGE_CHARACTERS_MAX]
         was_refused = drains_only_for_reboot(run.spec) and host.blocked_since_unix_ms
         may_be_harmed = step_of(host) >= ACTION and not was_refused
         if run.spec.on_blocked == maintenance.ON_BLOCKED_SKIP and not (may_be_harmed and in_canary(run)):
-            end_host(self.draft, run, host, MaintenanceHost.STATE_SKIPPED, why)
+            end_host(self.draft, run, host, MaintenanceHost.STATE_SKIPPED, reason)
             host.failure = True
         else:
-            end_host(self.draft, run, host, MaintenanceHost.STATE_FAILED, why)
-            run.state, run.message = Maintenance.STATE_PAUSED, f"{host.name}: {why}"
+            end_host(self.draft, run, host, MaintenanceHost.STATE_FAILED, reason)
+            run.state = Maintenance.STATE_PAUSED
+            run.message = f"{host.name}: {reason}"
 
     def _tasks(self) -> list[objects.Task]:
         tasks = self.draft.store.table(objects.Task).by("node", self.host.node_id)
@@ -189,16 +199,17 @@ class HostStepper:
         return list(host_obstacles(self.node, self.spec, self.nodes, self.consensus, self.others, cut_off))
 
     def _blocked(self, obstacles: Iterable[Obstacle], *, waits_for_others: bool = False) -> Outcome | None:
-        host, now = self.host, self.draft.now_unix_ms
-        worst = max(obstacles, key=lambda each: each.permanent, default=None)
-        if worst is None or (self.others and waits_for_others):  # their return may remove it
+        host = self.host
+        now = self.draft.now_unix_ms
+        worst = max(obstacles, key=lambda obstacle: obstacle.permanent, default=None)
+        if worst is None or (self.others and waits_for_others):  # the other hosts' return may remove it
             host.blocked_since_unix_ms = 0
             return Outcome(worst.words) if worst is not None else None
         host.blocked_since_unix_ms = host.blocked_since_unix_ms or now
-        late = now - host.blocked_since_unix_ms >= min(BLOCKED_MS_MAX, self.run.spec.deadline_ms or DEADLINE_MS)
-        return Outcome(worst.words, failed=worst.permanent or late)
+        is_late = now - host.blocked_since_unix_ms >= min(BLOCKED_MS_MAX, self.run.spec.deadline_ms or DEADLINE_MS)
+        return Outcome(worst.words, failed=worst.permanent or is_late)
 
-    # ---- the steps: each gives None when it has succeeded ------------------------------------------
+    # ---- the steps: each returns None when it has succeeded ------------------------------------------
 
     def preflight(self) -> Outcome | None:
         obstacles = self._host_obstacles()
@@ -212,31 +223,36 @@ class HostStepper:
     def cordon(self) -> Outcome | None:
         if not needs(self.run.spec, self.host, DRAIN) or self._in_step_ms() >= IMAGE_WAIT_MS_MAX:
             return None
-        takers = [node for node in self.nodes.values() if node.availability == objects.AVAILABILITY_ACTIVE]
+        active_nodes = [node for node in self.nodes.values() if node.availability == objects.AVAILABILITY_ACTIVE]
         for service_id in dict.fromkeys(task.service_id for task in self._tasks() if alive(task)):
             service = self.draft.get(objects.Service, service_id)
-            for node in takers:
-                alike = node.description.architecture == self.node.description.architecture
-                if service is not None and alike and is_fetching_images(self.draft.store, service, node.meta.id):
+            for node in active_nodes:
+                same_architecture = node.description.architecture == self.node.description.architecture
+                if (
+                    service is not None
+                    and same_architecture
+                    and is_fetching_images(self.draft.store, service, node.meta.id)
+                ):
                     return Outcome(f"{node.meta.name} is fetching {service.spec.container.image}")
         return None
 
     def drain(self) -> Outcome | None:
         if blocked := self._blocked(self._host_obstacles()):
             return blocked
-        left = self._tasks()
-        for task in filter(alive, left):
-            service, tasks = self.draft.get(objects.Service, task.service_id), self.draft.tasks_of(task.service_id)
-            successors = [each for each in tasks if each.slot == task.slot and alive(each) and each != task]
-            why = next((each.status.message for each in successors if not each.node_id), "")
+        remaining = self._tasks()
+        for task in filter(alive, remaining):
+            service = self.draft.get(objects.Service, task.service_id)
+            tasks = self.draft.tasks_of(task.service_id)
+            successors = [other for other in tasks if other.slot == task.slot and alive(other) and other != task]
+            reason = next((other.status.message for other in successors if not other.node_id), "")
             if not successors and service is not None:
-                why = drain_refusal(service, tasks, self.nodes, task)
-            if why:
-                return Outcome(f"{name_in_cluster(task)} stays for now: {why}")
-        if not left:
-            held = self.draft.store.table(objects.Volume).by("node", self.host.node_id)
-            return Outcome("its volumes are moving") if any(each.HasField("move") for each in held) else None
-        return Outcome("replacements are starting" if any(map(alive, left)) else "its tasks are stopping")
+                reason = drain_refusal(service, tasks, self.nodes, task)
+            if reason:
+                return Outcome(f"{name_in_cluster(task)} stays for now: {reason}")
+        if not remaining:
+            volumes = self.draft.store.table(objects.Volume).by("node", self.host.node_id)
+            return Outcome("its volumes are moving") if any(volume.HasField("move") for volume in volumes) else None
+        return Outcome("replacements are starting" if any(map(alive, remaining)) else "its tasks are stopping")
 
     def hand_over(self) -> Outcome | None:
         obstacles = self._host_obstacles()
@@ -305,7 +321,8 @@ class HostStepper:
         return None
 
     def _not_working(self) -> Outcome | None:
-        node, consensus = self.node, self.consensus
+        node = self.node
+        consensus = self.consensus
         problems = list(self.answer.problems) if isinstance(self.answer, VerifyHostReply) else [str(self.answer)]
         if node.state != objects.NODE_STATE_READY or node.description.missing_features:
             problems.append(f"it is not ready: {node.state_message}")
@@ -317,32 +334,33 @@ class HostStepper:
     def uncordon(self) -> Outcome | None:
         if self.node.availability != objects.AVAILABILITY_ACTIVE:  # somebody else's cordon
             return None
-        for each in self.host.slots:
-            service, tasks = self.draft.get(objects.Service, each.service_id), self.draft.tasks_of(each.service_id)
+        for entry in self.host.slots:
+            service = self.draft.get(objects.Service, entry.service_id)
+            tasks = self.draft.tasks_of(entry.service_id)
             if (
                 service is None
                 or service.removing
                 or service.stopped
-                or each.slot not in slots_of(service, self.nodes, tasks)
+                or entry.slot not in slots_of(service, self.nodes, tasks)
             ):
                 continue
             tenant = isolated_tenant(self.draft.store, service.meta.tenant)
             if tenant is not None and self._in_step_ms() >= drain_wait_ms(tenant):
                 continue
-            there = [task for task in tasks if task.slot == each.slot and wanted(task)]
-            if not any(settled(task, self.draft.now_unix_ms) or done_well(task) for task in there):
-                why = next((f": {task.status.message}" for task in there if task.status.message), "")
-                name = in_tenant(f"{service.app}/{service.meta.name}.{each.slot}", service.meta.tenant)
-                return Outcome(f"{name} is not ready yet{why}")
+            slot_tasks = [task for task in tasks if task.slot == entry.slot and wanted(task)]
+            if not any(settled(task, self.draft.now_unix_ms) or done_well(task) for task in slot_tasks):
+                reason = next((f": {task.status.message}" for task in slot_tasks if task.status.message), "")
+                name = in_tenant(f"{service.app}/{service.meta.name}.{entry.slot}", service.meta.tenant)
+                return Outcome(f"{name} is not ready yet{reason}")
         return None
 
     def confirm(self) -> Outcome | None:
         host = self.host
         now = self.draft.now_unix_ms
         is_late = self._in_step_ms() >= VERIFY_MS_MAX
-        if worse := worse_service(self.draft.store, self.nodes, host.healthy_before):
+        if regression := worse_service(self.draft.store, self.nodes, host.healthy_before):
             host.healthy_since_unix_ms = 0
-            return Outcome(worse, failed=is_late and not self.others)  # their return may mend it
+            return Outcome(regression, failed=is_late and not self.others)  # the other hosts' return may fix it
         host.healthy_since_unix_ms = host.healthy_since_unix_ms or now
         if not isinstance(self.answer, VerifyHostReply):
             return Outcome(str(self.answer), failed=is_late)

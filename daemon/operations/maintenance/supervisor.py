@@ -25,13 +25,19 @@ import time
 from pathlib import Path
 from typing import Any, BinaryIO
 
-LOCK, STARTED, ENDED, OUTPUT = ".lock", ".started", ".ended", "output"
-OUTPUT_BYTES_MAX = 8 << 20  # of one program; of the rest only the end is kept
+LOCK = ".lock"
+STARTED = ".started"
+ENDED = ".ended"
+OUTPUT = "output"
+OUTPUT_BYTES_MAX = 8 << 20  # per program; beyond this, only the end of the output is kept
 PIECE_BYTES = 64 << 10
-POLL_INTERVAL_S, BACKGROUND_POLL_S = 0.1, 1.0
+POLL_INTERVAL_S = 0.1
+BACKGROUND_POLL_S = 1.0
 PR_SET_CHILD_SUBREAPER = 36  # prctl(2)
-LAST_OUTPUT_S_MAX = 1.0  # what it left running in the background may write for ever
-NOT_FOUND, NOT_RUNNABLE = 127, 126  # as shells report them
+LAST_OUTPUT_S_MAX = 1.0  # limits the final read, since background processes may write for ever
+# Exit codes, as shells report them.
+NOT_FOUND = 127
+NOT_RUNNABLE = 126
 
 
 class Output:
@@ -41,7 +47,7 @@ class Output:
         self._file = file
         reading, self.writing = os.pipe()
         self._pipes = [reading]
-        self._room_bytes = OUTPUT_BYTES_MAX
+        self._remaining_bytes = OUTPUT_BYTES_MAX
         self._tail = b""
 
     def pump(self, wait_s: float) -> bool:
@@ -50,9 +56,9 @@ class Output:
             return False
         if not (data := os.read(self._pipes[0], PIECE_BYTES)):
             self._pipes = []
-        self.keep(data[: self._room_bytes])
-        self._tail = (self._tail + data[self._room_bytes :])[-PIECE_BYTES:]
-        self._room_bytes = max(self._room_bytes - len(data), 0)
+        self.keep(data[: self._remaining_bytes])
+        self._tail = (self._tail + data[self._remaining_bytes :])[-PIECE_BYTES:]
+        self._remaining_bytes = max(self._remaining_bytes - len(data), 0)
         return bool(data)
 
     def keep(self, data: bytes) -> None:
@@ -117,11 +123,13 @@ def _run(order: dict[str, Any], output: Output) -> dict[str, int]:
     finally:
         os.close(output.writing)
     exit_codes: dict[int, int | None] = {process.pid: None}
-    signal_at_s, timed_out = time.monotonic() + order["timeout_s"], False
+    signal_at_s = time.monotonic() + order["timeout_s"]
+    timed_out = False
     while _reap(exit_codes) and (timed_out or exit_codes[process.pid] is None):
         if time.monotonic() >= signal_at_s:
             _signal_descendants(signal.SIGKILL if timed_out else signal.SIGTERM)
-            signal_at_s, timed_out = time.monotonic() + (POLL_INTERVAL_S if timed_out else order["grace_s"]), True
+            signal_at_s = time.monotonic() + (POLL_INTERVAL_S if timed_out else order["grace_s"])
+            timed_out = True
         output.pump(POLL_INTERVAL_S)
     process.returncode = exit_codes[process.pid] or 0
     return {"exit_code": process.returncode, "timed_out": timed_out}
@@ -141,25 +149,25 @@ def _reap(exit_codes: dict[int, int | None]) -> bool:
 def _signal_descendants(number: signal.Signals) -> None:
     """Signals all descendants, whatever their group or session: this process is a subreaper and adopts orphans."""
     children: dict[int, list[int]] = {}
-    for folder in (each for each in Path("/proc").iterdir() if each.name.isdecimal()):
+    for folder in (path for path in Path("/proc").iterdir() if path.name.isdecimal()):
         with contextlib.suppress(OSError, IndexError):
             parent = int((folder / "stat").read_bytes().rpartition(b")")[2].split()[1])
             children.setdefault(parent, []).append(int(folder.name))
-    family = children.pop(os.getpid(), [])
-    for process_id in family:
-        family += children.pop(process_id, [])
+    descendants = children.pop(os.getpid(), [])
+    for process_id in descendants:
+        descendants += children.pop(process_id, [])
         with contextlib.suppress(OSError):
             os.kill(process_id, number)
 
 
 def _write(path: Path, text: str) -> None:
     """Writes the file atomically, and syncs it and its parent folders."""
-    fresh = path.with_suffix(".new")
-    with fresh.open("w") as file:
+    temporary = path.with_suffix(".new")
+    with temporary.open("w") as file:
         file.write(text)
         file.flush()
         os.fsync(file.fileno())
-    fresh.replace(path)
+    temporary.replace(path)
     for folder in path.parents[:3]:
         descriptor = os.open(folder, os.O_RDONLY)
         os.fsync(descriptor)

@@ -35,7 +35,7 @@ def skip_needless_hosts(draft: Draft, runs: Iterable[Maintenance]) -> None:
             if node is None or step_of(host) != MAINTENANCE_STEP_PREFLIGHT:
                 continue
             if is_outdated_for(run.spec.package, node):
-                why = f"it has the newer version {node.description.fairway_version}"
-                end_host(draft, run, host, MaintenanceHost.STATE_SKIPPED, why)
+                reason = f"it has the newer version {node.description.fairway_version}"
+                end_host(draft, run, host, MaintenanceHost.STATE_SKIPPED, reason)
             elif UpgradeHistory(draft.store.table(Maintenance)).change(run.spec, node) is Change.NONE:
                 end_host(draft, run, host, MaintenanceHost.STATE_SKIPPED, "it already has this build")

@@ -60,8 +60,8 @@ def _check_up(node: objects.Node) -> None:
     name = node.meta.name
     if node.state != objects.NODE_STATE_READY:
         state = "is down" if node.state == objects.NODE_STATE_DOWN else "is not ready"
-        why = f" ({node.state_message})" if node.state_message else ""
-        raise Refused(f"{name} {state}{why}; try again when it is ready", Kind.NOT_POSSIBLE)
+        detail = f" ({node.state_message})" if node.state_message else ""
+        raise Refused(f"{name} {state}{detail}; try again when it is ready", Kind.NOT_POSSIBLE)
     if node.life.upgrading:  # it may still go back to a build that cannot do it
         raise Refused(f"{name} is being upgraded; try again when that is done", Kind.NOT_POSSIBLE)
 
@@ -82,8 +82,10 @@ def _displaced_services(store: Store, before: objects.Node, after: objects.Node)
     names = set()
     for task in store.table(objects.Task).by("node", before.meta.id):
         if alive(task) and not is_job(spec_of(task)):
-            needed = constraints.parse_all([*spec_of(task).constraints, *pools.get(task.meta.tenant, ())])
-            if constraints.first_refusal(needed, after) and not constraints.first_refusal(needed, before):
+            task_constraints = constraints.parse_all([*spec_of(task).constraints, *pools.get(task.meta.tenant, ())])
+            if constraints.first_refusal(task_constraints, after) and not constraints.first_refusal(
+                task_constraints, before
+            ):
                 names.add(in_tenant(f"{task.app}/{task.service}", task.meta.tenant))
     return sorted(names)
 
@@ -96,8 +98,11 @@ def progress(
     step: VoterStep | None,
     is_behind: bool,
 ) -> PromoteNodeReply:
-    """Returns how far a host of role voter is. `answer` is its own Raft status, or None if it gave none. `step` is
-    the change of voters that is due. Raises Refused for a worker, or a host that is down."""
+    """Returns the progress of a promoted host.
+
+    `answer` is its own Raft status, or None if it gave none. `step` is the change of voters that is due. Raises Refused
+    for a worker, or a host that is down.
+    """
     if not has_voter_role(node):
         raise Refused(f"{node.meta.name} is a worker", Kind.NOT_POSSIBLE)
     if node.state == objects.NODE_STATE_DOWN:
@@ -107,12 +112,12 @@ def progress(
         )
     reply = PromoteNodeReply(node=node, voter_count=len(voters), waiting_for=_host_pending(node, answer, is_behind))
     reply.node.ClearField("wrapped_cluster_key")
-    votes = node.meta.id in voters
-    if not reply.waiting_for and not (votes and len(voters) % 2):  # an even number is only a step on the way
+    has_vote = node.meta.id in voters
+    if not reply.waiting_for and not (has_vote and len(voters) % 2):  # an even number is only a step on the way
         reply.waiting_for = f"the voters are changing: {step.message}" if step is not None else ""
-    if not reply.waiting_for and votes != node.voter:
+    if not reply.waiting_for and has_vote != node.voter:
         reply.waiting_for = "the voters are changing"
-    reply.state = reply.STATE_PENDING if reply.waiting_for else reply.STATE_VOTES if votes else reply.STATE_SPARE
+    reply.state = reply.STATE_PENDING if reply.waiting_for else reply.STATE_VOTES if has_vote else reply.STATE_SPARE
     if not reply.waiting_for and len(voters) < REDUNDANT_VOTERS_MIN:
         advice = add_voter_advice(store.table(objects.Node))
         reply.warnings.append(f"the cluster survives the loss of a host only when three hosts vote; {advice}")

@@ -55,7 +55,7 @@ class RotationAgent:
         self._saved_ca_pem = identity.ca_pem
         self._saved_key = identity.cluster_key
         self._drained_s = math.inf  # when the connections of a dropped CA are closed
-        self._key_step: tuple[int, int] | None = None  # for which the key is saved
+        self._key_step: tuple[int, int] | None = None  # the rotation's number and phase for which the key is saved
         self._problem = self._key_problem = ""
 
     def changed(self) -> None:
@@ -75,11 +75,11 @@ class RotationAgent:
                 await self._peers.close_retired()
             if self._problem or self._version() != self._seen_version:
                 self._seen_version = self._version()
-                before = self._problem
+                previous_problem = self._problem
                 self._problem = await self._follow()
-                if self._problem not in ("", before):
+                if self._problem not in ("", previous_problem):
                     logger.warning("this host %s", self._problem)
-                backoff.record(succeeded=not before)
+                backoff.record(succeeded=not previous_problem)
             with trio.move_on_at(
                 min(self._drained_s, trio.current_time() + backoff.delay if self._problem else math.inf)
             ):
@@ -87,12 +87,12 @@ class RotationAgent:
 
     async def follow_key(self, store: Store) -> None:
         """Follows the key in the voter's own store, which the key must open and which may lag behind the view."""
-        followed = b""
+        applied_wrapped_key = b""
         while True:
             self._key_step = next((_step(cluster.rotation) for cluster in store.table(objects.Cluster)), None)
             revision = store.revision
             node = store.get(objects.Node, self._identity.node_id)
-            if node is not None and node.wrapped_cluster_key not in (b"", followed):
+            if node is not None and node.wrapped_cluster_key not in (b"", applied_wrapped_key):
                 try:
                     self._use_key(unwrap(node, self._identity.key))
                 except OSError as error:
@@ -101,14 +101,14 @@ class RotationAgent:
                     with trio.move_on_after(RETRY_S_MAX):
                         await store.changed(revision)
                     continue
-                followed = node.wrapped_cluster_key
+                applied_wrapped_key = node.wrapped_cluster_key
                 self._key_problem = ""
             await store.changed(revision)
 
     def trust(self, ca_pem: bytes, drain_s: float) -> None:
         """Makes these the host's CAs, and closes connections made under dropped ones. Raises OSError, ValueError."""
         identity = self._identity
-        before = self._identity.authorities
+        previous_authorities = self._identity.authorities
         if ca_pem == identity.ca_pem == self._saved_ca_pem:
             return
         self._problem = ""  # or a retry would follow the view from before catching up
@@ -116,9 +116,9 @@ class RotationAgent:
             identity.trust(ca_pem)
             self._saved_ca_pem = ca_pem
         finally:
-            if identity.authorities != before:
+            if identity.authorities != previous_authorities:
                 self._peers.renew()
-            if any(ca not in identity.authorities for ca in before):
+            if any(ca not in identity.authorities for ca in previous_authorities):
                 logger.info("this host no longer trusts the old CA")
                 self._trust.end_untrusted(drain_s)
                 self._reconnect()
@@ -160,24 +160,24 @@ class RotationAgent:
     def _is_key_unknown(self, cluster: objects.Cluster) -> bool:
         """Returns whether this voter's public key is missing. Older builds stored only its hash; a renewal adds it."""
         node = self.view.node(self._identity.node_id)
-        lacks = node is not None and node.role == objects.NODE_ROLE_VOTER and not node.public_key
-        return lacks and cluster.feature_level >= ACCESS_LEVEL
+        lacks_key = node is not None and node.role == objects.NODE_ROLE_VOTER and not node.public_key
+        return lacks_key and cluster.feature_level >= ACCESS_LEVEL
 
-    def _pending_work(self, asked: CheckRotationRequest) -> str:
+    def _pending_work(self, request: CheckRotationRequest) -> str:
         cluster = self.view.cluster
         node = self.view.node(self._identity.node_id)
-        if cluster is None or node is None or _step(cluster.rotation) != _step(asked):
+        if cluster is None or node is None or _step(cluster.rotation) != _step(request):
             return "not in this phase yet"
         if self._saved_ca_pem != bundle_of(cluster):
             return self._problem or "saving the CAs"
         if self._has_old_certificate(cluster):
             return self._problem or "renewing the certificate"
-        if node.voter and cluster.rotation.key and self._key_step != _step(asked):
+        if node.voter and cluster.rotation.key and self._key_step != _step(request):
             return self._key_problem or "saving the cluster key"
         if not self._mesh_follows(cluster):
             return "updating the certificates of the mesh"
         return "letting calls under the old CA finish" if self._drained_s < math.inf else ""
 
 
-def _step(of: Rotation | CheckRotationRequest) -> tuple[int, int]:
-    return of.number, of.phase
+def _step(message: Rotation | CheckRotationRequest) -> tuple[int, int]:
+    return message.number, message.phase

@@ -1,5 +1,7 @@
-"""Brings back a host that missed a CA rotation and is refused by all others. It learns the new CA at a voter's join
-port, and gets a certificate there by proving that it holds its key."""
+"""Brings back a host that missed a CA rotation and is refused by all others.
+
+The host learns the new CA at a voter's join port, and gets a certificate there by proving that it holds its key.
+"""
 
 from __future__ import annotations
 
@@ -26,11 +28,11 @@ from proto.process.sockets import Sockets
 
 logger = logging.getLogger(__name__)
 
-WAIT_S_MIN = 2.0  # without a session, between tries
+WAIT_S_MIN = 2.0  # between attempts while the host has no session
 WAIT_S_MAX = 16.0
-POLL_INTERVAL_S = 10.0  # with one
+POLL_INTERVAL_S = 10.0  # between checks while it has a session
 ASK_S_MAX = 5.0
-ASKED_AT_ONCE_MAX = 7  # all that vote, and two more
+ASKED_AT_ONCE_MAX = 7  # all hosts that vote, and two more
 
 
 class CatchUp:
@@ -70,32 +72,32 @@ class CatchUp:
                     nursery.start_soon(self._ask, node, nursery.cancel_scope)
 
     def _voters(self) -> list[KnownNode]:
-        viewed = (known_node(node) for node in self._follower.view.nodes if node.role == NODE_ROLE_VOTER)
-        found = {node.node_id: node for node in (*self._identity.membership.nodes, *viewed)}
-        found.pop(self._identity.node_id, None)
-        shuffled = random.sample(list(found.values()), len(found))
-        voting = {node.meta.id for node in self._follower.view.nodes if node.voter}  # the others may be behind too
-        return sorted(shuffled, key=lambda node: node.node_id not in voting)[:ASKED_AT_ONCE_MAX]
+        from_view = (known_node(node) for node in self._follower.view.nodes if node.role == NODE_ROLE_VOTER)
+        nodes_by_id = {node.node_id: node for node in (*self._identity.membership.nodes, *from_view)}
+        nodes_by_id.pop(self._identity.node_id, None)
+        shuffled = random.sample(list(nodes_by_id.values()), len(nodes_by_id))
+        voting_ids = {node.meta.id for node in self._follower.view.nodes if node.voter}  # the others may be behind too
+        return sorted(shuffled, key=lambda node: node.node_id not in voting_ids)[:ASKED_AT_ONCE_MAX]
 
-    async def _ask(self, node: KnownNode, others: trio.CancelScope) -> None:
+    async def _ask(self, node: KnownNode, all_requests: trio.CancelScope) -> None:
         identity = self._identity
         pem = certificate_request_pem(identity.key)
         request = JoinRequest(certificate_request_pem=pem, name=identity.membership.node_name)
         address = self._peers.address_of(node.node_id, node.address)
-        place = (address, node.join_port or self._usual_port)
-        known = fingerprints(identity.ca_pem)
+        endpoint = (address, node.join_port or self._usual_port)
+        trusted = fingerprints(identity.ca_pem)
         try:
             with trio.fail_after(ASK_S_MAX):
                 reply, greeting = await request_join_port(
-                    *place, known, request, clock.unix_ms(), self._sockets, self._is_behind
+                    *endpoint, trusted, request, clock.unix_ms(), self._sockets, self._is_behind
                 )
-            if reply.certificate_pem and not others.cancel_called:
+            if reply.certificate_pem and not all_requests.cancel_called:
                 # Calls that began here under the old CA get no time to finish: they could now be forwarded.
                 self._follower.trust(bundle_of(greeting), 0)
                 identity.renew(reply.certificate_pem, clock.unix_ms())
                 self._peers.renew()
                 logger.warning("the cluster's CA was replaced while this host was away; it has a new certificate")
-                others.cancel()
+                all_requests.cancel()
         except Refused as refused:
             if is_removal(refused):
                 self._removed()
@@ -108,9 +110,9 @@ class CatchUp:
     def _is_behind(self, greeting: JoinGreeting) -> bool:
         """Returns whether this host has missed a rotation; False if it is the voter that is behind."""
         identity = self._identity
-        listed = all_fingerprints(greeting)
+        all_cas = all_fingerprints(greeting)
         trusted = fingerprints(bundle_of(greeting))
-        if ca_fingerprint(identity.ca_certificate) not in listed[: listed.index(trusted[-1]) + 1]:
+        if ca_fingerprint(identity.ca_certificate) not in all_cas[: all_cas.index(trusted[-1]) + 1]:
             return False
         issuer = identity.issuer_of(identity.certificate)
         knows_newest = trusted[-1] == ca_fingerprint(identity.ca_certificate)

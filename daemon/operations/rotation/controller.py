@@ -24,7 +24,7 @@ logger = logging.getLogger(__name__)
 SETTLE_S = 3.0
 ASK_S_MAX = 2.0
 ASKED_AT_ONCE_MAX = 32
-NAMES_MAX = 10  # for each reason to wait
+NAMES_MAX = 10  # host names shown per reason to wait
 
 
 def is_absent(node: objects.Node, rotation: Rotation) -> bool:

@@ -15,7 +15,7 @@ from raft.schema import Owner, kind_of_message
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
 
-NAMES_MAX = 1_000  # of each kind
+NAMES_MAX = 1_000  # names listed per kind
 
 # By the table of each kind with secret fields: what they hold, and the remedy.
 SEALED = {
@@ -56,17 +56,19 @@ SEALED = {
 
 
 def exposed_objects(store: Store, before_unix_ms: int, now_unix_ms: int) -> list[Exposed]:
-    """Lists the exposed objects. Those newer than `before_unix_ms` count only if they grant access: the thief may
-    have created them."""
-    found = []
-    for kind, remedy, things in _groups(store, before_unix_ms, now_unix_ms):
-        if names := sorted(set(map(_name, things))):
-            found.append(Exposed(kind=kind, count=len(names), names=names[:NAMES_MAX], remedy=remedy))
-    return found
+    """Lists the exposed objects.
+
+    Those newer than `before_unix_ms` count only if they grant access: the thief may have created them.
+    """
+    exposed = []
+    for kind, remedy, stored_objects in _groups(store, before_unix_ms, now_unix_ms):
+        if names := sorted(set(map(_name, stored_objects))):
+            exposed.append(Exposed(kind=kind, count=len(names), names=names[:NAMES_MAX], remedy=remedy))
+    return exposed
 
 
 def _groups(store: Store, before_unix_ms: int, now_unix_ms: int) -> Iterator[tuple[str, str, list[Any]]]:
-    def old(stored: Any) -> bool:
+    def predates_rotation(stored: Any) -> bool:
         return bool(stored.meta.created_unix_ms <= before_unix_ms)
 
     files = sorted(store.table(objects.TaskFile), key=lambda file: file.version)
@@ -75,15 +77,19 @@ def _groups(store: Store, before_unix_ms: int, now_unix_ms: int) -> Iterator[tup
     for kind in SEALED_KINDS:
         if kind.message not in replaced:
             table: list[Any] = newest if kind.message is objects.TaskFile else list(store.table(kind.message))
-            sealed = [stored for stored in table if old(stored) and any(getattr(stored, name) for name in kind.secret)]
+            sealed = [
+                stored
+                for stored in table
+                if predates_rotation(stored) and any(getattr(stored, name) for name in kind.secret)
+            ]
             yield *SEALED.get(kind.table, (kind.table, "set their secrets again")), sealed
     remedy = "change any credentials in them"
     yield (
         "configs",
         f"they are not encrypted; {remedy}",
-        [file for file in newest if old(file) and file.kind != objects.FILE_KIND_SECRET],
+        [file for file in newest if predates_rotation(file) and file.kind != objects.FILE_KIND_SECRET],
     )
-    services = [service for service in store.table(objects.Service) if old(service)]
+    services = [service for service in store.table(objects.Service) if predates_rotation(service)]
     yield "environments of services", remedy, [service for service in services if service.spec.container.environment]
     yield (
         "join tokens",

@@ -39,8 +39,10 @@ def is_running(rotation: Rotation) -> bool:
 
 
 def plan_start(draft: Draft, identity: Identity, request: StartRotationRequest, operator: str) -> StartRotationReply:
-    """Begins a rotation, or joins the one that is running. `operator`: the name for the caller's new certificate;
-    empty if the caller may have none. Raises Refused."""
+    """Begins a rotation, or joins the one that is running. Raises Refused.
+
+    `operator` is the name for the caller's new certificate, or empty if the caller may not have one.
+    """
     store = draft.store
     _check(request)
     require_level(draft.store, ACCESS_LEVEL, "rotations")
@@ -49,15 +51,15 @@ def plan_start(draft: Draft, identity: Identity, request: StartRotationRequest, 
     cluster = deepcopy(cluster_of(store))
     cluster_key = cluster_key_for(store, identity)
     rotation = cluster.rotation
-    repeated = bool(request.request_id) and request.request_id == rotation.request_id
+    is_repeat = bool(request.request_id) and request.request_id == rotation.request_id
     skipped = {find_node(store, name).meta.id for name in request.skip_nodes}
-    was_running = is_running(rotation) and not repeated
+    was_running = is_running(rotation) and not is_repeat
     if was_running and (request.ca > rotation.ca or request.key > rotation.key or request.stolen > rotation.stolen):
         raise Refused(
             "a rotation that replaces less is running; start this one when it is done (`fairway cluster rotation`)",
             Kind.CONFLICT,
         )
-    if not was_running and not repeated:
+    if not was_running and not is_repeat:
         rotation.number += 1
         rotation.phase = Rotation.PHASE_TRUST
         rotation.ca = request.ca
@@ -72,8 +74,8 @@ def plan_start(draft: Draft, identity: Identity, request: StartRotationRequest, 
             _check_absent(store, skipped)
             _revoke_join_tokens(draft)
         if request.key:
-            kept = revocation_key(store, identity)
-            cluster.revocation_key_sealed = seal(cluster_key, kept, ca_context(cluster.meta.id))
+            proof_key = revocation_key(store, identity)
+            cluster.revocation_key_sealed = seal(cluster_key, proof_key, ca_context(cluster.meta.id))
             cluster_key += new_key()
             _wrap_for_voters(draft, cluster_key)
         if request.ca:
@@ -95,8 +97,10 @@ def plan_start(draft: Draft, identity: Identity, request: StartRotationRequest, 
 
 
 def plan_next_phase(draft: Draft, identity: Identity) -> None:
-    """Starts the next phase, once all hosts have finished the current one. While anything is sealed under the old
-    key, it reseals that instead. Raises Refused."""
+    """Starts the next phase, once all hosts have finished the current one. Raises Refused.
+
+    While anything is still sealed under the old key, it reseals that instead.
+    """
     cluster = deepcopy(cluster_of(draft.store))
     cluster_key = cluster_key_for(draft.store, identity)
     rotation = cluster.rotation
@@ -154,7 +158,9 @@ def _check_routes(store: Store, request: StartRotationRequest) -> None:
 def _check_absent(store: Store, skipped: set[str]) -> None:
     """Refuses if a voter is absent and not skipped: it would get the new CA and key on return, even if stolen."""
     voters = (node for node in store.table(objects.Node) if node.role == objects.NODE_ROLE_VOTER)
-    absent = sorted(n.meta.name for n in voters if n.state != objects.NODE_STATE_READY and n.meta.id not in skipped)
+    absent = sorted(
+        node.meta.name for node in voters if node.state != objects.NODE_STATE_READY and node.meta.id not in skipped
+    )
     if absent:
         raise Refused(
             f"{absent[0]} is not ready, and would get the new keys when it returns. If it was stolen, run "
@@ -211,7 +217,7 @@ def _add_ca(cluster: objects.Cluster, cluster_key: bytes, now_unix_ms: int) -> N
     added = Authority(
         certificate_pem=new.certificate_pem(), endorsement=endorse(old.key, new.certificate), trusted=True
     )
-    listed = deepcopy([*authorities_of(cluster), added][-AUTHORITIES_MAX:])
+    authorities = deepcopy([*authorities_of(cluster), added][-AUTHORITIES_MAX:])
     del cluster.authorities[:]
-    cluster.authorities.extend(listed)
+    cluster.authorities.extend(authorities)
     cluster.next_ca_private_key_sealed = sealed_ca_key(new, cluster.meta.id, keys_in(cluster_key)[-1])

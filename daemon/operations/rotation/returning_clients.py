@@ -18,11 +18,11 @@ from proto.formats.authorities import bundle_of, issuer_among
 from proto.process import clock
 from proto.rules.metadata import CA_REPLACED
 
-CERTIFICATE_BYTES_MAX = 2 << 10  # twice our size; `issuer_among` caches thousands, and anyone can send one
+CERTIFICATE_BYTES_MAX = 2 << 10  # twice the size of ours; `issuer_among` caches thousands, and anyone can send one
 
 
 async def trade_certificate(
-    voter: VoterContext, memory: RevocationCache, request: ExchangeRequest, _address: str
+    voter: VoterContext, revocations: RevocationCache, request: ExchangeRequest, _address: str
 ) -> ExchangeReply:
     """Issues the new certificate, on the leader. The old one may be forged, so only the key counts. Raises Refused."""
     key = requested_key(request)
@@ -37,7 +37,7 @@ async def trade_certificate(
             "the cluster's CA was replaced, and this context's key was not carried over", Kind.DENIED, CA_REPLACED
         )
     rights = rights_of(store, peer, now_unix_ms)
-    memory.check(peer)
+    revocations.check(peer)
     authority = open_for_clients(cluster, voter.identity)
     pem = authority.sign_client(key, cluster.meta.id, peer, now_unix_ms, end_unix_ms)
     caller = GetCallerReply(actor=rights.actor)

@@ -23,17 +23,17 @@ SIGNATURE_BYTES = 64
 
 def admit_package(store: Store, package: FairwayPackage, *, dry_run: bool) -> None:
     """Raises Refused unless the package is valid, signed if required, and uploaded (not needed for a dry run)."""
-    named = 0 < len(package.name) <= NAME_CHARACTERS_MAX and package.name.isprintable()
-    if not named or not is_digest(f"sha256:{package.sha256}"):
+    has_valid_name = 0 < len(package.name) <= NAME_CHARACTERS_MAX and package.name.isprintable()
+    if not has_valid_name or not is_digest(f"sha256:{package.sha256}"):
         raise Refused("a package needs a name and its SHA-256")
     if len(package.signature) not in (0, SIGNATURE_BYTES):
         raise Refused(f"{package.name}.sig is no Ed25519 signature, which has {SIGNATURE_BYTES} bytes")
     signers = list(store.table(Signer))
     if signers and not any(_has_signed(signer, package) for signer in signers):
         names = names_text(sorted(signer.meta.name for signer in signers), "signers")
-        found = "is of another key or another file" if package.signature else "is missing"
+        problem = "is of another key or another file" if package.signature else "is missing"
         raise Refused(
-            f"a signer of this cluster ({names}) must have signed the package, and {package.name}.sig {found}",
+            f"a signer of this cluster ({names}) must have signed the package, and {package.name}.sig {problem}",
             Kind.NOT_POSSIBLE,
         )
     if not dry_run and image_of_digest(store, (SHARED,), package.files_digest) is None:

@@ -25,52 +25,57 @@ class DaemonLifecycle:
     """Detects unclean stops by two marker files: one on disk, and one in memory, which a reboot removes."""
 
     def __init__(self, host: HostConfig, versions: Versions) -> None:
-        self._now = DaemonLife()
+        self._life = DaemonLife()
         self._versions = versions
-        self._on_disk, self._in_memory = host.state_folder / "running", host.run_folder / "running"
+        self._disk_marker = host.state_folder / "running"
+        self._memory_marker = host.run_folder / "running"
 
     def begin(self) -> None:
         """Determines how the last daemon ended, and writes the markers. Call it once this is the host's only daemon."""
-        if self._in_memory.exists():
-            self._now.last_end = DaemonLife.END_CRASH
+        if self._memory_marker.exists():
+            self._life.last_end = DaemonLife.END_CRASH
             logger.warning("the last fairwayd did not stop cleanly: it crashed or was killed")
-        elif self._on_disk.exists():
-            self._now.last_end = DaemonLife.END_HOST_FAILURE
+        elif self._disk_marker.exists():
+            self._life.last_end = DaemonLife.END_HOST_FAILURE
             logger.warning("this host was not shut down cleanly: it crashed or lost power")
-        self._now.upgrading = self._versions.on_trial()
-        for path in (self._on_disk, self._in_memory):
+        self._life.upgrading = self._versions.on_trial()
+        for path in (self._disk_marker, self._memory_marker):
             _mark(path, running=True)
 
     def end(self) -> None:
         """Removes the markers after a requested stop."""
-        for path in (self._on_disk, self._in_memory):
+        for path in (self._disk_marker, self._memory_marker):
             _mark(path, running=False)
 
     async def report(self, reports: Reports, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Reports the daemon's state, and returns when no upgrade is in progress any more."""
-        reports.life(self._now)
+        reports.life(self._life)
         task_status.started()
-        while self._now.upgrading:
+        while self._life.upgrading:
             await trio.sleep(UPGRADE_POLL_S)
-            self._now.upgrading = self._versions.on_trial()
-            reports.life(self._now)
+            self._life.upgrading = self._versions.on_trial()
+            reports.life(self._life)
 
     async def report_stop(self, stop: DaemonLife.Stop.ValueType, reports: Reports, view: HostView, node_id: str) -> str:
-        """Reports a stop, and returns its id when the cluster has stored it, or after TELL_S_MAX."""
-        self._now.stop, self._now.stop_id, self._now.upgrading = stop, new_id(), self._versions.on_trial()
-        reports.life(self._now)
+        """Reports a stop, and returns its id once the cluster has stored it, or after REPORT_STOP_S_MAX."""
+        self._life.stop = stop
+        self._life.stop_id = new_id()
+        self._life.upgrading = self._versions.on_trial()
+        reports.life(self._life)
         with trio.move_on_after(REPORT_STOP_S_MAX):
             while (node := view.node(node_id)) is not None and node.life.stop != stop:  # noqa: ASYNC110 no event
                 await trio.sleep(REPORT_POLL_S)
-        return self._now.stop_id
+        return self._life.stop_id
 
     def begin_role_change(self) -> None:
         """Marks the next reported stop as one after which the daemon starts again by itself."""
-        self._now.changing_role = True
+        self._life.changing_role = True
 
     def cancel_stop(self) -> None:
         """Forgets the reported stop, when only the daemon's components restart."""
-        self._now.stop, self._now.stop_id, self._now.changing_role = DaemonLife.STOP_UNSPECIFIED, "", False
+        self._life.stop = DaemonLife.STOP_UNSPECIFIED
+        self._life.stop_id = ""
+        self._life.changing_role = False
 
 
 def _mark(path: Path, *, running: bool) -> None:

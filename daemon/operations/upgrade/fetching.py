@@ -1,4 +1,4 @@
-"""Gets the package of an upgrade from other hosts into a file, while the leader keeps asking to run it."""
+"""Fetches an upgrade's package from other hosts into a file. The leader repeats its request until that is done."""
 
 from __future__ import annotations
 
@@ -37,9 +37,9 @@ class PackageFetcher:
         self._images = images
         self._file = state_folder / FETCHED_PACKAGE
         self._system = system
-        self._held: FairwayPackage | None = None
+        self._fetched: FairwayPackage | None = None
         self._problem = ""
-        self._ask, self._asked = trio.open_memory_channel[FairwayPackage](0)
+        self._send_request, self._requests = trio.open_memory_channel[FairwayPackage](0)
 
     def command(self, package: FairwayPackage) -> str:
         """Returns the shell command that upgrades this host and removes the file. Raises Refused until fetched."""
@@ -47,23 +47,25 @@ class PackageFetcher:
         version = self._system.fairway_version()
         if package.version and is_outdated(package, version):
             return shlex.join(["echo", f"this host keeps Fairway {version}, which is newer than {package.version}"])
-        if package != self._held or not self._file.exists():
+        if package != self._fetched or not self._file.exists():
             with contextlib.suppress(trio.WouldBlock):
-                self._ask.send_nowait(package)
+                self._send_request.send_nowait(package)
             raise Refused(self._problem or f"it is fetching {package.name}", Kind.NOT_POSSIBLE)
-        program, file = str(Path(sys.executable).with_name("fairway-upgrade-host")), str(self._file)
+        program = str(Path(sys.executable).with_name("fairway-upgrade-host"))
+        file = str(self._file)
         upgrade = shlex.join([program, file, f"--sha256={package.sha256}"])
         # At a deadline, the trap makes the shell wait until the upgrade has rolled back.
         return f"trap : TERM; {upgrade}; status=$?; rm -f {shlex.quote(file)}; exit $status"
 
     async def run(self) -> None:
         """Fetches the requested packages until cancelled."""
-        async for package in self._asked:
-            self._held = None
+        async for package in self._requests:
+            self._fetched = None
             try:
                 with trio.fail_after(FETCH_S_MAX):
                     await self._fetch(package)
-                self._held, self._problem = package, ""
+                self._fetched = package
+                self._problem = ""
             except Exception as error:
                 self._problem = f"it cannot fetch {package.name}: {str(error) or type(error).__name__}"
                 logger.warning("upgrade of this host: %s", self._problem)
@@ -81,7 +83,7 @@ class PackageFetcher:
     def _extract_package(self, layer: IO[bytes]) -> None:
         layer.seek(0)
         with tarfile.open(fileobj=layer, mode="r:") as archive:
-            entry = next((each for each in archive if each.isfile()), None)
+            entry = next((member for member in archive if member.isfile()), None)
             if entry is None or (content := archive.extractfile(entry)) is None:
                 raise ValueError("what was uploaded is no package")
             if entry.size > PACKAGE_BYTES_MAX:

@@ -35,27 +35,27 @@ class Build:
     feature_level: int
 
 
-def run(what: str, *command: str | Path, seconds_max: float = COMMAND_S_MAX) -> str:
-    """Runs the command and returns its output. `what` begins the error message if it fails."""
+def run(error_prefix: str, *command: str | Path, seconds_max: float = COMMAND_S_MAX) -> str:
+    """Runs the command and returns its output. `error_prefix` begins the error message if it fails."""
     try:
-        done = subprocess.run(
+        process = subprocess.run(
             command, stdin=subprocess.DEVNULL, capture_output=True, errors="replace", timeout=seconds_max, check=False
         )
     except subprocess.TimeoutExpired:
-        raise NotUpgraded(f"{what}: {command[0]} did not end within {seconds_max:g} s") from None
+        raise NotUpgraded(f"{error_prefix}: {command[0]} did not end within {seconds_max:g} s") from None
     except OSError as error:
-        raise NotUpgraded(f"{what}: {command[0]}: {error.strerror}") from error
-    if done.returncode != 0:
-        said = " ".join(line.strip() for line in done.stderr.splitlines()[-STDERR_LINES_MAX:])
-        raise NotUpgraded(f"{what}: {said or f'exit status {done.returncode}'}")
-    return done.stdout.strip()
+        raise NotUpgraded(f"{error_prefix}: {command[0]}: {error.strerror}") from error
+    if process.returncode != 0:
+        stderr_tail = " ".join(line.strip() for line in process.stderr.splitlines()[-STDERR_LINES_MAX:])
+        raise NotUpgraded(f"{error_prefix}: {stderr_tail or f'exit status {process.returncode}'}")
+    return process.stdout.strip()
 
 
 def check_digest(package: Path, sha256: str) -> None:
     with package.open("rb") as file:
-        found = hashlib.file_digest(file, "sha256").hexdigest()
-    if found != sha256:
-        raise NotUpgraded(f"the package is damaged: its SHA-256 is {found}, not {sha256}")
+        actual = hashlib.file_digest(file, "sha256").hexdigest()
+    if actual != sha256:
+        raise NotUpgraded(f"the package is damaged: its SHA-256 is {actual}, not {sha256}")
 
 
 @contextlib.contextmanager
@@ -67,19 +67,27 @@ def debian_package(package: Path, sha256: str, versions: Versions) -> Iterator[P
     if not is_wheel:
         yield package
         return
-    work = versions.work_folder
+    work_folder = versions.work_folder
     try:
-        _unzip(package, work)
-        run("the package cannot be built", "nice", "sh", work / BUILD_SCRIPT, package, work, seconds_max=BUILD_S_MAX)
-        yield work / "fairway.deb"
+        _unzip(package, work_folder)
+        run(
+            "the package cannot be built",
+            "nice",
+            "sh",
+            work_folder / BUILD_SCRIPT,
+            package,
+            work_folder,
+            seconds_max=BUILD_S_MAX,
+        )
+        yield work_folder / "fairway.deb"
     finally:
-        shutil.rmtree(work, ignore_errors=True)
+        shutil.rmtree(work_folder, ignore_errors=True)
 
 
 def _unzip(wheel: Path, folder: Path) -> None:
     try:
         with zipfile.ZipFile(wheel) as archive:
-            size_bytes = sum(each.file_size for each in archive.infolist())
+            size_bytes = sum(entry.file_size for entry in archive.infolist())
             if BUILD_SCRIPT not in archive.namelist() or size_bytes > WHEEL_BYTES_MAX:
                 raise NotUpgraded("the wheel is not one of Fairway 0.10.0 or later")
             archive.extractall(folder)
@@ -92,14 +100,16 @@ def unpack(package: Path, versions: Versions) -> Build:
     name, architecture, size_kib = run("the package is damaged", "dpkg-deb", fields, "--show", package).split("/", 2)
     if name != "fairway" or not size_kib.isdigit():
         raise NotUpgraded(f"the package {name} is not one that Fairway's `./run package` has built")
-    if architecture != (own := run("this host's architecture is unknown", "dpkg", "--print-architecture")):
-        raise NotUpgraded(f"the package is for {architecture}, and this host is {own}")
+    if architecture != (
+        host_architecture := run("this host's architecture is unknown", "dpkg", "--print-architecture")
+    ):
+        raise NotUpgraded(f"the package is for {architecture}, and this host is {host_architecture}")
     needed_bytes = (int(size_kib) << 10) + SPARE_BYTES_MIN
     if shutil.disk_usage(versions.folder).free < needed_bytes:
         raise NotUpgraded(f"{versions.folder} needs {needed_bytes >> 20} MiB of free space")
-    with tempfile.TemporaryDirectory(dir=versions.folder, prefix=".") as work:
-        run("the package is damaged", "dpkg-deb", "--extract", package, work)
-        return _install_build(Path(work, BUILD_IN_PACKAGE), versions)
+    with tempfile.TemporaryDirectory(dir=versions.folder, prefix=".") as work_folder:
+        run("the package is damaged", "dpkg-deb", "--extract", package, work_folder)
+        return _install_build(Path(work_folder, BUILD_IN_PACKAGE), versions)
 
 
 def copy(unpacked: Path, versions: Versions) -> Build:
@@ -107,17 +117,17 @@ def copy(unpacked: Path, versions: Versions) -> Build:
     build = read_build(unpacked, versions)
     if build.folder.exists():
         return build
-    with tempfile.TemporaryDirectory(dir=versions.folder, prefix=".") as work:
-        run("the build cannot be copied", "cp", "--archive", "--reflink=auto", unpacked, Path(work, "build"))
-        return _install_build(Path(work, "build"), versions)
+    with tempfile.TemporaryDirectory(dir=versions.folder, prefix=".") as work_folder:
+        run("the build cannot be copied", "cp", "--archive", "--reflink=auto", unpacked, Path(work_folder, "build"))
+        return _install_build(Path(work_folder, "build"), versions)
 
 
 def read_build(unpacked: Path, versions: Versions) -> Build:
     try:
-        about = json.loads((unpacked / "build.json").read_text())
-        if not _NAME.fullmatch(about["name"]):
+        metadata = json.loads((unpacked / "build.json").read_text())
+        if not _NAME.fullmatch(metadata["name"]):
             raise ValueError("the name is not valid")
-        return Build(versions.folder.resolve() / about["name"], int(about["feature_level"]))
+        return Build(versions.folder.resolve() / metadata["name"], int(metadata["feature_level"]))
     except (OSError, ValueError, LookupError, TypeError) as error:
         raise NotUpgraded(f"the package is damaged: build.json: {error}") from error
 
@@ -127,8 +137,8 @@ def _install_build(unpacked: Path, versions: Versions) -> Build:
     build = read_build(unpacked, versions)
     if not build.folder.exists():
         # Other users than root cannot save bytecode, and each of their commands would start slowly.
-        compiling = (unpacked / "bin/python", "-I", "-m", "compileall", "-qq", unpacked / "lib/shared")
-        run("the build's Python files do not compile", "nice", *compiling)
+        compile_command = (unpacked / "bin/python", "-I", "-m", "compileall", "-qq", unpacked / "lib/shared")
+        run("the build's Python files do not compile", "nice", *compile_command)
         run("the build cannot be written", "sync", "--file-system", unpacked)
         durable.rename(unpacked, build.folder)
     return build
@@ -160,14 +170,14 @@ def register(package: Path) -> None:
     """Has apt install the package whose build runs already: that brings its unit, manual and version number."""
     os.environ |= {"DEBIAN_FRONTEND": "noninteractive", "NEEDRESTART_SUSPEND": "1"}
     with tempfile.TemporaryDirectory() as folder:
-        named = Path(folder, "fairway.deb")  # apt needs the .deb extension
-        shutil.copyfile(package, named)
+        deb_file = Path(folder, "fairway.deb")  # apt needs the .deb extension
+        shutil.copyfile(package, deb_file)
         if dpkg_was_interrupted():
             # apt waits if another dpkg holds the lock, and reports whatever else is wrong.
             with contextlib.suppress(NotUpgraded):
                 # Unpack first: configuring a half-installed older package would start its build.
-                run("", "dpkg", "--force-confold", "--unpack", named)
+                run("", "dpkg", "--force-confold", "--unpack", deb_file)
                 run("", "dpkg", "--force-confold", "--configure", "--pending")
         options = ("--yes", "--reinstall", "--allow-downgrades", "--no-remove", "--no-install-recommends")
         settings = ("-o", "DPkg::Lock::Timeout=120", "-o", "Dpkg::Options::=--force-confold")
-        run("apt did not install the package", "apt-get", *settings, "install", *options, named)
+        run("apt did not install the package", "apt-get", *settings, "install", *options, deb_file)

@@ -18,7 +18,7 @@ from daemon.node.process.systemd import booted_with_systemd
 from daemon.operations.upgrade.package import run
 from proto import control_pb2, control_pb2_grpc
 
-STARTED = Path("/run/fairwayd.started")  # by start.sh, a line each: /proc/PID/stat, the build, the arguments
+STARTED = Path("/run/fairwayd.started")  # start.sh writes /proc/PID/stat, the build and the arguments, one per line
 ANSWER_S_MAX = 3.0
 KILL_S_MAX = 10.0
 

@@ -14,7 +14,7 @@ from proto.control_pb2 import LocalStatusReply
 
 HEALTHY_S_MAX = 30.0  # from the end of one daemon until the next is healthy
 STEADY_S = 5.0  # how long it must stay healthy
-SETTLE_S_MAX = 10.0  # for the old daemon, which may just be finding a new leader
+SETTLE_S_MAX = 10.0  # wait for the old daemon to be healthy; it may just be finding a new leader
 STOP_S_MAX = 20.0
 FAILED_STOP_S_MAX = 3.0
 POLL_INTERVAL_S = 0.2
@@ -32,7 +32,10 @@ def print_line(line: str) -> None:
 
 
 def switch(versions: Versions, build: package.Build, running: service.Process) -> None:
-    """Restarts fairwayd with the build. Raises NotUpgraded if the old one still or again runs, else NotBack."""
+    """Restarts fairwayd with the build.
+
+    On failure, raises NotUpgraded if the old build still or again runs, and otherwise RollbackFailed.
+    """
     socket = service.socket_of(running)
     package.check(build, running.arguments)
     before = _settled(socket)
@@ -53,8 +56,10 @@ def switch(versions: Versions, build: package.Build, running: service.Process) -
         print_line(f"going back to {running.build}: {error}")
         try:
             _start(versions, running.build, socket, before, FAILED_STOP_S_MAX, 0.0)
-        except (NotUpgraded, OSError) as second:
-            raise RollbackFailed(f"{error}. After going back: {second}; see `journalctl -u fairwayd`") from second
+        except (NotUpgraded, OSError) as rollback_error:
+            raise RollbackFailed(
+                f"{error}. After going back: {rollback_error}; see `journalctl -u fairwayd`"
+            ) from rollback_error
         raise NotUpgraded(f"{error}; the old build runs again") from error
 
 

@@ -33,7 +33,9 @@ class NotUpgraded(Exception):
 class Versions:
     def __init__(self, folder: Path = FOLDER) -> None:
         self.folder = folder
-        self._current, self._trial, self._lock = folder / "current", folder / "trial", folder / "lock"
+        self._current = folder / "current"
+        self._trial = folder / "trial"
+        self._lock = folder / "lock"
         self.work_folder = folder.with_name("fairway-build")  # where a wheel becomes a Debian package
 
     def current(self) -> Path | None:
@@ -94,5 +96,5 @@ class Versions:
         for entry in list(self.folder.iterdir()):
             if entry.is_dir() and not entry.is_symlink() and entry.resolve() not in (*builds, self.current()):
                 # Half a build must not have the name of a whole one.
-                gone = entry if entry.name.startswith(".") else entry.rename(self.folder / f".{time.time_ns()}")
-                shutil.rmtree(gone, ignore_errors=True)
+                hidden = entry if entry.name.startswith(".") else entry.rename(self.folder / f".{time.time_ns()}")
+                shutil.rmtree(hidden, ignore_errors=True)

@@ -40,14 +40,14 @@ async def backup_pieces(
         node_id=identity.node_id,
         seal=sealed(seal, key, cluster_key_for(member.store, identity), cluster.meta.id, authenticates=True),
     )
-    # The first piece lists the store, which is this thread's; the others only read objects that nobody alters.
-    wanted = referenced_project_files(member.store)
+    # The first piece lists the store, so it must be made in this thread. Later ones only read immutable objects.
+    project_files = referenced_project_files(member.store)
     paths = dict[str, Path]()
-    files = functools.partial(pieces_of, paths) if wanted else None
+    files = functools.partial(pieces_of, paths) if project_files else None
     pieces = backup_of(member.store, header, member.status().term, files, key)
     yield next(pieces)
-    async with archives.written(wanted) as written:
-        paths.update(written)
+    async with archives.written(project_files) as archive_paths:
+        paths.update(archive_paths)
         while (piece := await trio.to_thread.run_sync(next, pieces, None)) is not None:
             if piece:
                 yield piece

@@ -33,7 +33,7 @@ def find_former_node(
     `cluster_id` is empty if unknown. Blocking. Raises Refused."""
     request.node_name = request.node_name or name
     store = Store()
-    with contextlib.suppress(BackupBroken):  # the restore itself says so
+    with contextlib.suppress(BackupBroken):  # the restore itself reports a broken backup
         header, snapshot = read_backup(backup)
         if cluster_id not in ("", header.cluster_id):
             raise Refused(
@@ -50,10 +50,10 @@ def find_former_node(
     return FormerNode(permissions)
 
 
-def restore_permissions(place: FormerNode, store: Store, node_id: str, now_unix_ms: int) -> None:
+def restore_permissions(former_node: FormerNode, store: Store, node_id: str, now_unix_ms: int) -> None:
     """Gives the node its former permissions in the restored `store`, which is not on disk yet. Raises Refused."""
     cluster = deepcopy(cluster_of(store))
-    for permission in map(deepcopy, place.permissions):
+    for permission in map(deepcopy, former_node.permissions):
         permission.node_id = node_id
         if permission not in cluster.permissions:
             cluster.permissions.append(permission)

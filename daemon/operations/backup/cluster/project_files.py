@@ -42,12 +42,12 @@ class FileArchives:
         self._folder = folder  # for temporary files
 
     @contextlib.asynccontextmanager
-    async def written(self, wanted: Mapping[str, str]) -> AsyncIterator[dict[str, Path]]:
+    async def written(self, names_by_digest: Mapping[str, str]) -> AsyncIterator[dict[str, Path]]:
         """Yields name -> path of a temporary archive. Files that no host has any more are logged and left out."""
         await trio.to_thread.run_sync(lambda: self._folder.mkdir(mode=0o700, parents=True, exist_ok=True))
         with tempfile.TemporaryDirectory(dir=self._folder, prefix="backup-") as folder:
-            found: dict[str, Path] = {}
-            for count, (digest, name) in enumerate(sorted(wanted.items())):
+            paths: dict[str, Path] = {}
+            for count, (digest, name) in enumerate(sorted(names_by_digest.items())):
                 path = Path(folder, str(count))
                 try:
                     await self._agent.ensure_fetched(digest, name, lambda _: None)
@@ -55,8 +55,8 @@ class FileArchives:
                 except (TaskFailure, RuntimeFailure) as error:
                     logger.warning("the backup is without the files %s: %s", name, error)
                 else:
-                    found[name] = path
-            yield found
+                    paths[name] = path
+            yield paths
 
     async def _write(self, digest: str, path: Path) -> None:
         manifest, config = await self._images.documents(digest)
@@ -82,10 +82,10 @@ def pieces_of(archives: Mapping[str, Path]) -> Iterator[tuple[str, bytes]]:
     """Yields the archives in chunks, in the form that `raft.backup.backup_of` takes."""
     for name, path in archives.items():
         with path.open("rb") as file:
-            first = name
+            piece_name = name
             while data := file.read(PIECE_BYTES):
-                yield first, data
-                first = ""
+                yield piece_name, data
+                piece_name = ""
 
 
 def _extract_archives(backup: BinaryIO, folder: Path) -> list[Path]:

@@ -34,7 +34,7 @@ class Survivor:
 
     folder: Path
     me: Peer
-    kept: Path  # where the state as it was is copied to
+    kept: Path  # the folder that gets a copy of the old state
     now_unix_ms: int
 
     def become_sole_voter(self, last_index: int) -> None:
@@ -58,8 +58,10 @@ def survivor(context: VoterContext, now_unix_ms: int) -> Survivor:
     """Returns the Survivor for this host."""
     state_folder = context.config.host.state_folder
     settings = context.member.settings
-    me = Peer(settings.node_id, settings.advertise_address or settings.listen_address, settings.port)
-    return Survivor(state_folder / "raft", me, state_folder / f"raft.before-recovery-{now_unix_ms}", now_unix_ms)
+    local_peer = Peer(settings.node_id, settings.advertise_address or settings.listen_address, settings.port)
+    return Survivor(
+        state_folder / "raft", local_peer, state_folder / f"raft.before-recovery-{now_unix_ms}", now_unix_ms
+    )
 
 
 async def plan_recovery(context: VoterContext, view: HostView) -> control.DisasterPlan:
@@ -71,13 +73,13 @@ async def plan_recovery(context: VoterContext, view: HostView) -> control.Disast
         advice = with_advice(str(error), state_advice(status, context.identity, view))
         raise Refused(f"cannot recover: {advice}", Kind.NOT_POSSIBLE) from error
     answers = await _ask_all(context, stored)
-    own_id = context.identity.node_id
-    heard_ms = int((clock.monotonic_s() - status.last_leader_heard) * 1000) if status.last_leader_heard else -1
-    if status.damaged and [peer.node_id for peer in stored.membership] == [own_id]:
+    local_id = context.identity.node_id
+    leader_silence_ms = int((clock.monotonic_s() - status.last_leader_heard) * 1000) if status.last_leader_heard else -1
+    if status.damaged and [peer.node_id for peer in stored.membership] == [local_id]:
         return _sole_voter_plan(stored, status.error)
     # A voter with a new log is up, but no part of any majority.
     answers = {node_id: answer for node_id, answer in answers.items() if not _has_new_log(node_id, answer)}
-    plan = recover_plan(stored, own_id, answers, heard_ms)
+    plan = recover_plan(stored, local_id, answers, leader_silence_ms)
     names = {node.meta.id: node.meta.name for node in stored.store.table(objects.Node)}
     require_best_survivor(stored, answers, names)
     return plan

@@ -43,7 +43,7 @@ def restore_plan(
     """Describes a restore. `store` is the backup's, after `replaced` were removed and before `node` is added.
     `at_unix_ms` is the time that the operator goes back to, if any."""
     replaced_names = sorted(other.meta.name for other in replaced)
-    others = sorted(other.meta.name for other in store.table(objects.Node))
+    other_names = sorted(other.meta.name for other in store.table(objects.Node))
     plan = control.DisasterPlan(revision=header.revision, dropped_nodes=replaced_names, rehearsal=rehearsal)
     created = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(header.created_unix_ms / 1000))
     plan.kept.append(
@@ -56,14 +56,15 @@ def restore_plan(
     if replaced_names:
         plan.lost.append(f"{_names(replaced_names)}: this host takes its name or address and stands in its place.")
     if rehearsal:
-        _add_rehearsal(plan, others)
+        _add_rehearsal(plan, other_names)
     else:
-        _add_other_hosts(plan, store, node, others)
+        _add_other_hosts(plan, store, node, other_names)
     if any(map(is_guarded, store.table(objects.Volume))):
-        at = time.strftime(" --at %Y-%m-%dT%H:%M:%SZ", time.gmtime(at_unix_ms / 1000)) if at_unix_ms else ""
-        newest = " Without --at, they get their newest backups." if at else ""
+        at_option = time.strftime(" --at %Y-%m-%dT%H:%M:%SZ", time.gmtime(at_unix_ms / 1000)) if at_unix_ms else ""
+        at_hint = " Without --at, they get their newest backups." if at_option else ""
         plan.next.append(
-            f"When the hosts have joined, bring back the data of volumes: `fairway volume restore --all{at}`.{newest}"
+            "When the hosts have joined, bring back the data of volumes: "
+            f"`fairway volume restore --all{at_option}`.{at_hint}"
         )
     if from_target:
         plan.kept.append("Its loaded images.")
@@ -134,8 +135,7 @@ def _is_searched(volume: objects.Volume) -> bool:
 
 
 def with_new_series(subject: Subject, from_target: bool, new_id: Callable[[], str]) -> Subject:
-    """Returns a restored volume or target with a new snapshot series, so that retention spares all earlier
-    snapshots.
+    """Returns a restored volume or target with a new snapshot series, so that retention spares earlier snapshots.
 
     The cluster that made them may still exist, as in a drill. After a restore from a target, no volume starts empty
     unless an operator asks for that.
@@ -143,7 +143,8 @@ def with_new_series(subject: Subject, from_target: bool, new_id: Callable[[], st
     after = deepcopy(subject)
     if from_target or policy_of(subject) is not None or status_of(subject).ByteSize():
         status = status_of(after)
-        status.series, status.guarded = new_id(), status.guarded or from_target
+        status.series = new_id()
+        status.guarded = status.guarded or from_target
         status.due_unix_ms = 0
         status.owed_since_unix_ms = 0
         status.retention_due = False
@@ -157,18 +158,19 @@ def with_new_series(subject: Subject, from_target: bool, new_id: Callable[[], st
 
 
 def recover_plan(
-    stored: StoredMember, own_id: str, answers: Mapping[str, host.RaftMember], heard_ms: int
+    stored: StoredMember, local_id: str, answers: Mapping[str, host.RaftMember], leader_silence_ms: int
 ) -> control.DisasterPlan:
-    """Describes a recovery. `answers` are from the reachable voters; `heard_ms` is the time since a leader was
-    heard, or -1 for never.
+    """Describes a recovery.
 
-    Raises Refused (NOT_POSSIBLE) if a majority of voters is up, or this host is no voter or already the only one.
+    `answers` are from the reachable voters. `leader_silence_ms` is the time since a leader was last heard, or -1 for
+    never. Raises Refused (NOT_POSSIBLE) if a majority of voters is up, or this host is no voter or already the only
+    one.
     """
     voters = {peer.node_id for peer in stored.membership}
     nodes = {node.meta.id: node for node in stored.store.table(objects.Node)}
     names = {node_id: nodes[node_id].meta.name if node_id in nodes else node_id for node_id in {*voters, *nodes}}
-    _require_disaster(voters, own_id, answers, names)
-    lost_voters = sorted(names[node_id] for node_id in voters - {own_id})
+    _require_disaster(voters, local_id, answers, names)
+    lost_voters = sorted(names[node_id] for node_id in voters - {local_id})
     plan = control.DisasterPlan(
         revision=stored.store.revision,
         last_index=stored.last_index,
@@ -182,11 +184,15 @@ def recover_plan(
             "are kept, since the lost voters may have acknowledged them."
         )
     plan.kept.append("The certificate authority, all certificates, all hosts, and all running containers.")
-    since = f"since a leader was heard {heard_ms / 1000:.0f} s ago" if heard_ms >= 0 else "that this host never got"
+    since = (
+        f"since a leader was heard {leader_silence_ms / 1000:.0f} s ago"
+        if leader_silence_ms >= 0
+        else "that this host never got"
+    )
     plan.lost.append(f"What the lost voters committed {since} without this host; this host cannot tell how much.")
     plan.lost.append(f"The votes of {_names(lost_voters)}.")
-    down = sorted(names[node_id] for node_id in voters - {own_id} if node_id not in answers)
-    _add_tasks(plan, stored.store, {node_id for node_id in voters - {own_id} if node_id not in answers}, names)
+    down = sorted(names[node_id] for node_id in voters - {local_id} if node_id not in answers)
+    _add_tasks(plan, stored.store, {node_id for node_id in voters - {local_id} if node_id not in answers}, names)
     _add_volumes(plan, stored.store, down)
     plan.lost.append(
         "If the lost voters are still running behind a broken network: everything that they commit until they "
@@ -202,9 +208,9 @@ def recover_plan(
 
 
 def _require_disaster(
-    voters: set[str], own_id: str, answers: Mapping[str, host.RaftMember], names: Mapping[str, str]
+    voters: set[str], local_id: str, answers: Mapping[str, host.RaftMember], names: Mapping[str, str]
 ) -> None:
-    if own_id not in voters:
+    if local_id not in voters:
         raise Refused(
             "cannot recover: this host had no vote; recover on one that had. If all of those are lost, run `fairway "
             "leave --force` here, and then `fairway cluster restore` or, without a backup, `fairway init` and "
@@ -213,11 +219,14 @@ def _require_disaster(
         )
     if len(voters) == 1:
         raise Refused("cannot recover: this host is the only voter already; nothing is lost", Kind.NOT_POSSIBLE)
-    up = {own_id, *(node_id for node_id, answer in answers.items() if answer.role not in ("stopped", "none"))} & voters
+    up = {
+        local_id,
+        *(node_id for node_id, answer in answers.items() if answer.role not in ("stopped", "none")),
+    } & voters
     if 2 * len(up) > len(voters):
-        listed = _names(sorted(names[node_id] for node_id in up))
+        up_names = _names(sorted(names[node_id] for node_id in up))
         raise Refused(
-            f"cannot recover: {len(up)} of {len(voters)} voters are up ({listed}), which is a majority: nothing is "
+            f"cannot recover: {len(up)} of {len(voters)} voters are up ({up_names}), which is a majority: nothing is "
             "lost. See `fairway raft status`",
             Kind.NOT_POSSIBLE,
         )
@@ -248,23 +257,23 @@ def _contents(store: Store) -> str:
     return ", ".join(f"{count} {noun}{'' if count == 1 else 's'}" for count, noun in counts)
 
 
-def _add_tasks(plan: control.DisasterPlan, store: Store, down: set[str], names: Mapping[str, str]) -> None:
-    lost = [task for task in store.table(objects.Task) if task.node_id in down and not ended(task)]
+def _add_tasks(plan: control.DisasterPlan, store: Store, down_ids: set[str], names: Mapping[str, str]) -> None:
+    lost = [task for task in store.table(objects.Task) if task.node_id in down_ids and not ended(task)]
     if lost:
-        where = _names(sorted({names[task.node_id] for task in lost}))
-        plan.lost.append(f"{len(lost)} tasks on {where}: they are started again on hosts that are up.")
+        host_names = _names(sorted({names[task.node_id] for task in lost}))
+        plan.lost.append(f"{len(lost)} tasks on {host_names}: they are started again on hosts that are up.")
 
 
 def _add_volumes(plan: control.DisasterPlan, store: Store, node_names: Iterable[str]) -> None:
     by_id = {node.meta.id: node.meta.name for node in store.table(objects.Node)}
-    wanted = set(node_names)
-    held = sorted(
+    host_names = set(node_names)
+    volumes = sorted(
         f"{name_in_cluster(volume)} on {by_id[volume.node_id]}"
         for volume in store.table(objects.Volume)
-        if by_id.get(volume.node_id) in wanted and is_listed(volume)
+        if by_id.get(volume.node_id) in host_names and is_listed(volume)
     )
-    if held:
-        plan.lost.append(f"The data of volumes, unless their hosts come back: {_names(held, 'volumes')}.")
+    if volumes:
+        plan.lost.append(f"The data of volumes, unless their hosts come back: {_names(volumes, 'volumes')}.")
 
 
 def _names(names: list[str], noun: str = "hosts") -> str:

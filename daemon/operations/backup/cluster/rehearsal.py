@@ -62,8 +62,11 @@ def _stop_runs(draft: Draft) -> None:
 
 
 def _end_claims(draft: Draft) -> None:
-    """Expires volume leases at once, since no host of the original cluster writes to a rehearsal's data. The host of
-    a CSI volume counts as permanently removed: one that joined with the same key would attach the original's disk."""
+    """Expires volume leases at once, since no host of the original cluster writes to a rehearsal's data.
+
+    The host of a CSI volume counts as permanently removed: a host that joined with the same key would attach the
+    original's disk.
+    """
     for volume in draft.store.table(objects.Volume):
         if is_leased(volume):
             draft.edit(volume).claim.state = Claim.STATE_EXPIRED

@@ -69,9 +69,9 @@ class Restored:
     def write(self) -> None:
         """Writes the state, then the identity, whose last file makes the host a member. Raises MemberFault, OSError."""
         membership = self.identity.membership
-        me = Peer(membership.node_id, membership.address, self.config.raft.port)
+        local_peer = Peer(membership.node_id, membership.address, self.config.raft.port)
         folder = self.config.host.state_folder / "raft"
-        start_new_log(folder, me, self.store, self.snapshot.index, self.snapshot.term, self.now_unix_ms)
+        start_new_log(folder, local_peer, self.store, self.snapshot.index, self.snapshot.term, self.now_unix_ms)
         self.identity.save()
         certificate = load_certificate(self.reply.operator_certificate_pem)
         name = parse_peer(certificate_der(certificate), membership.cluster_id).name
@@ -120,22 +120,23 @@ def prepare_restore(
     node.description.CopyFrom(description)
     node.site_key = public_site_key(key)
     _inherit_site(store, node, request.public_address or config.host.public_address, request.rehearsal)
-    homes = {volume.meta.id: volume.node_id for volume in store.table(objects.Volume)}
+    volume_node_ids = {volume.meta.id: volume.node_id for volume in store.table(objects.Volume)}
     sources = [target.meta.id for target in store.table(BackupTarget) if series_of(target) == origin.series]
     _resume_backups(store, request.HasField("source"), now_unix_ms)
     replaced = _replace_nodes(store, node, now_unix_ms)
     _rewrap_cluster_key(store, cluster_key, now_unix_ms)
     _mark_tasks_unready(store, now_unix_ms)
     for volume in list(store.table(objects.Volume)):
-        inherited = any(other.meta.id == homes[volume.meta.id] for other in replaced)
-        doubted = as_restored(volume, now_unix_ms, node.meta.id if inherited else volume.node_id)
-        _apply(store, TransactionBuilder().update(doubted), now_unix_ms)
+        inherited = any(other.meta.id == volume_node_ids[volume.meta.id] for other in replaced)
+        restored_volume = as_restored(volume, now_unix_ms, node.meta.id if inherited else volume.node_id)
+        _apply(store, TransactionBuilder().update(restored_volume), now_unix_ms)
     plan = restore_plan(
         store, header, node, replaced, request.HasField("source"), request.rehearsal, request.at_unix_ms
     )
-    if request.rehearsal:  # they are the original's, and the leader would dial them
+    if request.rehearsal:  # the other nodes belong to the original cluster, and the leader would connect to them
         _remove_nodes(store, list(store.table(objects.Node)), now_unix_ms)
-    begin_history(draft := Draft(store, now_unix_ms, new_id), request.rehearsal)
+    draft = Draft(store, now_unix_ms, new_id)
+    begin_history(draft, request.rehearsal)
     _apply(store, draft.builder(), now_unix_ms)
     _add_node(store, node, tunnel_mac, now_unix_ms)
     if node.public_address and not is_stretched(cluster_of(store)):
@@ -147,22 +148,26 @@ def prepare_restore(
         set_access(identity, target, request.source, hosts)  # the stored keys may be revoked
         _apply(store, TransactionBuilder().update(target), now_unix_ms)
     reply = _reply(open_newest_authority(cluster, cluster_key), cluster, now_unix_ms)
-    reply.node_id, reply.address = node.meta.id, host_port_text(node.public_address or address, config.api.port)
+    reply.node_id = node.meta.id
+    reply.address = host_port_text(node.public_address or address, config.api.port)
     reply.plan.CopyFrom(plan)
     return Restored(config, identity, store, snapshot, reply, now_unix_ms)
 
 
 def _inherit_site(store: Store, node: objects.Node, public_address: str, rehearsal: bool) -> None:
-    """Sets the host's public address and zone. In a stretched cluster it inherits the zone of the node with its name
-    and, if it has that node's private address, also the public one, unless the original cluster still needs that."""
+    """Sets the host's public address and zone.
+
+    In a stretched cluster, the host inherits the zone of the backup's node with the same name. If it has that node's
+    private address, it also inherits the public one, unless the original cluster still needs that.
+    """
     rules.set_public_address(node, public_address)
     if not is_stretched(cluster_of(store)):
         return
-    if (twin := store.table(objects.Node).unique("name", node.meta.name)) is not None:
-        node.meta.labels.setdefault(ZONE_LABEL, zone_of(twin))
-        if not (public_address or rehearsal) and (twin.address, zone_of(twin)) == (node.address, zone_of(node)):
-            node.public_address = twin.public_address
-            node.public_port = twin.public_port
+    if (namesake := store.table(objects.Node).unique("name", node.meta.name)) is not None:
+        node.meta.labels.setdefault(ZONE_LABEL, zone_of(namesake))
+        if not (public_address or rehearsal) and (namesake.address, zone_of(namesake)) == (node.address, zone_of(node)):
+            node.public_address = namesake.public_address
+            node.public_port = namesake.public_port
     rules.require_zone(store, node)
 
 

@@ -84,15 +84,15 @@ class ScheduledBackups:
         if not is_real(self._member.store):  # the folder may be the original's
             return RETRY_S if is_rehearsal(self._member.store) else 1.0
         name = self._identity.membership.cluster_name
-        listed = await trio.to_thread.run_sync(self._list_backups)
-        step = plan_schedule(listed, name, self._now_unix_ms(), self._config.every_ms, self._config.keep)
+        file_names = await trio.to_thread.run_sync(self._list_backups)
+        step = plan_schedule(file_names, name, self._now_unix_ms(), self._config.every_ms, self._config.keep)
         if step.due:
             await self._write(name)
-            listed = await trio.to_thread.run_sync(self._list_backups)
-            step = plan_schedule(listed, name, self._now_unix_ms(), self._config.every_ms, self._config.keep)
-        for old in step.remove:
-            (self._folder / old).unlink(missing_ok=True)
-            logger.info("removed the old backup %s", old)
+            file_names = await trio.to_thread.run_sync(self._list_backups)
+            step = plan_schedule(file_names, name, self._now_unix_ms(), self._config.every_ms, self._config.keep)
+        for old_name in step.remove:
+            (self._folder / old_name).unlink(missing_ok=True)
+            logger.info("removed the old backup %s", old_name)
         return max(step.wait_ms / 1000, 1.0)
 
     def _list_backups(self) -> list[str]:

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 SUFFIX = ".fairway-backup"
-SKEW_MS_MAX = 60_000  # between voters that share a folder
+SKEW_MS_MAX = 60_000  # tolerated clock skew between voters that share a folder
 _NAME = re.compile(r"(?P<cluster>.+)-(?P<moment>\d{8}T\d{6})Z-r(?P<revision>\d+)" + re.escape(SUFFIX))
 _TIME_FORMAT = "%Y%m%dT%H%M%S"
 
@@ -30,10 +30,10 @@ def file_name(cluster_name: str, now_unix_ms: int, revision: int) -> str:
 
 
 def plan_schedule(names: Iterable[str], cluster_name: str, now_unix_ms: int, every_ms: int, keep: int) -> Step:
-    """Returns the next step, given the folder's file `names`. Files not named like this cluster's backups are
-    ignored.
+    """Returns the next step, given the `names` of the files in the folder.
 
-    A clock that went back does not stop backups: those from the future are neither counted nor removed.
+    Files that are not named like this cluster's backups are ignored. A clock that went back does not stop backups:
+    those from the future are neither counted nor removed.
     """
     backups = _past_backups(names, cluster_name, now_unix_ms, every_ms)
     remove = tuple(name for _, name in backups[: max(len(backups) - keep, 0)])

@@ -13,8 +13,8 @@ from spec.volumes.backups import location_of
 class Origin(NamedTuple):
     """Identifies the repository that a state is restored from."""
 
-    series: str = ""  # of its snapshot; identifies its target
-    hosts: BackupAccess | None = None  # for the password that was given, which may be newer than the state
+    series: str = ""  # the series of the restored snapshot, which identifies the backup target
+    hosts: BackupAccess | None = None  # the hosts' credentials for the given password; may be newer than the state
 
 
 FILE_ORIGIN = Origin()
@@ -33,9 +33,10 @@ def host_access(identity: Identity, target: BackupTarget) -> BackupAccess:
     return access
 
 
-def set_access(identity: Identity, target: BackupTarget, own: BackupAccess, hosts: BackupAccess) -> None:
+def set_access(identity: Identity, target: BackupTarget, operator: BackupAccess, hosts: BackupAccess) -> None:
     """Seals the operator's and the hosts' credentials into the target, in place."""
-    target.location = location_of(own.repository)
+    target.location = location_of(operator.repository)
     target.host_key_id = hosts.key_id
-    target.sealed_access, target.sealed_host_password = own.SerializeToString(), hosts.password.encode()
+    target.sealed_access = operator.SerializeToString()
+    target.sealed_host_password = hosts.password.encode()
     seal_fields(identity, target)

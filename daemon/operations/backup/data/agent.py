@@ -42,8 +42,8 @@ class _Run:
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     ended: trio.Event = field(default_factory=trio.Event)
     result: BackupResult | None = None
-    why_stopped: str = CANCELLED
-    known: bool = False  # it has appeared in the host's view
+    stop_reason: str = CANCELLED
+    is_in_view: bool = False  # whether the run has appeared in the host's view
 
 
 async def _check_reachable(repository: Repository, access: BackupAccess) -> None:
@@ -66,7 +66,8 @@ class BackupAgent:
     def __post_init__(self) -> None:
         self._runs: dict[str, _Run] = {}
         self._new, self._waiting = trio.open_memory_channel[_Run](math.inf)  # at most one for each volume
-        self._backups, self._restores = ConcurrencyLimit(), ConcurrencyLimit()
+        self._backups = ConcurrencyLimit()
+        self._restores = ConcurrencyLimit()
 
     async def run_backup_job(self, job: BackupJob, _caller: Caller) -> messages.BackupJobState:
         if job.ended_task_id:
@@ -74,8 +75,8 @@ class BackupAgent:
         if (run := self._runs.get(job.run.id)) is None:
             if job.run.node_id:
                 return messages.BackupJobState(result=BackupResult(error=INTERRUPTED))
-            for old in [key for key, run in self._runs.items() if run.ended.is_set()][:-RESULTS_MAX]:
-                del self._runs[old]
+            for old_id in [key for key, run in self._runs.items() if run.ended.is_set()][:-RESULTS_MAX]:
+                del self._runs[old_id]
             run = self._runs[job.run.id] = _Run(job)
             self._new.send_nowait(run)
         if job.run.cancelled:
@@ -99,9 +100,9 @@ class BackupAgent:
             if not run.ended.is_set():
                 volume = self.host.view.volume(run.job.volume_id)
                 if volume is not None and (volume.removing or volume.HasField("move") or volume.HasField("conversion")):
-                    run.why_stopped = "the volume is being moved, converted or removed"
+                    run.stop_reason = "the volume is being moved, converted or removed"
                     run.scope.cancel()
-                elif run.known and (volume or Volume()).backup_status.run.id != run.job.run.id:
+                elif run.is_in_view and (volume or Volume()).backup_status.run.id != run.job.run.id:
                     run.scope.cancel()  # the leader has given it up: a restore must not replace data after that
 
     async def run(self) -> None:
@@ -118,19 +119,19 @@ class BackupAgent:
 
         async def attempt() -> BackupResult:
             volume = await self._volume(job)
-            run.known = True
-            restores = job.run.HasField("restore")
-            async with (self._restores if restores else self._backups).taken(volume.meta.tenant, job.run.target):
+            run.is_in_view = True
+            is_restore = job.run.HasField("restore")
+            async with (self._restores if is_restore else self._backups).taken(volume.meta.tenant, job.run.target):
                 enter_phase(run.progress, "connecting to the target")
                 await _check_reachable(repository, job.access)  # before any command pauses a task
-                work = BackupContext(deepcopy(job), run.progress, volume, repository, self.running)
-                return await (self.restorer.restore if restores else self.maker.back_up)(work)
+                context = BackupContext(deepcopy(job), run.progress, volume, repository, self.running)
+                return await (self.restorer.restore if is_restore else self.maker.back_up)(context)
 
         try:
             with run.scope:
                 result = await result_of(lambda: retry_while_locked(repository, run.progress, attempt))
         finally:
-            run.result = result or BackupResult(error=run.why_stopped, postponed=True)
+            run.result = result or BackupResult(error=run.stop_reason, postponed=True)
             run.job = BackupJob()
             run.ended.set()
 

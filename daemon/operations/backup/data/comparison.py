@@ -22,13 +22,13 @@ from proto.rules.levels import TRASH_LEVEL
 from raft.cluster_level import feature_level_of
 from storage.restic.process import ResticFailure
 
-RETRY_S = 60.0  # at the start of a term; the next backup compares in any case
+RETRY_S = 60.0  # between attempts at the start of a term; the next backup compares in any case
 TRIES_MAX = 10
 
 
 @dataclass
 class _Listing:
-    """Is shared by the backups that wait for one target at the same time."""
+    """Holds the result of listing a target, shared by all backups that wait for that target at the same time."""
 
     lock: trio.Lock = field(default_factory=trio.Lock)
     ended_s: float = -math.inf
@@ -50,7 +50,7 @@ class TargetComparison:
                 nursery.start_soon(self._keep_trying, target.meta.name)
 
     async def before_backup(self, subject: Subject) -> None:
-        """Compares the target of the subject's backup, and gives that its stamp. Raises Refused."""
+        """Compares the target of the subject's backup, and then stamps that backup. Raises Refused."""
         run = status_of(subject).run
         if feature_level_of(self._voter.store) >= TRASH_LEVEL and not (run.node_id or run.HasField("restore")):
             await self._compare(run.target)
@@ -65,9 +65,9 @@ class TargetComparison:
 
     async def _compare(self, name: str) -> None:
         listing = self._listings.setdefault(name, _Listing())
-        asked_s = trio.current_time()
+        requested_s = trio.current_time()
         async with listing.lock:
-            if listing.ended_s <= asked_s:
+            if listing.ended_s <= requested_s:
                 listing.problem = await self._list(name)
                 listing.ended_s = trio.current_time()
             if listing.problem:

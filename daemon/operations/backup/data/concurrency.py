@@ -17,13 +17,13 @@ PER_HOST_MAX = 5
 
 class ConcurrencyLimit:
     def __init__(self) -> None:
-        self._of_host = FairSlots(PER_HOST_MAX)
-        self._of_tenants = WeakValueDictionary[str, FairSlots]()
-        self._of_targets = WeakValueDictionary[tuple[str, str], trio.CapacityLimiter]()
+        self._host_slots = FairSlots(PER_HOST_MAX)
+        self._tenant_slots = WeakValueDictionary[str, FairSlots]()
+        self._target_limiters = WeakValueDictionary[tuple[str, str], trio.CapacityLimiter]()
 
     @contextlib.asynccontextmanager
     async def taken(self, tenant: str, target: str) -> AsyncIterator[None]:
-        of_target = self._of_targets.setdefault((tenant, target), trio.CapacityLimiter(PER_TARGET_MAX))
-        of_tenant = self._of_tenants.setdefault(tenant, FairSlots(PER_TENANT_MAX))
-        async with of_target, of_tenant.taken(target), self._of_host.taken(tenant):
+        target_limiter = self._target_limiters.setdefault((tenant, target), trio.CapacityLimiter(PER_TARGET_MAX))
+        tenant_slots = self._tenant_slots.setdefault(tenant, FairSlots(PER_TENANT_MAX))
+        async with target_limiter, tenant_slots.taken(target), self._host_slots.taken(tenant):
             yield

@@ -45,9 +45,9 @@ from storage.restic.process import ResticFailure
 POLL_S = 30.0
 CALL_S_MAX = 10.0
 RETRY_S = 1.0
-PLACEMENT_S_MAX = 600.0  # until a task that loads a dump has a host
-RELEASE_S_MAX = 60.0  # until the tasks of a service that was scaled down have stopped
-SILENCE_S_MAX = 300.0  # of a host that is not known to be down
+PLACEMENT_S_MAX = 600.0  # wait for a task that loads a dump to get a host
+RELEASE_S_MAX = 60.0  # wait for the tasks of a service that was scaled down to stop
+SILENCE_S_MAX = 300.0  # wait for a host that does not answer but is not known to be down
 
 
 class BackupController:
@@ -75,12 +75,12 @@ class BackupController:
     async def _commit(self, plan: Callable[[Draft], None]) -> int | None:
         """Commits the plan and returns the Unix time in ms at which it wants to run again, if any."""
 
-        def planned(draft: Draft) -> int | None:
+        def run_plan(draft: Draft) -> int | None:
             draft.boundary = self._boundary
             plan(draft)
             return draft.wake_at_unix_ms
 
-        return await self._voter.leading().writer.commit(planned)
+        return await self._voter.leading().writer.commit(run_plan)
 
     async def _schedule(self) -> float | None:
         if not len(self._voter.store.table(BackupTarget)):
@@ -95,13 +95,13 @@ class BackupController:
         async with trio.open_nursery() as nursery:
             self._comparison.begin_term(nursery)
             while True:
-                look = self._wake.next
+                woken = self._wake.next
                 self.target_maintenance.start_due(nursery)
                 for subject in running_subjects(self._voter.store):
                     if (run_id := status_of(subject).run.id) not in self._progress:
                         self._progress[run_id] = BackupProgress(phase="starting")
                         nursery.start_soon(self._follow, subject.meta.id, run_id)
-                await look.wait()
+                await woken.wait()
 
     def _subject(self, subject_id: str, run_id: str) -> Subject:
         subject = find_subject(self._voter.store, subject_id)
@@ -127,10 +127,10 @@ class BackupController:
             self._wake.set()
 
     async def _execute(self, subject_id: str, run_id: str, progress: BackupProgress) -> BackupResult:
-        while why := self._why_waiting(subject := self._subject(subject_id, run_id)):
+        while reason := self._why_waiting(subject := self._subject(subject_id, run_id)):
             if status_of(subject).run.cancelled:
                 return BackupResult(error=CANCELLED, postponed=True)
-            progress.phase = why
+            progress.phase = reason
             await trio.sleep(RETRY_S / 4)
         with self._locks.admitted(run := status_of(subject).run):
             await self._comparison.before_backup(subject)
@@ -173,15 +173,15 @@ class BackupController:
 
     async def _write_state(self, target: BackupTarget, progress: BackupProgress) -> BackupResult:
         """Backs up the state with the operator's password, so that it fails whenever a recovery would."""
-        own = operator_access(self._voter.identity, target)
-        repository = self._open(own)
+        access = operator_access(self._voter.identity, target)
+        repository = self._open(access)
         labels = labels_of(self._voter.store, target)
-        write = partial(self._state.write, repository, own.password, labels, target, progress)
+        write = partial(self._state.write, repository, access.password, labels, target, progress)
         return await retry_while_locked(repository, progress, write)
 
     async def _ask_host(self, volume_id: str, run_id: str, progress: BackupProgress) -> BackupResult:
         voter = self._voter
-        heard_s = trio.current_time()
+        last_answer_s = trio.current_time()
         while True:
             volume = self._subject(volume_id, run_id)
             assert isinstance(volume, Volume)
@@ -192,7 +192,7 @@ class BackupController:
                 return BackupResult(error=CANCELLED, postponed=True)
             if run.load and not (run.node_id or volume.node_id):
                 progress.phase = "waits until a task of the service has a host"
-                if trio.current_time() > heard_s + PLACEMENT_S_MAX:
+                if trio.current_time() > last_answer_s + PLACEMENT_S_MAX:
                     raise Refused("no task of its service has started; see `fairway why`")
                 await trio.sleep(RETRY_S / 4)
                 continue
@@ -200,7 +200,7 @@ class BackupController:
                 raise Refused(f"its host {node.meta.name} is down" if node else "its host was removed")
             if (
                 not run.node_id
-                and trio.current_time() < heard_s + RELEASE_S_MAX
+                and trio.current_time() < last_answer_s + RELEASE_S_MAX
                 and is_being_released(voter.store, volume)
             ):
                 progress.phase = "waits until its tasks have stopped"
@@ -209,22 +209,22 @@ class BackupController:
             if drills.is_abandoned(voter.store, volume):
                 return BackupResult(error=CANCELLED, postponed=True)
             job = self._job(volume)
-            ended = ended_staged_task(voter.store, volume)
+            ended_task = ended_staged_task(voter.store, volume)
             try:
                 state: BackupJobState = await voter.forward_to(node.meta.id, "RunBackupJob", job, timeout=CALL_S_MAX)
                 if state.HasField("result") or state.progress.short_of_space:
-                    ended = None  # the host knows better how the restore ends
-                if ended is None and not state.HasField("result"):
+                    ended_task = None  # the host knows better how the restore ends
+                if ended_task is None and not state.HasField("result"):
                     await self._answer_host(volume, node.meta.id, state.progress)
             except (Refused, grpc.aio.AioRpcError):
-                if trio.current_time() > heard_s + SILENCE_S_MAX:
+                if trio.current_time() > last_answer_s + SILENCE_S_MAX:
                     raise Refused(f"its host {node.meta.name} does not answer") from None
                 await trio.sleep(RETRY_S)
                 continue
-            if ended is not None:
-                log = await self._format_log(volume, ended)
-                raise Refused(f"its service has ended on the restored data: {ended.status.message}{log}")
-            heard_s = trio.current_time()
+            if ended_task is not None:
+                log = await self._format_log(volume, ended_task)
+                raise Refused(f"its service has ended on the restored data: {ended_task.status.message}{log}")
+            last_answer_s = trio.current_time()
             progress.CopyFrom(state.progress)
             if state.HasField("result"):
                 if state.result.error and not state.result.postponed:

@@ -34,7 +34,7 @@ from storage.server_folders import server_patterns
 from storage.trees import is_empty
 
 POLL_S = 0.5
-START_S_MAX = 600.0  # for which a scheduled dump waits for its service
+START_S_MAX = 600.0  # how long a scheduled dump waits for its service
 SNAPSHOT_ID = f"{COPY_PREFIX}+backup"  # always the same, since restic finds the previous backup by its path
 
 
@@ -45,95 +45,106 @@ class BackupMaker:
     hooks: Hooks
     meter: DiskMeter
 
-    async def back_up(self, work: BackupContext) -> BackupResult:
+    async def back_up(self, context: BackupContext) -> BackupResult:
         problems: list[str] = []
-        dumps = any(hook.HasField("dump") for hook in work.job.hooks.values())
+        dumps = any(hook.HasField("dump") for hook in context.job.hooks.values())
         try:
-            result = await (self._dump if dumps else self._copy)(work, problems)
+            result = await (self._dump if dumps else self._copy)(context, problems)
         except StorageFailure as error:
             if not problems:
                 raise
             result = BackupResult(error=str(error))
-        if work.job.read_back and not result.error:
-            await _read_back(work, result)
+        if context.job.read_back and not result.error:
+            await _read_back(context, result)
         result.error = "; ".join(filter(None, [result.error, *problems]))
         return result
 
-    async def _dump(self, work: BackupContext, problems: list[str]) -> BackupResult:
+    async def _dump(self, context: BackupContext, problems: list[str]) -> BackupResult:
         """Backs up the dump and then the files, so that they include everything that the dump refers to."""
-        if work.job.awaits_service:
-            await self._wait_for_start(work)
-        job = work.job
-        hooked = work.hooked()
-        if (dumping := next((pair for pair in hooked if pair[1].HasField("dump")), None)) is None:
-            advice = f"scale it to 0 and run `fairway volume backup {full_name(work.volume)}` to copy its files at rest"
+        if context.job.awaits_service:
+            await self._wait_for_start(context)
+        job = context.job
+        task_hooks = context.hooked()
+        if (dump_hook := next((pair for pair in task_hooks if pair[1].HasField("dump")), None)) is None:
+            advice = (
+                f"scale it to 0 and run `fairway volume backup {full_name(context.volume)}` to copy its files at rest"
+            )
             raise StorageFailure(f"no task is running that could make the dump; start its service, or {advice}")
 
         async def feed(write: Write) -> None:
             count_bytes = 0
 
-            async def counting(data: bytes) -> None:
+            async def write_counted(data: bytes) -> None:
                 nonlocal count_bytes
                 count_bytes += len(data)
-                _check_size(work, count_bytes)
+                _check_size(context, count_bytes)
                 await write(data)
-                tell(count_bytes, 0)
+                report_progress(count_bytes, 0)
 
-            await self.hooks.dump(*dumping, counting)
+            await self.hooks.dump(*dump_hook, write_counted)
             if not count_bytes:
                 raise StorageFailure("the dump command printed nothing")
 
-        async with self.serving.files(work.volume.meta.id) as path:
-            job.labels.kind, job.labels.disk_bytes = DUMP, await used_bytes(self.meter, path)
-        async with self.hooks.around(hooked, problems):
-            tell = enter_phase(work.progress, "dumping")
-            result = await work.repository.back_up_stream(DUMP_FILE, feed, job.labels, job.time_zone, lambda *_: None)
+        async with self.serving.files(context.volume.meta.id) as path:
+            disk_bytes = await used_bytes(self.meter, path)
+            job.labels.kind = DUMP
+            job.labels.disk_bytes = disk_bytes
+        async with self.hooks.around(task_hooks, problems):
+            report_progress = enter_phase(context.progress, "dumping")
+            result = await context.repository.back_up_stream(
+                DUMP_FILE, feed, job.labels, job.time_zone, lambda *_: None
+            )
             if job.labels.link:
-                await self._add_files(work, result, dumping[1].recipe)
+                await self._add_files(context, result, dump_hook[1].recipe)
         return result
 
-    async def _wait_for_start(self, work: BackupContext) -> None:
+    async def _wait_for_start(self, context: BackupContext) -> None:
         """Waits until a task that dumps has started, as after a reboot. If none does, the dump says what is wrong."""
-        enter_phase(work.progress, "waits until the service has started")
+        enter_phase(context.progress, "waits until the service has started")
         with trio.move_on_after(START_S_MAX), contextlib.suppress(StorageFailure):
             while True:
-                users = (user for user in work.users() if user.status.ready or user.status.health == HEALTH_UNHEALTHY)
+                users = (
+                    user for user in context.users() if user.status.ready or user.status.health == HEALTH_UNHEALTHY
+                )
                 started = {user.task.meta.id for user in users}
-                for task_id, hooks in work.hooked():
+                for task_id, hooks in context.hooked():
                     if task_id in started and hooks.HasField("dump"):
                         await self.hooks.check(task_id, hooks, drill=False)
                         return
                 await trio.sleep(POLL_S)
 
-    async def _add_files(self, work: BackupContext, result: BackupResult, recipe: str) -> None:
-        labels = deepcopy(work.job.labels)
+    async def _add_files(self, context: BackupContext, result: BackupResult, recipe: str) -> None:
+        labels = deepcopy(context.job.labels)
         labels.kind = FILES
-        async with self._files(work.volume) as path, contextlib.AsyncExitStack() as stack:
-            if _has_snapshots(work.volume):
-                path = await stack.enter_async_context(self._snapshot(work.volume))
-            dumped = await trio.to_thread.run_sync(server_patterns, path, recipe)
-            files = await _store(work, path, labels, dumped, result.bytes)
+        async with self._files(context.volume) as path, contextlib.AsyncExitStack() as stack:
+            if _has_snapshots(context.volume):
+                path = await stack.enter_async_context(self._snapshot(context.volume))
+            dumped_patterns = await trio.to_thread.run_sync(server_patterns, path, recipe)
+            files = await _store(context, path, labels, dumped_patterns, result.bytes)
         tags.join(result.snapshot, files.snapshot)
-        result.error, result.added_bytes = files.error, result.added_bytes + files.added_bytes
-        result.files, result.bytes = result.snapshot.files, result.snapshot.bytes
+        result.error = files.error
+        result.added_bytes += files.added_bytes
+        result.files = result.snapshot.files
+        result.bytes = result.snapshot.bytes
 
-    async def _copy(self, work: BackupContext, problems: list[str]) -> BackupResult:
-        job = work.job
-        volume = work.volume
+    async def _copy(self, context: BackupContext, problems: list[str]) -> BackupResult:
+        job = context.job
+        volume = context.volume
         job.labels.link = ""
-        enter_phase(work.progress, "preparing")
+        enter_phase(context.progress, "preparing")
         async with self._files(volume) as path, contextlib.AsyncExitStack() as stack:
             if job.refuse_empty and await trio.to_thread.run_sync(is_empty, path):
                 advice = f"restore it, or confirm that with `fairway volume backup {full_name(volume)} --accept-size`"
                 raise StorageFailure(f"the volume is empty, and was not at its last backup; {advice}")
-            around = self.hooks.around(work.hooked(), problems)
+            hooks_context = self.hooks.around(context.hooked(), problems)
             if _has_snapshots(volume):
-                async with around:
-                    job.labels.kind, path = SNAPSHOT, await stack.enter_async_context(self._snapshot(volume))
+                async with hooks_context:
+                    path = await stack.enter_async_context(self._snapshot(volume))
+                    job.labels.kind = SNAPSHOT
             else:
-                job.labels.kind = LIVE if work.users() else STOPPED
-                await stack.enter_async_context(around)
-            return await _store(work, path, job.labels, [])
+                job.labels.kind = LIVE if context.users() else STOPPED
+                await stack.enter_async_context(hooks_context)
+            return await _store(context, path, job.labels, [])
 
     @contextlib.asynccontextmanager
     async def _files(self, volume: Volume) -> AsyncIterator[Path]:
@@ -146,18 +157,18 @@ class BackupMaker:
     async def _snapshot(self, volume: Volume) -> AsyncIterator[Path]:
         """Yields a temporary snapshot of a volume opened by `_files`. One left by a crash is deleted as unused."""
         role = self.host.roles[volume.meta.id]
-        point = VolumeSnapshot(id=SNAPSHOT_ID)
+        snapshot = VolumeSnapshot(id=SNAPSHOT_ID)
         role.pinned.add(SNAPSHOT_ID)
         try:
             async with role.lock:
-                await role.driver.delete_snapshot(point)
+                await role.driver.delete_snapshot(snapshot)
                 await role.driver.mark(SNAPSHOT_ID)
             yield role.driver.data_at(SNAPSHOT_ID)
         finally:
             role.pinned.discard(SNAPSHOT_ID)
             with trio.move_on_after(VIEW_LAG_S_MAX, shield=True), contextlib.suppress(StorageFailure, OSError):
                 async with role.lock:
-                    await role.driver.delete_snapshot(point)
+                    await role.driver.delete_snapshot(snapshot)
 
 
 def _has_snapshots(volume: Volume) -> bool:
@@ -165,35 +176,38 @@ def _has_snapshots(volume: Volume) -> bool:
 
 
 async def _store(
-    work: BackupContext, path: Path, labels: BackupSnapshot, dumped: list[str], dump_bytes: int = 0
+    context: BackupContext, path: Path, labels: BackupSnapshot, dumped_patterns: list[str], dump_bytes: int = 0
 ) -> BackupResult:
-    """Backs up the folder, except for `dumped`: the patterns of the files that a dump replaces."""
-    job = work.job
-    show = enter_phase(work.progress, "copying")
+    """Backs up the folder, except for `dumped_patterns`: the patterns of the files that a dump replaces."""
+    job = context.job
+    show_progress = enter_phase(context.progress, "copying")
 
-    def tell(done_bytes: int, total_bytes: int) -> None:
-        show(done_bytes, total_bytes)
-        _check_size(work, dump_bytes + max(done_bytes, total_bytes))
+    def report_progress(done_bytes: int, total_bytes: int) -> None:
+        show_progress(done_bytes, total_bytes)
+        _check_size(context, dump_bytes + max(done_bytes, total_bytes))
 
-    exclude = [*work.excluded(), *dumped]
-    return await work.repository.back_up_folder(path, labels, job.time_zone, tell, exclude, job.reread)
+    exclude = [*context.excluded(), *dumped_patterns]
+    return await context.repository.back_up_folder(path, labels, job.time_zone, report_progress, exclude, job.reread)
 
 
-def _check_size(work: BackupContext, size_bytes: int) -> None:
-    if work.job.HasField("bytes_max") and size_bytes > work.job.bytes_max:
-        tenant = work.job.labels.tenant
+def _check_size(context: BackupContext, size_bytes: int) -> None:
+    if context.job.HasField("bytes_max") and size_bytes > context.job.bytes_max:
+        tenant = context.job.labels.tenant
         raise StorageFailure(
-            f"the backup is larger than the {bytes_text(work.job.bytes_max)} that the quota of tenant {tenant} allows; "
+            f"the backup is larger than the {bytes_text(context.job.bytes_max)} that the quota of tenant {tenant} "
+            "allows; "
             f"an admin raises it with `fairway quota set {tenant} --backups SIZE`"
         )
 
 
-async def _read_back(work: BackupContext, result: BackupResult) -> None:
+async def _read_back(context: BackupContext, result: BackupResult) -> None:
     """Reads the backup back, since restic does not rewrite data that it believes it has. Changes `result` in place."""
-    enter_phase(work.progress, "reading the backup back")
+    enter_phase(context.progress, "reading the backup back")
     try:
         for snapshot_id in filter(None, (result.snapshot.id, result.snapshot.files_id)):
-            await work.repository.dump(snapshot_id, "/", ignore)
+            await context.repository.dump(snapshot_id, "/", ignore)
     except ResticFailure as error:
-        result.error = f"it relies on damaged data ({error}); see `fairway backup verify --from {work.job.run.target}`"
+        result.error = (
+            f"it relies on damaged data ({error}); see `fairway backup verify --from {context.job.run.target}`"
+        )
         result.snapshot.incomplete = True

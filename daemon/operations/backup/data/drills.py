@@ -1,4 +1,7 @@
-"""Plans drills: staged restores into a scratch volume, for an isolated one-off copy of the service. Pure."""
+"""Plans drills, which test a backup by restoring it. Pure.
+
+A drill is a staged restore (see restore.py) into a scratch volume, for an isolated one-off copy of the service.
+"""
 
 from __future__ import annotations
 
@@ -33,9 +36,9 @@ from spec.volumes.backups import DUMP
 from spec.volumes.storage import DEFAULT_POOL, IMAGE, full_name
 
 DRILLS_MAX = 2  # concurrent drills started by schedules
-ROOM_FACTOR = 2  # an unasked drill takes at most half of the space that its pool has left
-MEMORY_FACTOR = 32  # of a dump's size: keys are larger in memory, and the host then holds them three times
-_NAME_CHARACTERS = 8  # of the run's id, in the name of the scratch volume
+ROOM_FACTOR = 2  # a drill that nobody requested takes at most half of its pool's free space
+MEMORY_FACTOR = 32  # times a dump's size: keys are larger in memory, and the host then holds them three times
+_NAME_CHARACTERS = 8  # characters of the run's id that go into the name of the scratch volume
 _HOST_ACCESS_FIELDS = (
     *("host_network", "network_of", "sharing", "host_processes", "host_ipc", "host_cgroups", "privileged"),
     *("devices", "device_rules", "logging", "seccomp_profile", "apparmor_profile"),
@@ -55,8 +58,12 @@ def is_abandoned(store: Store, scratch: Volume) -> bool:
 def needs_first_drill(store: Store, volume: Volume) -> bool:
     """Returns whether a recipe has made the volume's last backup, and no dump of it has been restored yet."""
     status = volume.backup_status
-    untried = status.good.snapshot.kind == DUMP and status.restored.restore.kind != DUMP
-    return untried and feature_level_of(store) >= TRASH_LEVEL and any(h.recipe for _, h in hooks_of(store, volume))
+    is_untested = status.good.snapshot.kind == DUMP and status.restored.restore.kind != DUMP
+    return (
+        is_untested
+        and feature_level_of(store) >= TRASH_LEVEL
+        and any(hooks.recipe for _, hooks in hooks_of(store, volume))
+    )
 
 
 def _awaits_first_drill(volume: Volume) -> bool:
@@ -69,17 +76,20 @@ def _has_schedule(volume: Volume) -> bool:
 
 def plan_schedules(draft: Draft) -> None:
     volumes = draft.store.table(Volume)
-    room = DRILLS_MAX - len([*volumes.where(is_drill)])
-    if room == DRILLS_MAX and (first := next(iter(volumes.where(_awaits_first_drill)), None)) is not None:
-        draft.edit(first).backup_status.first_drill_due = False  # without room, the next backup asks again
-        draft.isolate(first.meta.id, _plan_first_drill, draft, first)
+    free_slots = DRILLS_MAX - len([*volumes.where(is_drill)])
+    if (
+        free_slots == DRILLS_MAX
+        and (awaiting_volume := next(iter(volumes.where(_awaits_first_drill)), None)) is not None
+    ):
+        draft.edit(awaiting_volume).backup_status.first_drill_due = False  # without room, the next backup asks again
+        draft.isolate(awaiting_volume.meta.id, _plan_first_drill, draft, awaiting_volume)
         return
     for volume in sorted(volumes.where(_has_schedule), key=lambda volume: volume.backup_status.drill_due_unix_ms):
         due_unix_ms = volume.backup_status.drill_due_unix_ms
         if due_unix_ms > draft.now_unix_ms:
             draft.wake_at(due_unix_ms)
-        elif not draft.full and (room > 0 or not due_unix_ms):
-            room -= bool(draft.isolate(volume.meta.id, _plan_schedule, draft, volume))
+        elif not draft.full and (free_slots > 0 or not due_unix_ms):
+            free_slots -= bool(draft.isolate(volume.meta.id, _plan_schedule, draft, volume))
 
 
 def _plan_first_drill(draft: Draft, volume: Volume) -> None:
@@ -94,9 +104,9 @@ def _plan_first_drill(draft: Draft, volume: Volume) -> None:
 
 
 def _admit_drill(draft: Draft, volume: Volume, with_service: bool = True) -> None:
-    """Checks that a drill is allowed.
+    """Plans a drill if it is allowed, or raises Refused.
 
-    A drill gets nothing that its service lacks, so only the tenant's limits apply. Raises Refused.
+    A drill gets nothing that its service lacks, so only the tenant's limits apply.
     """
     cause = Cause("drill-backup", tenant_of(volume), volume.app)
     admit(draft, cause, partial(plan_drill, volume=volume, with_service=with_service))
@@ -128,8 +138,8 @@ def _plan_schedule(draft: Draft, volume: Volume) -> bool:
     """Returns whether a drill begins."""
     status = volume.backup_status
     policy = volume.backup
-    following = parse(policy.drill_cron, policy.time_zone).next_after(draft.now_unix_ms)
-    draft.edit(volume).backup_status.drill_due_unix_ms = following or 0
+    next_due_unix_ms = parse(policy.drill_cron, policy.time_zone).next_after(draft.now_unix_ms)
+    draft.edit(volume).backup_status.drill_due_unix_ms = next_due_unix_ms or 0
     if not status.drill_due_unix_ms or not status.HasField("good") or volume.removing or drill_of(draft.store, volume):
         return False
     try:
@@ -160,7 +170,8 @@ def plan_drill(draft: Draft, volume: Volume, with_service: bool = True) -> Backu
     if (node := store.get(Node, volume.node_id)) is None:
         raise Refused(f"volume {name} has no host", Kind.NOT_POSSIBLE)
     find_target(store, snapshot.target, tenant_of(volume))
-    service, loads = (_service_of(draft, volume), snapshot.kind == DUMP) if with_service else (None, False)
+    service = _service_of(draft, volume) if with_service else None
+    loads = with_service and snapshot.kind == DUMP
     if loads and not any(hooks.HasField("load") for _, hooks in hooks_of(store, volume)):
         raise Refused(f"the backup is a dump, and no service of volume {name} can load it", Kind.NOT_POSSIBLE)
     run = BackupRun(id=draft.new_id(), target=snapshot.target, started_unix_ms=draft.now_unix_ms, restore=snapshot)
@@ -186,10 +197,10 @@ def plan_drill(draft: Draft, volume: Volume, with_service: bool = True) -> Backu
 
 def _service_of(draft: Draft, volume: Volume) -> Service | None:
     """Returns the service to drill: one that loads the dump, else one with other hooks, else preferably a writer."""
-    hooked = {service.meta.id: hooks for service, hooks in hooks_of(draft.store, volume)}
+    hooks_by_service = {service.meta.id: hooks for service, hooks in hooks_of(draft.store, volume)}
 
     def rank(service: Service) -> tuple[bool, bool, bool, str]:
-        hooks = hooked.get(service.meta.id)
+        hooks = hooks_by_service.get(service.meta.id)
         mounts = mounts_of(draft.store, service, volume)
         only_reads = all(mount.read_only for mount in mounts)
         return not (hooks and hooks.HasField("load")), hooks is None, only_reads, service.meta.name
@@ -198,31 +209,33 @@ def _service_of(draft: Draft, volume: Volume) -> Service | None:
     return min(users, key=rank, default=None)
 
 
-def _isolated_spec(store: Store, service: Service, volume: Volume, scratch: str) -> ServiceSpec:
+def _isolated_spec(store: Store, service: Service, volume: Volume, scratch_name: str) -> ServiceSpec:
     """Returns the spec without network, devices or reservations, with other volumes empty and host paths read-only."""
-    own = spec_for(service, volume)
+    original = spec_for(service, volume)
     targets = {mount.target for mount in mounts_of(store, service, volume)}
-    spec = one_off_spec(ServiceSpec(resources=own.resources))
+    spec = one_off_spec(ServiceSpec(resources=original.resources))
     for name in ("cpu_reserved_millis", "memory_reserved_bytes", "devices"):
         spec.resources.ClearField(name)
-    spec.container.CopyFrom(own.container)
+    spec.container.CopyFrom(original.container)
     for name in (*_HOST_ACCESS_FIELDS, "network_shared", "post_start", "pre_stop"):
         spec.container.ClearField(name)  # type: ignore[arg-type]
-    usual = (
-        capability for capability in own.container.cap_add if not required_access(ContainerSpec(cap_add=[capability]))
+    unprivileged_capabilities = (
+        capability
+        for capability in original.container.cap_add
+        if not required_access(ContainerSpec(cap_add=[capability]))
     )
-    spec.container.cap_add[:] = usual
+    spec.container.cap_add[:] = unprivileged_capabilities
     for mount in spec.container.mounts:
         if mount.target in targets:
-            mount.source = scratch
+            mount.source = scratch_name
         elif mount.kind == Mount.KIND_BIND:
             mount.read_only = True
         elif mount.kind in (Mount.KIND_VOLUME, Mount.KIND_REMOTE):
             mount.CopyFrom(Mount(kind=Mount.KIND_VOLUME, target=mount.target))
-    hooked = any(other.meta.id == service.meta.id for other, _ in hooks_of(store, volume))
-    if hooked:
+    has_hooks = any(other.meta.id == service.meta.id for other, _ in hooks_of(store, volume))
+    if has_hooks:
         spec.backup.CopyFrom(service.spec.backup)
-    spec.backup.volume = scratch
+    spec.backup.volume = scratch_name
     return spec
 
 
@@ -235,6 +248,7 @@ def plan_drill_end(draft: Draft, scratch: Volume, run: BackupRun) -> None:
     if (volume := draft.store.get(Volume, run.drill_of)) is not None and not (run.result.postponed or run.cancelled):
         status = draft.edit(volume).backup_status
         status.drill.CopyFrom(run)
-        status.drill.result.error = run.result.error.replace(full_name(scratch), full_name(volume))  # in its advice
+        # The advice in the error must name the real volume.
+        status.drill.result.error = run.result.error.replace(full_name(scratch), full_name(volume))
         if not run.result.error:
             status.restored.CopyFrom(run)

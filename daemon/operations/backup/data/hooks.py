@@ -57,7 +57,10 @@ class Hooks:
 
     @contextlib.asynccontextmanager
     async def _around_one(self, task_id: str, hooks: BackupHooks, problems: list[str]) -> AsyncIterator[None]:
-        """Runs one task's hooks for one volume at a time, or the `after` of one would undo the `before` of another."""
+        """Runs one task's hooks around the block.
+
+        Volumes take turns, or one's `after` would undo another's `before`.
+        """
         while task_id in self._busy:
             await self._busy[task_id].wait()
         done = self._busy[task_id] = trio.Event()
@@ -94,7 +97,7 @@ class Hooks:
         return problem
 
     async def begin(self, nursery: trio.Nursery, settled: Callable[[], bool]) -> None:
-        """Runs the `after` commands that an earlier daemon has left, once it is `settled` which tasks run."""
+        """Runs the `after` commands that an earlier daemon left pending, once it is `settled` which tasks run."""
         self._nursery = nursery
         for path in sorted(self._folder.glob("*")):
             while not settled():  # noqa: ASYNC110 only after an interrupted backup
@@ -130,64 +133,68 @@ class Hooks:
         """Streams the dump command's output to `write`, whose time does not count against the timeout."""
         silence_s = hooks.timeout_ms / 1000 or DUMP_SILENCE_S_MAX
 
-        async def timed(data: bytes) -> None:
+        async def timed_write(data: bytes) -> None:
             silence.deadline = math.inf
             await write(data)
             silence.deadline = trio.current_time() + silence_s
 
         with trio.move_on_after(silence_s) as silence:
-            await self._run("dump", task_id, hooks.dump, timed)
+            await self._run("dump", task_id, hooks.dump, timed_write)
             return
         raise StorageFailure(f"the dump command has printed nothing for {_time(silence_s)}{_TIMEOUT_HINT}")
 
     async def load(self, task_id: str, hooks: BackupHooks, feed: Feed) -> list[str]:
-        """Streams `feed` to the load command, and returns a recipe's notes for the operator. Time spent waiting for
-        `feed` does not count against the timeout."""
+        """Streams `feed` to the load command, and returns a recipe's notes for the operator.
+
+        Time spent waiting for `feed` does not count against the timeout.
+        """
         stall_s = hooks.timeout_ms / 1000 or math.inf
         notes = bytearray()
 
-        async def note(data: bytes) -> None:
+        async def collect_notes(data: bytes) -> None:
             notes.extend(data[: OUTPUT_BYTES_MAX - len(notes)])
 
         async def timed_feed(write: Write) -> None:
-            async def timed(data: bytes) -> None:
+            async def timed_write(data: bytes) -> None:
                 stall.deadline = trio.current_time() + stall_s
                 await write(data)
                 stall.deadline = math.inf
 
-            await feed(timed)
+            await feed(timed_write)
             stall.deadline = trio.current_time() + stall_s
 
         with trio.CancelScope() as stall:
-            await self._run("load", task_id, hooks.load, note if hooks.recipe else None, timed_feed)
+            await self._run("load", task_id, hooks.load, collect_notes if hooks.recipe else None, timed_feed)
             return ["".join(filter(str.isprintable, line)) for line in notes.decode(errors="replace").splitlines()]
         raise StorageFailure(f"the load command has neither read nor ended for {_time(stall_s)}{_TIMEOUT_HINT}")
 
     async def _run(
         self, name: str, task_id: str, hook: Hook, write: Write | None = None, feed: Feed | None = None
     ) -> None:
-        """Runs a hook, sending its standard output to `write`. `feed` writes its input; if that fails, the command
-        is killed and never sees end-of-file."""
+        """Runs a hook, sending its standard output to `write`.
+
+        `feed` writes its input; if that fails, the command is killed and never sees end-of-file.
+        """
         output = b""
-        fed = feed is None
+        is_input_complete = feed is None
         sending = False
-        code = None
+        exit_code = None
         failure: Exception | None = None
 
         async def send(data: bytes) -> None:
             nonlocal sending
-            if code is not None:
+            if exit_code is not None:
                 raise BrokenPipeError
             sending = True
             await session.send_stdin(data)
             sending = False
 
         async def write_input(feed: Feed, scope: trio.CancelScope) -> None:
-            nonlocal fed, failure
+            nonlocal is_input_complete, failure
             try:
                 await feed(send)
-                fed = True
-                if code is None:
+                is_input_complete = True
+                if exit_code is None:
                     await session.close_stdin()
             except BrokenPipeError:
                 pass
@@ -211,16 +218,18 @@ class Hooks:
                         await write(data)
                     else:
                         output = (output + data)[-OUTPUT_BYTES_MAX:]
-                code = await session.wait()
-            except Exception as error:  # kept from the nursery, which would wrap it
+                exit_code = await session.wait()
+            except Exception as error:  # re-raised below: the nursery would wrap it in an ExceptionGroup
                 failure = error
-            if code != 0 or sending:  # otherwise it may have read everything; `feed` will show that
+            if exit_code != 0 or sending:  # otherwise it may have read everything; `feed` will show that
                 nursery.cancel_scope.cancel()
         if failure is not None:
             raise failure
-        if code:
-            raise StorageFailure(f"the {name} command ended with exit code {code}: {_cause(output)}".removesuffix(": "))
-        if not fed:
+        if exit_code:
+            raise StorageFailure(
+                f"the {name} command ended with exit code {exit_code}: {_cause(output)}".removesuffix(": ")
+            )
+        if not is_input_complete:
             raise StorageFailure(f"the {name} command ended before it had read the whole backup")
 
 

@@ -27,8 +27,8 @@ from spec.volumes.backups import STOPPED
 from spec.volumes.storage import full_name
 from storage.mount_plan import clean_subpath
 
-TIMEOUT_MS_MIN = 600_000  # of a command that sets none
-TIMEOUT_FACTOR = 3  # of the time that the last backup took
+TIMEOUT_MS_MIN = 600_000  # shortest timeout of a command that sets none
+TIMEOUT_FACTOR = 3  # the default timeout is this many times the duration of the last backup
 LOAD_BYTES_PER_MS = 1000  # assumed rate for a load's timeout; it may build indexes without reading
 
 
@@ -37,10 +37,10 @@ def mounts_of(store: Store, service: Service, volume: Volume) -> list[Mount]:
 
 
 def _mounts_in(store: Store, service: Service, spec: ServiceSpec, volume: Volume) -> list[Mount]:
-    found = (
+    mounted_volumes = (
         (mount, volume_of(store, service.meta.tenant, service.app, spec, mount.source)) for mount in named_mounts(spec)
     )
-    return [mount for mount, named in found if named is not None and named.meta.id == volume.meta.id]
+    return [mount for mount, mounted in mounted_volumes if mounted is not None and mounted.meta.id == volume.meta.id]
 
 
 def hooks_of(store: Store, volume: Volume) -> Iterator[tuple[Service, BackupHooks]]:
@@ -61,12 +61,15 @@ def hooks_of(store: Store, volume: Volume) -> Iterator[tuple[Service, BackupHook
 
 
 def _copies_at_rest(store: Store, service: Service, volume: Volume) -> bool:
-    """Returns whether to copy a stopped service's files instead of dumping. It may have been stopped because they
-    are damaged, so a schedule does this only after an operator has done so."""
+    """Returns whether to copy a stopped service's files instead of dumping.
+
+    The service may have been stopped because its files are damaged, so a schedule does this only after an operator has
+    done so.
+    """
     status = volume.backup_status
-    asked = not status.run.scheduled or status.good.snapshot.kind == STOPPED
+    is_requested = not status.run.scheduled or status.good.snapshot.kind == STOPPED
     stopped = is_scaled_away(store, service, volume) and not is_being_released(store, volume)
-    return asked and stopped and not status.run.HasField("restore")
+    return is_requested and stopped and not status.run.HasField("restore")
 
 
 def labels_of(store: Store, subject: Subject) -> BackupSnapshot:
@@ -75,17 +78,19 @@ def labels_of(store: Store, subject: Subject) -> BackupSnapshot:
     labels = BackupSnapshot(cluster_id=cluster.meta.id, cluster_name=cluster.meta.name, series=series_of(subject))
     labels.history = history_of(cluster)
     labels.manual = not status.run.scheduled
-    labels.stamp_unix_ms, labels.behind = status.stamp_unix_ms, status.HasField("ahead")
+    labels.stamp_unix_ms = status.stamp_unix_ms
+    labels.behind = status.HasField("ahead")
     return labels
 
 
 def job_of(store: Store, volume: Volume) -> BackupJob:
     """Returns the job for a host that has yet to accept the run, without the secrets of its target."""
     status = volume.backup_status
-    current = feature_level_of(store) >= RECOVERY_LEVEL
+    has_recovery_level = feature_level_of(store) >= RECOVERY_LEVEL
     job = BackupJob(run=status.run, volume_id=volume.meta.id, labels=labels_of(store, volume))
-    job.labels.tenant, job.labels.volume = tenant_of(volume), full_name(volume)
-    if current:
+    job.labels.tenant = tenant_of(volume)
+    job.labels.volume = full_name(volume)
+    if has_recovery_level:
         job.labels.link = job.run.id
     job.may_grow = feature_level_of(store) >= TRASH_LEVEL
     job.time_zone = policy.time_zone if (policy := policy_of(volume)) else ""
@@ -93,14 +98,14 @@ def job_of(store: Store, volume: Volume) -> BackupJob:
     verification = find_target(store, job.run.target, tenant_of(volume)).verification
     job.reread = verification.damaged
     job.read_back = verification.unrepaired
-    if (allowed := backup_quota_bytes(store, tenant_of(volume))) is not None:
-        job.bytes_max = allowed
+    if (quota_bytes := backup_quota_bytes(store, tenant_of(volume))) is not None:
+        job.bytes_max = quota_bytes
     for service, hooks in hooks_of(store, volume):
         if hooks.HasField("dump") and _copies_at_rest(store, service, volume):
             continue
         if hooks.HasField("dump") and job.run.scheduled and not is_scaled_away(store, service, volume):
             job.awaits_service = True
-        if current and not hooks.timeout_ms:
+        if has_recovery_level and not hooks.timeout_ms:
             hooks.timeout_ms = _default_timeout_ms(volume)
         job.hooks[service.meta.id].CopyFrom(hooks)
         if job.run.load and hooks.HasField("load"):
@@ -117,15 +122,15 @@ def _default_timeout_ms(volume: Volume) -> int:
 
 
 def _tasks_of(draft: Draft, volume: Volume) -> list[Task]:
-    of_services = (task for service, _ in users_of(draft, volume) for task in draft.tasks_of(service.meta.id))
-    return [task for task in of_services if wanted(task) and uses(task, volume)]
+    service_tasks = (task for service, _ in users_of(draft, volume) for task in draft.tasks_of(service.meta.id))
+    return [task for task in service_tasks if wanted(task) and uses(task, volume)]
 
 
-def restart_users(draft: Draft, volume: Volume, why: str) -> None:
+def restart_users(draft: Draft, volume: Volume, reason: str) -> None:
     """Restarts the volume's tasks, even if their service has given up or is backing off: the data may be the cause."""
     for task in _tasks_of(draft, volume):
         if alive(task) or not is_job(spec_of(task)):
-            stop_and_replace(draft, task, why)
+            stop_and_replace(draft, task, reason)
 
 
 def restart_mounters(draft: Draft, volume: Volume, path: str) -> None:
@@ -157,7 +162,7 @@ def ended_staged_task(store: Store, volume: Volume) -> Task | None:
         for service, hooks in hooks_of(store, volume):
             if hooks.HasField("load") or not run.load:
                 for task in store.table(Task).by("service", service.meta.id):
-                    by_itself = ended(task) and not task.interrupted
-                    if by_itself and task.meta.created_unix_ms >= run.restarted_unix_ms and uses(task, volume):
+                    ended_by_itself = ended(task) and not task.interrupted
+                    if ended_by_itself and task.meta.created_unix_ms >= run.restarted_unix_ms and uses(task, volume):
                         return task
     return None

@@ -19,27 +19,29 @@ from storage.restic.repository import Repository
 
 
 class Keys(NamedTuple):
+    """Holds the new credentials of the operator (`own`) and of the hosts, and the ids of the keys that they replace."""
+
     own: BackupAccess
     hosts: BackupAccess
     ids: set[str]
 
 
 async def add_keys(
-    open_repository: targets.OpenRepository, own: BackupAccess, hosts: BackupAccess, password: str
+    open_repository: targets.OpenRepository, operator: BackupAccess, hosts: BackupAccess, password: str
 ) -> Keys:
     """Returns the new access, with the ids of the keys that it replaces. Raises Refused, ResticFailure, OSError."""
-    new = deepcopy(own)
-    new.password = password
-    targets.checked_access(new)
+    new_operator = deepcopy(operator)
+    new_operator.password = password
+    targets.checked_access(new_operator)
     old_ids = {await open_repository(hosts).key_id()}
     with contextlib.suppress(ResticFailure):  # it may have been changed with restic
-        old_ids.add(await open_repository(own).key_id())
+        old_ids.add(await open_repository(operator).key_id())
     try:
-        await open_repository(new).identify()
+        await open_repository(new_operator).identify()
     except ResticFailure:
         await open_repository(hosts).add_key(password)
-    new_hosts, _ = await targets.prepare(open_repository, new)
-    return Keys(new, new_hosts, old_ids | {await open_repository(new).key_id()})
+    new_hosts, _ = await targets.prepare(open_repository, new_operator)
+    return Keys(new_operator, new_hosts, old_ids | {await open_repository(new_operator).key_id()})
 
 
 def plan_change(draft: Draft, identity: Identity, name: str, keys: Keys) -> None:
@@ -58,16 +60,16 @@ def plan_change(draft: Draft, identity: Identity, name: str, keys: Keys) -> None
 
 def has_old_keys(target: BackupTarget) -> bool:
     """Returns whether the target has old keys that are no longer needed."""
-    covered = not target.HasField("policy") or target.status.good.snapshot.unix_ms >= target.rekeyed_unix_ms
-    return bool(target.old_key_ids) and covered
+    is_state_backed_up = not target.HasField("policy") or target.status.good.snapshot.unix_ms >= target.rekeyed_unix_ms
+    return bool(target.old_key_ids) and is_state_backed_up
 
 
-async def remove_old_keys(own: Repository, target: BackupTarget) -> None:
-    """Removes the old keys from `own`, which is opened with the operator's password. Raises ResticFailure, OSError."""
-    in_use = {await own.key_id(), target.host_key_id}
-    await own.unlock()
-    for key_id in sorted({*target.old_key_ids}.intersection(await own.key_ids()) - in_use):
-        await own.remove_key(key_id)
+async def remove_old_keys(repository: Repository, target: BackupTarget) -> None:
+    """Removes the old keys. `repository` must be opened with the operator's password. Raises ResticFailure, OSError."""
+    in_use = {await repository.key_id(), target.host_key_id}
+    await repository.unlock()
+    for key_id in sorted({*target.old_key_ids}.intersection(await repository.key_ids()) - in_use):
+        await repository.remove_key(key_id)
 
 
 def plan_keys_removed(draft: Draft, before: BackupTarget) -> None:

@@ -42,10 +42,10 @@ from spec.volumes.storage import DriverCapability, full_name, volume_and_slots
 from spec.volumes.trash import in_trash
 
 RUNS_MAX = 256  # concurrent runs started by schedules
-RUNS_OF_SHARE_MAX = 32  # of those, for one tenant and target
+RUNS_OF_SHARE_MAX = 32  # concurrent scheduled runs per tenant and target
 RETRY_MS_MIN = 120_000
 RETRY_MS_MAX = 3_600_000
-STATE_AGE_MS_MAX = 600_000  # an older state is backed up again after a volume
+STATE_AGE_MS_MAX = 600_000  # after a volume's backup, the state is backed up too if its last backup is older
 INCOMPLETE_MAX = 100
 CHANGING = "is being moved, converted or restored"
 STATE_POLICY = BackupPolicy(cron="0 4 * * *", keep=BackupRetention(last=3, daily=7, weekly=4))
@@ -98,7 +98,7 @@ def _begin(draft: Draft, subject: Subject, target: str, scheduled: bool = False)
 def plan_schedules(draft: Draft) -> None:
     """Starts the backups that are due. One backup makes up for any number of missed times."""
     store = draft.store
-    runs = Counter(map(_share_of, running_subjects(store)))
+    runs = Counter(map(_tenant_and_target, running_subjects(store)))
     subjects: list[Subject] = [*store.table(Volume).where(is_scheduled), *store.table(BackupTarget).where(is_scheduled)]
     for subject in sorted(subjects, key=lambda subject: status_of(subject).due_unix_ms):
         if draft.full:
@@ -106,12 +106,12 @@ def plan_schedules(draft: Draft) -> None:
         if (due_unix_ms := status_of(subject).due_unix_ms) > draft.now_unix_ms:
             draft.wake_at(due_unix_ms)
             break
-        has_room = runs[_share_of(subject)] < RUNS_OF_SHARE_MAX and runs.total() < RUNS_MAX
+        has_room = runs[_tenant_and_target(subject)] < RUNS_OF_SHARE_MAX and runs.total() < RUNS_MAX
         if draft.isolate(subject.meta.id, _plan_schedule, draft, subject, has_room):
-            runs[_share_of(subject)] += 1
+            runs[_tenant_and_target(subject)] += 1
 
 
-def _share_of(subject: Subject) -> tuple[str, str]:
+def _tenant_and_target(subject: Subject) -> tuple[str, str]:
     return subject.meta.tenant, status_of(subject).run.target or (policy_of(subject) or BackupPolicy()).target
 
 
@@ -123,21 +123,26 @@ def _plan_schedule(draft: Draft, subject: Subject, has_room: bool) -> bool:
     if not status.due_unix_ms or (isinstance(subject, Volume) and why_no_data(subject)):
         status_of(draft.edit(subject)).due_unix_ms = _next_due_unix_ms(subject, draft.now_unix_ms)
         return False
-    dumped = dumped_volume(draft.store, subject) if isinstance(subject, Volume) else subject
-    if isinstance(subject, Volume) and isinstance(dumped, Volume) and dumped.meta.id != subject.meta.id:
+    dump_source = dumped_volume(draft.store, subject) if isinstance(subject, Volume) else subject
+    if isinstance(subject, Volume) and isinstance(dump_source, Volume) and dump_source.meta.id != subject.meta.id:
         if not is_running(subject):
-            pass_on_debt(draft, subject, dumped)
-            _settle(status_of(draft.edit(subject)), _next_due_unix_ms(subject, draft.now_unix_ms))
+            pass_on_debt(draft, subject, dump_source)
+            _mark_up_to_date(status_of(draft.edit(subject)), _next_due_unix_ms(subject, draft.now_unix_ms))
         return False
     if not status.owed_since_unix_ms:
         status_of(draft.edit(subject)).owed_since_unix_ms = status.due_unix_ms
-    if not has_room or dumped is None or is_running(subject) or (isinstance(subject, Volume) and why_not_now(subject)):
+    if (
+        not has_room
+        or dump_source is None
+        or is_running(subject)
+        or (isinstance(subject, Volume) and why_not_now(subject))
+    ):
         return False
     _begin(draft, subject, policy.target, scheduled=True)
     return True
 
 
-def _settle(status: BackupStatus, due_unix_ms: int) -> None:
+def _mark_up_to_date(status: BackupStatus, due_unix_ms: int) -> None:
     """Records in place that no backup is owed before that time."""
     status.failure = ""
     status.failures = 0
@@ -162,7 +167,8 @@ def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -
     if result.HasField("snapshot"):
         result.snapshot.target = run.target
         result.snapshot.unix_ms = run.started_unix_ms
-        result.snapshot.bytes, result.snapshot.files = result.bytes, result.files
+        result.snapshot.bytes = result.bytes
+        result.snapshot.files = result.files
         result.snapshot.manual = not run.scheduled
         del result.snapshot.images[:]
     if run.HasField("restore"):
@@ -178,26 +184,30 @@ def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -
         status.retention_due = True
     if policy is not None and policy.target != run.target:
         return  # a backup to another target does not affect the schedule
-    following = _next_due_unix_ms(subject, draft.now_unix_ms)
+    next_due_unix_ms = _next_due_unix_ms(subject, draft.now_unix_ms)
     if result.postponed:
-        status.due_unix_ms = following if run.cancelled else status.due_unix_ms
+        status.due_unix_ms = next_due_unix_ms if run.cancelled else status.due_unix_ms
     elif result.error:
-        status.failure, status.failures = result.error, status.failures + 1
+        status.failure = result.error
+        status.failures = status.failures + 1
         wait_ms = delay_after(status.failures, RETRY_MS_MIN, RETRY_MS_MAX)
-        status.due_unix_ms = min(following, draft.now_unix_ms + wait_ms)
+        status.due_unix_ms = min(next_due_unix_ms, draft.now_unix_ms + wait_ms)
     else:
-        first = (status.good.snapshot.series, status.good.snapshot.target) != (result.snapshot.series, run.target)
+        is_first_backup = (status.good.snapshot.series, status.good.snapshot.target) != (
+            result.snapshot.series,
+            run.target,
+        )
         if isinstance(subject, Volume):
             _compare_size(subject, run)
-        remember(status, [*([] if first else status.known), result.snapshot], policy)
+        remember(status, [*([] if is_first_backup else status.known), result.snapshot], policy)
         status.good.CopyFrom(result)
         if isinstance(subject, BackupTarget) and run.started_unix_ms < status.due_unix_ms <= draft.now_unix_ms:
-            following = status.due_unix_ms  # for a change that this state may lack
-        _settle(status, following)
+            next_due_unix_ms = status.due_unix_ms  # for a change that this state may lack
+        _mark_up_to_date(status, next_due_unix_ms)
         status.retention_due = status.retention_due or (policy is not None and policy.HasField("keep"))
         if isinstance(subject, Volume):
             status.first_drill_due = needs_first_drill(draft.store, subject)
-            _schedule_state_backup(draft, run.target, first)
+            _schedule_state_backup(draft, run.target, is_first_backup)
 
 
 def _end_restore(draft: Draft, volume: Volume, run: BackupRun) -> None:
@@ -223,32 +233,34 @@ def _compare_size(volume: Volume, run: BackupRun) -> None:
     """Compares a new backup with the last one of full size. Changes both arguments in place."""
     status = volume.backup_status
     snapshot = run.result.snapshot
-    before = deepcopy(status.before_shrinking if status.HasField("before_shrinking") else status.good.snapshot)
+    baseline = deepcopy(status.before_shrinking if status.HasField("before_shrinking") else status.good.snapshot)
     if not status.HasField("before_shrinking"):  # earlier versions did not note the size in the snapshot
-        before.bytes = status.good.bytes
-        before.files = status.good.files
-    snapshot.shrunk = not run.accept_size and before.target == snapshot.target and has_shrunk(snapshot, before)
+        baseline.bytes = status.good.bytes
+        baseline.files = status.good.files
+    snapshot.shrunk = not run.accept_size and baseline.target == snapshot.target and has_shrunk(snapshot, baseline)
     status.ClearField("before_shrinking")
     if snapshot.shrunk:
-        status.before_shrinking.CopyFrom(before)
+        status.before_shrinking.CopyFrom(baseline)
         run.result.warnings.append("; ".join(format_shrinking(volume, snapshot)))
 
 
-def _schedule_state_backup(draft: Draft, name: str, first: bool) -> None:
-    """Schedules a state backup, since data is of little use without the app, secrets and images of its time. After a
-    volume's first backup to a target, every stored state must know where to find it."""
+def _schedule_state_backup(draft: Draft, name: str, is_first_backup: bool) -> None:
+    """Schedules a state backup, since data is of little use without the app, secrets and images of its time.
+
+    After a volume's first backup to a target, every stored state must know where to find it.
+    """
     for target in draft.store.table(BackupTarget).where(is_scheduled):
         is_old = draft.now_unix_ms - target.status.good.snapshot.unix_ms > STATE_AGE_MS_MAX
-        if (first or (is_old and target.meta.name == name)) and not target.status.failure:
+        if (is_first_backup or (is_old and target.meta.name == name)) and not target.status.failure:
             draft.edit(target).status.due_unix_ms = draft.now_unix_ms
 
 
-def with_slots(store: Store, named: Volume) -> Iterator[Volume]:
+def with_slots(store: Store, template: Volume) -> Iterator[Volume]:
     """Yields the volume itself, or its per-task volumes if it is only their template."""
-    beside = store.table(Volume).by("app", (named.meta.tenant, named.app))
-    slots = [volume for volume in volume_and_slots(named, beside) if volume.meta.id != named.meta.id]
-    unused = not named.node_id and not named.backup_status.awaited
-    yield from sorted(slots, key=full_name) if slots and unused else [named]
+    app_volumes = store.table(Volume).by("app", (template.meta.tenant, template.app))
+    slots = [volume for volume in volume_and_slots(template, app_volumes) if volume.meta.id != template.meta.id]
+    unused = not template.node_id and not template.backup_status.awaited
+    yield from sorted(slots, key=full_name) if slots and unused else [template]
 
 
 def plan_backup(draft: Draft, request: BackUpVolumeRequest) -> StartedBackups:
@@ -268,8 +280,8 @@ def plan_backup(draft: Draft, request: BackUpVolumeRequest) -> StartedBackups:
             continue
         elif not target:
             raise Refused(f"volume {name} has no x-fairway.backup; name a target with --to")
-        elif why := why_no_data(volume) or why_not_now(volume):
-            reply.problems.append(f"volume {name} {why}")
+        elif reason := why_no_data(volume) or why_not_now(volume):
+            reply.problems.append(f"volume {name} {reason}")
             continue
         elif run.id and (run.target != target or run.HasField("restore")):
             reply.problems.append(f"another backup or restore of volume {name} is under way")
@@ -293,15 +305,16 @@ def plan_backup(draft: Draft, request: BackUpVolumeRequest) -> StartedBackups:
 
 def plan_cluster_backup(draft: Draft, request: BackUpClusterRequest) -> StartedBackups:
     """Starts or stops backups of the state. Omitted settings keep their value or get the default. Raises Refused."""
-    check_policy(request.policy, at := KeyPath(Diagnostics()))
-    if at.findings.problems:
-        raise Refused("; ".join(map(str, at.findings.problems)))
+    key_path = KeyPath(Diagnostics())
+    check_policy(request.policy, key_path)
+    if key_path.findings.problems:
+        raise Refused("; ".join(map(str, key_path.findings.problems)))
     target = draft.edit(find_target(draft.store, request.policy.target))
     status = target.status
     reply = StartedBackups()
     if request.stop:
         target.ClearField("policy")
-        _settle(status, 0)
+        _mark_up_to_date(status, 0)
         return reply
     refuse_in_rehearsal(draft.store, TARGET_WRITES)
     if not target.HasField("policy"):

@@ -22,15 +22,15 @@ from spec.volumes.storage import full_name, slot_stem
 
 
 def dumped_volume(store: Store, volume: Volume) -> Volume | None:
-    """Returns the volume whose backup stands for this one now: itself or the primary's. None: there is no primary."""
+    """Returns the volume whose backup now covers this one: itself or the primary's, or None if there is no primary."""
     if (service := _replicating_service(store, volume)) is None or not service.spec.replicas or service.stopped:
         return volume
-    claimants = primaries(store, service.meta.id)
+    primary_tasks = primaries(store, service.meta.id)
     return next(
         (
             slot_volume
-            for slot_volume in _of_slots(store, volume)
-            if len(claimants) == 1 and uses(claimants[0], slot_volume)
+            for slot_volume in _slot_volumes(store, volume)
+            if len(primary_tasks) == 1 and uses(primary_tasks[0], slot_volume)
         ),
         None,
     )
@@ -38,15 +38,15 @@ def dumped_volume(store: Store, volume: Volume) -> Volume | None:
 
 def without_standbys(store: Store, volumes: Sequence[Volume]) -> list[Volume]:
     """Returns those of a volume's slots that are backed up themselves. Raises Refused if none is."""
-    if kept := [volume for volume in volumes if dumped_volume(store, volume) == volume]:
-        return kept
-    dumped = dumped_volume(store, volumes[0])
-    which = f"back up volume {full_name(dumped)}" if dumped is not None else "there is none"
-    raise Refused(f"only the primary dumps the data of volume {full_name(volumes[0])}; {which}", Kind.NOT_POSSIBLE)
+    if backed_up := [volume for volume in volumes if dumped_volume(store, volume) == volume]:
+        return backed_up
+    primary_volume = dumped_volume(store, volumes[0])
+    advice = f"back up volume {full_name(primary_volume)}" if primary_volume is not None else "there is none"
+    raise Refused(f"only the primary dumps the data of volume {full_name(volumes[0])}; {advice}", Kind.NOT_POSSIBLE)
 
 
 def check_alone(store: Store, volume: Volume) -> None:
-    """Raises Refused if a dump would be loaded into one member beside others. It would come back as their standby."""
+    """Raises Refused if a dump would be loaded into one of several members, which would come back as their standby."""
     if (service := _replicating_service(store, volume)) is not None and service.spec.replicas > 1:
         raise Refused(
             f"service {service.app}/{service.meta.name} has several members, and one alone cannot load a dump. Get it "
@@ -69,7 +69,7 @@ def check_newest(store: Store, volume: Volume, chosen: BackupSnapshot) -> None:
     """Raises Refused if a later primary has made a newer dump than the one that a restore would take by default."""
     if chosen.kind != DUMP or _replicating_service(store, volume) is None:
         return
-    newest = max(_of_slots(store, volume), key=lambda other: other.backup_status.good.snapshot.unix_ms)
+    newest = max(_slot_volumes(store, volume), key=lambda other: other.backup_status.good.snapshot.unix_ms)
     if newest.meta.id != volume.meta.id and newest.backup_status.good.snapshot.unix_ms > chosen.unix_ms:
         raise Refused(
             f"the last dump of volume {full_name(volume)} is of {utc_text(chosen.unix_ms)}, and a later primary has "
@@ -85,6 +85,6 @@ def _replicating_service(store: Store, volume: Volume) -> Service | None:
     return next((service for service in dumping if has_primary_probe(service.spec)), None)
 
 
-def _of_slots(store: Store, volume: Volume) -> list[Volume]:
-    beside = store.table(Volume).by("app", (volume.meta.tenant, volume.app))
-    return [other for other in beside if slot_stem(other.meta.name) == slot_stem(volume.meta.name)]
+def _slot_volumes(store: Store, volume: Volume) -> list[Volume]:
+    app_volumes = store.table(Volume).by("app", (volume.meta.tenant, volume.app))
+    return [other for other in app_volumes if slot_stem(other.meta.name) == slot_stem(volume.meta.name)]

@@ -53,47 +53,50 @@ class RestoreChoice:
     volume: Volume
     snapshot: BackupSnapshot
     skipped_count: int = 0  # newer backups that are damaged
-    earlier: BackupSnapshot | None = None  # the last one of an earlier volume of its name, which may be the one meant
-    lost: BackupSnapshot | None = None  # a newer one that the cluster has made, and the repository does not list
-    behind: BackupSnapshot | None = None  # the last of the later ones whose data had gone back in time
+    earlier: BackupSnapshot | None = None  # the last backup of an earlier volume of this name; it may be meant
+    lost: BackupSnapshot | None = None  # a newer backup that the cluster made but the repository does not list
+    behind: BackupSnapshot | None = None  # the last newer backup that was made after the data went back in time
 
 
 def choose(
     snapshots: Sequence[BackupSnapshot], volume: Volume, target: str, request: RestoreVolumeRequest
 ) -> BackupSnapshot:
-    """Returns the snapshot to restore from `snapshots`, those of the volume's name, oldest first. The default is the
-    newest that the volume itself has made and that is neither known to be damaged nor behind an earlier one."""
+    """Returns the snapshot to restore.
+
+    `snapshots` are those with the volume's name, oldest first. The default is the newest that the volume itself has
+    made and that is neither known to be damaged nor behind an earlier one.
+    """
     name = full_name(volume)
     if request.snapshot:
-        found = [snapshot for snapshot in snapshots if snapshot.id.startswith(request.snapshot)]
-        if len(found) != 1 or len(request.snapshot) < ID_CHARACTERS:
+        matches = [snapshot for snapshot in snapshots if snapshot.id.startswith(request.snapshot)]
+        if len(matches) != 1 or len(request.snapshot) < ID_CHARACTERS:
             message = f"volume {name} has no backup {request.snapshot!r}; see `fairway backup ls --volume {name}`"
             raise Refused(message, Kind.NOT_FOUND)
-        return found[0]
-    whole = [
+        return matches[0]
+    candidates = [
         snapshot for snapshot in snapshots if not snapshot.incomplete and (request.cluster or not snapshot.foreign)
     ]
     if request.at_unix_ms:
-        whole = [backup for backup in whole if backup.unix_ms // 1000 <= request.at_unix_ms // 1000]
+        candidates = [backup for backup in candidates if backup.unix_ms // 1000 <= request.at_unix_ms // 1000]
     if request.cluster:
-        require_one_history(whole)
-    whole = [backup for backup in whole if not backup.damaged] or whole
-    if whole and not request.at_unix_ms:
-        whole = [backup for backup in whole if not backup.behind] or whole
-        whole = [backup for backup in whole if backup.history == whole[-1].history]
+        require_one_history(candidates)
+    candidates = [backup for backup in candidates if not backup.damaged] or candidates
+    if candidates and not request.at_unix_ms:
+        candidates = [backup for backup in candidates if not backup.behind] or candidates
+        candidates = [backup for backup in candidates if backup.history == candidates[-1].history]
         status = volume.backup_status
         for series in (status.ahead.series or series_of(volume), status.good.snapshot.series):
-            if own := [backup for backup in whole if backup.series == series]:
-                return own[-1]
-    if not whole and (foreign := [snapshot for snapshot in snapshots if snapshot.foreign]) and not request.cluster:
+            if in_series := [backup for backup in candidates if backup.series == series]:
+                return in_series[-1]
+    if not candidates and (foreign := [snapshot for snapshot in snapshots if snapshot.foreign]) and not request.cluster:
         raise Refused(f"volume {name} has such backups only in another history; {choices(foreign)}", Kind.NOT_FOUND)
-    if not whole:
+    if not candidates:
         message = f"volume {name} has no backup{' from that time or before' if snapshots else ''} at {target}"
-        reset = f"; to start empty: `fairway volume reset {name}`" * (
+        reset_hint = f"; to start empty: `fairway volume reset {name}`" * (
             lacks_data(volume) and not (snapshots or request.target)
         )
-        raise Refused(message + reset, Kind.NOT_FOUND)
-    return whole[-1]
+        raise Refused(message + reset_hint, Kind.NOT_FOUND)
+    return candidates[-1]
 
 
 def restore_choice(
@@ -110,30 +113,36 @@ def restore_choice(
             f"`fairway backup ls --volume {name}` with --backup ID, or those of an earlier cluster with --cluster",
             Kind.NOT_POSSIBLE,
         )
-    damaged = sum(
+    damaged_count = sum(
         snapshot.damaged for snapshot in snapshots if snapshot.unix_ms > chosen.unix_ms and not snapshot.foreign
     )
     earlier = [
         snapshot for snapshot in snapshots if snapshot.earlier_volume and not (snapshot.incomplete or snapshot.damaged)
     ]
-    good = volume.backup_status.good.snapshot
-    meant = request.target in ("", good.target) and not (request.cluster or 0 < request.at_unix_ms < good.unix_ms)
-    is_lost = (
-        meant and good.unix_ms > chosen.unix_ms and not any(snapshot.id.startswith(good.id) for snapshot in snapshots)
+    last_good = volume.backup_status.good.snapshot
+    should_have_last_good = request.target in ("", last_good.target) and not (
+        request.cluster or 0 < request.at_unix_ms < last_good.unix_ms
     )
-    before = earlier[-1] if earlier and not chosen.earlier_volume else None
+    is_lost = (
+        should_have_last_good
+        and last_good.unix_ms > chosen.unix_ms
+        and not any(snapshot.id.startswith(last_good.id) for snapshot in snapshots)
+    )
+    last_earlier = earlier[-1] if earlier and not chosen.earlier_volume else None
     behind = [
         snapshot
         for snapshot in snapshots
         if snapshot.behind and snapshot.unix_ms > chosen.unix_ms and not request.at_unix_ms
     ]
-    return RestoreChoice(volume, chosen, damaged, before, good if is_lost else None, behind[-1] if behind else None)
+    return RestoreChoice(
+        volume, chosen, damaged_count, last_earlier, last_good if is_lost else None, behind[-1] if behind else None
+    )
 
 
 def lacks_data(volume: Volume) -> bool:
     status = volume.backup_status
-    sought = volume.HasField("search") and bool(volume.node_id)  # after a restore, also those without data are sought
-    return not (volume.removing or in_trash(volume)) and (status.awaited or status.loading or sought)
+    is_searched_for = volume.HasField("search") and bool(volume.node_id)  # a restore also searches volumes without data
+    return not (volume.removing or in_trash(volume)) and (status.awaited or status.loading or is_searched_for)
 
 
 def is_orphaned(volume: Volume, nodes: Mapping[str, Node]) -> bool:
@@ -150,39 +159,39 @@ def waiting_volumes(store: Store) -> list[Volume]:
 
 def is_undecided(volume: Volume, nodes: Mapping[str, Node]) -> bool:
     """Returns whether it is still unknown if the data is lost. Right after `cluster restore`, no host is ready yet."""
-    asked = [node_id for node_id, node in nodes.items() if node.state == NODE_STATE_READY]
-    unanswered = volume.HasField("search") and any(node_id not in volume.search.finds for node_id in asked)
-    return not asked or unanswered or is_orphaned(volume, nodes)
+    ready_node_ids = [node_id for node_id, node in nodes.items() if node.state == NODE_STATE_READY]
+    unanswered = volume.HasField("search") and any(node_id not in volume.search.finds for node_id in ready_node_ids)
+    return not ready_node_ids or unanswered or is_orphaned(volume, nodes)
 
 
-def plan_restore(draft: Draft, wanted: RestoreChoice, request: RestoreVolumeRequest) -> StartedBackups.Started:
+def plan_restore(draft: Draft, choice: RestoreChoice, request: RestoreVolumeRequest) -> StartedBackups.Started:
     if not (request.snapshot or request.at_unix_ms or request.cluster):
-        check_newest(draft.store, wanted.volume, wanted.snapshot)
-    volume = _destination(draft, wanted.volume, request.name)
-    run = _begin(draft, volume, wanted.snapshot, request, draft.store.table(Node).by_id())
-    warnings = _warnings(draft, volume, wanted, request)
+        check_newest(draft.store, choice.volume, choice.snapshot)
+    volume = _destination(draft, choice.volume, request.name)
+    run = _begin(draft, volume, choice.snapshot, request, draft.store.table(Node).by_id())
+    warnings = _warnings(draft, volume, choice, request)
     return StartedBackups.Started(subject_id=volume.meta.id, name=full_name(volume), run=run, warnings=warnings)
 
 
-def _warnings(draft: Draft, volume: Volume, wanted: RestoreChoice, request: RestoreVolumeRequest) -> Iterator[str]:
+def _warnings(draft: Draft, volume: Volume, choice: RestoreChoice, request: RestoreVolumeRequest) -> Iterator[str]:
     run = volume.backup_status.run
-    if wanted.skipped_count:
-        yield f"this is the newest backup that is whole; {wanted.skipped_count} newer ones are damaged"
-    if wanted.snapshot.behind:
+    if choice.skipped_count:
+        yield f"this is the newest backup that is whole; {choice.skipped_count} newer ones are damaged"
+    if choice.snapshot.behind:
         yield "this backup was made after the cluster had gone back in time, so an earlier one has newer data"
-    elif (behind := wanted.behind) is not None:
+    elif (behind := choice.behind) is not None:
         yield (
             "later backups are passed over, because the cluster had gone back in time when it made them. For the last "
             f"of those, restore with --backup {behind.id[:ID_CHARACTERS]}"
         )
-    if (lost := wanted.lost) is not None:
+    if (lost := choice.lost) is not None:
         yield (
             f"the last backup, {lost.id[:ID_CHARACTERS]} of {utc_text(lost.unix_ms)}, is missing from {lost.target} or "
             f"cannot be read; this is an older one. See `fairway backup verify --from {lost.target}`"
         )
-    if (earlier := wanted.earlier) is not None:
+    if (earlier := choice.earlier) is not None:
         yield (
-            f"this backup was made after volume {full_name(wanted.volume)} was created anew, reset or adopted. For the "
+            f"this backup was made after volume {full_name(choice.volume)} was created anew, reset or adopted. For the "
             f"earlier data, restore with --backup {earlier.id[:ID_CHARACTERS]}, of {utc_text(earlier.unix_ms)}"
         )
     if run.load and not run.staged and not request.in_place and feature_level_of(draft.store) >= RECOVERY_LEVEL:
@@ -213,11 +222,11 @@ def _check_loader(draft: Draft, volume: Volume) -> None:
 def _check_not_hidden(draft: Draft, volume: Volume) -> None:
     """Raises Refused if an anonymous volume lies within the loading service's mount. The load would overwrite it."""
     for service in (service for service, hooks in hooks_of(draft.store, volume) if hooks.HasField("load")):
-        above = tuple(f"{normal_target(mount.target)}/" for mount in mounts_of(draft.store, service, volume))
-        for inner in of_service(draft, service):
-            owner = inner.anonymous
-            if owner.target.startswith(above) and is_mounted(owner, service.spec, image_of(draft, service)):
-                raise Refused(overwrite_refusal(inner), Kind.NOT_POSSIBLE)
+        mount_prefixes = tuple(f"{normal_target(mount.target)}/" for mount in mounts_of(draft.store, service, volume))
+        for anonymous_volume in of_service(draft, service):
+            owner = anonymous_volume.anonymous
+            if owner.target.startswith(mount_prefixes) and is_mounted(owner, service.spec, image_of(draft, service)):
+                raise Refused(overwrite_refusal(anonymous_volume), Kind.NOT_POSSIBLE)
 
 
 def _destination(draft: Draft, source: Volume, other_name: str) -> Volume:
@@ -254,11 +263,12 @@ def _check_restorable(volume: Volume, replace: bool, nodes: Mapping[str, Node]) 
     if not volume.HasField("search") or replace:
         return
     finds = volume.search.finds
-    if unsure := sorted(
+    if possible_holders := sorted(
         node.meta.name for node_id, node in nodes.items() if node_id not in finds or finds[node_id].kind
     ):
         raise Refused(
-            f"newer data of volume {name} may be on {names_text(unsure, 'hosts', 10)}. Start or join each host, or "
+            f"newer data of volume {name} may be on {names_text(possible_holders, 'hosts', 10)}. Start or join "
+            "each host, or "
             "remove it with `fairway host rm --force HOST`; --replace restores regardless",
             Kind.NOT_POSSIBLE,
         )
@@ -279,15 +289,16 @@ def _begin(
         _check_slot_has_host(draft, volume, nodes)
     if request.path and lacks_data(volume):
         raise Refused(f"volume {name} is missing its data; restore all of it, or the path with --as", Kind.NOT_POSSIBLE)
-    if searched := volume.HasField("search"):
+    if was_searched_for := volume.HasField("search"):
         give_up_data(draft, volume, f"volume {volume.meta.name} is restored")
-    empty = not has_held_data(volume) or status.awaited or status.loading
+    is_empty = not has_held_data(volume) or status.awaited or status.loading
     users = [service for service, _ in users_of(draft, volume)]
     run = BackupRun(id=draft.new_id(), target=snapshot.target, started_unix_ms=draft.now_unix_ms, restore=snapshot)
-    run.replace, run.path = request.replace, _checked_path(draft, snapshot, request)
-    loading = [hooks for _, hooks in hooks_of(draft.store, volume) if hooks.HasField("load")]
-    loads = run.load = snapshot.kind == DUMP and bool(loading) and not run.path
-    run.staged = loads and _is_staged(draft, snapshot, request, empty, any(hooks.recipe for hooks in loading))
+    run.replace = request.replace
+    run.path = _checked_path(draft, snapshot, request)
+    load_hooks = [hooks for _, hooks in hooks_of(draft.store, volume) if hooks.HasField("load")]
+    loads = run.load = snapshot.kind == DUMP and bool(load_hooks) and not run.path
+    run.staged = loads and _is_staged(draft, snapshot, request, is_empty, any(hooks.recipe for hooks in load_hooks))
     if loads:
         _check_loader(draft, volume)
         check_alone(draft.store, volume)
@@ -301,17 +312,17 @@ def _begin(
             "dump as a file in a new volume with --as NAME",
             Kind.NOT_POSSIBLE,
         )
-    if loads and not empty and not request.replace:
+    if loads and not is_empty and not request.replace:
         raise Refused(f"volume {name} already contains data; use --replace to overwrite it", Kind.NOT_POSSIBLE)
-    if not (loads or searched or run.path):
+    if not (loads or was_searched_for or run.path):
         check_unused(volume, draft.store.table(Task).by("node", volume.node_id))
-    wanted = find_node(draft.store, request.node) if request.node else None
-    if wanted is not None and volume.node_id not in ("", wanted.meta.id):
+    requested_node = find_node(draft.store, request.node) if request.node else None
+    if requested_node is not None and volume.node_id not in ("", requested_node.meta.id):
         raise Refused(f"volume {name} is on another host already", Kind.NOT_POSSIBLE)
-    if not volume.node_id and (wanted is not None or not loads):
-        bind(draft, volume, wanted or _host_for(draft, volume, nodes))
-    status.awaited = empty and not (loads or run.path)
-    status.loading = empty and loads
+    if not volume.node_id and (requested_node is not None or not loads):
+        bind(draft, volume, requested_node or _host_for(draft, volume, nodes))
+    status.awaited = is_empty and not (loads or run.path)
+    status.loading = is_empty and loads
     status.run.CopyFrom(run)
     if holder_of(draft, volume) is None:
         clear_holder(volume)
@@ -345,37 +356,37 @@ def _checked_path(draft: Draft, snapshot: BackupSnapshot, request: RestoreVolume
 
 
 def _is_staged(
-    draft: Draft, snapshot: BackupSnapshot, request: RestoreVolumeRequest, empty: bool, recipe: bool
+    draft: Draft, snapshot: BackupSnapshot, request: RestoreVolumeRequest, is_empty: bool, has_recipe: bool
 ) -> bool:
     """Returns whether to stage the restore. A dump without the volume's other files must not replace them."""
-    if request.in_place and recipe:
+    if request.in_place and has_recipe:
         raise Refused("a recipe loads its dump into a new database, so --in-place does not apply")
-    whole = empty or bool(snapshot.files_id)
-    if recipe and not whole:
+    is_complete = is_empty or bool(snapshot.files_id)
+    if has_recipe and not is_complete:
         message = (
             "this dump lacks the volume's other files, which a recipe would remove; get it as a file with --as NAME"
         )
         raise Refused(message, Kind.NOT_POSSIBLE)
-    return whole and not request.in_place and feature_level_of(draft.store) >= RECOVERY_LEVEL
+    return is_complete and not request.in_place and feature_level_of(draft.store) >= RECOVERY_LEVEL
 
 
 def _host_for(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Node:
     """Returns a host that can run its tasks: the one with their other volumes, else the one with the fewest."""
     users = [*users_of(draft, volume)]
-    for _, together in users:
-        for other in together:
+    for _, other_volumes in users:
+        for other in other_volumes:
             if other.node_id in nodes and not other.HasField("search"):
                 return nodes[other.node_id]
-    why_not = dict(_refusals(draft, volume, nodes))
-    if not (able := nodes.keys() - why_not.keys()):
-        reasons = "; ".join(sorted(f"{nodes[node_id].meta.name} {why}" for node_id, why in why_not.items())[:5])
+    refusals = dict(_refusals(draft, volume, nodes))
+    if not (eligible_ids := nodes.keys() - refusals.keys()):
+        reasons = "; ".join(sorted(f"{nodes[node_id].meta.name} {reason}" for node_id, reason in refusals.items())[:5])
         raise Refused(
             f"no host can take volume {full_name(volume)}: {reasons}. Name one with --host", Kind.NOT_POSSIBLE
         )
     counts = dict.fromkeys(nodes, 0)
     for placed in draft.volumes():
         counts[placed.node_id] = counts.get(placed.node_id, 0) + 1
-    return nodes[min(able, key=lambda node_id: (counts[node_id], nodes[node_id].meta.name))]
+    return nodes[min(eligible_ids, key=lambda node_id: (counts[node_id], nodes[node_id].meta.name))]
 
 
 def _refusals(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Iterator[tuple[str, str]]:
@@ -386,15 +397,15 @@ def _refusals(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Iterat
         task.meta.tenant = service.meta.tenant
         task.generation = service.generation
         task.slot = int(slot) if slot.isdecimal() else 1
-        for node, against in Census(draft, nodes).scheduler.examine(Candidate(task, Image())):
+        for node, objections in Census(draft, nodes).scheduler.examine(Candidate(task, Image())):
             if is_global(service.spec) and node.network.ordinal != task.slot:
                 yield node.meta.id, "has a task and a volume of its own"
-            elif against:
-                yield node.meta.id, against[0].verb_one
+            elif objections:
+                yield node.meta.id, objections[0].verb_one
     for node_id, node in nodes.items():
         if refusal := next(iter(availability_refusals(node)), None):
             yield node_id, refusal.verb_one
-        elif why := host_refusal(node, volume.meta.tenant):
-            yield node_id, f"is {why}"
+        elif reason := host_refusal(node, volume.meta.tenant):
+            yield node_id, f"is {reason}"
         elif needs_claim(volume) and (refusal := draft.pools.refusal(node, [volume])):
             yield node_id, refusal.verb_one

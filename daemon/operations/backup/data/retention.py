@@ -51,32 +51,34 @@ async def forget_expired(
     repository: Repository, subjects: Sequence[Subject], cluster_id: str, now_unix_ms: int
 ) -> list[Cleanup]:
     """Removes the expired snapshots of the subjects. Raises ResticFailure, OSError."""
-    own = [backup for backup in await repository.snapshots() if backup.cluster_id == cluster_id]
+    cluster_snapshots = [backup for backup in await repository.snapshots() if backup.cluster_id == cluster_id]
     for subject in subjects:
-        for backup in own:
+        for backup in cluster_snapshots:
             if not backup.incomplete and backup.id.startswith(tuple(status_of(subject).incomplete_ids)):
                 await repository.unlock()
                 await repository.mark_incomplete(backup)
-    cleanups = [_cleanup(subject, own, now_unix_ms) for subject in subjects]
-    await forget(repository, own, [backup for cleanup in cleanups for backup in cleanup.removed])
+    cleanups = [_cleanup(subject, cluster_snapshots, now_unix_ms) for subject in subjects]
+    await forget(repository, cluster_snapshots, [backup for cleanup in cleanups for backup in cleanup.removed])
     return cleanups
 
 
-async def forget(repository: Repository, own: Sequence[BackupSnapshot], removed: Sequence[BackupSnapshot]) -> None:
-    """Removes the snapshots, and the images that only they use. `own` lists all snapshots of this cluster."""
+async def forget(
+    repository: Repository, cluster_snapshots: Sequence[BackupSnapshot], removed: Sequence[BackupSnapshot]
+) -> None:
+    """Removes the snapshots, and the images that only they use. `cluster_snapshots` has all of this cluster's."""
     ids = {snapshot_id for snapshot in removed for snapshot_id in (snapshot.id, snapshot.files_id) if snapshot_id}
     if any(backup.kind == STATE for backup in removed):
-        ids.update(_unused_images([backup for backup in own if backup.id not in ids]))
+        ids.update(_unused_images([backup for backup in cluster_snapshots if backup.id not in ids]))
     if ids:
         await repository.unlock()
         await repository.forget(sorted(ids))
 
 
-def _cleanup(subject: Subject, own: Sequence[BackupSnapshot], now_unix_ms: int) -> Cleanup:
+def _cleanup(subject: Subject, cluster_snapshots: Sequence[BackupSnapshot], now_unix_ms: int) -> Cleanup:
     """Selects the expired snapshots, or none while the last good backup is missing, has shrunk or is behind."""
     status = status_of(subject)
     policy = policy_of(subject)
-    series = [backup for backup in own if backup.series == series_of(subject)]
+    series = [backup for backup in cluster_snapshots if backup.series == series_of(subject)]
     annotate(series, status)
     series = [backup for backup in series if not backup.incomplete]
     newest = [backup for backup in series if status.good.files and backup.id.startswith(status.good.snapshot.id)]
@@ -88,15 +90,15 @@ def _cleanup(subject: Subject, own: Sequence[BackupSnapshot], now_unix_ms: int) 
     )
 
 
-def _unused_images(kept: Sequence[BackupSnapshot]) -> list[str]:
+def _unused_images(remaining: Sequence[BackupSnapshot]) -> list[str]:
     """Returns the ids of unused image snapshots, except those newer than every state: a new state may need them."""
-    states = [backup for backup in kept if backup.kind == STATE]
+    states = [backup for backup in remaining if backup.kind == STATE]
     used = {digest for state in states for digest in state.images}
-    newest = max((s.unix_ms for s in states), default=0)
+    newest_state_unix_ms = max((state.unix_ms for state in states), default=0)
     return [
         backup.id
-        for backup in kept
-        if backup.kind == IMAGE and backup.unix_ms < newest and used.isdisjoint(backup.images)
+        for backup in remaining
+        if backup.kind == IMAGE and backup.unix_ms < newest_state_unix_ms and used.isdisjoint(backup.images)
     ]
 
 
@@ -108,8 +110,8 @@ def plan_retained(draft: Draft, target_id: str, cleanups: Sequence[Cleanup]) -> 
         if status.last.id == status_of(before).last.id and policy_of(stored) == policy_of(before):
             status.retention_due = False
             del status.incomplete_ids[:]
-            gone = {backup.id for backup in removed}
-            remember(status, (backup for backup in series if backup.id not in gone), policy_of(stored))
+            removed_ids = {backup.id for backup in removed}
+            remember(status, (backup for backup in series if backup.id not in removed_ids), policy_of(stored))
         plan_removed(draft, target_id, stored.meta.id, removed)
 
 
@@ -121,9 +123,9 @@ def plan_removed(draft: Draft, target_id: str, subject_id: str, removed: Sequenc
     plan_recheck(draft, target)
     if (subject := find_subject(draft.store, subject_id)) is not None:
         status = status_of(draft.edit(subject))
-        gone = {backup.id[:ID_CHARACTERS] for backup in removed}
+        removed_ids = {backup.id[:ID_CHARACTERS] for backup in removed}
         status.removed = f"{format_backups(removed)} from {target.meta.name}"
-        remember(status, [backup for backup in status.known if backup.id not in gone], policy_of(subject))
+        remember(status, [backup for backup in status.known if backup.id not in removed_ids], policy_of(subject))
         if status.failure:
             draft.edit(target).pruned_unix_ms = 0
 
@@ -132,26 +134,26 @@ def chosen_for_removal(
     snapshots: Sequence[BackupSnapshot], ids: Sequence[str], subject: Subject
 ) -> list[BackupSnapshot]:
     """Returns the snapshots that `ids` name among the subject's `snapshots` (oldest first). Raises Refused."""
-    chosen = set[str]()
-    for given in ids:
-        found = [snapshot.id for snapshot in snapshots if snapshot.id.startswith(given)]
-        if len(found) != 1 or len(given) < ID_CHARACTERS:
-            raise Refused(f"there is no backup {given[:64]!r} of it at that target", Kind.NOT_FOUND)
-        chosen.update(found)
-    removed = [snapshot for snapshot in snapshots if snapshot.id in chosen]
-    others = (snapshot for snapshot in snapshots if snapshot.id not in chosen and snapshot.kind != IMAGE)
-    left = {
+    chosen_ids = set[str]()
+    for id_prefix in ids:
+        matches = [snapshot.id for snapshot in snapshots if snapshot.id.startswith(id_prefix)]
+        if len(matches) != 1 or len(id_prefix) < ID_CHARACTERS:
+            raise Refused(f"there is no backup {id_prefix[:64]!r} of it at that target", Kind.NOT_FOUND)
+        chosen_ids.update(matches)
+    removed = [snapshot for snapshot in snapshots if snapshot.id in chosen_ids]
+    others = (snapshot for snapshot in snapshots if snapshot.id not in chosen_ids and snapshot.kind != IMAGE)
+    volumes_with_backups = {
         other.volume for other in others if not (other.incomplete or other.shrunk or other.damaged or other.foreign)
     }
-    good = status_of(subject).good.snapshot.id
+    last_good_id = status_of(subject).good.snapshot.id
     for backup in removed if subject.meta.id else ():
         if not (backup.incomplete or backup.foreign) and (
-            backup.volume not in left or (good and backup.id.startswith(good))
+            backup.volume not in volumes_with_backups or (last_good_id and backup.id.startswith(last_good_id))
         ):
-            why = (
+            message = (
                 f"backup {backup.id[:ID_CHARACTERS]} is the last good one; it can be removed once there is a newer one"
             )
-            raise Refused(why, Kind.NOT_POSSIBLE)
+            raise Refused(message, Kind.NOT_POSSIBLE)
     return removed
 
 

@@ -32,14 +32,14 @@ Attempt = Callable[[], Awaitable[BackupResult]]
 def enter_phase(progress: BackupProgress, phase: str) -> Progress:
     """Sets the phase, and returns a callback that reports its progress in bytes."""
 
-    def tell(done_bytes: int, total_bytes: int) -> None:
+    def report_progress(done_bytes: int, total_bytes: int) -> None:
         progress.bytes = done_bytes
         progress.total_bytes = total_bytes
 
     progress.phase = phase
     progress.bytes = 0
     progress.total_bytes = 0
-    return tell
+    return report_progress
 
 
 async def retry_while_locked(repository: Repository, progress: BackupProgress, attempt: Attempt) -> BackupResult:
@@ -62,7 +62,7 @@ async def result_of(attempt: Attempt) -> BackupResult:
     try:
         return await attempt()
     except Exception as error:
-        if isinstance(first := innermost(error), FAILURES):
-            return BackupResult(error=str(first) or type(first).__name__)
+        if isinstance(cause := innermost(error), FAILURES):
+            return BackupResult(error=str(cause) or type(cause).__name__)
         logger.exception("a backup or restore failed unexpectedly")
         return BackupResult(error=kind_and_place(error))

@@ -34,7 +34,8 @@ GROW_S_MAX = 1800.0  # ext4 is checked before it grows offline
 OFFLINE_TRIES_MAX = 30  # a transfer to a copy may still have the volume open
 OFFLINE_PAUSE_S = 2.0
 RETRIES_MAX = 2
-# A server removes the file that did not fit, so the disk may never be seen full.
+# Space counts as short below the smaller of these two limits. A server removes the file that did not fit, so the disk
+# may never be seen completely full.
 SHORT_SHARE = 0.125
 SHORT_BYTES_MAX = 128 << 20
 
@@ -61,133 +62,137 @@ class RoomMaker:
     serving: VolumeServing
     meter: DiskMeter
 
-    async def run(self, work: BackupContext, attempt: Attempt, stop: Stop) -> BackupResult:
+    async def run(self, context: BackupContext, attempt: Attempt, stop: Stop) -> BackupResult:
         """Runs a restore once it has room. `stop` stops the volume's tasks. Raises what both do, and StorageFailure."""
-        run = work.job.run
+        run = context.job.run
         retries = 0
-        async with self.serving.files(work.volume.meta.id) as path:
-            need = await self._estimate(work, path)
-        if obstacle := await self._provide(work, need, stop):
+        async with self.serving.files(context.volume.meta.id) as path:
+            need = await self._estimate(context, path)
+        if obstacle := await self._provide(context, need, stop):
             raise StorageFailure(f"it needs {bytes_text(need.least_bytes)} beside the present data, but {obstacle}")
         while True:
-            free_bytes = await self._free_bytes(work)
+            free_bytes = await self._free_bytes(context)
             try:
-                return await self._load_watching_space(work, path, attempt)
+                return await self._load_watching_space(context, path, attempt)
             except FAILURES as error:
-                if not _lacked_space(work, error):
+                if not _lacked_space(context, error):
                     raise
-                obstacle = what_is_full(volume := self._volume(work))
-                if _may_grow(work) and retries < RETRIES_MAX:
+                obstacle = what_is_full(volume := self._volume(context))
+                if _may_grow(context) and retries < RETRIES_MAX:
                     need = need_after_failure(run.restore, volume.size_bytes, free_bytes)
-                    obstacle, retries = await self._provide(work, need, stop), retries + 1
-                elif not work.progress.short_of_space:
-                    raise  # it names the remedy already
+                    obstacle = await self._provide(context, need, stop)
+                    retries += 1
+                elif not context.progress.short_of_space:
+                    raise  # the error already names the remedy
                 if obstacle:
                     raise StorageFailure(f"it ran out of space: {obstacle} ({error})") from None
 
-    async def _estimate(self, work: BackupContext, path: Path) -> Need:
+    async def _estimate(self, context: BackupContext, path: Path) -> Need:
         """Estimates the need. Only a restore that would stop a service is refused on an estimate."""
-        run = work.job.run
-        if run.load and run.staged and not work.volume.backup_status.loading:
+        run = context.job.run
+        if run.load and run.staged and not context.volume.backup_status.loading:
             return need_of_dump(run.restore, 0 if run.restore.disk_bytes else await used_bytes(self.meter, path))
         if run.path or not run.replace or await trio.to_thread.run_sync(is_empty, path):
             return Need()
-        return Need(0, min(run.restore.bytes, work.volume.size_bytes))  # files with holes seem larger than they are
+        return Need(0, min(run.restore.bytes, context.volume.size_bytes))  # files with holes seem larger than they are
 
-    async def _provide(self, work: BackupContext, need: Need, stop: Stop) -> str:
-        """Grows the volume if it has less than is wanted, or else evicts entries of the trash. Returns why it cannot
-        have the least, or ""."""
-        free_bytes = await self._free_bytes(work)
-        volume = self._volume(work)
+    async def _provide(self, context: BackupContext, need: Need, stop: Stop) -> str:
+        """Grows the volume if it has less free space than is wanted, or else evicts entries of the trash.
+
+        Returns why the volume cannot get the minimum, or "" if it has that.
+        """
+        free_bytes = await self._free_bytes(context)
+        volume = self._volume(context)
         obstacle = f"only {bytes_text(free_bytes)} are free: {what_is_full(volume)}"
         if need.wanted_bytes:  # or the old data would be evicted as soon as they are in the trash
             spare_bytes = VOLUME_FREE_SHARE_MIN * (volume.size_bytes + max(need.wanted_bytes - free_bytes, 0))
             need = need._replace(wanted_bytes=need.wanted_bytes + int(spare_bytes))
-        if free_bytes < need.wanted_bytes and _may_grow(work):
+        if free_bytes < need.wanted_bytes and _may_grow(context):
             obstacle = f"the volume has not grown within {GROW_S_MAX / 60:.0f} minutes"
             with trio.move_on_after(GROW_S_MAX):
-                obstacle = await self._grow(work, growth_for(need, volume.size_bytes, free_bytes), stop)
+                obstacle = await self._grow(context, growth_for(need, volume.size_bytes, free_bytes), stop)
         if obstacle and free_bytes < need.least_bytes <= free_bytes + self.host.evictor.evictable_bytes(volume):
             async with self.serving.files(volume.meta.id):
                 await self.host.make_room(volume.meta.id, need.least_bytes)
-            free_bytes = await self._free_bytes(work)
+            free_bytes = await self._free_bytes(context)
         return obstacle if free_bytes < need.least_bytes else ""
 
-    async def _grow(self, work: BackupContext, growth: RestoreGrowth, stop: Stop) -> str:
+    async def _grow(self, context: BackupContext, growth: RestoreGrowth, stop: Stop) -> str:
         """Asks the leader for a larger size, and waits for it. Returns why the volume has not grown, or ""."""
-        enter_phase(work.progress, "growing the volume")
-        work.progress.growth.CopyFrom(growth)
-        while (run := self._volume(work).backup_status.run).growth != growth:  # noqa: ASYNC110 only during a restore
+        enter_phase(context.progress, "growing the volume")
+        context.progress.growth.CopyFrom(growth)
+        while (run := self._volume(context).backup_status.run).growth != growth:  # noqa: ASYNC110 only during a restore
             await trio.sleep(POLL_S)
         if run.growth_refusal:
             return run.growth_refusal
-        if not (problem := await self._try_growth(work)) or work.volume.storage.file_system != EXT4 or run.path:
+        if not (problem := await self._try_growth(context)) or context.volume.storage.file_system != EXT4 or run.path:
             return problem
         if run.staged:
             await stop()  # some hosts can grow ext4 only while nothing uses it
-            enter_phase(work.progress, "growing the volume")
+            enter_phase(context.progress, "growing the volume")
         for _ in range(OFFLINE_TRIES_MAX):
-            if not (problem := await self._try_growth(work)):
+            if not (problem := await self._try_growth(context)):
                 break
             await trio.sleep(OFFLINE_PAUSE_S)
         return problem
 
-    async def _try_growth(self, work: BackupContext) -> str:
+    async def _try_growth(self, context: BackupContext) -> str:
         """Has this host try once more to give the volume its new size. Returns why that has failed, or ""."""
-        size_bytes = self._volume(work).storage.size_bytes
-        if (role := self.host.roles.get(work.volume.meta.id)) is None:
+        size_bytes = self._volume(context).storage.size_bytes
+        if (role := self.host.roles.get(context.volume.meta.id)) is None:
             return "the volume has left this host"
-        role.report.failed.pop(key := f"{GROW}{size_bytes}", None)
+        key = f"{GROW}{size_bytes}"
+        role.report.failed.pop(key, None)
         role.changed.set()
-        while self._volume(work).size_bytes < size_bytes:
+        while self._volume(context).size_bytes < size_bytes:
             if key in role.report.failed:
                 return f"the volume cannot grow: {role.report.failed[key]}"
             await trio.sleep(POLL_S)
         return ""
 
-    async def _load_watching_space(self, work: BackupContext, path: Path, attempt: Attempt) -> BackupResult:
+    async def _load_watching_space(self, context: BackupContext, path: Path, attempt: Attempt) -> BackupResult:
         """Notes whether space runs short during a load, because each server has its own way to fail then."""
 
         async def watch() -> None:
-            while work.job.run.load and not work.progress.short_of_space:
+            while context.job.run.load and not context.progress.short_of_space:
                 await trio.sleep(POLL_S)
                 with contextlib.suppress(OSError):
-                    work.progress.short_of_space = _is_short(await self._usage(work, path))
+                    context.progress.short_of_space = _is_short(await self._usage(context, path))
 
-        work.progress.short_of_space = False
+        context.progress.short_of_space = False
         async with trio.open_nursery() as nursery:
             nursery.start_soon(watch)
             try:
                 return await attempt()
-            except Exception as error:  # kept from the nursery, which would wrap it
+            except Exception as error:  # re-raised below: the nursery would wrap it in an ExceptionGroup
                 failure = error
             finally:
                 nursery.cancel_scope.cancel()
         raise failure
 
-    async def _free_bytes(self, work: BackupContext) -> int:
-        async with self.serving.files(work.volume.meta.id) as path:
-            return (await self._usage(work, path)).free.bytes
+    async def _free_bytes(self, context: BackupContext) -> int:
+        async with self.serving.files(context.volume.meta.id) as path:
+            return (await self._usage(context, path)).free.bytes
 
-    async def _usage(self, work: BackupContext, path: Path) -> DiskUsage:
+    async def _usage(self, context: BackupContext, path: Path) -> DiskUsage:
         """Measures the volume's own file system, or else that of its pool."""
         role = (
-            self.host.roles.get(work.volume.meta.id)
-            if DriverCapability.GROW in capabilities(work.volume.storage)
+            self.host.roles.get(context.volume.meta.id)
+            if DriverCapability.GROW in capabilities(context.volume.storage)
             else None
         )
         if role is not None and (status := await trio.to_thread.run_sync(role.driver.space)) is not None:
             return DiskUsage.of(status)
         return await trio.to_thread.run_sync(self.meter.usage, path)
 
-    def _volume(self, work: BackupContext) -> Volume:
-        return self.host.view.volume(work.volume.meta.id) or work.volume
+    def _volume(self, context: BackupContext) -> Volume:
+        return self.host.view.volume(context.volume.meta.id) or context.volume
 
 
-def _may_grow(work: BackupContext) -> bool:
+def _may_grow(context: BackupContext) -> bool:
     """Returns False for drivers whose space costs memory or money, and for a load in place, which cannot start over."""
-    run = work.job.run
-    return work.job.may_grow and work.volume.storage.driver == IMAGE and (run.staged or not run.load)
+    run = context.job.run
+    return context.job.may_grow and context.volume.storage.driver == IMAGE and (run.staged or not run.load)
 
 
 def _is_short(usage: DiskUsage) -> bool:
@@ -195,9 +200,9 @@ def _is_short(usage: DiskUsage) -> bool:
     return lacks_inodes or usage.free.bytes < min(SHORT_SHARE * usage.size.bytes, SHORT_BYTES_MAX)
 
 
-def _lacked_space(work: BackupContext, error: Exception) -> bool:
+def _lacked_space(context: BackupContext, error: Exception) -> bool:
     if isinstance(error, Refused) and error.kind is Kind.EXHAUSTED:
         return True
-    return work.progress.short_of_space and not any(
+    return context.progress.short_of_space and not any(
         isinstance(cause, ResticFailure) for cause in (error, error.__cause__)
     )

@@ -16,20 +16,24 @@ from proto.objects_pb2 import Volume
 LOG_BYTES_MAX = 1024 * MIB  # a load writes its data to a log too; this is PostgreSQL's default max_wal_size
 SPARE_BYTES = 32 * MIB
 EMPTY_SERVER_BYTES_MAX = 256 * MIB
-EXPANSION_MAX = 8  # from a dump to its tables and indexes; what the volume had beyond that was logs, caches or bloat
+# Tables and indexes are at most this many times as large as their dump. Anything more was logs, caches or bloat.
+EXPANSION_MAX = 8
 STEP_BYTES = 16 * MIB
-OVERHEAD_PERCENT = 10  # of a file system
+OVERHEAD_PERCENT = 10  # the file system's own overhead
 
 
 class Need(NamedTuple):
-    """Holds the free space without which a restore cannot work, and that with which it should."""
+    """Holds the free space that a restore needs at the least, and the free space with which it should succeed."""
 
     least_bytes: int = 0
     wanted_bytes: int = 0
 
 
 def need_of_dump(snapshot: BackupSnapshot, present_bytes: int = 0) -> Need:
-    """Estimates a load. The present data stand in for those of a backup that does not say how much space they took."""
+    """Estimates the space for loading a dump.
+
+    `present_bytes` is used if the backup does not record its size on disk.
+    """
     least_bytes = snapshot.disk_bytes or present_bytes
     if snapshot.bytes:
         least_bytes = min(least_bytes, EXPANSION_MAX * snapshot.bytes + EMPTY_SERVER_BYTES_MAX)
@@ -50,15 +54,15 @@ def growth_for(need: Need, size_bytes: int, free_bytes: int) -> RestoreGrowth:
     return RestoreGrowth(least_bytes=size_with(need.least_bytes), wanted_bytes=size_with(need.wanted_bytes))
 
 
-def plan_growth(draft: Draft, volume_id: str, run_id: str, asked: RestoreGrowth) -> None:
+def plan_growth(draft: Draft, volume_id: str, run_id: str, growth: RestoreGrowth) -> None:
     """Grows the volume as far towards the wanted size as its pools and its quota allow, or records why it cannot."""
     volume = draft.store.get(Volume, volume_id)
     if volume is None or volume.backup_status.run.id != run_id or not volume.backup_status.run.HasField("restore"):
         return
     run = draft.edit(volume).backup_status.run
-    run.growth.CopyFrom(asked)
-    between_bytes = (asked.least_bytes + asked.wanted_bytes) // 2 // STEP_BYTES * STEP_BYTES
-    for candidate_bytes in (asked.wanted_bytes, between_bytes, asked.least_bytes):
+    run.growth.CopyFrom(growth)
+    middle_bytes = (growth.least_bytes + growth.wanted_bytes) // 2 // STEP_BYTES * STEP_BYTES
+    for candidate_bytes in (growth.wanted_bytes, middle_bytes, growth.least_bytes):
         size_bytes = max(candidate_bytes, volume.storage.size_bytes)
         run.growth_refusal = _refusal(draft, volume, size_bytes)
         if not run.growth_refusal:

@@ -71,28 +71,33 @@ class StateWriter:
     ) -> BackupResult:
         """Backs up the images and the state. If no host has an image, the run fails, but the state is still stored."""
         labels = deepcopy(labels)
-        zone = target.policy.time_zone
+        time_zone = target.policy.time_zone
         missing = []
-        mark_damaged(snapshots := await repository.snapshots(), target)
-        whole = (snapshot for snapshot in snapshots if snapshot.kind == IMAGE and not snapshot.damaged)
-        stored = {backup.images[0] for backup in whole if backup.cluster_id == labels.cluster_id}
+        snapshots = await repository.snapshots()
+        mark_damaged(snapshots, target)
+        intact_images = (snapshot for snapshot in snapshots if snapshot.kind == IMAGE and not snapshot.damaged)
+        stored_digests = {backup.images[0] for backup in intact_images if backup.cluster_id == labels.cluster_id}
         loaded = (image for image in self.voter.store.table(Image) if not image.pulled_unix_ms)
         names = {image.manifest_digest: image.meta.name for image in loaded if not is_project_files(image.meta.name)}
         for digest, name in sorted(names.items()):
             try:
-                if digest not in stored:
-                    tell = enter_phase(progress, f"copying the image {name}")
+                if digest not in stored_digests:
+                    report_progress = enter_phase(progress, f"copying the image {name}")
                     await self.agent.ensure_fetched(digest, name, lambda _: None)
-                    own = BackupSnapshot(kind=IMAGE, images=[digest])
-                    own.cluster_id = labels.cluster_id
-                    own.cluster_name = labels.cluster_name
-                    await repository.back_up_stream(IMAGE_FILE, partial(self._archive, digest, name), own, zone, tell)
+                    image_labels = BackupSnapshot(kind=IMAGE, images=[digest])
+                    image_labels.cluster_id = labels.cluster_id
+                    image_labels.cluster_name = labels.cluster_name
+                    await repository.back_up_stream(
+                        IMAGE_FILE, partial(self._archive, digest, name), image_labels, time_zone, report_progress
+                    )
                 labels.images.append(digest)
             except (TaskFailure, RuntimeFailure):
                 missing.append(name)
         labels.kind = STATE
-        tell = enter_phase(progress, "copying the state")
-        result = await repository.back_up_stream(STATE_FILE, partial(self._state, password), labels, zone, tell)
+        report_progress = enter_phase(progress, "copying the state")
+        result = await repository.back_up_stream(
+            STATE_FILE, partial(self._state, password), labels, time_zone, report_progress
+        )
         if missing:
             result.error = f"no host has {names_text(missing, 'images')}; load or remove each. The rest is backed up"
         return result
@@ -103,8 +108,8 @@ class StateWriter:
         buffer = io.BytesIO()
         key = await trio.to_thread.run_sync(passphrase.sealing_key, password.encode(), seal)
         envelope = backup_envelope.Envelope(buffer, seal, key)
-        made = backup_pieces(voter.member, voter.identity, self.archives, seal, key, clock.unix_ms())
-        async with contextlib.aclosing(made) as pieces:
+        generator = backup_pieces(voter.member, voter.identity, self.archives, seal, key, clock.unix_ms())
+        async with contextlib.aclosing(generator) as pieces:
             async for piece in pieces:
                 envelope.write(piece)
                 await write(buffer.getvalue())
@@ -142,7 +147,7 @@ class StoredState:
         self._repository = open_repository(access)
         self._folder = folder
         self._images: dict[str, str] = {}  # digest -> id of its snapshot
-        self.origin = Origin()  # of the state that was fetched
+        self.origin = Origin()  # where the fetched state came from
         self.warnings: list[str] = []
 
     async def fetch(self, request: RestoreRequest, file: BinaryIO) -> bytes:
@@ -153,8 +158,8 @@ class StoredState:
         )
         states = [state for state in states if not 0 < request.at_unix_ms // 1000 < state.unix_ms // 1000]
         if not states:
-            when = " from that time or before" if request.at_unix_ms else "; `fairway cluster backup` puts it there"
-            raise Refused(f"the repository has no state of a cluster{when}", Kind.NOT_FOUND)
+            detail = " from that time or before" if request.at_unix_ms else "; `fairway cluster backup` puts it there"
+            raise Refused(f"the repository has no state of a cluster{detail}", Kind.NOT_FOUND)
         require_one_history(states)
         if states[-1].behind and not request.at_unix_ms and (ahead := [state for state in states if not state.behind]):
             self.warnings.append(
@@ -172,12 +177,12 @@ class StoredState:
             try:
                 await self._repository.dump(states[-1].id, f"/{STATE_FILE}", partial(_write, sealed))
             except ResticFailure as error:
-                earlier = f"; `--at {_format_time(states[-2].unix_ms)}` takes the one before" if states[1:] else ""
-                raise Refused(f"the newest state cannot be read ({error}){earlier}", Kind.NOT_POSSIBLE) from error
+                hint = f"; `--at {_format_time(states[-2].unix_ms)}` takes the one before" if states[1:] else ""
+                raise Refused(f"the newest state cannot be read ({error}){hint}", Kind.NOT_POSSIBLE) from error
             password = request.earlier_password or request.source.password
             return await trio.to_thread.run_sync(_decrypt, sealed, password, file)
 
-    async def load_images(self, images: ImageStore, loaded: Callable[[], None]) -> list[str]:
+    async def load_images(self, images: ImageStore, on_loaded: Callable[[], None]) -> list[str]:
         """Loads the images after the cluster is restored. Returns the steps that are left for the operator."""
         steps = []
         for digest, snapshot_id in self._images.items():
@@ -188,7 +193,7 @@ class StoredState:
                     await self._repository.dump(snapshot_id, f"/{IMAGE_FILE}", partial(_write, file.file))
                     file.flush()
                     await images.load_archive(Path(file.name))
-                loaded()
+                on_loaded()
             except FAILURES as error:
                 steps.append(f"Load the image {digest} again (`fairway image ls`): {error}.")
         return steps
@@ -227,6 +232,6 @@ def _decrypt(sealed: BinaryIO, password: str, file: BinaryIO | None) -> bytes:
         else:
             shutil.copyfileobj(plain, file)
     except (BackupBroken, passphrase.WrongPassphrase) as error:
-        needs = "the state needs the password that the target had when it was made; give that with --passphrase-file"
-        raise Refused(f"{needs} ({error})") from error
+        advice = "the state needs the password that the target had when it was made; give that with --passphrase-file"
+        raise Refused(f"{advice} ({error})") from error
     return key

@@ -22,7 +22,7 @@ class TargetLocks:
     """Locks targets by name. `runs` returns the stored runs; `released` is called when a lock becomes free."""
 
     def __init__(self, runs: Callable[[], list[BackupRun]], released: Callable[[], None]) -> None:
-        self.suspected: set[str] = set()  # of damage; no backup begins until they are verified
+        self.suspected: set[str] = set()  # targets suspected of damage; no backup begins until they are verified
         self._runs = runs
         self._released = released
         self._reserved: set[str] = set()
@@ -48,8 +48,10 @@ class TargetLocks:
 
     @contextlib.asynccontextmanager
     async def reserved(self, name: str, exclusive: bool, wait_s_max: float = math.inf) -> AsyncIterator[None]:
-        """Reserves the target for one verification, clean-up or key change. `exclusive` also waits until no run is
-        active, and holds new ones back. Raises Refused."""
+        """Reserves the target for one verification, clean-up or key change, or raises Refused.
+
+        With `exclusive`, it also waits until no run is active, and holds new runs back.
+        """
 
         def is_free() -> bool:
             return name not in self._reserved and not (exclusive and any(run.target == name for run in self._runs()))

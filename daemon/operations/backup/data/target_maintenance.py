@@ -28,8 +28,8 @@ from spec.volumes.backups import ID_CHARACTERS
 from storage.restic.process import ResticFailure
 from storage.restic.repository import Repository
 
-WAIT_S_MAX = 60.0  # of a command or a verification, for the runs of its target
-REPAIR_WAIT_S_MAX = 900.0  # of a repair, for the backups that have begun
+WAIT_S_MAX = 60.0  # how long a command or a verification waits for the runs of its target
+REPAIR_WAIT_S_MAX = 900.0  # how long a repair waits for the backups that have begun
 RETENTION_RETRY_S = 600.0
 COMMIT_RETRY_S = 30.0
 
@@ -47,10 +47,10 @@ class TargetMaintenance:
         self._open = open_repository
         self._locks = locks
         self._commit = commit
-        self._paused_until_s: dict[str, float] = {}  # clean-ups, after one has failed
+        self._paused_until_s: dict[str, float] = {}  # clean-ups pause until then after one has failed
         self._packs: dict[str, set[str]] = {}  # pack files when the repository was last known to be complete
         self._checking = defaultdict[str, trio.Lock](trio.Lock)
-        self._written: set[str] = set()  # since their last verification began
+        self._written: set[str] = set()  # targets that were written to since their last verification began
 
     def begin_term(self) -> None:
         """Drops cached state, since another leader may have changed the repositories."""
@@ -68,7 +68,9 @@ class TargetMaintenance:
     def start_due(self, nursery: trio.Nursery) -> None:
         store = self._voter.store
         in_use = {status_of(subject).run.target for subject in running_subjects(store)}
-        for target in () if is_rehearsal(store) else store.table(BackupTarget):
+        if is_rehearsal(store):
+            return
+        for target in store.table(BackupTarget):
             if self._locks.is_reserved(name := target.meta.name):
                 continue
             if name in self._locks.suspected or verification_plan.is_due(target, clock.unix_ms()):
@@ -94,18 +96,20 @@ class TargetMaintenance:
         return self._open(host_access(self._voter.identity, target))
 
     async def check_backup(self, name: str, result: BackupResult) -> None:
-        """Checks the repository after a backup, which may rely on files whose loss restic does not notice. Changes
-        `result` in place. Files also disappear when somebody else prunes; the check tells the two cases apart."""
+        """Checks the repository after a backup, which may rely on files whose loss restic does not notice.
+
+        Changes `result` in place. Files also disappear when somebody else prunes; the check tells the two cases apart.
+        """
         target = find_target(self._voter.store, name)
         repository = self._repository(target)
         self._written.add(name)
         try:
             async with self._checking[name]:
-                before = self._packs.get(name)
-                now = await repository.packs()
-                if before is None or not before <= now:
+                known_packs = self._packs.get(name)
+                current_packs = await repository.packs()
+                if known_packs is None or not known_packs <= current_packs:
                     await repository.check()
-                self._packs[name] = now
+                self._packs[name] = current_packs
         except ResticFailure as error:
             self._locks.suspected.add(name)
             await self._commit(lambda draft: verification_plan.plan_due(draft, target.meta.id))
@@ -135,17 +139,19 @@ class TargetMaintenance:
                 raise ResticFailure("a backup is still writing to it")
 
         try:
-            own = operator_access(self._voter.identity, target)
+            operator = operator_access(self._voter.identity, target)
             hosts = self._repository(target)
             await self._locks.backups_ended(name, WAIT_S_MAX)  # so that they are verified too
             self._written.discard(name)
-            verifier = Verifier(self._voter.store, target, self._open(own), hosts, own.password, stop_backups, send)
-            found = await verifier.verify(all_data)
-            written = self._packs.get(name, set()) if name in self._written and not verifier.repaired else set()
-            self._packs[name] = verifier.packs | written
+            verifier = Verifier(
+                self._voter.store, target, self._open(operator), hosts, operator.password, stop_backups, send
+            )
+            verification = await verifier.verify(all_data)
+            new_packs = self._packs.get(name, set()) if name in self._written and not verifier.repaired else set()
+            self._packs[name] = verifier.packs | new_packs
             took_ms = (clock.unix_ms() - started_unix_ms) * (send is None)
             await self._commit(
-                lambda draft: verification_plan.plan_verified(draft, target_id, found, took_ms, not send)
+                lambda draft: verification_plan.plan_verified(draft, target_id, verification, took_ms, not send)
             )
         finally:
             self._locks.suspected.discard(name)
@@ -157,28 +163,30 @@ class TargetMaintenance:
         identity = self._voter.identity
         async with self._locks.reserved(name, exclusive=True, wait_s_max=WAIT_S_MAX):
             target = find_target(self._voter.store, name)
-            own = operator_access(identity, target)
+            operator = operator_access(identity, target)
             hosts = host_access(identity, target)
-            keys = await passwords.add_keys(self._open, own, hosts, password)
+            keys = await passwords.add_keys(self._open, operator, hosts, password)
             await commit(lambda draft: passwords.plan_change(draft, identity, name, keys))
             self.note_changed(name, is_empty=False)
 
     async def remove(
         self, target: BackupTarget, subject_id: str, choose: Callable[[list[BackupSnapshot]], list[BackupSnapshot]]
     ) -> list[BackupSnapshot]:
-        """Removes what an operator chooses of a target's snapshots, and frees the space. Raises what `choose` does,
-        Refused, ResticFailure and OSError."""
+        """Removes the snapshots that `choose` selects for an operator, and frees their space.
+
+        Raises Refused, ResticFailure, OSError and whatever `choose` raises.
+        """
         async with self._locks.reserved(target.meta.name, exclusive=True, wait_s_max=WAIT_S_MAX):
             target = find_target(self._voter.store, target.meta.name)  # a verification may have ended meanwhile
             repository = self._repository(target)
-            retention.mark_damaged(listed := await repository.snapshots(), target)
-            removed = choose(listed)
-            own = [backup for backup in listed if backup.cluster_id == self._voter.identity.cluster_id]
-            await retention.forget(repository, own, removed)
+            snapshots = await repository.snapshots()
+            retention.mark_damaged(snapshots, target)
+            removed = choose(snapshots)
+            cluster_snapshots = [backup for backup in snapshots if backup.cluster_id == self._voter.identity.cluster_id]
+            await retention.forget(repository, cluster_snapshots, removed)
             await self._commit(lambda draft: retention.plan_removed(draft, target.meta.id, subject_id, removed))
-            if {*target.verification.damaged_ids} <= {
-                backup.id[:ID_CHARACTERS] for backup in removed
-            }:  # or restic refuses
+            removed_ids = {backup.id[:ID_CHARACTERS] for backup in removed}
+            if {*target.verification.damaged_ids} <= removed_ids:  # restic refuses to prune while damaged ones remain
                 await self._prune(target)
         return removed
 
@@ -195,8 +203,8 @@ class TargetMaintenance:
         store = self._voter.store
         cluster_id = self._voter.identity.cluster_id
         if subjects := retention.due_at(store, target):
-            done = await retention.forget_expired(self._repository(target), subjects, cluster_id, clock.unix_ms())
-            await self._commit(lambda draft: retention.plan_retained(draft, target.meta.id, done))
+            cleanups = await retention.forget_expired(self._repository(target), subjects, cluster_id, clock.unix_ms())
+            await self._commit(lambda draft: retention.plan_retained(draft, target.meta.id, cleanups))
         if retention.wants_prune(store.get(BackupTarget, target.meta.id) or BackupTarget(), clock.unix_ms()):
             await self._prune(target)
 

@@ -52,43 +52,48 @@ def kept_host_password(identity: Identity, before: BackupTarget | None, access: 
     """Returns the hosts' password if location and password are unchanged: a swapped disk's repository may return."""
     if before is None:
         return ""
-    own = operator_access(identity, before)
-    stays = (own.repository, own.password) == (access.repository, access.password)
-    return host_access(identity, before).password if stays else ""
+    operator = operator_access(identity, before)
+    is_unchanged = (operator.repository, operator.password) == (access.repository, access.password)
+    return host_access(identity, before).password if is_unchanged else ""
 
 
-async def prepare(open_repository: OpenRepository, access: BackupAccess, kept: str = "") -> tuple[BackupAccess, bool]:
-    """Creates the repository unless it exists, and gives it a key for hosts. Returns their access, and whether the
-    repository is new. `kept`: see `kept_host_password`. Raises ResticFailure, OSError."""
-    own = open_repository(access)
+async def prepare(
+    open_repository: OpenRepository, access: BackupAccess, host_password: str = ""
+) -> tuple[BackupAccess, bool]:
+    """Creates the repository unless it exists, and gives it a key for hosts.
+
+    Returns the hosts' credentials, and whether the repository is new. `host_password` is the result of
+    `kept_host_password`. Raises ResticFailure, OSError.
+    """
+    repository = open_repository(access)
     initialised = False
-    await own.check_folder(initialised=False)
+    await repository.check_folder(initialised=False)
     try:
-        repository_id = await own.identify()
-    except ResticFailure as unopened:
+        repository_id = await repository.identify()
+    except ResticFailure as open_error:
         try:
-            await own.initialise()
+            await repository.initialise()
         except ResticFailure as error:
-            raise ResticFailure(f"it can be neither opened ({unopened}) nor created ({error})") from None
-        repository_id = await own.identify()
+            raise ResticFailure(f"it can be neither opened ({open_error}) nor created ({error})") from None
+        repository_id = await repository.identify()
         initialised = True
-    hosts = await derived_access(open_repository, access, repository_id, kept)
+    hosts = await derived_access(open_repository, access, repository_id, host_password)
     if not hosts.key_id:
         try:
-            await own.add_key(hosts.password)
+            await repository.add_key(hosts.password)
         except ResticFailure as error:
-            why = "a target must be writable, so copy a read-only repository first"
-            raise ResticFailure(f"the key for hosts cannot be added ({error}); {why}") from None
+            advice = "a target must be writable, so copy a read-only repository first"
+            raise ResticFailure(f"the key for hosts cannot be added ({error}); {advice}") from None
         hosts.key_id = await open_repository(hosts).key_id()
     return hosts, initialised
 
 
 async def derived_access(
-    open_repository: OpenRepository, access: BackupAccess, repository_id: str, kept: str = ""
+    open_repository: OpenRepository, access: BackupAccess, repository_id: str, host_password: str = ""
 ) -> BackupAccess:
     """Derives the hosts' credentials from the operator's. `key_id` is empty if the repository lacks that key."""
     hosts = deepcopy(access)
-    hosts.password = kept or await trio.to_thread.run_sync(_host_password, access.password, repository_id)
+    hosts.password = host_password or await trio.to_thread.run_sync(_host_password, access.password, repository_id)
     hosts.key_id = ""
     with contextlib.suppress(ResticFailure):
         hosts.key_id = await open_repository(hosts).key_id()
@@ -99,9 +104,10 @@ def check_request(store: Store, request: SetBackupTargetRequest) -> BackupTarget
     """Validates the request and returns the target that it replaces, if any. Raises Refused."""
     require_level(store, SITES_LEVEL, "backup targets")
     refuse_in_rehearsal(store, TARGET_WRITES)
-    NAME.check(request.name or "?", at := KeyPath(Diagnostics()))
-    if at.findings.problems:
-        raise Refused(f"backup target: {at.findings.problems[0]}")
+    key_path = KeyPath(Diagnostics())
+    NAME.check(request.name or "?", key_path)
+    if key_path.findings.problems:
+        raise Refused(f"backup target: {key_path.findings.problems[0]}")
     checked_access(request.access)
     for name in request.tenants:
         if store.table(Tenant).unique("name", name) is None and name != "default":
@@ -117,9 +123,11 @@ def check_request(store: Store, request: SetBackupTargetRequest) -> BackupTarget
 def plan_set(
     draft: Draft, identity: Identity, request: SetBackupTargetRequest, hosts: BackupAccess, is_empty: bool
 ) -> BackupTarget:
-    """Creates or replaces a target. The state is backed up at once, or a recovery would bring back the old settings.
-    So are the volumes if the repository has changed, and a verification then reports those without a backup. Raises
-    Refused."""
+    """Creates or replaces a target, or raises Refused.
+
+    The state is backed up at once, or a recovery would bring back the old settings. If the repository has changed, the
+    volumes are backed up at once too, and a verification then reports those without a backup.
+    """
     if (before := check_request(draft.store, request)) is None:
         target = draft.create(BackupTarget(meta=Meta(id=draft.new_id(), name=request.name, format=1)))
     else:

@@ -18,7 +18,8 @@ from raft.store import Store
 from spec.formatting import bytes_text, duration_text
 from spec.volumes.storage import full_name
 
-COMMANDS_MS_MAX = 86_400_000  # of an isolated tenant's backup that runs commands; it holds up the target's retention
+# The longest that an isolated tenant's backup may take if it runs commands, since it holds up the target's retention.
+COMMANDS_MS_MAX = 86_400_000
 
 
 def is_counted(store: Store, subject: Subject) -> bool:
@@ -32,17 +33,17 @@ def waits_for_turn(store: Store, subject: Subject) -> bool:
     """Returns whether a counted backup must wait for another one, so that each is measured before the next begins."""
     if not isinstance(subject, Volume) or subject.backup_status.run.node_id or not is_counted(store, subject):
         return False
-    own = subject.backup_status.run
+    this_run = subject.backup_status.run
     runs = (other.backup_status.run for other in store.table(Volume).where(is_running) if _same_tenant(other, subject))
     return any(
-        run.node_id or (run.started_unix_ms, run.id) < (own.started_unix_ms, own.id)
+        run.node_id or (run.started_unix_ms, run.id) < (this_run.started_unix_ms, this_run.id)
         for run in runs
-        if run.target == own.target and not run.HasField("restore")
+        if run.target == this_run.target and not run.HasField("restore")
     )
 
 
-def _same_tenant(one: Volume, other: Volume) -> bool:
-    return tenant_of(one) == tenant_of(other)
+def _same_tenant(volume: Volume, other: Volume) -> bool:
+    return tenant_of(volume) == tenant_of(other)
 
 
 def check_duration(store: Store, volume: Volume, now_unix_ms: int) -> None:
@@ -58,14 +59,18 @@ def check_duration(store: Store, volume: Volume, now_unix_ms: int) -> None:
 def check_room(store: Store, volume: Volume, target: BackupTarget, stored_bytes: int) -> None:
     """Raises Refused if the tenant's snapshots, of `stored_bytes`, and its failed backups have used up its quota."""
     tenant = tenant_of(volume)
-    allowed = backup_quota_bytes(store, tenant)
-    abandoned = target.abandoned_bytes.get(tenant, 0)
-    if allowed is None or stored_bytes + abandoned < allowed:
+    quota_bytes = backup_quota_bytes(store, tenant)
+    abandoned_bytes = target.abandoned_bytes.get(tenant, 0)
+    if quota_bytes is None or stored_bytes + abandoned_bytes < quota_bytes:
         return
-    left = f", and up to {bytes_text(abandoned)} from failed ones that the next clean-up frees" * bool(abandoned)
+    abandoned_text = f", and up to {bytes_text(abandoned_bytes)} from failed ones that the next clean-up frees" * bool(
+        abandoned_bytes
+    )
     raise Refused(
-        f"tenant {tenant} has {bytes_text(stored_bytes)} of backups at {target.meta.name}{left}; its quota allows "
-        f"{bytes_text(allowed)}. `fairway backup rm --volume {full_name(volume)} ID` or a shorter `keep` makes room, "
+        f"tenant {tenant} has {bytes_text(stored_bytes)} of backups at {target.meta.name}{abandoned_text}; "
+        "its quota allows "
+        f"{bytes_text(quota_bytes)}. `fairway backup rm --volume {full_name(volume)} ID` or a shorter `keep` "
+        "makes room, "
         f"or an admin runs `fairway quota set {tenant} --backups SIZE`",
         Kind.EXHAUSTED,
     )

@@ -23,19 +23,22 @@ from storage.restic.process import ResticFailure, ignore
 from storage.restic.repository import IDS_AT_ONCE_MAX, Repository
 
 SAMPLE_PERCENT = 5
-SAMPLE_FILES = 3  # of each backup
-PARTS = 100  # of the data, of which each scheduled verification reads one
-FAILURES_MAX = 10  # that are stored
-DAMAGED_MAX = 5000  # that are stored
+SAMPLE_FILES = 3  # files that are restored from each backup
+PARTS = 100  # the data is split into this many parts, and each scheduled verification reads one
+FAILURES_MAX = 10  # failure messages that are stored
+DAMAGED_MAX = 5000  # ids of damaged backups that are stored
 SHOWN_MAX = 10  # backups in one message
 STATE_LABEL = "the cluster's state"
 
 
 @dataclass
 class Verifier:
-    """Runs one verification. `operators` and `hosts` are the repository, opened with each password. Backups continue
-    until a repair calls `stop_backups`. `send` gets each finding of a requested verification; it is None for a
-    scheduled one, which restores no samples."""
+    """Runs one verification.
+
+    `operators` and `hosts` are the same repository, opened with each password. Backups continue until a repair calls
+    `stop_backups`. `send` gets each finding of a requested verification; it is None for a scheduled one, which restores
+    no samples.
+    """
 
     store: Store
     target: BackupTarget
@@ -45,14 +48,17 @@ class Verifier:
     stop_backups: Callable[[], Awaitable[None]]
     send: Send | None = None
     repaired: bool = False
-    packs: set[str] = field(default_factory=set)  # that the repository had before the check, or after a repair
-    found: BackupVerification = field(default_factory=BackupVerification)
+    packs: set[str] = field(default_factory=set)  # the repository's pack files before the check or after a repair
+    findings: BackupVerification = field(default_factory=BackupVerification)
 
     async def verify(self, all_data: bool = False) -> BackupVerification:
-        """Raises ResticFailure or OSError where the repository cannot be reached or repaired."""
+        """Verifies the target and returns the findings.
+
+        Raises ResticFailure or OSError if the repository cannot be reached or repaired.
+        """
         volumes = [volume for volume in self.store.table(Volume) if volume.backup.target == self.target.meta.name]
         target = self.store.get(BackupTarget, self.target.meta.id) or self.target
-        snapshots = await self.hosts.snapshots()  # second, so that it has the last backup of each
+        snapshots = await self.hosts.snapshots()  # after reading the store, so it has each volume's last backup
         try:
             await self.operators.identify()
         except ResticFailure as error:
@@ -62,8 +68,8 @@ class Verifier:
         await self._check(all_data)
         backups = [snapshot for snapshot in snapshots if snapshot.kind != IMAGE]
         mark_foreign(backups, own_cluster(self.store))
-        own = [backup for backup in backups if not (backup.foreign or backup.incomplete)]
-        newest = {in_tenant(backup.volume, backup.tenant) or STATE_LABEL: backup for backup in own}
+        cluster_backups = [backup for backup in backups if not (backup.foreign or backup.incomplete)]
+        newest = {in_tenant(backup.volume, backup.tenant) or STATE_LABEL: backup for backup in cluster_backups}
         if not newest:
             await self._report("repository", "it has no backup of this cluster", failed=True)
         for subject, snapshot in sorted(newest.items()):
@@ -73,7 +79,7 @@ class Verifier:
                 await self._check_last_backup(volume, name_in_cluster(volume), snapshots)
         if target.HasField("policy"):
             await self._check_last_backup(target, STATE_LABEL, snapshots)
-        return self.found
+        return self.findings
 
     async def _report(self, subject: str, message: str, failed: bool = False) -> None:
         if self.send is not None:
@@ -81,15 +87,15 @@ class Verifier:
 
     async def _fail(self, subject: str, message: str) -> None:
         """Records and reports a finding that raises an alert."""
-        if len(self.found.failures) < FAILURES_MAX:
-            self.found.failures.append(f"{subject}: {message}")
+        if len(self.findings.failures) < FAILURES_MAX:
+            self.findings.failures.append(f"{subject}: {message}")
         await self._report(subject, message, failed=True)
 
     async def _check(self, all_data: bool) -> None:
         """Checks a share of the data, or all of it while corruption is unrepaired, which a sample could miss."""
-        before = self.target.verification
-        share = f"{SAMPLE_PERCENT}%" if self.send is not None else f"{before.count % PARTS + 1}/{PARTS}"
-        share = "100%" if all_data or before.unrepaired else share
+        previous = self.target.verification
+        share = f"{SAMPLE_PERCENT}%" if self.send is not None else f"{previous.count % PARTS + 1}/{PARTS}"
+        share = "100%" if all_data or previous.unrepaired else share
         self.packs = await self.hosts.packs()
         try:
             await self.hosts.check(share)
@@ -99,7 +105,7 @@ class Verifier:
             await self._report("repository", f"structure and {share} of the data are intact")
 
     async def _repair(self, cause: ResticFailure) -> None:
-        found = self.found
+        findings = self.findings
         name = self.target.meta.name
         try:
             await self.stop_backups()
@@ -107,7 +113,8 @@ class Verifier:
             corrupt = await self.hosts.repair(cause.ids)
         except ResticFailure as error:
             raise ResticFailure(f"its check has failed ({cause}), and it cannot be repaired now: {error}") from error
-        self.repaired, self.packs = True, await self.hosts.packs()
+        self.packs = await self.hosts.packs()
+        self.repaired = True
         snapshots = await self.hosts.snapshots()
         unreadable = await self.hosts.unreadable_snapshots()
         damaged = await _damaged_snapshots(
@@ -121,10 +128,11 @@ class Verifier:
             else:
                 await self._report("repository", f"it was repaired, and no backup lacks data ({cause})")
                 return
-        found.damaged, found.unrepaired = True, bool(corrupt or not (damaged or unreadable))
-        found.damaged_ids.extend(backup.id[:ID_CHARACTERS] for backup in damaged[-DAMAGED_MAX:])
-        spoilt = {*unreadable, *(snapshot.id for snapshot in snapshots if snapshot.files_id in unreadable)}
-        found.damaged_ids.extend(snapshot_id[:ID_CHARACTERS] for snapshot_id in sorted(spoilt)[:DAMAGED_MAX])
+        findings.damaged = True
+        findings.unrepaired = bool(corrupt or not (damaged or unreadable))
+        findings.damaged_ids.extend(backup.id[:ID_CHARACTERS] for backup in damaged[-DAMAGED_MAX:])
+        unusable_ids = {*unreadable, *(snapshot.id for snapshot in snapshots if snapshot.files_id in unreadable)}
+        findings.damaged_ids.extend(snapshot_id[:ID_CHARACTERS] for snapshot_id in sorted(unusable_ids)[:DAMAGED_MAX])
         advice = f"repair it with restic, then run `fairway backup verify --from {name}`"
         if corrupt:
             files = ", ".join(f"data/{file_id[:2]}/{file_id}" for file_id in corrupt[:SHOWN_MAX])
@@ -138,16 +146,20 @@ class Verifier:
             advice = "the next backups store the lost data again where the volumes still have them"
         await self._fail("repository", f"it is damaged ({cause}); {advice}")
         for tenant, volume in sorted({(backup.tenant, backup.volume) for backup in damaged}):
-            own = [snapshot for snapshot in snapshots if (snapshot.tenant, snapshot.volume) == (tenant, volume)]
+            volume_snapshots = [
+                snapshot for snapshot in snapshots if (snapshot.tenant, snapshot.volume) == (tenant, volume)
+            ]
             ids = [
                 backup.id[:ID_CHARACTERS] for backup in damaged if (backup.tenant, backup.volume) == (tenant, volume)
             ]
-            message = f"{plural(len(ids), 'backup')} cannot be restored whole; {self._advice(own, ids)}"
+            message = f"{plural(len(ids), 'backup')} cannot be restored whole; {self._advice(volume_snapshots, ids)}"
             await self._fail(in_tenant(volume, tenant) or STATE_LABEL, message)
 
     def _advice(self, backups: Sequence[BackupSnapshot], damaged_ids: Sequence[str]) -> str:
-        """Returns advice on the damaged `backups` of one volume or the state (oldest first). A new backup may repair
-        them, so their removal is advised only after one, or if none can be made."""
+        """Returns advice on the damaged `backups` (oldest first) of one volume or of the state.
+
+        A new backup may repair them, so their removal is advised only after one, or if none can be made.
+        """
         name = self.target.meta.name
         newest = backups[-1]
         tenant = f" --tenant {newest.tenant}" * (newest.tenant not in ("", "default"))
@@ -155,29 +167,30 @@ class Verifier:
             (tenant_of(volume), full_name(volume)) for volume in self.store.table(Volume) if not why_no_data(volume)
         }
         is_whole = not newest.incomplete and newest.id[:ID_CHARACTERS] not in damaged_ids
-        known = {*damaged_ids} <= {*self.target.verification.damaged_ids}
-        if (is_whole and known) or (newest.volume and (newest.tenant, newest.volume) not in present):
+        were_already_damaged = {*damaged_ids} <= {*self.target.verification.damaged_ids}
+        if (is_whole and were_already_damaged) or (newest.volume and (newest.tenant, newest.volume) not in present):
             options = f" --volume {newest.volume}" * bool(newest.volume) + tenant
             return f"to remove them, run `fairway backup rm --from {name}{options} {' '.join(damaged_ids[:SHOWN_MAX])}`"
-        back_up = f"volume backup {newest.volume}{tenant}" if newest.volume else "cluster backup"
-        return f"run `fairway {back_up} --to {name}`, which may make them whole, and verify again"
+        command = f"volume backup {newest.volume}{tenant}" if newest.volume else "cluster backup"
+        return f"run `fairway {command} --to {name}`, which may make them whole, and verify again"
 
     async def _verify_snapshot(self, subject: str, snapshot: BackupSnapshot) -> None:
-        short = snapshot.id[:ID_CHARACTERS]
-        if short in self.found.damaged_ids:
+        short_id = snapshot.id[:ID_CHARACTERS]
+        if short_id in self.findings.damaged_ids:
             return
         try:
             if snapshot.kind == STATE:
                 await check_state(self.hosts, snapshot.id, self.password)
-            for snapshot_id in filter(None, (snapshot.id, snapshot.files_id)) if self.found.unrepaired else ():
-                await self.hosts.dump(snapshot_id, "/", ignore)  # only reading shows whether it needs the corrupt data
+            if self.findings.unrepaired:  # only reading a backup shows whether it needs the corrupt data
+                for snapshot_id in filter(None, (snapshot.id, snapshot.files_id)):
+                    await self.hosts.dump(snapshot_id, "/", ignore)
             if self.send is not None:
                 await self._report(subject, await _restore_sample(self.hosts, snapshot))
         except ResticFailure as error:
-            await self._fail(subject, f"backup {short}: {error}")
+            await self._fail(subject, f"backup {short_id}: {error}")
         except Refused:
             advice = f"run `fairway cluster backup --to {self.target.meta.name}`"
-            await self._fail(subject, f"backup {short} needs an earlier password; {advice}")
+            await self._fail(subject, f"backup {short_id} needs an earlier password; {advice}")
 
     async def _check_last_backup(self, subject: Subject, name: str, snapshots: Sequence[BackupSnapshot]) -> None:
         """Checks that the last good backup exists. One that is failing or has shrunk has an alert of its own."""

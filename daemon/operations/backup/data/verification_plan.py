@@ -10,7 +10,7 @@ from proto.rules.levels import RECOVERY_LEVEL
 from raft.cluster_level import feature_level_of
 
 INTERVAL_MS = 86_400_000
-REST_FACTOR = 20  # of the time that a verification took
+REST_FACTOR = 20  # the next verification waits at least this many times as long as the last one took
 RETRY_MS = 3_600_000
 SOON_MS = 60_000  # after a change that may fix the failures; one recheck then covers several backups
 
@@ -47,21 +47,22 @@ def plan_unreachable(draft: Draft, target_id: str, problem: str) -> None:
             verification.failures.append(f"repository: {problem}")
 
 
-def plan_verified(draft: Draft, target_id: str, found: BackupVerification, took_ms: int, scheduled: bool) -> None:
+def plan_verified(draft: Draft, target_id: str, findings: BackupVerification, took_ms: int, scheduled: bool) -> None:
     """Records the findings. Whatever has just lost its last good backup is backed up again at once."""
     stored = draft.store.get(BackupTarget, target_id)
     if stored is None or feature_level_of(draft.store) < RECOVERY_LEVEL:
         return
-    before = stored.verification
+    previous = stored.verification
     verification = draft.edit(stored).verification
-    verification.CopyFrom(found)
-    verification.unix_ms, verification.count = draft.now_unix_ms, before.count + scheduled
+    verification.CopyFrom(findings)
+    verification.unix_ms = draft.now_unix_ms
+    verification.count = previous.count + scheduled
     verification.due_unix_ms = draft.now_unix_ms + max(INTERVAL_MS, REST_FACTOR * took_ms)
-    newly = tuple({*found.damaged_ids} - {*before.damaged_ids})
-    subjects: list[Subject] = [stored, *draft.store.table(Volume)] if newly else []
+    newly_damaged_ids = tuple({*findings.damaged_ids} - {*previous.damaged_ids})
+    subjects: list[Subject] = [stored, *draft.store.table(Volume)] if newly_damaged_ids else []
     for subject in subjects:
         good = status_of(subject).good.snapshot
         policy = policy_of(subject)
-        lost = good.id.startswith(newly) or subject is stored  # the state also needs its images
+        lost = good.id.startswith(newly_damaged_ids) or subject is stored  # the state also needs its images
         if lost and policy is not None and policy.cron and policy.target == stored.meta.name:
             status_of(draft.edit(subject)).due_unix_ms = draft.now_unix_ms

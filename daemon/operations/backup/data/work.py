@@ -26,13 +26,16 @@ class BackupContext:
     running: Callable[[], Sequence[TaskRunner]]
 
     def users(self) -> list[TaskRunner]:
-        found = (user for user in self.running() if uses(user.task, self.volume))
-        return sorted(found, key=lambda user: user.task.meta.id)
+        """Returns the running tasks that use the volume."""
+        runners = (user for user in self.running() if uses(user.task, self.volume))
+        return sorted(runners, key=lambda user: user.task.meta.id)
 
     def hooked(self) -> list[TaskHooks]:
+        """Returns the id and the hooks of each running task that uses the volume and has backup hooks."""
         tasks = (user.task for user in self.users())
         hooks = self.job.hooks
         return [(task.meta.id, hooks[task.service_id]) for task in tasks if task.service_id in hooks]
 
     def excluded(self) -> list[str]:
+        """Returns the path patterns that the services exclude from the backup."""
         return sorted({pattern for hooks in self.job.hooks.values() for pattern in hooks.exclude})

@@ -27,8 +27,13 @@ def why_kept(store: Store, node: objects.Node) -> str:
     if volumes.by("node", node.meta.id) or unclaimed_data(store, node):
         return "it holds a volume"
     for volume in volumes.grouped(_hosts_of_copies, node.meta.id):
-        home = store.get(objects.Node, volume.node_id)
-        if home is None or home.state != objects.NODE_STATE_READY or volume.HasField("search") or volume.problem:
+        volume_node = store.get(objects.Node, volume.node_id)
+        if (
+            volume_node is None
+            or volume_node.state != objects.NODE_STATE_READY
+            or volume.HasField("search")
+            or volume.problem
+        ):
             return "it may hold the last copy of a volume"
     return "its site may only be cut off" if node.meta.id in disconnected_hosts(store) else ""
 
