@@ -31,7 +31,9 @@ def ask(address: str, port: int, seconds: float) -> dict[str, float]:
             connection.sendall(MESSAGE)
             remaining_bytes = len(MESSAGE)
             while remaining_bytes:
-                remaining_bytes -= len(connection.recv(remaining_bytes))
+                if not (data := connection.recv(remaining_bytes)):
+                    raise ConnectionError("the server has closed the connection")
+                remaining_bytes -= len(data)
             round_trips.append(time.perf_counter() - started)
     round_trips.sort()
     return {
