@@ -60,7 +60,9 @@ class Issuer:
             await self._endpoint("token_endpoint")
 
     async def verify(self, token: str) -> Claims:
-        signatures = await _signatures()
+        await _load_signatures()
+        from daemon.access.oidc import signatures
+
         claims: Claims | None = signatures.verified_claims(token, (await self._discover()).keys)
         if claims is None:
             claims = signatures.verified_claims(token, (await self._discover(key_missed=True)).keys)
@@ -213,7 +215,10 @@ class Issuer:
                 f"it calls itself {quote_untrusted(configuration.get('issuer'))}; use that as --issuer"
             )
         key_set = await self._get(self._url_in(configuration, "jwks_uri"))
-        keys = await trio.to_thread.run_sync((await _signatures()).signing_keys, key_set)
+        await _load_signatures()
+        from daemon.access.oidc import signatures
+
+        keys = await trio.to_thread.run_sync(signatures.signing_keys, key_set)
         if not keys:
             raise self._unusable("it publishes no RSA, EC or OKP key for signatures")
         return _Discovered(configuration, keys, trio.current_time())
@@ -252,9 +257,9 @@ class Issuer:
         return Refused(f"{self.provider.issuer} cannot be used: {problem}", Kind.NOT_POSSIBLE)
 
 
-async def _signatures() -> Any:
+async def _load_signatures() -> None:
     """Imports the signatures module in a thread, as the first import of joserfc is slow."""
-    return await trio.to_thread.run_sync(importlib.import_module, "daemon.access.oidc.signatures")
+    await trio.to_thread.run_sync(importlib.import_module, "daemon.access.oidc.signatures")
 
 
 def _text(response: Mapping[str, Any], name: str) -> str:

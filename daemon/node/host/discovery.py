@@ -6,11 +6,14 @@ import contextlib
 import ipaddress
 import socket
 from collections.abc import AsyncIterator, Sequence
-from types import ModuleType
+from typing import TYPE_CHECKING
 
 import trio
 
 from proto.process.program_output import output_of
+
+if TYPE_CHECKING:
+    from zeroconf import Zeroconf
 
 OUTPUT_BYTES_MAX = 64 << 10
 
@@ -41,7 +44,7 @@ class Discovery:
 
         async def ask(version: int) -> None:
             try:
-                join_ports.extend(await trio.to_thread.run_sync(lambda: _mdns().ask(version, address)))
+                join_ports.extend(await trio.to_thread.run_sync(_query_join_ports, version, address))
             except OSError as error:
                 errors.append(error)
 
@@ -55,7 +58,7 @@ class Discovery:
     @contextlib.asynccontextmanager
     async def announced(self, node_id: str, address: str, port: int) -> AsyncIterator[None]:
         """Announces this join port on the LAN of `address` while the block runs. Raises OSError."""
-        responder = await trio.to_thread.run_sync(lambda: _mdns().announce(node_id, address, port))
+        responder = await trio.to_thread.run_sync(_announce, node_id, address, port)
         try:
             yield
         finally:
@@ -63,7 +66,14 @@ class Discovery:
                 await trio.to_thread.run_sync(responder.close)
 
 
-def _mdns() -> ModuleType:
-    from daemon.node.host import mdns  # few hosts need zeroconf
+# Few hosts need zeroconf, so these import it on first use, in their thread.
+def _query_join_ports(version: int, address: str) -> list[tuple[str, int]]:
+    from daemon.node.host import mdns
 
-    return mdns
+    return mdns.query_join_ports(version, address)
+
+
+def _announce(node_id: str, address: str, port: int) -> Zeroconf:
+    from daemon.node.host import mdns
+
+    return mdns.announce(node_id, address, port)
