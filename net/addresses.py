@@ -10,13 +10,13 @@ import hashlib
 import ipaddress
 from functools import lru_cache
 
-# Every task's default gateway and first name server, the same on every host (RFC 3927: never routed).
+# Every task's default gateway and first name server. It is the same on every host, and never routed (RFC 3927).
 GATEWAY_ADDRESS = "169.254.77.1"
-# Leads to the name servers of other hosts, which answer while the local daemon is down.
+# Queries to this address go to the name servers of other hosts, which answer while the local daemon is down.
 PEER_DNS_ADDRESS = "169.254.77.2"
-# Docker's name server, which many configurations name. In a task, it leads to the name server at the gateway.
+# Docker's name server address, which many configurations hard-code. In a task, it is redirected to the gateway.
 DOCKER_DNS_ADDRESS = "127.0.0.11"
-# The host's end of every task's veth. Each pair is a separate link, so all can use one MAC.
+# The MAC of the host's end of every task's veth. Each pair is a separate link, so all can use one MAC.
 GATEWAY_MAC = "02:66:77:00:00:01"
 # The IPv6 gateway, on the host's end of every task's veth.
 GATEWAY_ADDRESS_IPV6 = "fe80::1"

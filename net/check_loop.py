@@ -20,19 +20,19 @@ log = logging.getLogger(__name__)
 
 CHECK_EVERY_SECONDS = 3.0  # longer if the last check found nothing and the kernel reports changes
 CHECK_CPU_SHARE_MAX = 0.02
-CHECK_AFTER_CHANGE_CPU_SHARE_MAX = 0.05  # unless that needs more than the maximum rest
+CHECK_AFTER_CHANGE_CPU_SHARE_MAX = 0.05  # exceeded if staying below it would need more than the maximum rest
 CHECK_AFTER_CHANGE_REST_SECONDS = 0.2
 CHECK_AFTER_CHANGE_REST_SECONDS_MAX = 1.0
-CHECK_AGAIN_SECONDS_FIRST = 0.5  # after a failed check, usually caused by further changes during the repair
-CHECK_SECONDS_MAX = 60.0  # between two checks, however slow they are or often they fail
+CHECK_AGAIN_SECONDS_FIRST = 0.5  # first delay after a failed check; the usual cause is another change during the repair
+CHECK_SECONDS_MAX = 60.0  # the longest time between two checks, however slow they are or often they fail
 HOSTS_PER_CALM_BEAT = 100  # a check lists the routes to all hosts, so larger clusters check less often when idle
 
 
 class CheckLoop:
     """Schedules the checks.
 
-    `prefix` starts the names of our kernel objects. `check` returns what it repaired, and raises if it fails.
-    `encrypted` returns whether WireGuard is in use, whose changes the kernel does not report.
+    `prefix` is the name prefix of our kernel objects. `check` returns what it repaired, and raises if it fails.
+    `encrypted` returns whether WireGuard is in use; the kernel does not report changes to WireGuard.
     """
 
     def __init__(
@@ -45,7 +45,7 @@ class CheckLoop:
     ) -> None:
         self._host_count = host_count
         self._encrypted = encrypted
-        self._hears_changes = True
+        self._gets_notifications = True
         self._prefix = prefix
         self._check = check
         self._counters = counters
@@ -67,29 +67,29 @@ class CheckLoop:
         wait_seconds = CHECK_EVERY_SECONDS
         rest_seconds = CHECK_AFTER_CHANGE_REST_SECONDS
         backoff = Backoff(CHECK_AGAIN_SECONDS_FIRST, CHECK_SECONDS_MAX)
-        calm = False
+        idle = False
         while True:
             now = trio.current_time()
-            calm_seconds = min(
+            idle_seconds = min(
                 max(self._host_count() // HOSTS_PER_CALM_BEAT, 1) * ticker.IDLE_INTERVAL_S, CHECK_SECONDS_MAX
             )
-            with trio.move_on_at(max(now + wait_seconds, ticker.next_tick(calm_seconds) if calm else now)):
+            with trio.move_on_at(max(now + wait_seconds, ticker.next_tick(idle_seconds) if idle else now)):
                 await self._changed_outside.wait()
                 await trio.sleep_until(now + rest_seconds)
             if self._changed_outside.is_set():  # an unset event may still have waiters
                 self._changed_outside = trio.Event()
             started = trio.current_time()
             try:
-                calm = not await self._check() and self._hears_changes and not self._encrypted()
+                idle = not await self._check() and self._gets_notifications and not self._encrypted()
                 # Slow checks run less often.
-                took_seconds = trio.current_time() - started
-                wait_seconds = max(CHECK_EVERY_SECONDS, min(took_seconds / CHECK_CPU_SHARE_MAX, CHECK_SECONDS_MAX))
-                rest_seconds = max(CHECK_AFTER_CHANGE_REST_SECONDS, took_seconds / CHECK_AFTER_CHANGE_CPU_SHARE_MAX)
+                elapsed_seconds = trio.current_time() - started
+                wait_seconds = max(CHECK_EVERY_SECONDS, min(elapsed_seconds / CHECK_CPU_SHARE_MAX, CHECK_SECONDS_MAX))
+                rest_seconds = max(CHECK_AFTER_CHANGE_REST_SECONDS, elapsed_seconds / CHECK_AFTER_CHANGE_CPU_SHARE_MAX)
                 rest_seconds = min(rest_seconds, CHECK_AFTER_CHANGE_REST_SECONDS_MAX)
                 backoff.reset()
             except Exception as error:
                 self._counters.check_failure_count += 1
-                calm = False
+                idle = False
                 wait_seconds = backoff.next()
                 rest_seconds = min(wait_seconds, CHECK_EVERY_SECONDS)
                 expected = isinstance(error, (NetworkError, OSError))
@@ -100,10 +100,10 @@ class CheckLoop:
                     exc_info=not expected,
                 )
 
-    async def _listen_to(self, make: Callable[[], OutsideChanges | TableChanges]) -> None:
+    async def _listen_to(self, create_listener: Callable[[], OutsideChanges | TableChanges]) -> None:
         try:
-            with closing(make()) as changes:
+            with closing(create_listener()) as changes:
                 await changes.listen(lambda: self._changed_outside.set())
         except NetworkError as error:
-            self._hears_changes = False
+            self._gets_notifications = False
             log.warning("%s; changes by others are found within %.0f s", error, CHECK_EVERY_SECONDS)

@@ -19,5 +19,5 @@ def with_tcp_checksum(addresses: bytes, segment: bytes) -> bytes:
     before = segment[:16]
     after = segment[18:]
     # The pseudo-headers of IPv4 and IPv6 differ only in order and padding, which do not change the sum.
-    summed = addresses + struct.pack(">HH", socket.IPPROTO_TCP, len(segment)) + before + after
-    return before + struct.pack(">H", checksum(summed + bytes(len(summed) % 2))) + after
+    data = addresses + struct.pack(">HH", socket.IPPROTO_TCP, len(segment)) + before + after
+    return before + struct.pack(">H", checksum(data + bytes(len(data) % 2))) + after

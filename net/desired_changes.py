@@ -18,20 +18,20 @@ T = TypeVar("T")
 class Change:
     """Lists what has changed. It is falsy if nothing has."""
 
-    settings: bool = False  # config or local host
-    hosts: bool = False  # or the floating addresses, or whether hosts serve routes
+    settings: bool = False  # the config or the local host changed
+    hosts: bool = False  # the hosts, the floating addresses or `has_routes` changed
     networks: set[str] = field(default_factory=set)  # ids, removed ones included
     tasks: bool = False
     policies: bool = False
     mesh: bool = False
     regions: bool = False
     services: set[str] = field(default_factory=set)  # ids, removed ones included
-    # (networks, address, +1 or -1) of endpoints
+    # (network ids, address, +1 or -1) for each endpoint that was added or removed
     memberships: list[tuple[tuple[str, ...], str, int]] = field(default_factory=list)
     withdrawn: list[str] = field(default_factory=list)  # addresses that get no new connections any more
     avoided: bool = False  # some endpoints get no new connections for now, because their host is silent
     gone: list[str] = field(default_factory=list)  # addresses whose task no longer exists
-    vanished: list[str] = field(default_factory=list)  # the same, but it was not withdrawn first
+    vanished: list[str] = field(default_factory=list)  # like `gone`, but the address was not withdrawn first
     demoted: list[str] = field(default_factory=list)  # addresses whose task is no longer a primary
     taken: list[str] = field(default_factory=list)  # addresses of new local tasks
 
@@ -73,23 +73,23 @@ class DesiredIndex:
         self.tasks: dict[str, LocalTask] = {}
         self.local_networks: dict[str, set[str]] = {}  # network id -> addresses of local tasks in it
         self._by_service: dict[str, dict[str, Endpoint]] = defaultdict(dict)
-        self._owners: dict[str, str] = {}  # the last local task of each address; a lost one may appear again
+        self._owners: dict[str, str] = {}  # address -> id of the last local task with it; a lost task may reappear
         # These counters hold no zero counts.
-        self.addresses: Counter[str] = Counter()  # of endpoints
-        self.endpoint_hosts: Counter[str] = Counter()  # node ids, of the endpoints that are not suspended
+        self.addresses: Counter[str] = Counter()  # endpoints per address
+        self.endpoint_hosts: Counter[str] = Counter()  # endpoints per node id, not counting suspended ones
         self.suspended: Counter[str] = Counter()  # ids of services with a suspended endpoint
         self.ipv6_only: Counter[str] = Counter()  # ids of services with a port that takes no IPv4
         self._ipv4_only: Counter[str] = Counter()
-        self.ipv4_only: set[str] = set()  # ids of services with a task that takes no IPv6, or whose last one took none
+        self.ipv4_only: set[str] = set()  # ids of services with an IPv4-only task, or whose last task was IPv4-only
         self.host_addresses: Counter[str] = Counter()  # underlay and overlay addresses of `hosts`
-        self._members: Counter[str] = Counter()  # network id -> endpoints in it
+        self._members: Counter[str] = Counter()  # endpoints per network id
         self._hosts = ChangeTracker[Host](model.HOST_KEY)
         self._frontends = ChangeTracker[Frontend](model.FRONTEND_KEY)
         self._endpoints = ChangeTracker[Endpoint](model.ENDPOINT_KEY)
         self._networks = ChangeTracker[NetworkInfo](model.NETWORK_KEY)
 
     def endpoints_of(self, service_id: str) -> Collection[Endpoint]:
-        """Returns the endpoints that names and new connections may lead to."""
+        """Returns the endpoints that may appear in DNS answers and receive new connections."""
         members = self.members_of(service_id)
         return [member for member in members if not member.suspended] if service_id in self.suspended else members
 
@@ -113,15 +113,15 @@ class DesiredIndex:
             hosts=old is None
             or bool(hosts)
             or (old.floating_addresses, old.has_routes) != (desired.floating_addresses, desired.has_routes),
-            services=_take(self.frontends, self._frontends.advance(desired.frontends), model.FRONTEND_KEY),
-            networks=_take(self.networks, self._networks.advance(desired.networks), model.NETWORK_KEY),
+            services=_apply_changes(self.frontends, self._frontends.advance(desired.frontends), model.FRONTEND_KEY),
+            networks=_apply_changes(self.networks, self._networks.advance(desired.networks), model.NETWORK_KEY),
         )
         for pair in hosts:
             for host, step in zip(pair, (-1, 1), strict=True):
                 count(self.host_addresses, (host.address, host.tunnel_address) if host else (), step)
         endpoints = self._endpoints.advance(desired.endpoints)
-        _take(self.endpoints, endpoints, model.ENDPOINT_KEY)
-        self._take_endpoints(endpoints, change)
+        _apply_changes(self.endpoints, endpoints, model.ENDPOINT_KEY)
+        self._apply_endpoint_changes(endpoints, change)
         for service_id in change.services:
             if service_id in self._ipv4_only:
                 self.ipv4_only.add(service_id)
@@ -141,7 +141,7 @@ class DesiredIndex:
         self.desired = desired
         return change
 
-    def _take_endpoints(self, pairs: Iterable[Pair[Endpoint]], change: Change) -> None:
+    def _apply_endpoint_changes(self, pairs: Iterable[Pair[Endpoint]], change: Change) -> None:
         for before, after in pairs:
             if before is not None:
                 self._count(before, -1, change)
@@ -185,13 +185,13 @@ def _same(old: tuple[T, ...], new: tuple[T, ...]) -> bool:
     return old is new or old == new
 
 
-def _take(known: dict[str, T], pairs: Iterable[Pair[T]], key: Callable[[T], str]) -> set[str]:
-    """Applies `pairs` to `known`, and returns their keys."""
+def _apply_changes(by_key: dict[str, T], pairs: Iterable[Pair[T]], key: Callable[[T], str]) -> set[str]:
+    """Applies `pairs` to `by_key`, and returns their keys."""
     keys = set()
     for before, after in pairs:
         if after is not None:
-            known[changed := key(after)] = after
+            by_key[changed := key(after)] = after
         elif before is not None:
-            del known[changed := key(before)]
+            del by_key[changed := key(before)]
         keys.add(changed)
     return keys

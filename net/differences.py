@@ -39,11 +39,11 @@ class Difference(str):
     kind: str
 
     def __new__(cls, kind: str, message: str) -> Difference:
-        found = super().__new__(cls, message)
-        found.kind = kind
-        return found
+        difference = super().__new__(cls, message)
+        difference.kind = kind
+        return difference
 
-    def __getnewargs__(self) -> tuple[str, str]:  # type: ignore[override]  # a str's own has one
+    def __getnewargs__(self) -> tuple[str, str]:  # type: ignore[override]  # str's version returns one item
         return self.kind, str(self)
 
 
@@ -51,10 +51,10 @@ def of_kind(kind: str, differences: Iterable[str]) -> list[str]:
     return [Difference(kind, text) for text in differences]
 
 
-def add_counts(found: Iterable[str], before: Mapping[str, int]) -> dict[str, int]:
+def add_counts(differences: Iterable[str], before: Mapping[str, int]) -> dict[str, int]:
     """Returns `before` with the number of differences of each kind added."""
     counts = dict(before)
-    for difference in found:
+    for difference in differences:
         kind = difference.kind if isinstance(difference, Difference) else "other"
         counts[kind] = counts.get(kind, 0) + 1
     return counts

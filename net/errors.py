@@ -7,18 +7,18 @@ import os
 
 
 class NetworkError(Exception):
-    """Says what was asked of the network, what is wrong and, where it is known, what to do."""
+    """Describes a failed network operation: what was requested, what went wrong and, if known, what to do."""
 
 
 class KernelError(NetworkError):
     """Signals that the kernel refused a netlink request or a system call. `code` is the errno."""
 
-    def __init__(self, asked: str, code: int, detail: str = "") -> None:
+    def __init__(self, operation: str, code: int, detail: str = "") -> None:
         name = errno.errorcode.get(code, str(code))
         hint = _HINTS.get(code, "")
         suffix = f": {detail}" if detail else ""
-        super().__init__(f"{asked}: the kernel says {name} ({os.strerror(code)}){suffix}{hint}")
-        self.asked = asked
+        super().__init__(f"{operation}: the kernel says {name} ({os.strerror(code)}){suffix}{hint}")
+        self.asked = operation
         self.code = code
         self.detail = detail
 

@@ -41,8 +41,8 @@ def check() -> list[str]:
 
 def missing_optional_features(host_network_allowed: bool) -> list[str]:
     """Returns the optional features that this kernel lacks or the operator has not allowed."""
-    found = [] if host_network_allowed else [HOST_NETWORK]
-    return found if _has_sctp() else [*found, SCTP]
+    missing = [] if host_network_allowed else [HOST_NETWORK]
+    return missing if _has_sctp() else [*missing, SCTP]
 
 
 def _has_sctp() -> bool:
@@ -52,11 +52,11 @@ def _has_sctp() -> bool:
             return True
     command = ["modprobe", "--dry-run", "--verbose", "--use-blacklist", "sctp"]
     try:
-        done = subprocess.run(command, capture_output=True, text=True, timeout=MODPROBE_S_MAX, check=True)
+        result = subprocess.run(command, capture_output=True, text=True, timeout=MODPROBE_S_MAX, check=True)
     except (OSError, subprocess.SubprocessError):
         return False
-    # The last step is the module's own; `install sctp /bin/true` is the usual way to forbid it.
-    return done.stdout.strip().rpartition("\n")[2].startswith("insmod")
+    # The last line is the step for the module itself. `install sctp /bin/true` is the usual way to disable it.
+    return result.stdout.strip().rpartition("\n")[2].startswith("insmod")
 
 
 def _check_in_namespace(missing: list[str]) -> None:
@@ -112,12 +112,12 @@ def _nftables() -> None:
 def _conntrack() -> None:
     connections = Connections()
     try:
-        for refused in connections.forget(["198.18.0.2"], []):
-            raise NetworkError(refused)
+        for error_message in connections.forget(["198.18.0.2"], []):
+            raise NetworkError(error_message)
     finally:
         connections.close()
 
 
 def _enable_forwarding() -> None:
-    # /proc/sys shows the namespace of the thread that opens it: the probe's own.
+    # /proc/sys shows the network namespace of the thread that opens it, which here is the temporary one.
     Path("/proc/sys/net/ipv4/ip_forward").write_text("1")

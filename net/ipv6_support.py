@@ -8,7 +8,7 @@ from pathlib import Path
 from net.errors import NetworkError
 from net.model import DesiredNetwork
 
-IPV6_MTU_BYTES_MIN = 1280  # RFC 8200, section 5; on a device with less the kernel turns IPv6 off
+IPV6_MTU_BYTES_MIN = 1280  # RFC 8200, section 5; the kernel disables IPv6 on a device with a smaller MTU
 
 MARK = Path("/proc/net/if_inet6")
 _SETTINGS = Path("/proc/sys/net/ipv6/conf")

@@ -52,13 +52,14 @@ class Kernel:
         )
         self._plan = self.new_plan()
         self.firewalls = OtherFirewalls(prefix)
-        self._generation = -1  # of nftables after our last transaction; -1: compare with the kernel first
+        self._generation = -1  # the nftables generation after our last transaction; -1: compare with the kernel first
         self._overlay_known = False
         self.host_ports = HostPorts()
-        self.challenged: list[ConnectionEnd] = []  # by the last `apply`
+        # The connection ends that the last `apply` challenged (net/conntrack/challenges.py).
+        self.challenged: list[ConnectionEnd] = []
 
     def _can_log(self, tunnel: str) -> bool:
-        """Returns whether the kernel supports packet sampling. One that does not must still get the other chains."""
+        """Returns whether the kernel supports packet sampling. Without it, the other chains must still be applied."""
         try:
             self._nftables.check(Ruleset(sampling_chains(tunnel)))
         except KernelError as error:
@@ -82,7 +83,7 @@ class Kernel:
         # Treat the kernel's ruleset as unknown until every step has succeeded.
         generation = self._generation
         self._generation = -1
-        if change.services or change.settings:  # a port that is published now may be the host's own
+        if change.services or change.settings:  # the host itself may listen on a newly published port
             self.host_ports.look()
             self._plan.listeners = self.host_ports.listeners
         self.wireguard.with_endpoints = index.endpoint_hosts
@@ -101,7 +102,7 @@ class Kernel:
             desired, change.withdrawn + change.vanished, [address for address in change.gone if address not in reused]
         )
         if change.demoted:
-            messages += self._connections.end_balanced(_of_both(self.overlay.ipv6_prefix, change.demoted))
+            messages += self._connections.end_balanced(_with_ipv6_forms(self.overlay.ipv6_prefix, change.demoted))
         self.challenged = self._connections.take_ends()
         send_challenges(self.challenged)
         if self._plan.policies.changed:
@@ -115,7 +116,7 @@ class Kernel:
         self._generation = -1
 
     def check_ruleset(self, ruleset: Ruleset) -> None:
-        """Raises KernelError if the kernel would refuse this table."""
+        """Has the kernel validate a table without applying it. Raises KernelError if it would be refused."""
         self._nftables.check(ruleset)
 
     def _forget(self, desired: DesiredNetwork, withdrawn: list[str], gone: list[str]) -> list[str]:
@@ -124,40 +125,42 @@ class Kernel:
         prefix = self.overlay.ipv6_prefix
         block = ipaddress.IPv4Network(desired.local.block)
         local = [address for address in gone if ipaddress.IPv4Address(address) in block]
-        return self._connections.end(_of_both(prefix, withdrawn), _of_both(prefix, gone), _of_both(prefix, local))
+        return self._connections.end(
+            _with_ipv6_forms(prefix, withdrawn), _with_ipv6_forms(prefix, gone), _with_ipv6_forms(prefix, local)
+        )
 
     def policy_counts(self) -> dict[str, tuple[int, int]]:
         """Returns the packets and bytes that each policy denied or would have denied here, by policy id."""
-        return {policy_of_counter(name): found for name, found in self._nftables.counts().items()}
+        return {policy_of_counter(name): counts for name, counts in self._nftables.counts().items()}
 
     def check(self, desired: DesiredNetwork) -> list[str]:
         """Compares the kernel with the desired state, repairs it, and describes the differences."""
-        found: list[str] = []
-        off = self._forwarding.turn_on(ipv6=_forwards_ipv6(desired))
-        found += of_kind(FORWARDING, (f"{family} forwarding was off" for family in off))
+        differences: list[str] = []
+        disabled_families = self._forwarding.turn_on(ipv6=_forwards_ipv6(desired))
+        differences += of_kind(FORWARDING, (f"{family} forwarding was off" for family in disabled_families))
         mtu_bytes = self.overlay.mtu_bytes
         repaired_overlay = self._apply_overlay(desired, compare=True)
         if mtu_bytes in (0, self.overlay.mtu_bytes):
-            found += repaired_overlay
-        else:  # the overlay follows the host's interface; nothing had damaged it
+            differences += repaired_overlay
+        else:  # the MTU followed that of the host's interface, so this is not drift
             log.info("the overlay's MTU has changed from %d to %d bytes", mtu_bytes, self.overlay.mtu_bytes)
         self._overlay_known = True
         if self._nftables.generation() != self._generation:
             repaired = self._repair_ruleset()
-            found += of_kind(NFTABLES, repaired.describe())
+            differences += of_kind(NFTABLES, repaired.describe())
             if repaired:
                 for message in forget_untranslated(desired):
                     log.warning("after the ruleset was repaired: %s", message)
-        return found
+        return differences
 
     def _open_firewalls(self) -> None:
-        """Adds our rules to other firewalls. A failure is only logged and left to `doctor`, since the rest works."""
+        """Adds our rules to other firewalls. Only logs a failure, since the rest works and `doctor` reports it."""
         try:
-            done = self.firewalls.open()
+            messages = self.firewalls.open()
         except KernelError as error:
             log.warning("%s; `fairway doctor` says what to do", error)
             return
-        for message in done:
+        for message in messages:
             log.info("firewall: %s", message)
 
     def look_at_listeners(self) -> bool:
@@ -187,18 +190,18 @@ class Kernel:
     def _apply_overlay(self, desired: DesiredNetwork, *, compare: bool) -> list[str]:
         """Updates the overlay. Creates new WireGuard devices before it, and removes unused ones after it."""
         mtu_bytes = partial(self.overlay.underlay_mtu_bytes, desired)
-        found: list[str] = [*self.wireguard.prepare(desired, mtu_bytes, compare=compare)]
+        differences: list[str] = [*self.wireguard.prepare(desired, mtu_bytes, compare=compare)]
         self.overlay.wireguard = self.wireguard.number(desired.config.encryption.sending)
-        found += self.overlay.apply(desired, compare=compare)
+        differences += self.overlay.apply(desired, compare=compare)
         self.wireguard.retire(desired)
-        return found
+        return differences
 
-    def _apply_ruleset(self, steps: RulesetChange, before: int) -> bool:
+    def _apply_ruleset(self, steps: RulesetChange, generation: int) -> bool:
         """Applies `steps`, and returns whether the kernel's ruleset had to be repaired instead."""
-        if before < 0:
+        if generation < 0:
             return bool(self._repair_ruleset())
         if not steps:
-            self._generation = before
+            self._generation = generation
             return False
         try:
             self._nftables.apply(steps)
@@ -206,8 +209,8 @@ class Kernel:
             log.warning("%s; comparing the whole ruleset with the kernel's", error)
             return bool(self._repair_ruleset())
         after = self._nftables.generation()
-        # Someone else's transaction in between may have changed ours: the next check looks.
-        self._generation = after if after == _next_generation(before) else 0
+        # Another program's transaction in between may have changed our table. 0 makes the next check compare it.
+        self._generation = after if after == _next_generation(generation) else 0
         return False
 
     def _repair_ruleset(self) -> RulesetChange:
@@ -227,7 +230,7 @@ def _forwards_ipv6(desired: DesiredNetwork) -> bool:
     return bool(desired.config.ipv6_prefix) or ":" in desired.local.public_address
 
 
-def _of_both(ipv6_prefix: str, addresses: list[str]) -> list[str]:
+def _with_ipv6_forms(ipv6_prefix: str, addresses: list[str]) -> list[str]:
     """Returns the task addresses together with their IPv6 forms."""
     return addresses + [ipv6_of(ipv6_prefix, address) for address in addresses] if ipv6_prefix else addresses
 

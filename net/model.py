@@ -19,10 +19,10 @@ from proto.rules import ports
 # The TCP ports on which the proxy listens at the tunnel address.
 MESH_OUT_PORT = 7450  # for local members of the mesh
 MESH_IN_PORT = 7451  # for other proxies
-COUNTER_PORT = 7452  # for rate limits
+COUNTER_PORT = 7452  # for the counters of rate limits
 
 WEB_PAGE_PORT = 7454  # where voters serve the web page to the proxies; 7453 is in dns_ports.py
-CROSSING_PORT = 7455  # TCP, on the tunnel address: calls of local tasks that may go to another region
+CROSSING_PORT = 7455  # TCP, on the tunnel address: receives local tasks' calls that may go to another region
 GATEWAY_PORT = 7456  # TCP, on hosts that serve routes: calls from other regions
 PROBE_PORT = ports.PROBE
 
@@ -54,7 +54,7 @@ class NetworkConfig:
     vip_pool: str  # services' virtual addresses come from it
     vxlan_id: int = 4077
     vxlan_port: int = 8472  # UDP, on the underlay
-    mtu_bytes: int = 0  # of task interfaces; 0: the underlay's MTU minus 50 bytes of tunnel overhead
+    mtu_bytes: int = 0  # the MTU of task interfaces; 0: the underlay's MTU minus 50 bytes of tunnel overhead
     trusted_cidrs: tuple[str, ...] = ()  # outside sources that may reach VIPs and tasks directly
     dns_domain: str = "fairway.internal"
     ipv6_prefix: str = ""  # the /96 into which all cluster addresses are mapped; empty: IPv4 only
@@ -74,15 +74,16 @@ class Host:
     block: str  # the CIDR of its tasks' addresses
     tunnel_address: str  # the first address of its block
     tunnel_mac: str
-    ordinal: int  # 1..65535, unique in the cluster: numbers its connection mark and its routing table for replies
+    ordinal: int  # 1..65535, unique in the cluster; determines its connection mark and its routing table for replies
     zone: str = ""  # used on the local host to prefer nearby endpoints
     keys: tuple[tuple[int, bytes], ...] = ()  # (epoch, public key) for each epoch that it receives
-    other_addresses: tuple[str, ...] = ()  # of its interfaces: its packets may come from them
+    # Other addresses of its interfaces, which its packets may have as their source.
+    other_addresses: tuple[str, ...] = ()
     daemon_ports: tuple[int, ...] = ()  # the TCP ports of its fairwayd
     partial: bool = False  # it knows only the endpoints that it needs, so an unknown address may be a task's
     in_other_site: bool = False  # relative to the local host
     public_address: str = ""
-    serves_routes: bool = False  # if the cluster has any
+    serves_routes: bool = False  # it serves the cluster's routes, if there are any
     open_metrics_port: int = 0  # its TCP metrics port, if its settings open that to tasks
 
 
@@ -113,7 +114,7 @@ class Export:
     ports: tuple[int, ...]  # TCP
     regions: tuple[str, ...] = ()  # empty: all
     failover: bool = False
-    restricted_port: int = 0  # the mesh lets only some callers reach it, so other regions need a rule that names them
+    restricted_port: int = 0  # a port that the mesh limits to some callers; other regions need a rule that names them
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,10 +154,10 @@ class Frontend:
     # (network id, an address of either family that leads to its task from that network only)
     fixed_addresses: tuple[tuple[str, str], ...] = ()
     balance: Balance = Balance()
-    labels: tuple[tuple[str, str], ...] = ()  # what policies may select by
+    labels: tuple[tuple[str, str], ...] = ()  # policies can select by these
     policy: Policy | None = None  # its own policy, in addition to standalone ones
     export: Export | None = None
-    held: bool = False  # without a backend, first packets are dropped rather than refused, so clients repeat them
+    held: bool = False  # with no backend, drop first packets instead of refusing them, so that clients retry
     follows_primary: bool = False  # it has a primary probe, and the DNS name standby.SERVICE
     lost_members: tuple[tuple[int, str], ...] = ()  # (slot, address) of lost tasks, which keep their DNS name
 
@@ -173,17 +174,18 @@ class Endpoint:
     ready: bool  # False: gets no new connections, keeps its established TCP connections
     networks: tuple[str, ...] = ()  # ids
     weight: int = 1  # its share under weighted balancing
-    zone: str = ""  # of its host
-    hostname: str = ""  # as set by its service
+    zone: str = ""  # its host's zone
+    hostname: str = ""  # the hostname that its service sets
     primary: bool = False  # it claims the primary role; when that ends, its balanced connections are reset
     standby: bool = False  # not ready only because it is not the primary
-    avoided: bool = False  # its host is silent: it gets no new connections here, but keeps its names and UDP flows
+    # Its host does not answer: it gets no new connections from here, but keeps its DNS names and UDP flows.
+    avoided: bool = False
     runs_nginx: bool = False
-    starting: bool = False  # while no task is ready, the VIP leads to it
-    stopping: bool = False  # while no task is ready, the VIP and published ports lead to it
+    starting: bool = False  # if no task is ready, it receives the VIP's traffic
+    stopping: bool = False  # if no task is ready, it receives the traffic of the VIP and published ports
     ipv4_only: bool = False  # none of its ports accepts IPv6
     ipv6_only: bool = False  # one of its ports does not accept IPv4
-    suspended: bool = False  # its host is down: it has no names, and keeps only its connections and permissions
+    suspended: bool = False  # its host is down: it has no DNS names, and keeps only its connections and permissions
     relieved: bool = False  # it is suspended, and other tasks can take its clients
     refused: bool = False  # it is suspended, and new connections to its own address fail at once
 
@@ -193,7 +195,7 @@ class NetworkInfo:
     """Describes one of an app's networks."""
 
     network_id: str
-    ordinal: int  # 1.., unique in the cluster
+    ordinal: int  # starts at 1; unique in the cluster
     name: str
     app: str
     tenant: str
@@ -201,7 +203,7 @@ class NetworkInfo:
     ipv6_disabled: bool = False  # members do not reach each other by IPv6 within it
     closed: bool = False  # members reach each other only where a policy allows it
     shared_name: str = ""  # its name for Docker and other apps
-    ipv6_wanted: bool = False  # its file asks for IPv6
+    ipv6_wanted: bool = False  # its Compose file enables IPv6
 
 
 @dataclass(frozen=True, slots=True)
@@ -211,7 +213,7 @@ class LocalTask:
     task_id: str
     address: str
     networks: tuple[str, ...] = ()  # ids
-    dns_servers: tuple[str, ...] = ()  # resolve names outside the cluster; empty: the host's
+    dns_servers: tuple[str, ...] = ()  # servers for names outside the cluster; empty: the host's
     service_id: str = ""
     links: tuple[tuple[str, str], ...] = ()  # (link alias, the name that it stands for)
     tenant: str = ""
@@ -248,7 +250,7 @@ class DesiredNetwork:
     policies: tuple[Policy, ...] = ()
     mesh: Mesh | None = None  # None: the proxy of this host does not listen on the overlay
     floating_addresses: tuple[str, ...] = ()  # any host may hold them
-    isolated_tenants: tuple[str, ...] = ()  # names
+    isolated_tenants: tuple[str, ...] = ()  # tenant names
     regions: Regions | None = None  # None: nothing is exported or imported
     has_routes: bool = False  # whether the proxies listen on the ports of routes
 
@@ -263,12 +265,12 @@ class Counters:
     check_count: int = 0
     check_failure_count: int = 0
     connections_forgotten_count: int = 0  # requests to the kernel to forget connections to a removed task
-    silent_host_count: int = 0  # times that a host was suspected
+    silent_host_count: int = 0  # how often a host was suspected of being down
     dns_query_count: int = 0
     dns_forwarded_count: int = 0
     dns_refused_count: int = 0  # refused because too many were in progress
     dns_failure_count: int = 0
     dns_stale_count: int = 0  # expired answers, served because no upstream server answered
-    last_drift: tuple[str, ...] = field(default=())  # at most 20 descriptions
+    last_drift: tuple[str, ...] = field(default=())  # descriptions of the latest differences, at most 20
     drift_by_kind: dict[str, int] = field(default_factory=dict)  # kinds: net/differences.py
     recent_drift: deque[tuple[float, str]] = field(default_factory=lambda: deque(maxlen=50))  # (Unix s, text)

@@ -64,9 +64,9 @@ _LISTENERS_EVERY_SECONDS = 1.0
 class Network:
     """Applies the desired network, serves names, and repairs drift. Create one per process.
 
-    `interface_prefix` begins the names of our interfaces, and ends that of our nftables table. `upstream_servers`
-    defaults to the servers in the host's /etc/resolv.conf. `ports` are the TCP ports on which fairwayd serves other
-    hosts, and `on_note` answers their datagrams (net/probes/socket.py).
+    `interface_prefix` is the prefix of our interface names and the suffix of our nftables table's name.
+    `upstream_servers` defaults to the servers in the host's /etc/resolv.conf. `ports` are the TCP ports on which
+    fairwayd serves other hosts, and `on_note` answers their datagrams (net/probes/socket.py).
     """
 
     def __init__(
@@ -90,15 +90,17 @@ class Network:
         self._prefix = interface_prefix
         self._index = DesiredIndex()
         self._names = Answers()
-        self.ipv6_needs_changed = Signal()  # the answer of `needs_ipv6` may differ, or `mend_count` does
-        self.mend_count = 0  # checks that recreated task interfaces, which undoes `prefer_ipv6`
+        self.ipv6_needs_changed = Signal()  # set when the result of `needs_ipv6` may have changed, or `mend_count` has
+        self.mend_count = 0  # how many checks recreated task interfaces, which undoes `prefer_ipv6`
         self._upstream = Upstream(self.counters, upstream_servers)
         self.probes = ProbeSocket(self._addresses_of_hosts, on_note=on_note)
         self.silent_hosts = SilentHosts(self._hosts, self._has_endpoints, self.probes.probe, self.counters)
         self.path_mtu = PathMtu(self._probe_for, self._sizes, self._apply_path_mtus)
         self._observer = PathObserver(interface_prefix, run_folder, self.counters, self.probe, self._differences)
-        self._slow_checks = SlowChecks(lambda: self._index.desired, self._note, lambda: self._serve_anew.set())
-        self._serve_anew = trio.Event()
+        self._slow_checks = SlowChecks(
+            lambda: self._index.desired, self._record_drift, lambda: self._dns_restart_requested.set()
+        )
+        self._dns_restart_requested = trio.Event()
         self._policy_log = PolicyLog()
         self._kernel: Kernel | None = None
         self._tasks = TaskNetworks(run_folder, interface_prefix)
@@ -106,10 +108,10 @@ class Network:
         self._kernel_lock = trio.Lock()
         self._pending: Change | None = None  # applied to the index, not yet to the kernel
         self._faults = FirewallFaults()
-        self._plan_is_spoiled = False  # the table's incremental plan includes a step that failed
+        self._plan_is_invalid = False  # the incremental ruleset plan includes a failed step, and must be rebuilt
         self._lingering = Lingering()
         self._unanswered = UnansweredConnections(lambda: self._index.desired)
-        self._held = HeldConnections(lambda: self._index.desired, self._tasks)
+        self._held_connections = HeldConnections(lambda: self._index.desired, self._tasks)
         self.challenges = Challenges(lambda: self._index.desired)
         self._applied = trio.Event()
         self._check_loop = CheckLoop(
@@ -121,9 +123,9 @@ class Network:
         )
         self.wait_touched = self._check_loop.wait_touched
         self._tunnel_address = ""
-        self._without_ipv6 = ""  # why this host has no IPv6 although the cluster does
+        self._no_ipv6_reason = ""  # why this host has no IPv6 although the cluster does
         self._tunnel_changed = Signal()
-        self.listeners: frozenset[Listener] = frozenset()  # of the host itself
+        self.listeners: frozenset[Listener] = frozenset()  # the host's own listening sockets
         self._listeners_changed = Signal()
 
     @property
@@ -143,7 +145,7 @@ class Network:
             nursery.start_soon(self._end_lingering)
             nursery.start_soon(keep_running, "unanswered connections", self._unanswered.run)
             nursery.start_soon(keep_running, "idle connections", self._send_challenges)
-            nursery.start_soon(keep_running, "held connections", self._held.run)
+            nursery.start_soon(keep_running, "held connections", self._held_connections.run)
             nursery.start_soon(self.probes.run)
             nursery.start_soon(keep_running, "silent hosts", self.silent_hosts.run)
             nursery.start_soon(keep_running, "path MTU", self.path_mtu.run)
@@ -167,8 +169,8 @@ class Network:
 
         Raises NetworkError. It is then safe to call again: no change is lost, and the periodic check also retries.
         """
-        self._without_ipv6 = self._why_no_ipv6(desired)
-        if self._without_ipv6:
+        self._no_ipv6_reason = self._why_no_ipv6(desired)
+        if self._no_ipv6_reason:
             desired = ipv6_support.without_ipv6(desired)
         async with self._kernel_lock:
             self.counters.apply_count += 1
@@ -185,28 +187,28 @@ class Network:
     async def create_task_network(self, task_id: str, address: str, make: Callable[[Path], None] | None = None) -> Path:
         """Creates a task's network namespace and interface, and returns the namespace's file. It is idempotent.
 
-        `make` runs in a thread, and mounts a namespace on a file, in place of one that belongs to the host's user
-        namespace.
+        `make` optionally creates the namespace: it runs in a thread and mounts a namespace on the given file. By
+        default, the namespace belongs to the host's user namespace.
 
         Waits for the first `apply`. `DesiredNetwork.tasks` determines what the task may reach, and `resolv_conf`
         provides its DNS settings. Raises NetworkError, and then leaves nothing behind.
         """
-        with trio.move_on_after(FIRST_APPLY_SECONDS_MAX) as waiting:
+        with trio.move_on_after(FIRST_APPLY_SECONDS_MAX) as scope:
             await self._applied.wait()
-        if waiting.cancelled_caught:
+        if scope.cancelled_caught:
             raise NetworkError(
                 f"make the network of task {task_id}: the settings of the cluster's network did not "
                 f"arrive within {FIRST_APPLY_SECONDS_MAX:.0f} s"
             )
-        around = self._surroundings()
-        return await self._tasks.with_one(task_id, lambda tasks: tasks.create(task_id, address, around, make))
+        settings = self._shared_settings()
+        return await self._tasks.with_one(task_id, lambda tasks: tasks.create(task_id, address, settings, make))
 
     async def admitted(self, task_id: str) -> None:
         """Waits until the task is in the applied `DesiredNetwork.tasks`, so that others can reach it."""
         await self._tasks.admitted(task_id)
 
     def encryption(self) -> tuple[dict[int, bytes], str]:
-        """Returns the receiving WireGuard devices' public keys by epoch, and why a wanted device cannot receive."""
+        """Returns the public keys of the receiving WireGuard devices by epoch, and the reason if one cannot receive."""
         wireguard = self._kernel.wireguard if self._kernel is not None else None
         return (wireguard.public_keys(), wireguard.problem) if wireguard is not None else ({}, "")
 
@@ -223,8 +225,8 @@ class Network:
     ) -> str:
         """Returns the /etc/resolv.conf for a task of `app`; see `write_resolv_conf`.
 
-        `own_servers` means that the service has its own servers for external names. Other hosts do not know them, and
-        musl takes the first answer from any server.
+        `own_servers` means that the service has its own servers for external names. The name servers of other hosts are
+        then left out: they do not know those servers, and musl takes the first answer from any server.
         """
         domain = "" if self._index.desired is None else self._index.desired.config.dns_domain.strip(".")
         follows_host = self._upstream.follows_host and not search
@@ -239,21 +241,23 @@ class Network:
                 return []
             await self._apply_pending(desired)
             kernel = self._open_kernel()
-            found = await trio.to_thread.run_sync(kernel.check, desired)
-        found += await self._check_tasks(desired)
+            differences = await trio.to_thread.run_sync(kernel.check, desired)
+        differences += await self._check_tasks(desired)
         self.counters.check_count += 1
-        self._note(found)
-        return found
+        self._record_drift(differences)
+        return differences
 
-    def _note(self, found: list[str]) -> None:
+    def _record_drift(self, differences: list[str]) -> None:
         """Counts and logs differences that were repaired."""
-        if found:
-            self.counters.drift_count += len(found)
-            self.counters.last_drift = tuple(found[:DRIFT_MESSAGES_MAX])
-            self.counters.drift_by_kind = add_counts(found, self.counters.drift_by_kind)
-            self.counters.recent_drift.extend((time.time(), message) for message in found[:DRIFT_MESSAGES_MAX])
-            more = len(found) - DRIFT_MESSAGES_MAX
-            summary = "; ".join(found[:DRIFT_MESSAGES_MAX]) + (f"; and {more} more" if more > 0 else "")
+        if differences:
+            self.counters.drift_count += len(differences)
+            self.counters.last_drift = tuple(differences[:DRIFT_MESSAGES_MAX])
+            self.counters.drift_by_kind = add_counts(differences, self.counters.drift_by_kind)
+            self.counters.recent_drift.extend((time.time(), message) for message in differences[:DRIFT_MESSAGES_MAX])
+            omitted_count = len(differences) - DRIFT_MESSAGES_MAX
+            summary = "; ".join(differences[:DRIFT_MESSAGES_MAX]) + (
+                f"; and {omitted_count} more" if omitted_count > 0 else ""
+            )
             log.warning("the kernel differed from the desired network and was repaired: %s", summary)
 
     async def policy_counts(self) -> ReadPolicyCountsReply:
@@ -306,7 +310,7 @@ class Network:
         return bool(self._index.endpoints_of(service_id))
 
     def ipv6_only_services(self, network_ids: Collection[str]) -> set[str]:
-        """Returns the ids of the services in these networks that have a port which takes no IPv4."""
+        """Returns the ids of the services in these networks that have an IPv6-only port."""
         return {
             frontend.service_id for frontend in self._ipv6_only_frontends() if set(frontend.networks) & set(network_ids)
         }
@@ -315,7 +319,7 @@ class Network:
         return list(filter(None, map(self._index.frontends.get, self._index.ipv6_only)))
 
     def needs_ipv6(self, service_id: str, network_ids: Collection[str]) -> bool:
-        """Returns whether a service's file asks for IPv6, or it can reach a port that takes nothing else."""
+        """Returns whether a service's Compose file enables IPv6, or the service can reach an IPv6-only port."""
         networks = filter(None, map(self._index.networks.get, network_ids))
         if any(network.ipv6_wanted for network in networks) or self.ipv6_only_services(network_ids):
             return True
@@ -323,8 +327,8 @@ class Network:
 
     async def prefer_ipv6(self, task_id: str, address: str) -> None:
         """Lets a task's clients try IPv6 first. Raises NetworkError, OSError."""
-        around = self._surroundings()
-        await self._tasks.with_one(task_id, lambda tasks: tasks.prefer_ipv6(task_id, address, around))
+        settings = self._shared_settings()
+        await self._tasks.with_one(task_id, lambda tasks: tasks.prefer_ipv6(task_id, address, settings))
 
     async def reset_clients(self, service_id: str, address: str, process_id: int) -> None:
         """Resets the connections to a task of this host, except those of its service's tasks. Raises NetworkError."""
@@ -342,6 +346,7 @@ class Network:
         return await self.probes.probe(address, payload_bytes(address, packet_bytes), True, seconds)
 
     def _sizes(self) -> tuple[DesiredNetwork, int, int] | None:
+        """Returns the desired network with the overlay's and the underlay's MTU, or None if they are not known yet."""
         desired = self._index.desired
         overlay = self._kernel.overlay if self._kernel is not None else None
         if desired is None or overlay is None or not overlay.mtu_bytes:
@@ -406,7 +411,7 @@ class Network:
         except NetworkError:
             if not await self._find_faults(desired):
                 raise
-            self._plan_is_spoiled = True
+            self._plan_is_invalid = True
             await self._apply_pending(self._advance(desired, False))
         if self._names.failure:
             raise NetworkError(f"the names cannot be updated: {self._names.failure}")
@@ -427,10 +432,10 @@ class Network:
         return await trio.to_thread.run_sync(self._faults.search, desired, kernel.new_plan, kernel.check_ruleset)
 
     async def _apply_pending(self, desired: DesiredNetwork) -> None:
-        if self._plan_is_spoiled:
+        if self._plan_is_invalid:
             self._open_kernel().forget_plan()
             self._pending = (self._pending or Change()).then(DesiredIndex().advance(desired))
-            self._plan_is_spoiled = False
+            self._plan_is_invalid = False
         if not self._pending:
             return
         kernel = self._open_kernel()
@@ -443,13 +448,13 @@ class Network:
         except NetworkError:
             raise
         except Exception as error:
-            self._plan_is_spoiled = True
+            self._plan_is_invalid = True
             raise NetworkError(f"the firewall cannot be updated: {describe(error)}: {error}") from error
         self._pending = None
         self._tasks.admit(index.tasks)
         self.challenges.repeat(kernel.challenged)
         if change.services:
-            self._held.services_changed()
+            self._held_connections.services_changed()
         # After a restart, which changes the settings, any backend may have gone meanwhile.
         if change.withdrawn or change.avoided or change.vanished or change.settings:
             self._unanswered.backends_removed()
@@ -457,9 +462,9 @@ class Network:
         for warning in warnings:
             log.warning("%s", warning)
 
-    async def wait_listeners(self, known: frozenset[Listener]) -> None:
-        """Waits until the host's own listening sockets differ from `known`."""
-        while self.listeners == known:
+    async def wait_listeners(self, previous: frozenset[Listener]) -> None:
+        """Waits until the host's own listening sockets differ from `previous`."""
+        while self.listeners == previous:
             await self._listeners_changed.next.wait()
 
     def taken_ports(self) -> list[Listener]:
@@ -511,7 +516,7 @@ class Network:
             async with self._kernel_lock:
                 change = self._lingering.take()
                 desired = self._index.desired
-                if not change or desired is None:  # used again, or all was removed meanwhile
+                if not change or desired is None:  # the addresses were reused, or the network was removed meanwhile
                     continue
                 self._pending = self._pending.then(change) if self._pending is not None else change
                 try:
@@ -521,24 +526,24 @@ class Network:
 
     async def _check_tasks(self, desired: DesiredNetwork) -> list[str]:
         """Removes what belongs to no task, and recreates the lost interfaces of tasks."""
-        around = self._surroundings()
+        settings = self._shared_settings()
 
-        def work(tasks: TaskInterfaces) -> tuple[list[str], list[str]]:
-            return tasks.clean(), tasks.mend(desired.tasks, around)
+        def clean_and_repair(tasks: TaskInterfaces) -> tuple[list[str], list[str]]:
+            return tasks.clean(), tasks.mend(desired.tasks, settings)
 
         # Both steps run together, so that an interface that is deleted meanwhile is not recreated.
-        cleaned, mended = await self._tasks.with_all(work)
-        if mended:
+        cleaned, repaired = await self._tasks.with_all(clean_and_repair)
+        if repaired:
             self.mend_count += 1
             self.ipv6_needs_changed.set()
-        return cleaned + mended
+        return cleaned + repaired
 
     async def _serve_at_gateway(self, server: NameServer) -> None:
         while True:
-            self._serve_anew = trio.Event()
+            self._dns_restart_requested = trio.Event()
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(server.serve, GATEWAY_ADDRESS)
-                await self._serve_anew.wait()
+                await self._dns_restart_requested.wait()
                 nursery.cancel_scope.cancel()
 
     async def _serve_at_tunnel(self, server: NameServer) -> None:
@@ -552,14 +557,14 @@ class Network:
 
     @property
     def lacking(self) -> list[str]:
-        """Lists the features of the cluster's network that this host cannot provide, as messages."""
-        of_overlay = self._kernel.overlay.ipv6_lacking if self._kernel is not None else ""
-        return list(filter(None, [self._without_ipv6 or of_overlay]))
+        """Returns a message for each feature of the cluster's network that this host cannot provide."""
+        overlay_reason = self._kernel.overlay.ipv6_lacking if self._kernel is not None else ""
+        return list(filter(None, [self._no_ipv6_reason or overlay_reason]))
 
     def _why_no_ipv6(self, desired: DesiredNetwork) -> str:
         return ipv6_support.unsupported_reason(desired, ipv6_support.IPV6_MTU_BYTES_MIN)
 
-    def _surroundings(self) -> SharedSettings:
+    def _shared_settings(self) -> SharedSettings:
         overlay = self._open_kernel().overlay
         return SharedSettings(overlay.mtu_bytes, self._tunnel_address, overlay.ipv6_prefix)
 

@@ -34,50 +34,52 @@ _GROUPS = (
 
 
 class _Events(LinkEvents):
-    """Decodes only what may be ours."""
+    """Decodes only the notifications that may concern our objects."""
 
-    def __init__(self, ours: OwnDevices) -> None:
+    def __init__(self, own_devices: OwnDevices) -> None:
         super().__init__()
-        self._ours = ours
+        self._own_devices = own_devices
 
     def parse_one_message(self, key: int, flags: int, sequence: int, data: bytes, offset: int, length: int) -> Any:
-        if not may_concern(key, data, offset, self._ours):
+        if not may_concern(key, data, offset, self._own_devices):
             return None
         return super().parse_one_message(key, flags, sequence, data, offset, length)
 
 
 class OutsideChanges:
-    """Subscribes in the network namespace of the thread that makes it; raises KernelError."""
+    """Watches for changes in the network namespace of the thread that creates it. Raises KernelError."""
 
     def __init__(self, prefix: str) -> None:
         self._prefix = prefix
-        self._told = Notifications(NETLINK_ROUTE, _GROUPS, "listen to changes of the network")
+        self._notifications = Notifications(NETLINK_ROUTE, _GROUPS, "listen to changes of the network")
 
     def close(self) -> None:
-        self._told.close()
+        self._notifications.close()
 
     async def listen(self, on_change: Callable[[], None]) -> None:
         """Calls `on_change` after changes by others, at most every SETTLE_SECONDS, until cancelled."""
         while True:
-            await self._told.wait()
+            await self._notifications.wait()
             await trio.sleep(SETTLE_SECONDS)
             if self._read():
                 on_change()
 
     def _read(self) -> bool:
         """Drains the socket and returns whether any message is relevant. Stops decoding at the first that is."""
-        wireguard = tuple(number for name in wireguard_interfaces(self._prefix) if (number := _number(name)))
-        ours = OwnDevices(self._prefix, _number(tunnel_interface(self._prefix)), own_port_ids, wireguard)
-        events = _Events(ours)
+        wireguard = tuple(number for name in wireguard_interfaces(self._prefix) if (number := _device_index(name)))
+        own_devices = OwnDevices(self._prefix, _device_index(tunnel_interface(self._prefix)), own_port_ids, wireguard)
+        events = _Events(own_devices)
         changed = False
-        for data in self._told.read():
+        for data in self._notifications.read():
             changed = (
-                changed or data is None or any(affects_own_objects(message, ours) for message in events.parse(data))
+                changed
+                or data is None
+                or any(affects_own_objects(message, own_devices) for message in events.parse(data))
             )
         return changed
 
 
-def _number(name: str) -> int:
+def _device_index(name: str) -> int:
     """Returns a device's index, or 0 if it does not exist, for instance because it was just deleted."""
     with contextlib.suppress(OSError):
         return socket.if_nametoindex(name)

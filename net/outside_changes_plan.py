@@ -27,19 +27,19 @@ _NETCONF_DEVICE = 1
 _NETCONF_FORWARDING = 2
 _ALL_DEVICES = struct.pack("=i", -1)
 _HEADER = struct.Struct("=IHHII")
-_TABLE_NAME = 1  # the first attribute of every object of nftables (uapi/linux/netfilter/nf_tables.h)
+_TABLE_NAME = 1  # the first attribute of every nftables object (uapi/linux/netfilter/nf_tables.h)
 _NEW_CHAIN = 3
 _CHAIN_HOOK = 4
 
 
 @dataclass(frozen=True)
 class OwnDevices:
-    """Identifies our devices and sockets. `tunnel_number` is 0 while there is no tunnel."""
+    """Identifies our devices and sockets. `tunnel_number` is the tunnel's device index, or 0 if there is none."""
 
     prefix: str
     tunnel_number: int
-    ports: Container[int]  # of this process's netlink sockets, whose changes are ignored
-    wireguard_numbers: tuple[int, ...] = ()  # of the devices below the tunnel that are there now
+    ports: Container[int]  # port ids of this process's netlink sockets, whose changes are ignored
+    wireguard_numbers: tuple[int, ...] = ()  # indexes of the existing WireGuard devices that carry the tunnel
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -50,33 +50,36 @@ class OwnDevices:
         return number == self.tunnel_number or number in self.wireguard_numbers
 
 
-def may_concern(kind: int, data: bytes, offset: int, ours: OwnDevices) -> bool:
-    """Filters the message at `offset` cheaply, since other programs can have many routes and neighbours."""
+def may_concern(kind: int, data: bytes, offset: int, own_devices: OwnDevices) -> bool:
+    """Returns whether the message at `offset` may concern our objects.
+
+    It avoids decoding the message, since other programs can have many routes and neighbours.
+    """
     if len(data) < offset + 24:
         return False
     (port,) = struct.unpack_from("=I", data, offset + 12)
-    if port in ours.ports:
+    if port in own_devices.ports:
         return False
-    if kind == rtnl.RTM_NEWLINK:  # every task start causes some; only a tunnel going down matters
+    if kind == rtnl.RTM_NEWLINK:  # sent at every task start; only a tunnel going down matters
         number, flags = struct.unpack_from("=iI", data, offset + 20)
-        return ours.has(number) and not flags & _UP
+        return own_devices.has(number) and not flags & _UP
     if kind == _NEW_NETCONF:
         (length,) = struct.unpack_from("=I", data, offset)
-        found = attribute_map(data[offset + 20 : offset + length])
-        return found.get(_NETCONF_DEVICE) == _ALL_DEVICES and found.get(_NETCONF_FORWARDING) == bytes(4)
+        attributes = attribute_map(data[offset + 20 : offset + length])
+        return attributes.get(_NETCONF_DEVICE) == _ALL_DEVICES and attributes.get(_NETCONF_FORWARDING) == bytes(4)
     if kind == _DELETE_NETCONF:
         return False
     if kind in _LINKS or kind in _RULES:
         return True
     if kind in _ROUTES:
         return data[offset + 16] in (socket.AF_INET, socket.AF_INET6) and data[offset + 21] == PROTOCOL
-    # Addresses and neighbours both have their device's number here.
+    # Address and neighbour messages both have the device index at this offset.
     (device,) = struct.unpack_from("=i", data, offset + 20)
     # The host's underlay address, which the tunnel needs, may have gone or come back.
-    return ours.has(device) or (kind in _ADDRESSES and data[offset + 19] == SCOPE_GLOBAL)
+    return own_devices.has(device) or (kind in _ADDRESSES and data[offset + 19] == SCOPE_GLOBAL)
 
 
-def affects_own_objects(message: Any, ours: OwnDevices) -> bool:
+def affects_own_objects(message: Any, own_devices: OwnDevices) -> bool:
     """Returns whether a decoded message that passed `may_concern` affects our objects."""
     kind = message["header"]["type"]
     if kind in _RULES:
@@ -85,9 +88,9 @@ def affects_own_objects(message: Any, ours: OwnDevices) -> bool:
         return True
     name = message.get_attr("IFLA_IFNAME") or ""
     if kind == rtnl.RTM_DELLINK:
-        return name in ours.names or name.startswith(f"{ours.prefix}t")
+        return name in own_devices.names or name.startswith(f"{own_devices.prefix}t")
     # The message names no sender. Our own changes and carrier changes look alike, but never set a link down.
-    return name in ours.names and not message["flags"] & _UP
+    return name in own_devices.names and not message["flags"] & _UP
 
 
 def opening_mark(table: str) -> str:
@@ -97,18 +100,18 @@ def opening_mark(table: str) -> str:
 
 def concerns_table(data: bytes, table: str, ports: Container[int]) -> bool:
     """Returns whether another program's transaction touches our table, our rules elsewhere, or a base chain."""
-    wanted = table.encode() + b"\0"
-    ours_elsewhere = opening_mark(table).encode()
+    table_name = table.encode() + b"\0"
+    comment_prefix = opening_mark(table).encode()
     offset = 0
     while offset + _HEADER.size + 4 <= len(data):
         length, kind, _, _, port = _HEADER.unpack_from(data, offset)
         if port in ports or length < _HEADER.size + 4:
             return False
         message = data[offset + _HEADER.size + 4 : offset + length]
-        found = attribute_map(message)
-        if found.get(_TABLE_NAME) == wanted or ours_elsewhere in message:
+        attributes = attribute_map(message)
+        if attributes.get(_TABLE_NAME) == table_name or comment_prefix in message:
             return True
-        if kind & 0xFF == _NEW_CHAIN and _CHAIN_HOOK in found:
+        if kind & 0xFF == _NEW_CHAIN and _CHAIN_HOOK in attributes:
             return True
         offset += (length + 3) & ~3
     return False

@@ -20,7 +20,8 @@ class Selector:
     app: str = ""
     service: str = ""
     labels: tuple[tuple[str, str], ...] = ()
-    # Only services with an egress rule that names this tenant. Not in `repr`, from which names of kernel sets are made.
+    # If set, matches only services with an egress rule that names this tenant. It is left out of `repr`, from which the
+    # names of kernel sets are derived.
     agrees_with: str = field(default="", repr=False)
 
     def __str__(self) -> str:
@@ -35,9 +36,9 @@ class Peer:
 
     services: Selector | None = None
     cidr: str = ""
-    excepted: tuple[str, ...] = ()  # CIDRs within it
+    excepted: tuple[str, ...] = ()  # CIDRs excluded from `cidr`
     remote: Selector | None = None  # matched only by net/regions.py
-    region: str = ""  # of `remote`
+    region: str = ""  # the region of `remote`
 
     def __str__(self) -> str:
         if self.services is not None:
@@ -67,7 +68,7 @@ class PolicyPort:
 @dataclass(frozen=True, slots=True)
 class PolicyRule:
     peers: tuple[Peer, ...] = ()  # empty: any peer that is allowed without a policy
-    ports: tuple[PolicyPort, ...] = ()  # none: all, of any protocol
+    ports: tuple[PolicyPort, ...] = ()  # empty: all ports of all protocols
 
 
 @dataclass(frozen=True, slots=True)

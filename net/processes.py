@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-_STARTED_FIELD = 19  # of proc_pid_stat(5), counted from the one after the name
+_STARTED_FIELD = 19  # index of `starttime` in proc_pid_stat(5), counting from the field after the name
 
 
 def start_time(pid: int) -> int:

@@ -1,8 +1,8 @@
 """Decides who may call an exported service across regions. Pure.
 
-The exporting region decides: `allowed_callers` gives the callers that its gateways let in, and that its catalogue
-names. The caller's region adds what only it knows, the caller's egress policies (`may_call`). A service of another
-region matches only peers of rules that have `region`, never those of local services.
+The exporting region decides: `allowed_callers` returns the callers that its gateways accept and its catalogue lists.
+The caller's region also checks the caller's egress policies, which only it knows (`may_call`). A service of another
+region matches only those peers of a rule that have a `region`, never peers that select local services.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ def allowed_callers(policies: Policies, networks: Networks, target: Frontend, re
     rules = _enforced_rules(policies, target, INGRESS, port)
     if rules is None:
         return list(own_app)
-    found = {selector for rule in rules for selector in _remote_selectors(rule, region)}
-    return sorted(found | (own_app if any(not rule.peers for rule in rules) else set()), key=repr)
+    selectors = {selector for rule in rules for selector in _remote_selectors(rule, region)}
+    return sorted(selectors | (own_app if any(not rule.peers for rule in rules) else set()), key=repr)
 
 
 def may_call(policies: Policies, networks: Networks, source: Frontend, target: Import, port: int) -> bool:
     """Returns whether a local service may call a port of an import."""
-    callers = next((offered.callers for offered in target.ports if offered.number == port), ())
+    callers = next((imported_port.callers for imported_port in target.ports if imported_port.number == port), ())
     if not any(matches(selector, source) for selector in callers):
         return False
     if all(networks[network_id].internal for network_id in source.networks if network_id in networks):
@@ -46,16 +46,16 @@ def may_call(policies: Policies, networks: Networks, source: Frontend, target: I
         matches(selector, target) for rule in rules for selector in _remote_selectors(rule, target.region)
     ):
         return False
-    apart = source.tenant != target.tenant and (target.isolated or policies.separates(source.tenant, target.tenant))
-    return not apart or any(
+    isolated = source.tenant != target.tenant and (target.isolated or policies.separates(source.tenant, target.tenant))
+    return not isolated or any(
         selector.tenant == target.tenant for selector in _egress_selectors(policies, source, target.region)
     )
 
 
 def asks_for(policies: Policies, source: Frontend, target: Import) -> bool:
-    """Returns whether the import is of the service's own app, or of one that its egress rules name."""
-    own = (source.tenant, source.app) == (target.tenant, target.app)
-    return own or any(
+    """Returns whether the import belongs to the service's own app, or to an app that its egress rules name."""
+    same_app = (source.tenant, source.app) == (target.tenant, target.app)
+    return same_app or any(
         selector.app and matches(selector, target) for selector in _egress_selectors(policies, source, target.region)
     )
 

@@ -1,4 +1,4 @@
-"""Defines an imaginary host, on which planners try services and policies before they are stored. Pure."""
+"""Defines a dummy host, on which services and policies are test-planned before they are stored. Pure."""
 
 from __future__ import annotations
 

@@ -16,23 +16,27 @@ from proto.process import ticker
 
 log = logging.getLogger(__name__)
 
-CPU_SHARE_MAX = 0.005  # of a sweep
-SWEEP_UNCHANGED_SECONDS = 300.0  # between sweeps while no task comes or goes
+CPU_SHARE_MAX = 0.005  # the share of time that sweeps may take
+SWEEP_UNCHANGED_SECONDS = 300.0  # the interval between sweeps while no task starts or stops
 
 
 class SlowChecks:
-    """Schedules the checks. `desired` returns the applied network, `note` records drift, `serve_anew` restarts DNS."""
+    """Schedules the checks.
+
+    `desired` returns the applied network, `record_drift` records differences, and `restart_dns` restarts the name
+    server.
+    """
 
     def __init__(
         self,
         desired: Callable[[], DesiredNetwork | None],
-        note: Callable[[list[str]], None],
-        serve_anew: Callable[[], None],
+        record_drift: Callable[[list[str]], None],
+        restart_dns: Callable[[], None],
     ) -> None:
         self._dns = DnsSelfCheck()
         self._desired = desired
-        self._note = note
-        self._serve_anew = serve_anew
+        self._record_drift = record_drift
+        self._restart_dns = restart_dns
         self._sweep = ConnectionsSweep()
 
     async def run(self) -> None:
@@ -46,26 +50,26 @@ class SlowChecks:
             await ticker.sleep(CHECK_EVERY_SECONDS)
             desired = self._desired()
             if desired is not None:
-                found, restart = await self._dns.check(desired.config.dns_domain)
-                self._note(found)
+                differences, restart = await self._dns.check(desired.config.dns_domain)
+                self._record_drift(differences)
                 if restart:
-                    self._serve_anew()
+                    self._restart_dns()
 
     async def _sweep_connections(self) -> None:
         """Sweeps rarely, since the kernel walks its whole hash table, which takes 10 ms even if it is empty."""
         wait_seconds = SWEEP_EVERY_SECONDS
         due = 0.0
-        swept: DesiredNetwork | None = None
+        last_swept: DesiredNetwork | None = None
         while True:
             await ticker.sleep(wait_seconds)
             desired = self._desired()
-            began = trio.current_time()
-            if desired is None or (desired is swept and not self._sweep.has_suspects and began < due):
+            started_at = trio.current_time()
+            if desired is None or (desired is last_swept and not self._sweep.has_suspects and started_at < due):
                 continue
-            swept = desired
-            due = began + SWEEP_UNCHANGED_SECONDS
+            last_swept = desired
+            due = started_at + SWEEP_UNCHANGED_SECONDS
             try:
-                self._note(await trio.to_thread.run_sync(self._sweep.sweep, desired, connection_count()[0]))
+                self._record_drift(await trio.to_thread.run_sync(self._sweep.sweep, desired, connection_count()[0]))
             except (NetworkError, OSError) as error:
                 log.warning("look for connections to nobody: %s", error)
-            wait_seconds = max(SWEEP_EVERY_SECONDS, (trio.current_time() - began) / CPU_SHARE_MAX)
+            wait_seconds = max(SWEEP_EVERY_SECONDS, (trio.current_time() - started_at) / CPU_SHARE_MAX)

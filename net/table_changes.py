@@ -19,26 +19,29 @@ _GROUPS = 1 << 7 - 1  # NFNLGRP_NFTABLES is 7
 
 
 class TableChanges:
-    """Subscribes in the network namespace of the thread that makes it; raises KernelError."""
+    """Watches our table in the network namespace of the thread that creates it. Raises KernelError."""
 
     def __init__(self, table: str) -> None:
         self._table = table
-        self._told = Notifications(NETLINK_NETFILTER, _GROUPS, "listen to changes of nftables")
+        self._notifications = Notifications(NETLINK_NETFILTER, _GROUPS, "listen to changes of nftables")
 
     def close(self) -> None:
-        self._told.close()
+        self._notifications.close()
 
     async def listen(self, on_change: Callable[[], None]) -> None:
         """Calls `on_change` after changes by others, at most every SETTLE_SECONDS, until cancelled."""
         while True:
-            await self._told.wait()
+            await self._notifications.wait()
             if self._read():
                 on_change()
             await trio.sleep(SETTLE_SECONDS)
 
     def _read(self) -> bool:
-        """Drains the socket and returns whether to check. Lost datagrams count: the generation check is cheap."""
+        """Drains the socket and returns whether a check is needed.
+
+        Lost datagrams count as a change, since comparing the nftables generation is cheap.
+        """
         changed = False
-        for data in self._told.read():
+        for data in self._notifications.read():
             changed = changed or data is None or concerns_table(data, self._table, own_port_ids)
         return changed

@@ -1,4 +1,4 @@
-"""Makes the idle ends of TCP connections find out whether their connections still exist.
+"""Prompts idle TCP endpoints to send a packet, so that they learn whether their connection still exists.
 
 Deleting a connection's entry is enough for an end that sends: the firewall or another task answers its next packet
 with a reset. An end that only reads sends nothing. So it gets a challenge: a SYN from its peer's address. It must
@@ -31,8 +31,8 @@ from net.netlink.socket import NETLINK_NETFILTER, Netlink
 
 log = logging.getLogger(__name__)
 
-PAUSES_SECONDS = (1.0, 3.0, 9.0)  # before each repetition, since TCP repeats none of the three packets if it is lost
-BATCHES_MAX = 64  # that wait to be scheduled; any others are not repeated
+PAUSES_SECONDS = (1.0, 3.0, 9.0)  # the delay before each retry; TCP retransmits none of the three packets
+BATCHES_MAX = 64  # how many batches may wait to be scheduled; further ones are not retried
 _TCP = struct.Struct(">HHIIBBHHH")  # ports, sequence numbers, length, flags, window, checksum, urgent pointer
 _SYN_ACK = 0x12
 _HOP_LIMIT = 64
@@ -108,7 +108,7 @@ async def _repeat(ends: Collection[ConnectionEnd]) -> None:
 
 
 def near_ends(entries: Iterable[Entry], desired: DesiredNetwork) -> Iterator[ConnectionEnd]:
-    """Yields the end on this side of each connection that leads through the overlay. Pure."""
+    """Yields the local end of each connection that goes through the overlay. Pure."""
     pool = ipaddress.IPv4Network(desired.config.host_pool)
     block = ipaddress.IPv4Network(desired.local.block)
 
@@ -127,9 +127,9 @@ def near_ends(entries: Iterable[Entry], desired: DesiredNetwork) -> Iterator[Con
 def send_challenges(ends: Collection[ConnectionEnd]) -> None:
     """Sends one challenge to each end. Failures are only logged, since an end also finds out when it sends."""
     for family, is_ipv6 in ((socket.AF_INET, False), (socket.AF_INET6, True)):
-        if of_family := [end for end in ends if (":" in end.address) == is_ipv6]:
+        if family_ends := [end for end in ends if (":" in end.address) == is_ipv6]:
             try:
-                _send(family, of_family)
+                _send(family, family_ends)
             except OSError as error:
                 log.warning("idle connections cannot be reset: %s", error)
 
@@ -138,7 +138,7 @@ def _send(family: int, ends: Iterable[ConnectionEnd]) -> None:
     with socket.socket(family, socket.SOCK_RAW, socket.IPPROTO_RAW) as sender:
         sender.setblocking(False)
         for end in ends:
-            with contextlib.suppress(OSError):  # it cannot be reached
+            with contextlib.suppress(OSError):  # the end is unreachable
                 sender.sendto(challenge(end), (end.address, 0))
 
 

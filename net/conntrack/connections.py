@@ -1,9 +1,9 @@
 """Makes the kernel forget connections to tasks that are withdrawn, demoted or gone (conntrack over netlink).
 
-Formats: the kernel's `include/uapi/linux/netfilter/nfnetlink_conntrack.h`. Only kernels from 2024 on delete by a
-filter. For IPv6 that filter does the opposite: it deletes every connection but those to the address asked for (seen in
-6.18: the comparison in `ctnetlink_filter_match_tuple` is the wrong way round). So IPv6 connections, and those that the
-kernel refuses to delete by a filter, are listed and deleted one by one.
+Formats: the kernel's `include/uapi/linux/netfilter/nfnetlink_conntrack.h`. Only kernels from 2024 on can delete by a
+filter. For IPv6 that filter is inverted: it deletes every connection except those to the given address (seen in 6.18,
+in the comparison in `ctnetlink_filter_match_tuple`). So IPv6 connections, and those that the kernel refuses to delete
+by a filter, are listed and deleted one by one.
 """
 
 from __future__ import annotations
@@ -34,11 +34,12 @@ from net.netlink.socket import NETLINK_NETFILTER, Netlink, Reply, Request, attri
 from net.probes.observer import connection_count
 
 UDP = socket.IPPROTO_UDP
-# Both walk the kernel's hash table, but a listing also locks every empty bucket: 0.7 against 8 ms with 262,144 of them.
+# Listing and filtered deletion both walk the kernel's hash table, but a listing also locks every empty bucket. With
+# 262,144 buckets, a deletion takes 0.7 ms and a listing 8 ms.
 FILTER_ENTRIES = 100  # one filtered deletion costs as much as listing this many entries
 LISTING_ENTRIES = 1000  # the fixed cost of a listing, in entries
 LISTED_ENTRIES_MAX = 20_000  # a listing is held in memory
-FILTERED_ADDRESSES_MAX = 16  # for more, one listing of a large table is quicker than two filtered ones for each
+FILTERED_ADDRESSES_MAX = 16  # above this, one full listing is quicker than two filtered listings per address
 _FILTER = 25
 _IPV4_SOURCE = 1
 _FILTER_SOURCE = 1 << 0
@@ -46,14 +47,17 @@ _FILTER_PROTOCOL = 1 << 3
 
 
 def forget_request(address: str, protocol: int | None) -> Request:
-    """Builds a request to delete the connections that an IPv4 `address` answers. `protocol` None means all."""
-    parts = nest(TUPLE_IP, attribute(_IPV4_SOURCE, pack_address(address)))
+    """Builds a request to delete the connections whose replies come from an IPv4 `address`.
+
+    A `protocol` of None means all protocols.
+    """
+    reply_tuple = nest(TUPLE_IP, attribute(_IPV4_SOURCE, pack_address(address)))
     flags = _FILTER_SOURCE
     if protocol is not None:
-        parts += nest(TUPLE_PROTOCOL, u8(PROTOCOL_NUMBER, protocol))
+        reply_tuple += nest(TUPLE_PROTOCOL, u8(PROTOCOL_NUMBER, protocol))
         flags |= _FILTER_PROTOCOL
-    # Version 1 of the header makes the kernel look at the family given.
-    body = HEADER.pack(socket.AF_INET, 1, 0) + nest(REPLY, parts)
+    # Version 1 of the header makes the kernel respect the address family.
+    body = HEADER.pack(socket.AF_INET, 1, 0) + nest(REPLY, reply_tuple)
     body += nest(_FILTER, u32(1, 0) + u32(2, flags))
     return Request(DELETE, 0, body, f"forget connections to {address}")
 
@@ -83,8 +87,10 @@ class Connections:
         return ends
 
     def end_balanced(self, addresses: Collection[str]) -> list[str]:
-        """Ends the connections that were translated to these former primaries, and returns error messages. Members
-        reach each other by their own addresses, and so stay connected."""
+        """Ends the connections that were load-balanced to these former primaries, and returns error messages.
+
+        A service's tasks reach each other by their own addresses, so they stay connected.
+        """
 
         def is_balanced(entry: Entry) -> bool:
             balanced = entry.answers in addresses and entry.asked != entry.answers
@@ -95,21 +101,23 @@ class Connections:
         return forget_listed(self._netlink, socket.AF_UNSPEC, is_balanced, list(map(pack_address, addresses)))
 
     def end(self, withdrawn: list[str], gone: list[str], local: Collection[str] = ()) -> list[str]:
-        """Works like `forget`, and also ends the TCP connections that `gone` tasks have opened. Those of `local` tasks
-        are left to end with their processes."""
-        wanted = set(map(pack_address, gone))
+        """Works like `forget`, and also ends the TCP connections that `gone` tasks have opened.
+
+        Connections opened by `local` tasks are left to end with their processes.
+        """
+        packed_gone = set(map(pack_address, gone))
         try:
-            listed = [reply for reply in self._list(gone) if not wanted.isdisjoint(sources(reply))]
+            replies = [reply for reply in self._list(gone) if not packed_gone.isdisjoint(sources(reply))]
         except KernelError as error:
             return [str(error), *self.forget(withdrawn, gone)]
-        entries = set(established(listed))
-        remote = wanted.difference(map(pack_address, local))
-        opened = [entry for entry in entries if pack_address(entry.source) in remote]
-        self._ends += [client_of(entry) for entry in entries if pack_address(entry.answers) in wanted]
-        self._ends += map(server_of, opened)
-        seen = {address for reply in listed for address in sources(reply)}
-        used = [address for address in gone if pack_address(address) in seen]
-        return forget_entries(self._netlink, opened) + self.forget(withdrawn, used)
+        entries = set(established(replies))
+        remote = packed_gone.difference(map(pack_address, local))
+        outgoing = [entry for entry in entries if pack_address(entry.source) in remote]
+        self._ends += [client_of(entry) for entry in entries if pack_address(entry.answers) in packed_gone]
+        self._ends += map(server_of, outgoing)
+        source_addresses = {address for reply in replies for address in sources(reply)}
+        in_use = [address for address in gone if pack_address(address) in source_addresses]
+        return forget_entries(self._netlink, outgoing) + self.forget(withdrawn, in_use)
 
     def _list(self, addresses: Collection[str]) -> list[Reply]:
         """Lists at least the connections from and to these addresses. Raises KernelError."""
@@ -140,10 +148,10 @@ class Connections:
             del protocols[address]
         if not protocols:
             return []
-        wanted = {pack_address(address): protocol for address, protocol in protocols.items()}
+        packed_protocols = {pack_address(address): protocol for address, protocol in protocols.items()}
         return forget_listed(
             self._netlink,
             socket.AF_INET6 if by_filter else socket.AF_UNSPEC,
-            lambda entry: wanted.get(pack_address(entry.answers), -1) in (None, entry.protocol),
-            wanted,
+            lambda entry: packed_protocols.get(pack_address(entry.answers), -1) in (None, entry.protocol),
+            packed_protocols,
         )

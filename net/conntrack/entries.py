@@ -27,7 +27,7 @@ _ZONE = 18
 
 _STATUS = 3
 _STATUS_MASK = 26
-# Bits of the status, in nf_conntrack_common.h.
+# Status bits from nf_conntrack_common.h.
 _SEEN_REPLY = 1 << 1
 _DESTINATION_NAT = 1 << 5
 
@@ -41,7 +41,7 @@ _DESTINATION_PORT = 3
 _INFO_TCP = 1
 _TCP_STATE = 1
 _TCP_ESTABLISHED = 3
-# These capture the payload of a source address attribute.
+# These patterns capture the payload of a source address attribute.
 _IPV4_SOURCES, _IPV6_SOURCES = (
     re.compile(re.escape(attribute(kind, bytes(size))[:-size]) + b"(?=(.{%d}))" % size, re.DOTALL)
     for kind, size in ((1, 4), (3, 16))
@@ -50,7 +50,10 @@ _IPV4_SOURCES, _IPV6_SOURCES = (
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """Describes a connection. `asked` is its original destination; `answers` and `port` are the one after NAT."""
+    """Describes a connection.
+
+    `asked` and `asked_port` are its original destination. `answers` and `port` are its destination after NAT.
+    """
 
     source: str
     asked: str
@@ -73,78 +76,84 @@ def list_unanswered(netlink: Netlink, entries_max: int) -> list[Entry]:
     """Returns the connections whose destination was translated and has not answered. Raises KernelError."""
     mask = _DESTINATION_NAT | _SEEN_REPLY
     body = HEADER.pack(socket.AF_UNSPEC, 0, 0) + be32(_STATUS, _DESTINATION_NAT) + be32(_STATUS_MASK, mask)
-    listed = netlink.dump(Request(GET, 0, body, "list unanswered connections"), entries_max)
+    replies = netlink.dump(Request(GET, 0, body, "list unanswered connections"), entries_max)
 
-    def status(answer: Reply) -> int:
-        return int.from_bytes(attribute_map(answer.body, HEADER.size).get(_STATUS, b""), "big")
+    def status(message: Reply) -> int:
+        return int.from_bytes(attribute_map(message.body, HEADER.size).get(_STATUS, b""), "big")
 
     # Older kernels ignore the filter.
-    return list(read_entries(reply for reply in listed if status(reply) & mask == _DESTINATION_NAT))
+    return list(read_entries(reply for reply in replies if status(reply) & mask == _DESTINATION_NAT))
 
 
-def read_entries(answers: Iterable[Reply]) -> Iterator[Entry]:
-    for answer in answers:
-        family = answer.body[0]
-        whole = attribute_map(answer.body, HEADER.size)
-        original = attribute_map(whole.get(ORIGINAL, b""))
-        reply = attribute_map(whole.get(REPLY, b""))
-        asked_ip = attribute_map(original.get(TUPLE_IP, b""))
-        answer_ip = attribute_map(reply.get(TUPLE_IP, b""))
+def read_entries(messages: Iterable[Reply]) -> Iterator[Entry]:
+    for message in messages:
+        family = message.body[0]
+        attributes = attribute_map(message.body, HEADER.size)
+        original = attribute_map(attributes.get(ORIGINAL, b""))
+        reply = attribute_map(attributes.get(REPLY, b""))
+        original_ip = attribute_map(original.get(TUPLE_IP, b""))
+        reply_ip = attribute_map(reply.get(TUPLE_IP, b""))
         protocol = attribute_map(reply.get(TUPLE_PROTOCOL, b""))
-        asked_ports = attribute_map(original.get(TUPLE_PROTOCOL, b""))
-        first = 1 if family == socket.AF_INET else 3  # source, then destination
-        found = (asked_ip.get(first), asked_ip.get(first + 1), answer_ip.get(first))
-        if None in found:
+        original_ports = attribute_map(original.get(TUPLE_PROTOCOL, b""))
+        source_type = (
+            1 if family == socket.AF_INET else 3
+        )  # the source address's attribute type; the destination's is next
+        addresses = (original_ip.get(source_type), original_ip.get(source_type + 1), reply_ip.get(source_type))
+        if None in addresses:
             continue
-        source, asked, answering = (socket.inet_ntop(family, address) for address in found if address is not None)
-        tcp = attribute_map(attribute_map(whole.get(_PROTOCOL_INFO, b"")).get(_INFO_TCP, b""))
-        body = HEADER.pack(family, 0, 0) + nest(ORIGINAL, whole[ORIGINAL])
-        body += b"".join(attribute(kind, whole[kind]) for kind in (_ID, _ZONE) if kind in whole)
+        source, destination, reply_source = (
+            socket.inet_ntop(family, address) for address in addresses if address is not None
+        )
+        tcp = attribute_map(attribute_map(attributes.get(_PROTOCOL_INFO, b"")).get(_INFO_TCP, b""))
+        body = HEADER.pack(family, 0, 0) + nest(ORIGINAL, attributes[ORIGINAL])
+        body += b"".join(attribute(kind, attributes[kind]) for kind in (_ID, _ZONE) if kind in attributes)
         yield Entry(
             source,
-            asked,
-            answering,
+            destination,
+            reply_source,
             protocol.get(PROTOCOL_NUMBER, b"\0")[0],
             int.from_bytes(protocol.get(_SOURCE_PORT, b""), "big"),
             tcp.get(_TCP_STATE) == bytes([_TCP_ESTABLISHED]),
-            int.from_bytes(whole.get(_MARK, b""), "big"),
-            Request(DELETE, 0, body, f"forget the connection of {source} to {answering}"),
-            int.from_bytes(asked_ports.get(_SOURCE_PORT, b""), "big"),
-            int.from_bytes(asked_ports.get(_DESTINATION_PORT, b""), "big"),
+            int.from_bytes(attributes.get(_MARK, b""), "big"),
+            Request(DELETE, 0, body, f"forget the connection of {source} to {reply_source}"),
+            int.from_bytes(original_ports.get(_SOURCE_PORT, b""), "big"),
+            int.from_bytes(original_ports.get(_DESTINATION_PORT, b""), "big"),
         )
 
 
-def established(answers: Iterable[Reply]) -> Iterator[Entry]:
-    """Yields the established TCP connections, and parses few others."""
+def established(messages: Iterable[Reply]) -> Iterator[Entry]:
+    """Yields the established TCP connections. Skips most other entries without parsing them."""
     state = attribute(_TCP_STATE, bytes([_TCP_ESTABLISHED]))
-    return (entry for entry in read_entries(answer for answer in answers if state in answer.body) if entry.established)
+    return (
+        entry for entry in read_entries(message for message in messages if state in message.body) if entry.established
+    )
 
 
-def sources(answer: Reply) -> list[bytes]:
+def sources(message: Reply) -> list[bytes]:
     """Returns the source addresses of both directions without parsing. May include false matches."""
-    return (_IPV4_SOURCES if answer.body[0] == socket.AF_INET else _IPV6_SOURCES).findall(answer.body)
+    return (_IPV4_SOURCES if message.body[0] == socket.AF_INET else _IPV6_SOURCES).findall(message.body)
 
 
-def forget_where(unwanted: Callable[[Entry], bool], *, ipv6: bool) -> list[str]:
+def forget_where(should_delete: Callable[[Entry], bool], *, ipv6: bool) -> list[str]:
     """Deletes the matching entries and returns error messages. Takes about 20 µs per connection on the host."""
     with Netlink(NETLINK_NETFILTER) as netlink:
-        return forget_listed(netlink, socket.AF_UNSPEC if ipv6 else socket.AF_INET, unwanted)
+        return forget_listed(netlink, socket.AF_UNSPEC if ipv6 else socket.AF_INET, should_delete)
 
 
 def forget_listed(
-    netlink: Netlink, family: int, unwanted: Callable[[Entry], bool], addresses: Collection[bytes] = ()
+    netlink: Netlink, family: int, should_delete: Callable[[Entry], bool], addresses: Collection[bytes] = ()
 ) -> list[str]:
     """Works like `forget_where`. If `addresses` is given, parses only the entries that involve one of them."""
     try:
-        listed: Iterable[Reply] = netlink.dump(listing(family))
-        if wanted := set(addresses):
-            listed = (reply for reply in listed if not wanted.isdisjoint(sources(reply)))
-        return forget_entries(netlink, filter(unwanted, read_entries(listed)))
+        replies: Iterable[Reply] = netlink.dump(listing(family))
+        if address_set := set(addresses):
+            replies = (reply for reply in replies if not address_set.isdisjoint(sources(reply)))
+        return forget_entries(netlink, filter(should_delete, read_entries(replies)))
     except KernelError as error:
         return [str(error)]
 
 
 def forget_entries(netlink: Netlink, entries: Iterable[Entry]) -> list[str]:
-    """Deletes the entries, and returns the kernel's refusals as text."""
-    refused = netlink.execute_all([entry.delete for entry in entries])
-    return [str(error) for _, error in refused if error.code != errno.ENOENT]  # some have just ended by themselves
+    """Deletes the entries, and returns the kernel's error messages."""
+    failures = netlink.execute_all([entry.delete for entry in entries])
+    return [str(error) for _, error in failures if error.code != errno.ENOENT]  # ENOENT: already ended

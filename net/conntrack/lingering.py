@@ -22,31 +22,31 @@ class Lingering:
     def __init__(self, clock: Callable[[], float] = trio.current_time) -> None:
         self._clock = clock
         self._due_seconds: dict[str, float] = {}
-        self._withdrawn_due_seconds: dict[str, float] = {}  # of endpoints that are still there
-        self._more = trio.Event()
+        self._withdrawn_due_seconds: dict[str, float] = {}  # deadlines of withdrawn endpoints that still exist
+        self._address_added = trio.Event()
 
     def hold(self, change: Change, index: DesiredIndex) -> Change:
         """Returns `change` with only the addresses to cut now in `gone`. `index` must already include `change`."""
         now_seconds = self._clock()
         withdrawn = {address: due for address, due in self._withdrawn_due_seconds.items() if due > now_seconds}
-        held = {address: withdrawn.pop(address) for address in change.gone if address in withdrawn}
-        gone = [address for address in change.gone if address not in held]
+        delayed = {address: withdrawn.pop(address) for address in change.gone if address in withdrawn}
+        gone = [address for address in change.gone if address not in delayed]
         self._withdrawn_due_seconds = withdrawn | dict.fromkeys(change.withdrawn, now_seconds + LINGER_SECONDS)
-        held |= dict.fromkeys(change.vanished, now_seconds + LINGER_SECONDS)
-        self._due_seconds |= held
+        delayed |= dict.fromkeys(change.vanished, now_seconds + LINGER_SECONDS)
+        self._due_seconds |= delayed
         reused = sorted(index.reused(self._due_seconds, change))
         for address in reused:
             del self._due_seconds[address]
-        if held:
-            self._more.set()
+        if delayed:
+            self._address_added.set()
         return replace(change, gone=gone + reused)
 
     async def wait(self) -> None:
         """Waits until the delay of some address has expired."""
         while min(self._due_seconds.values(), default=float("inf")) > self._clock():
-            self._more = trio.Event()
+            self._address_added = trio.Event()
             with trio.move_on_at(min(self._due_seconds.values(), default=float("inf"))):
-                await self._more.wait()
+                await self._address_added.wait()
 
     def take(self) -> Change:
         """Returns a change that marks the expired addresses as gone. Apply it before the next change."""

@@ -34,17 +34,18 @@ class Parties:
         self._hosts |= {desired.local.address, *desired.local.other_addresses}
         self._partial = desired.local.partial
         self._services = policies.frontends
-        self._world = PolicyEvaluator(policies.policies, index.networks, desired.config.trusted_cidrs)
-        self._judged: dict[tuple[str, str, str, int, int], bool] = {}  # most connections differ in a client's port only
+        self._evaluator = PolicyEvaluator(policies.policies, index.networks, desired.config.trusted_cidrs)
+        # Cached, since most connections differ only in the client's port.
+        self._verdicts: dict[tuple[str, str, str, int, int], bool] = {}
 
     def forbidden(self, entry: Entry) -> bool:
         """Returns whether policies deny a connection. Does not check whether its port is still exposed."""
         key = (entry.source, entry.asked, entry.answers, entry.protocol, entry.port)
-        if key not in self._judged:
-            self._judged[key] = self._judge(entry)
-        return self._judged[key]
+        if key not in self._verdicts:
+            self._verdicts[key] = self._is_denied(entry)
+        return self._verdicts[key]
 
-    def _judge(self, entry: Entry) -> bool:
+    def _is_denied(self, entry: Entry) -> bool:
         if entry.asked in (PEER_DNS_ADDRESS, DOCKER_DNS_ADDRESS):
             return False
         source = self._party(entry.source)
@@ -52,14 +53,14 @@ class Parties:
         if source is None or target is None or TASK not in (source.kind, target.kind):
             return False
         if target.kind == HOST and entry.port in (MESH_OUT_PORT, CROSSING_PORT):
-            return False  # the proxy judges each request
-        asked_vip = self._is_ours(entry.asked, self._vips)
-        redirected = entry.asked != entry.answers and not asked_vip
+            return False  # the proxy checks each request
+        to_vip = self._is_in_pool(entry.asked, self._vips)
+        redirected = entry.asked != entry.answers and not to_vip
         # Outside traffic was admitted as published or trusted, here or on the host where it entered.
         published = redirected or source.kind == OUTSIDE
         protocol = _NAMES.get(entry.protocol, "other")
         ipv6 = ":" in entry.source
-        return not self._world.verdict(Connection(source, target, protocol, entry.port, ipv6, published)).allowed
+        return not self._evaluator.verdict(Connection(source, target, protocol, entry.port, ipv6, published)).allowed
 
     def _party(self, address: str) -> Party | None:
         """Returns the owner of an address, or None for a task that is no longer known.
@@ -73,11 +74,11 @@ class Parties:
             return Party(TASK, ipv4, ipv4, self._services.get(service_id), networks)
         if ipv4 in self._hosts or address in self._hosts or ipaddress.ip_address(address).is_loopback:
             return Party(HOST, address, address)
-        if not self._is_ours(address, self._pool):
+        if not self._is_in_pool(address, self._pool):
             return Party(OUTSIDE, address, address)
         return Party(TASK, ipv4 or address, address) if self._partial else None
 
-    def _is_ours(self, address: str, pool: ipaddress.IPv4Network) -> bool:
+    def _is_in_pool(self, address: str, pool: ipaddress.IPv4Network) -> bool:
         ipv4 = ipv4_of(self._prefix, address) if ":" in address else address
         return bool(ipv4) and ipaddress.IPv4Address(ipv4) in pool
 

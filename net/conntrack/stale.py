@@ -44,38 +44,40 @@ class ConnectionsSweep:
             return []
         try:
             with Netlink(NETLINK_NETFILTER) as netlink:
-                listed = netlink.dump(listing())
-                answerers = (
-                    accountable(read_entries(listed), desired) if desired.local.partial else answering_addresses(listed)
+                replies = netlink.dump(listing())
+                reply_sources = (
+                    accountable(read_entries(replies), desired)
+                    if desired.local.partial
+                    else answering_addresses(replies)
                 )
         except KernelError:
             return []
-        orphans = unowned_addresses(answerers, desired)
-        certain = orphans & self._suspects
-        self._suspects = orphans - certain
-        if certain:
+        orphans = unowned_addresses(reply_sources, desired)
+        confirmed = orphans & self._suspects
+        self._suspects = orphans - confirmed
+        if confirmed:
             connections = Connections()
             try:
                 prefix = desired.config.ipv6_prefix
-                addresses = {*certain, *(ipv6_of(prefix, address) for address in certain if prefix)}
+                addresses = {*confirmed, *(ipv6_of(prefix, address) for address in confirmed if prefix)}
                 connections.end([], sorted(addresses))
                 send_challenges(connections.take_ends())
             finally:
                 connections.close()
-        return [Difference(CONNTRACK, f"connections to {address}, which no task has") for address in sorted(certain)]
+        return [Difference(CONNTRACK, f"connections to {address}, which no task has") for address in sorted(confirmed)]
 
 
-def answering_addresses(answers: Iterable[Reply]) -> set[str]:
-    """Returns the addresses that answer the connections of a dump."""
-    found = set()
-    for answer in answers:
-        reply = attribute_map(answer.body, 4).get(_TUPLE_REPLY)
+def answering_addresses(messages: Iterable[Reply]) -> set[str]:
+    """Returns the source addresses of the reply direction of the connections in a dump."""
+    sources = set()
+    for message in messages:
+        reply = attribute_map(message.body, 4).get(_TUPLE_REPLY)
         if reply is not None:
             addresses = attribute_map(attribute_map(reply).get(_TUPLE_IP, b""))
             source = addresses.get(_IPV4_SOURCE) or addresses.get(_IPV6_SOURCE)
             if source is not None:
-                found.add(source)
-    return {unpack_address(address) for address in found}
+                sources.add(source)
+    return {unpack_address(address) for address in sources}
 
 
 def accountable(entries: Iterable[Entry], desired: DesiredNetwork) -> set[str]:
@@ -86,19 +88,19 @@ def accountable(entries: Iterable[Entry], desired: DesiredNetwork) -> set[str]:
         ipv4 = ipv4_of(desired.config.ipv6_prefix, address) if ":" in address else address
         return bool(ipv4) and ipaddress.IPv4Address(ipv4) in block
 
-    balanced = {(entry.answers, entry.asked != entry.answers) for entry in entries}
-    return {address for address, translated in balanced if translated or is_local(address)}
+    destinations = {(entry.answers, entry.asked != entry.answers) for entry in entries}
+    return {address for address, translated in destinations if translated or is_local(address)}
 
 
 def unowned_addresses(addresses: Collection[str], desired: DesiredNetwork) -> set[str]:
     """Returns the addresses that are in a host's block but belong to no task or host, in their IPv4 form."""
-    known = {endpoint.address for endpoint in desired.endpoints}
-    known.update(task.address for task in desired.tasks)
-    known.update(host.tunnel_address for host in (desired.local, *desired.hosts))
+    owned = {endpoint.address for endpoint in desired.endpoints}
+    owned.update(task.address for task in desired.tasks)
+    owned.update(host.tunnel_address for host in (desired.local, *desired.hosts))
     blocks = [ipaddress.IPv4Network(host.block) for host in (desired.local, *desired.hosts)]
     pool = ipaddress.IPv4Network(desired.config.host_pool)
     prefix = ipaddress.IPv6Network(desired.config.ipv6_prefix) if desired.config.ipv6_prefix else None
-    found = set()
+    unowned = set()
     for address in addresses:
         parsed = ipaddress.ip_address(address)
         if isinstance(parsed, ipaddress.IPv6Address):
@@ -106,6 +108,6 @@ def unowned_addresses(addresses: Collection[str], desired: DesiredNetwork) -> se
                 continue
             parsed = ipaddress.IPv4Address(int(parsed) & 0xFFFFFFFF)
         ipv4 = str(parsed)
-        if ipv4 not in known and parsed in pool and any(parsed in block for block in blocks):
-            found.add(ipv4)
-    return found
+        if ipv4 not in owned and parsed in pool and any(parsed in block for block in blocks):
+            unowned.add(ipv4)
+    return unowned

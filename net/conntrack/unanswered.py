@@ -1,4 +1,4 @@
-"""Makes the kernel forget connections that it sent to a task which did not answer and is no longer a backend.
+"""Deletes unanswered connections to tasks that are no longer backends.
 
 The kernel picks a backend at a connection's first packet. If that task's host is dead, the entry stays for two minutes
 (`nf_conntrack_tcp_timeout_syn_sent`). It sends the client's repeated SYNs the same way, and also any new connection
@@ -26,7 +26,7 @@ from net.netlink.socket import NETLINK_NETFILTER, Netlink
 log = logging.getLogger(__name__)
 
 ANSWER_SECONDS = 0.25  # a withdrawal waits for at most two of these, and TCP repeats a SYN after one second
-ENTRIES_MAX = 50_000  # of one listing; any others expire by themselves
+ENTRIES_MAX = 50_000  # per listing; further entries are left to expire
 
 
 class UnansweredConnections:
@@ -48,11 +48,11 @@ class UnansweredConnections:
             try:
                 suspects = await trio.to_thread.run_sync(self._list)
                 await trio.sleep(ANSWER_SECONDS)
-                refused = await trio.to_thread.run_sync(self._forget, suspects) if suspects else []
+                errors = await trio.to_thread.run_sync(self._forget, suspects) if suspects else []
             except KernelError as error:
-                refused = [str(error)]
-            if refused:
-                log.warning("%s; unanswered connections to withdrawn tasks expire by themselves", refused[0])
+                errors = [str(error)]
+            if errors:
+                log.warning("%s; unanswered connections to withdrawn tasks expire by themselves", errors[0])
 
     def _list(self) -> set[Entry]:
         with Netlink(NETLINK_NETFILTER) as netlink:

@@ -22,7 +22,7 @@ from net.probes.observer import connection_count
 ENTRIES_MAX = 50_000  # a larger table would take too long to scan; its entries are left to expire
 _TCP = PROTOCOLS["tcp"]
 _PORT_SETS = ("published", "straight")
-_PROTOCOL_OFFSET = -8  # in a key of these sets
+_PROTOCOL_OFFSET = -8  # the protocol's position in a key of these sets
 
 
 def forget_untranslated(desired: DesiredNetwork) -> list[str]:
@@ -43,32 +43,32 @@ def missed_rules_predicate(desired: DesiredNetwork) -> Callable[[Entry], bool]:
     prefix = desired.config.ipv6_prefix
     vips = ipaddress.IPv4Network(config.vip_pool)
     overlay = ipaddress.IPv4Network(config.host_pool)
-    here = {desired.local.address, *desired.local.other_addresses, GATEWAY_ADDRESS}
+    local_addresses = {desired.local.address, *desired.local.other_addresses, GATEWAY_ADDRESS}
     tasks = {task.address for task in desired.tasks}
     ports = [port for frontend in desired.frontends for port in frontend.ports if port.published]
     published = {(PROTOCOLS[port.protocol], port.published) for port in ports}
 
-    def ours(address: str) -> str:
+    def ipv4_form(address: str) -> str:
         """Returns the IPv4 form of an address, or "" for an IPv6 address outside the cluster."""
         return ipv4_of(prefix, address) if ":" in address else address
 
     def from_outside(entry: Entry) -> bool:
-        source = ours(entry.source)
-        return entry.source not in here and not (source and ipaddress.IPv4Address(source) in overlay)
+        source = ipv4_form(entry.source)
+        return entry.source not in local_addresses and not (source and ipaddress.IPv4Address(source) in overlay)
 
-    def test(entry: Entry) -> bool:
+    def missed_rules(entry: Entry) -> bool:
         if entry.asked != entry.answers or entry.established:
             return False
         if (entry.protocol, entry.port) in published and (
-            entry.asked in here or ipaddress.ip_address(entry.asked).is_loopback
+            entry.asked in local_addresses or ipaddress.ip_address(entry.asked).is_loopback
         ):
             return True
-        asked = ours(entry.asked)
-        if asked in tasks:
+        destination = ipv4_form(entry.asked)
+        if destination in tasks:
             return not is_host_mark(entry.mark) and from_outside(entry)
-        return bool(asked) and ipaddress.IPv4Address(asked) in vips
+        return bool(destination) and ipaddress.IPv4Address(destination) in vips
 
-    return test
+    return missed_rules
 
 
 def publishes_datagrams(steps: RulesetChange) -> bool:

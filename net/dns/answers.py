@@ -28,7 +28,7 @@ SERVICES_PER_ANSWER_MAX = 64
 ORDERS_MAX = 16  # the number of cached orderings of an answer with several addresses
 READY_BYTES_MAX = 8 << 20
 READY_QUERY_BYTES_MAX = 300
-_ENTRY_BYTES = 250  # overhead in addition to the packets
+_ENTRY_BYTES = 250  # memory overhead of a cache entry, in addition to its packets
 
 _ADDRESS_KINDS = (message.TYPE_A, message.TYPE_AAAA)
 _CODES = {
@@ -46,8 +46,8 @@ class ForwardedQuery:
     query: Query
     servers: tuple[str, ...]  # empty: the host's
     ours_if_unanswered: bool
-    if_missing: bytes = b""  # replaces an upstream NXDOMAIN
-    isolated_tenant: str = ""  # the client's; all tasks of such a tenant share one limit
+    if_missing: bytes = b""  # the answer to send instead of an upstream NXDOMAIN
+    isolated_tenant: str = ""  # the client's tenant, if it is isolated; all its tasks share one limit
 
 
 # An answer without its identifier, in one or more orderings of its addresses.
@@ -70,10 +70,10 @@ class Answers:
 
     def __init__(self, seed: int | None = None) -> None:
         self.ready = Ready()
-        self.failure = ""  # why the names are not current, if that is no single object's fault
+        self.failure = ""  # why the names are out of date, unless a single object is at fault
         self._names = NameIndex()
         self._lookups = Lookups()
-        self._missed: set[str] = set()  # ids of the services that changed during a failure
+        self._missed_services: set[str] = set()  # ids of the services that changed during a failure
         self._lock = threading.Lock()
         self._random = random.Random(seed)  # noqa: S311 - spreads load, keeps no secret
 
@@ -88,15 +88,17 @@ class Answers:
         """
         with self._lock:  # the threads that answer read the index, too
             change = index.advance(desired)
-            for_names = change
+            names_change = change
             if self.failure:
-                for_names = (
-                    DesiredIndex().advance(desired).then(Change(regions=True, services=self._missed | change.services))
+                names_change = (
+                    DesiredIndex()
+                    .advance(desired)
+                    .then(Change(regions=True, services=self._missed_services | change.services))
                 )
             elif retry and self.faults:
-                for_names = change.then(Change(policies=True, services=set(self.faults)))
-            if for_names:
-                self._advance_names(index, desired, for_names)
+                names_change = change.then(Change(policies=True, services=set(self.faults)))
+            if names_change:
+                self._advance_names(index, desired, names_change)
             return change
 
     def _advance_names(self, index: DesiredIndex, desired: DesiredNetwork, change: Change) -> None:
@@ -104,12 +106,12 @@ class Answers:
         try:
             self._names.advance(desired, index, change)
             self.failure = ""
-            self._missed = set()
+            self._missed_services = set()
         except Exception as error:
             if describe(error) != self.failure:
                 log.exception("the names cannot be updated")
             self.failure = describe(error)
-            self._missed = change.services
+            self._missed_services = change.services
         self.ready = Ready()
 
     def ready_for(self, address: str) -> tuple[Ready, dict[bytes, Packets] | None]:
@@ -118,7 +120,7 @@ class Answers:
             ready = self.ready
             try:
                 client = self._names.asker(address)
-            except Exception:  # it would end the thread that answers everybody; `answer` raises it for this asker alone
+            except Exception:  # raising would end the server thread; `answer` raises it for this client alone
                 return ready, None
             return ready, ready.of_asker.setdefault(client, {}) if isinstance(client, DnsClient) else None
 
@@ -133,14 +135,14 @@ class Answers:
         except MalformedMessage:
             error = message.write_error(data, message.FORMAT_ERROR)
             return None if error is None else (error[2:],)
-        if (code := _unacceptable(query)) is not None:
+        if (code := _unsupported_query_code(query)) is not None:
             return (message.write_response(query, code, authoritative=False)[2:],)
         with self._lock:
             client = self._names.asker(address)
-            may_keep = not tcp and len(data) <= READY_QUERY_BYTES_MAX
+            cacheable = not tcp and len(data) <= READY_QUERY_BYTES_MAX
             if isinstance(client, DnsClient) and client.runs_nginx and not tcp and query.kind in _ADDRESS_KINDS:
                 client = replace(client, has_ipv4=self._lookups.follows_ipv4(query, address, port, time.monotonic()))
-                may_keep = False  # each of these queries must be seen
+                cacheable = False  # do not cache: `follows_ipv4` must see each of these queries
             resolution = self._names.resolve(query.name, query.kind, client)
             if resolution.outcome is Outcome.FOREIGN and isinstance(client, DnsClient) and client.closed:
                 resolution = Resolution(Outcome.MISSING)
@@ -156,11 +158,11 @@ class Answers:
             if message.TYPE_META_FIRST <= query.kind < message.TYPE_ANY:
                 return (message.write_response(query, message.REFUSED)[2:],)
             packets = self._packets(query, resolution, bytes_max)
-            if isinstance(client, DnsClient) and may_keep:
-                self._keep(client, data[2:], packets)
+            if isinstance(client, DnsClient) and cacheable:
+                self._cache_answer(client, data[2:], packets)
             return packets
 
-    def _keep(self, client: DnsClient, key: bytes, packets: Packets) -> None:
+    def _cache_answer(self, client: DnsClient, key: bytes, packets: Packets) -> None:
         ready = self.ready
         ready.of_asker.setdefault(client, {})[key] = packets
         ready.size_bytes += len(key) + sum(map(len, packets)) + _ENTRY_BYTES
@@ -169,39 +171,39 @@ class Answers:
 
     def _packets(self, query: Query, resolution: Resolution, bytes_max: int) -> Packets:
         if resolution.services and query.kind in (message.TYPE_SRV, message.TYPE_ANY):
-            return (self._services(query, resolution, bytes_max)[2:],)
+            return (self._srv_response(query, resolution, bytes_max)[2:],)
         places = resolution.places
         if len(places) > 1:
-            orders = min(len(places), ORDERS_MAX)
-            first = self._random.sample(places, orders)
-            mixed = (self._shuffle_rest(place, places) for place in first)
-            return tuple(_addresses(query, resolution, order, bytes_max)[2:] for order in mixed)
-        return (_addresses(query, resolution, places, bytes_max)[2:],)
+            order_count = min(len(places), ORDERS_MAX)
+            first_places = self._random.sample(places, order_count)
+            orderings = (self._shuffle_rest(place, places) for place in first_places)
+            return tuple(_address_response(query, resolution, order, bytes_max)[2:] for order in orderings)
+        return (_address_response(query, resolution, places, bytes_max)[2:],)
 
     def _shuffle_rest(self, first: Place, places: Sequence[Place]) -> list[Place]:
         others = [place for place in places if place is not first]
         return [first, *self._random.sample(others, len(others))]
 
-    def _services(self, query: Query, resolution: Resolution, bytes_max: int) -> bytes:
+    def _srv_response(self, query: Query, resolution: Resolution, bytes_max: int) -> bytes:
         """Builds an SRV response, with the targets' addresses if they fit."""
-        chosen = list(resolution.services)
-        self._random.shuffle(chosen)
+        targets = list(resolution.services)
+        self._random.shuffle(targets)
         answers = []
         additional = []
-        for place, port in chosen[:SERVICES_PER_ANSWER_MAX]:
+        for place, port in targets[:SERVICES_PER_ANSWER_MAX]:
             ttl_seconds = TASK_TTL_SECONDS if place.task else SERVICE_TTL_SECONDS
             answers.append(message.service_record(place.name, port, ttl_seconds))
             owner = message.write_name(place.name)
-            both = filter(None, (place.address, place.address_ipv6))
-            additional += [message.address_record(address, ttl_seconds, owner) for address in both]
-        for more in (additional, []):
-            response = message.write_response(query, message.NO_ERROR, answers, additional=more)
+            addresses = filter(None, (place.address, place.address_ipv6))
+            additional += [message.address_record(address, ttl_seconds, owner) for address in addresses]
+        for extra_records in (additional, []):
+            response = message.write_response(query, message.NO_ERROR, answers, additional=extra_records)
             if len(response) <= bytes_max:
                 return response
         return message.truncated(query, response, bytes_max)
 
 
-def _addresses(query: Query, resolution: Resolution, places: Sequence[Place], bytes_max: int) -> bytes:
+def _address_response(query: Query, resolution: Resolution, places: Sequence[Place], bytes_max: int) -> bytes:
     """Builds a response with as many addresses as fit, instead of an empty truncated one."""
     ttl_seconds = TASK_TTL_SECONDS if any(place.task for place in places) else SERVICE_TTL_SECONDS
     records: list[Record] = []
@@ -215,17 +217,17 @@ def _addresses(query: Query, resolution: Resolution, places: Sequence[Place], by
         records.append(message.authority_record(resolution.zone, NEGATIVE_TTL_SECONDS, message.THE_QUESTION))
     if not records:
         code = _CODES[resolution.outcome]
-        known = code in (message.NO_ERROR, message.NAME_ERROR)
-        authority = [message.authority_record(resolution.zone, NEGATIVE_TTL_SECONDS)] if known else []
-        response = message.write_response(query, code, authority=authority, authoritative=known)
+        is_definitive = code in (message.NO_ERROR, message.NAME_ERROR)
+        authority = [message.authority_record(resolution.zone, NEGATIVE_TTL_SECONDS)] if is_definitive else []
+        response = message.write_response(query, code, authority=authority, authoritative=is_definitive)
         return response if len(response) <= bytes_max else message.truncated(query)
     records = records[:ADDRESSES_PER_ANSWER_MAX]
-    room = bytes_max - 12 - len(query.question) - (11 if query.edns else 0)  # header, question, EDNS
+    room_bytes = bytes_max - 12 - len(query.question) - (11 if query.edns else 0)  # header, question, EDNS
     record_bytes = len(records[0].data) + 12
-    return message.write_response(query, message.NO_ERROR, records[: max(1, room // record_bytes)])
+    return message.write_response(query, message.NO_ERROR, records[: max(1, room_bytes // record_bytes)])
 
 
-def _unacceptable(query: Query) -> int | None:
+def _unsupported_query_code(query: Query) -> int | None:
     """Returns the response code for a well-formed but unsupported query, or None."""
     if query.edns and query.edns_version:
         return message.BAD_VERSION

@@ -15,11 +15,11 @@ KEPT_BYTES_MAX = 16 << 20
 KEPT_ANSWER_BYTES_MAX = 16 << 10
 STALE_SECONDS_MAX = 86_400.0
 STALE_TTL_SECONDS = 30  # RFC 8767, 4
-RETRY_SECONDS = 30.0  # how long a stale answer is served without asking again (RFC 8767, 5: at least 30)
+RETRY_SECONDS = 30.0  # how long a stale answer is served without querying again (RFC 8767, 5: at least 30)
 FAILURE_SECONDS = 2.0  # how long a failure is cached (RFC 9520, 3.2: at least 1, at most 300)
 FAILURES_MAX = 4096
 
-# Question in lower case, DNSSEC wanted, no validation wanted, servers.
+# (question in lower case, DNSSEC OK flag, Checking Disabled flag, upstream servers)
 Key = tuple[bytes, bool, bool, tuple[str, ...]]
 
 
@@ -37,60 +37,60 @@ class ResponseCache:
     def __init__(self) -> None:
         self.size_bytes = 0
         self._lock = threading.Lock()
-        self._kept: OrderedDict[Key, CacheEntry] = OrderedDict()
-        self._failed: OrderedDict[Key, float] = OrderedDict()
+        self._entries: OrderedDict[Key, CacheEntry] = OrderedDict()
+        self._failed_until: OrderedDict[Key, float] = OrderedDict()
 
     def fresh(self, key: Key, now: float) -> tuple[Response, int] | None:
         """Returns an unexpired response and its age in seconds, or None."""
         with self._lock:
-            kept = self._kept.get(key)
-            if kept is None or now >= kept.until:
+            entry = self._entries.get(key)
+            if entry is None or now >= entry.until:
                 return None
-            self._kept.move_to_end(key)
-            return kept.response, int(now - kept.since)
+            self._entries.move_to_end(key)
+            return entry.response, int(now - entry.since)
 
     def stale(self, key: Key, now: float, *, without_asking: bool = False) -> Response | None:
         """Returns a possibly expired response. With `without_asking`, only if a refresh has just failed."""
         with self._lock:
-            kept = self._kept.get(key)
-            if kept is None:
+            entry = self._entries.get(key)
+            if entry is None:
                 return None
-            if now >= kept.until + STALE_SECONDS_MAX:
+            if now >= entry.until + STALE_SECONDS_MAX:
                 self._drop(key)
                 return None
-            return kept.response if not without_asking or now < kept.retry_at else None
+            return entry.response if not without_asking or now < entry.retry_at else None
 
     def has_failed(self, key: Key, now: float) -> bool:
         """Returns whether this query failed recently."""
         with self._lock:
-            return now < self._failed.get(key, 0.0)
+            return now < self._failed_until.get(key, 0.0)
 
     def keep(self, key: Key, response: Response, now: float) -> None:
         with self._lock:
-            self._failed.pop(key, None)
+            self._failed_until.pop(key, None)
             self._drop(key)
             if not response.lifetime_seconds or response.size_bytes > KEPT_ANSWER_BYTES_MAX:
                 return
-            self._kept[key] = CacheEntry(response, now, now + response.lifetime_seconds)
+            self._entries[key] = CacheEntry(response, now, now + response.lifetime_seconds)
             self.size_bytes += _size_bytes(key, response)
             while self.size_bytes > KEPT_BYTES_MAX:
-                self._drop(next(iter(self._kept)))
+                self._drop(next(iter(self._entries)))
 
     def note_failure(self, key: Key, now: float) -> None:
         with self._lock:
-            kept = self._kept.get(key)
-            if kept is not None:
-                kept.retry_at = now + RETRY_SECONDS
+            entry = self._entries.get(key)
+            if entry is not None:
+                entry.retry_at = now + RETRY_SECONDS
                 return
-            self._failed[key] = now + FAILURE_SECONDS
-            self._failed.move_to_end(key)
-            if len(self._failed) > FAILURES_MAX:
-                self._failed.popitem(last=False)
+            self._failed_until[key] = now + FAILURE_SECONDS
+            self._failed_until.move_to_end(key)
+            if len(self._failed_until) > FAILURES_MAX:
+                self._failed_until.popitem(last=False)
 
     def _drop(self, key: Key) -> None:
-        kept = self._kept.pop(key, None)
-        if kept is not None:
-            self.size_bytes -= _size_bytes(key, kept.response)
+        entry = self._entries.pop(key, None)
+        if entry is not None:
+            self.size_bytes -= _size_bytes(key, entry.response)
 
 
 def _size_bytes(key: Key, response: Response) -> int:

@@ -24,19 +24,21 @@ async def exchange(
 ) -> Response | None:
     """Returns the server's response, or None if TCP yields no valid one. Has no timeout. Raises OSError."""
     flags = message.CHECKING_DISABLED if unchecked else 0
-    asked = mixed_case(question) if health.repeats_case(server) else question
+    sent_question = mixed_case(question) if health.repeats_case(server) else question
     identifier = _random.randrange(65536)
-    packet = message.query_of(identifier, asked, udp_bytes_max=message.UDP_BYTES_OURS, dnssec_ok=dnssec_ok, flags=flags)
-    response, same_case = await _ask_by_udp(server, packet, identifier, asked)
+    packet = message.query_of(
+        identifier, sent_question, udp_bytes_max=message.UDP_BYTES_OURS, dnssec_ok=dnssec_ok, flags=flags
+    )
+    response, same_case = await _query_udp(server, packet, identifier, sent_question)
     if response.code in (message.FORMAT_ERROR, message.NOT_IMPLEMENTED):
         # This is how servers without EDNS reject it (RFC 6891, 7).
-        packet = message.query_of(identifier, asked, flags=flags)
-        response, same_case = await _ask_by_udp(server, packet, identifier, asked)
+        packet = message.query_of(identifier, sent_question, flags=flags)
+        response, same_case = await _query_udp(server, packet, identifier, sent_question)
     if response.truncated or not same_case:
-        by_tcp = await _ask_by_tcp(server, packet, identifier, asked)
-        if by_tcp is not None and not same_case:
+        tcp_response = await _query_tcp(server, packet, identifier, sent_question)
+        if tcp_response is not None and not same_case:
             health.changed_case(server)
-        return by_tcp
+        return tcp_response
     return response
 
 
@@ -44,14 +46,14 @@ def mixed_case(question: bytes) -> bytes:
     """Randomizes the question's letter case, which a forger then has to guess (draft-vixie-dnsext-dns0x20)."""
     bits = _random.getrandbits(8 * len(question))
     mixed = bytearray(question)
-    for place in range(len(question) - 4):
-        letter = mixed[place]
-        if bits >> place & 1 and (0x41 <= letter <= 0x5A or 0x61 <= letter <= 0x7A):
-            mixed[place] = letter ^ 0x20
+    for position in range(len(question) - 4):
+        letter = mixed[position]
+        if bits >> position & 1 and (0x41 <= letter <= 0x5A or 0x61 <= letter <= 0x7A):
+            mixed[position] = letter ^ 0x20
     return bytes(mixed)
 
 
-async def _ask_by_udp(server: str, packet: bytes, identifier: int, question: bytes) -> tuple[Response, bool]:
+async def _query_udp(server: str, packet: bytes, identifier: int, question: bytes) -> tuple[Response, bool]:
     """Returns the first matching response, and whether it preserves the question's letter case."""
     family = trio.socket.AF_INET6 if ":" in server else trio.socket.AF_INET
     with trio.socket.socket(family, trio.socket.SOCK_DGRAM) as socket:
@@ -63,15 +65,15 @@ async def _ask_by_udp(server: str, packet: bytes, identifier: int, question: byt
                 return response, responses.same_case(data, question)
 
 
-async def _ask_by_tcp(server: str, packet: bytes, identifier: int, question: bytes) -> Response | None:
+async def _query_tcp(server: str, packet: bytes, identifier: int, question: bytes) -> Response | None:
     async with await trio.open_tcp_stream(server, PORT) as stream:
         await stream.send_all(struct.pack(">H", len(packet)) + packet)
         received = bytearray()
         while len(received) < 2 or len(received) < 2 + int.from_bytes(received[:2], "big"):
-            part = await stream.receive_some(16384)
-            if not part:
+            chunk = await stream.receive_some(16384)
+            if not chunk:
                 return None
-            received += part
+            received += chunk
         data = bytes(received[2 : 2 + int.from_bytes(received[:2], "big")])
         return _read(server, data, identifier, question)
 

@@ -17,75 +17,83 @@ class NameTarget(NamedTuple):
 
     service_id: str
     networks: frozenset[str]
-    slot: str = ""  # the task of this slot
-    task_id: str = ""  # this task
+    slot: str = ""  # if set, only the task in this slot
+    task_id: str = ""  # if set, only this task
 
 
 class DockerNames:
     """Indexes names per service. Names with a slot are parsed instead of stored, since each task has several."""
 
     def __init__(self) -> None:
-        self._named: dict[str, list[NameTarget]] = defaultdict(list)
-        self._before_slot: dict[str, list[NameTarget]] = defaultdict(list)
+        self._by_name: dict[str, list[NameTarget]] = defaultdict(list)
+        self._by_slot_prefix: dict[str, list[NameTarget]] = defaultdict(list)
         self._by_short_id: dict[str, Endpoint] = {}
-        self._learned: dict[str, tuple[list[str], list[str], list[str]]] = {}  # by service id: keys of these three
+        # Service id -> its keys in the three indexes above.
+        self._keys_by_service: dict[str, tuple[list[str], list[str], list[str]]] = {}
 
     def __contains__(self, name: str) -> bool:
-        return name in self._named
+        return name in self._by_name
 
     def find(self, name: str, networks: frozenset[str]) -> list[NameTarget]:
-        """Returns what a lower-case name stands for in any of these networks."""
-        found = (*self._named.get(name, ()), *self._of_slot(name), *self._of_task(name))
+        """Returns the targets of a lower-case name that are visible in any of these networks."""
+        targets = (*self._by_name.get(name, ()), *self._find_by_slot(name), *self._find_by_task(name))
         return sorted(
-            (named for named in found if not networks.isdisjoint(named.networks)), key=lambda named: named.service_id
+            (target for target in targets if not networks.isdisjoint(target.networks)),
+            key=lambda target: target.service_id,
         )
 
-    def _of_slot(self, name: str) -> list[NameTarget]:
+    def _find_by_slot(self, name: str) -> list[NameTarget]:
         """Resolves APP-SERVICE-SLOT, and Compose 1's APP_SERVICE_SLOT."""
-        head = name.rstrip(string.digits)
-        return [named._replace(slot=name[len(head) :]) for named in self._before_slot.get(head, ()) if head != name]
+        prefix = name.rstrip(string.digits)
+        return [
+            target._replace(slot=name[len(prefix) :])
+            for target in self._by_slot_prefix.get(prefix, ())
+            if prefix != name
+        ]
 
-    def _of_task(self, name: str) -> list[NameTarget]:
+    def _find_by_task(self, name: str) -> list[NameTarget]:
         """Resolves a short id or APP_SERVICE.SLOT.TASKID. In a global service, SLOT is the node id."""
-        head, _, task_id = name.rpartition(".")
+        prefix, _, task_id = name.rpartition(".")
         task = self._by_short_id.get(task_id[:SHORT_ID_CHARACTERS])
         if task is None:
             return []
-        service, _, slot = head.rpartition(".")
+        service, _, slot = prefix.rpartition(".")
         is_complete = (
             task_id == task.task_id
             and slot in (task.task_name.rpartition(".")[2], task.node_id)
-            and any(named.service_id == task.service_id for named in self._before_slot.get(f"{service}_", ()))
+            and any(target.service_id == task.service_id for target in self._by_slot_prefix.get(f"{service}_", ()))
         )
-        return [_task(task)] if is_complete or name == task.task_id[:SHORT_ID_CHARACTERS] else []
+        return [_task_target(task)] if is_complete or name == task.task_id[:SHORT_ID_CHARACTERS] else []
 
     def learn(self, frontend: Frontend, endpoints: Collection[Endpoint]) -> None:
         app = frontend.app.lower()
         service = frontend.service.lower()
-        whole = NameTarget(frontend.service_id, frozenset(frontend.networks))
-        names = [(service, whole), (f"{app}_{service}", whole)]
-        names += [(alias, whole._replace(networks=frozenset({network}))) for network, alias in frontend.aliases]
-        names += [(endpoint.hostname, _task(endpoint)) for endpoint in endpoints if endpoint.hostname]
-        names = [(name.rstrip(".").lower(), named) for name, named in names]
-        heads = [f"{app}-{service}-", f"{app}_{service}_"]
+        service_target = NameTarget(frontend.service_id, frozenset(frontend.networks))
+        names = [(service, service_target), (f"{app}_{service}", service_target)]
+        names += [
+            (alias, service_target._replace(networks=frozenset({network}))) for network, alias in frontend.aliases
+        ]
+        names += [(endpoint.hostname, _task_target(endpoint)) for endpoint in endpoints if endpoint.hostname]
+        names = [(name.rstrip(".").lower(), target) for name, target in names]
+        prefixes = [f"{app}-{service}-", f"{app}_{service}_"]
         tasks = {endpoint.task_id[:SHORT_ID_CHARACTERS]: endpoint for endpoint in endpoints}
-        for name, named in names:
-            self._named[name].append(named)
-        for head in heads:
-            self._before_slot[head].append(whole)
+        for name, target in names:
+            self._by_name[name].append(target)
+        for prefix in prefixes:
+            self._by_slot_prefix[prefix].append(service_target)
         self._by_short_id.update(tasks)
-        self._learned[frontend.service_id] = (list({name for name, _ in names}), heads, list(tasks))
+        self._keys_by_service[frontend.service_id] = (list({name for name, _ in names}), prefixes, list(tasks))
 
     def forget(self, service_id: str) -> None:
-        names, heads, short_ids = self._learned.pop(service_id, ([], [], []))
-        for index, keys in ((self._named, names), (self._before_slot, heads)):
+        names, prefixes, short_ids = self._keys_by_service.pop(service_id, ([], [], []))
+        for index, keys in ((self._by_name, names), (self._by_slot_prefix, prefixes)):
             for key in keys:
-                index[key] = [named for named in index[key] if named.service_id != service_id]
+                index[key] = [target for target in index[key] if target.service_id != service_id]
                 if not index[key]:
                     del index[key]
         for short_id in short_ids:
             self._by_short_id.pop(short_id, None)
 
 
-def _task(endpoint: Endpoint) -> NameTarget:
+def _task_target(endpoint: Endpoint) -> NameTarget:
     return NameTarget(endpoint.service_id, frozenset(endpoint.networks), task_id=endpoint.task_id)

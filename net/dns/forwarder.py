@@ -30,14 +30,14 @@ from proto.process import ticker
 
 log = logging.getLogger(__name__)
 
-QUESTIONS_MAX = 256  # in flight at a time
+QUESTIONS_MAX = 256  # upstream queries in flight at a time
 QUESTIONS_PER_ASKER_MAX = 64
-WAITING_MAX = 1024  # clients
+WAITING_MAX = 1024  # clients that wait for an upstream response
 WAITING_PER_TENANT_MAX = 256  # applies to isolated tenants
 ATTEMPTS_MAX = 3
 NEXT_ATTEMPT_SECONDS = 0.5
 QUESTION_SECONDS_MAX = 3.5
-STALE_AFTER_SECONDS = 1.8  # RFC 8767, 5: before the asker gives up
+STALE_AFTER_SECONDS = 1.8  # RFC 8767, 5: answer before the client gives up
 _RESOLV_CONF_CHECK_SECONDS = 2.0
 
 
@@ -63,22 +63,22 @@ class Upstream:
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._counters = counters
-        self._fixed = servers is not None
+        self._has_fixed_servers = servers is not None
         self._servers = tuple(servers) if servers is not None else nameservers(read_resolv_conf(file))
         self._file = file
-        self._in_use = False  # since the file was last read
+        self._in_use = False  # whether a query was forwarded since the file was last read
         self._clock = clock
         self._cache = ResponseCache()
         self._health = ServerHealth()
         self._questions: dict[Key, _Question] = {}
-        self._asked_by: Counter[str] = Counter()
-        self._waiting: Counter[str] = Counter()  # by isolated tenant; "": all others
+        self._in_flight_by_client: Counter[str] = Counter()
+        self._waiting: Counter[str] = Counter()  # waiting clients per isolated tenant; "" counts all others
         self._nursery: trio.Nursery | None = None
 
     @property
     def follows_host(self) -> bool:
         """Returns whether the servers come from the host's resolv.conf."""
-        return not self._fixed
+        return not self._has_fixed_servers
 
     def servers(self) -> tuple[str, ...]:
         """Returns the servers for tasks that configure none."""
@@ -98,55 +98,57 @@ class Upstream:
             finally:
                 self._nursery = None
 
-    def kept(self, passed: ForwardedQuery) -> bytes | None:
+    def kept(self, request: ForwardedQuery) -> bytes | None:
         """Returns the answer from the cache, or None if a server must be asked."""
-        key = self._key(passed)
+        key = self._key(request)
         now = self._clock()
         if (fresh := self._cache.fresh(key, now)) is not None:
-            return _fallback_answer(passed, fresh[0]) or responses.write_answer(passed.query, *fresh)
+            return _fallback_answer(request, fresh[0]) or responses.write_answer(request.query, *fresh)
         if (stale := self._cache.stale(key, now, without_asking=True)) is not None:
-            return self._stale_answer(passed, stale)
-        return self._failure(passed) if self._cache.has_failed(key, now) else None
+            return self._stale_answer(request, stale)
+        return self._failure(request) if self._cache.has_failed(key, now) else None
 
-    async def ask(self, passed: ForwardedQuery, client: str) -> bytes:
+    async def ask(self, request: ForwardedQuery, client: str) -> bytes:
         """Returns the response for the client. On failure that is SERVFAIL, or NXDOMAIN if `ours_if_unanswered`."""
-        if (kept := self.kept(passed)) is not None:
-            return kept
-        key = self._key(passed)
+        if (cached := self.kept(request)) is not None:
+            return cached
+        key = self._key(request)
         self._in_use = True
-        tenant = passed.isolated_tenant
+        tenant = request.isolated_tenant
         question = self._questions.get(key) or self._begin(key, tenant or client)
-        crowded = self._waiting.total() >= WAITING_MAX or (tenant and self._waiting[tenant] >= WAITING_PER_TENANT_MAX)
-        if question is None or crowded:
+        overloaded = self._waiting.total() >= WAITING_MAX or (
+            tenant and self._waiting[tenant] >= WAITING_PER_TENANT_MAX
+        )
+        if question is None or overloaded:
             self._counters.dns_refused_count += 1
             stale = self._cache.stale(key, self._clock())
-            return self._failure(passed) if stale is None else self._stale_answer(passed, stale)
+            return self._failure(request) if stale is None else self._stale_answer(request, stale)
         self._waiting[tenant] += 1
         try:
             with trio.move_on_after(STALE_AFTER_SECONDS):
                 await question.done.wait()
             if question.response is None or not _is_useful(question.response):
                 if (stale := self._cache.stale(key, self._clock())) is not None:
-                    return self._stale_answer(passed, stale)
+                    return self._stale_answer(request, stale)
                 await question.done.wait()
         finally:
             self._waiting -= Counter([tenant])
         if question.response is None or not _is_useful(question.response):
-            return self._failure(passed)
-        return _fallback_answer(passed, question.response) or responses.write_answer(passed.query, question.response)
+            return self._failure(request)
+        return _fallback_answer(request, question.response) or responses.write_answer(request.query, question.response)
 
     def _begin(self, key: Key, client: str) -> _Question | None:
         """Starts an upstream query. Returns None if a limit is reached or `run` is not running."""
-        if len(self._questions) >= QUESTIONS_MAX or self._asked_by[client] >= QUESTIONS_PER_ASKER_MAX:
+        if len(self._questions) >= QUESTIONS_MAX or self._in_flight_by_client[client] >= QUESTIONS_PER_ASKER_MAX:
             return None
         if self._nursery is None:
             return None
         question = self._questions[key] = _Question()
-        self._asked_by[client] += 1
-        self._nursery.start_soon(self._find, key, question, client)
+        self._in_flight_by_client[client] += 1
+        self._nursery.start_soon(self._resolve, key, question, client)
         return question
 
-    async def _find(self, key: Key, question: _Question, client: str) -> None:
+    async def _resolve(self, key: Key, question: _Question, client: str) -> None:
         try:
             response = await self._ask_servers(key)
             if response is not None and _is_useful(response):
@@ -160,9 +162,9 @@ class Upstream:
         finally:
             question.done.set()
             del self._questions[key]
-            self._asked_by[client] -= 1
-            if not self._asked_by[client]:
-                del self._asked_by[client]
+            self._in_flight_by_client[client] -= 1
+            if not self._in_flight_by_client[client]:
+                del self._in_flight_by_client[client]
 
     async def _ask_servers(self, key: Key) -> Response | None:
         """Returns the first useful response, or else the first response of any kind."""
@@ -171,7 +173,7 @@ class Upstream:
         silent_since: dict[str, float] = {}
         answered: set[str] = set()
 
-        async def attempt(server: str, over: trio.Event) -> None:
+        async def attempt(server: str, finished: trio.Event) -> None:
             nonlocal best
             silent_since.setdefault(server, self._clock())
             self._counters.dns_forwarded_count += 1
@@ -188,48 +190,48 @@ class Upstream:
                     best = response
                 if _is_useful(response):
                     nursery.cancel_scope.cancel()
-            over.set()
+            finished.set()
 
         with trio.move_on_after(QUESTION_SECONDS_MAX):
             async with trio.open_nursery() as nursery:
                 for server in itertools.islice(itertools.cycle(servers), ATTEMPTS_MAX):
                     if server not in answered:
-                        nursery.start_soon(attempt, server, over := trio.Event())
+                        nursery.start_soon(attempt, server, finished := trio.Event())
                         with trio.move_on_after(NEXT_ATTEMPT_SECONDS):
-                            await over.wait()
+                            await finished.wait()
         for server, since in silent_since.items():
             if server not in answered and self._clock() - since >= NEXT_ATTEMPT_SECONDS:
                 self._health.was_silent(server, self._clock())
         return best
 
     async def _follow_host(self) -> None:
-        while not self._fixed:
+        while not self._has_fixed_servers:
             await ticker.sleep(_RESOLV_CONF_CHECK_SECONDS if self._in_use else ticker.IDLE_INTERVAL_S)
             self._in_use = False
             text = await trio.to_thread.run_sync(read_resolv_conf, self._file)
             self._servers = nameservers(text)
         await trio.sleep_forever()
 
-    def _key(self, passed: ForwardedQuery) -> Key:
-        query = passed.query
-        question = query.question[:-4].lower() + query.question[-4:]  # its end is type and class
+    def _key(self, request: ForwardedQuery) -> Key:
+        query = request.query
+        question = query.question[:-4].lower() + query.question[-4:]  # the last 4 bytes are the type and class
         unchecked = bool(query.flags & message.CHECKING_DISABLED)
-        return question, query.dnssec_ok, unchecked, passed.servers or self._servers
+        return question, query.dnssec_ok, unchecked, request.servers or self._servers
 
-    def _stale_answer(self, passed: ForwardedQuery, response: Response) -> bytes:
+    def _stale_answer(self, request: ForwardedQuery, response: Response) -> bytes:
         self._counters.dns_stale_count += 1
-        return _fallback_answer(passed, response) or responses.write_answer(
-            passed.query, response, ttl_seconds=STALE_TTL_SECONDS
+        return _fallback_answer(request, response) or responses.write_answer(
+            request.query, response, ttl_seconds=STALE_TTL_SECONDS
         )
 
-    def _failure(self, passed: ForwardedQuery) -> bytes:
-        code = message.NAME_ERROR if passed.ours_if_unanswered else message.SERVER_FAILURE
-        return message.write_response(passed.query, code, authoritative=passed.ours_if_unanswered)
+    def _failure(self, request: ForwardedQuery) -> bytes:
+        code = message.NAME_ERROR if request.ours_if_unanswered else message.SERVER_FAILURE
+        return message.write_response(request.query, code, authoritative=request.ours_if_unanswered)
 
 
-def _fallback_answer(passed: ForwardedQuery, response: Response) -> bytes:
+def _fallback_answer(request: ForwardedQuery, response: Response) -> bytes:
     """Returns the cluster's fallback answer if the response is NXDOMAIN. Returns b"" if none applies."""
-    return passed.if_missing if response.code == message.NAME_ERROR else b""
+    return request.if_missing if response.code == message.NAME_ERROR else b""
 
 
 def _is_useful(response: Response) -> bool:

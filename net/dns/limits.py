@@ -14,18 +14,20 @@ from net.dns.answers import Packets, Ready
 WINDOW_SECONDS = 0.1
 POINTS_PER_WINDOW = 2_000  # 20,000 cached answers a second
 POINTS_MAX = 20_000
-MAKING_POINTS = 10  # 2,000 other answers a second
-MAKING_SHARE_MAX = 0.5  # of a core, for all askers
+MAKING_POINTS = 10  # the cost of an uncached answer, which allows 2,000 a second
+MAKING_SHARE_MAX = 0.5  # the share of a core that uncached answers may use, for all clients together
 MAKING_SECONDS_MAX = 1.0  # the most CPU time that can accumulate
 ASKERS_MAX = 65_536
 
 
 @dataclass(slots=True)
 class AskerState:
+    """Holds one client's remaining budget and its cached answers."""
+
     address: str
     points: int = POINTS_MAX
     packets: dict[bytes, Packets] = field(default_factory=dict)
-    of: Ready | None = None  # which generation `packets` belongs to
+    of: Ready | None = None  # the version of the cache that `packets` belongs to
 
 
 class Limits:
@@ -33,17 +35,17 @@ class Limits:
 
     def __init__(self) -> None:
         self.askers: dict[int, AskerState] = {}
-        self._window_began = 0.0
-        self._making_seconds_left = MAKING_SECONDS_MAX
+        self._window_start = 0.0
+        self._cpu_seconds_left = MAKING_SECONDS_MAX
 
     def turn(self, now: float) -> None:
         """Refills the budgets for the elapsed time. Call it once per batch."""
-        windows = int((now - self._window_began) / WINDOW_SECONDS)
+        windows = int((now - self._window_start) / WINDOW_SECONDS)
         if windows < 1:
             return
-        self._window_began = now
-        left = self._making_seconds_left + windows * WINDOW_SECONDS * MAKING_SHARE_MAX
-        self._making_seconds_left = min(MAKING_SECONDS_MAX, left)
+        self._window_start = now
+        seconds_left = self._cpu_seconds_left + windows * WINDOW_SECONDS * MAKING_SHARE_MAX
+        self._cpu_seconds_left = min(MAKING_SECONDS_MAX, seconds_left)
         if len(self.askers) > ASKERS_MAX:
             self.askers.clear()
         for client in self.askers.values():
@@ -52,7 +54,8 @@ class Limits:
     def may_make(self, client: AskerState) -> bool:
         """Charges for an uncached answer. Returns False if the client's budget or the shared one is exhausted."""
         client.points -= MAKING_POINTS
-        return client.points >= 0 and self._making_seconds_left > 0
+        return client.points >= 0 and self._cpu_seconds_left > 0
 
     def made(self, seconds: float) -> None:
-        self._making_seconds_left -= seconds
+        """Charges the CPU time of an uncached answer to the shared budget."""
+        self._cpu_seconds_left -= seconds

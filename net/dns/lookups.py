@@ -1,8 +1,8 @@
-"""Tells a lookup of both address families from one of IPv6 alone. Pure.
+"""Distinguishes a lookup of both address families from an IPv6-only lookup. Pure.
 
-nginx takes the two addresses of a name for two servers: it repeats a failed request on the second, and then disables
-both. So a lookup of both families from its task gets only IPv4. glibc, musl and nginx's own resolver all ask for A and
-then for AAAA from one socket, while a client that uses only IPv6 asks for AAAA alone.
+nginx treats the two addresses of a name as two servers: it retries a failed request on the second, and then disables
+both. So when a task that runs nginx looks up both families, it gets only IPv4. glibc, musl and nginx's own resolver all
+query A and then AAAA from one socket, while an IPv6-only client queries AAAA alone.
 """
 
 from __future__ import annotations
@@ -17,15 +17,16 @@ PENDING_MAX = 1024
 
 class Lookups:
     def __init__(self) -> None:
-        self._asked_at: dict[tuple[str, int, str], float] = {}  # A queries by address, port and name; oldest first
+        # Times of A queries by address, port and name; oldest first.
+        self._queried_at: dict[tuple[str, int, str], float] = {}
 
     def follows_ipv4(self, query: Query, address: str, port: int, now: float) -> bool:
-        """Notes an A query, or returns whether an AAAA query belongs to one."""
+        """Returns whether an AAAA query follows a recent A query. Records an A query, and returns False for it."""
         key = address, port, query.name
-        asked_at = self._asked_at.pop(key, -math.inf)
+        queried_at = self._queried_at.pop(key, -math.inf)
         if query.kind != TYPE_A:
-            return now - asked_at <= GAP_SECONDS_MAX
-        self._asked_at[key] = now
-        if len(self._asked_at) > PENDING_MAX:
-            del self._asked_at[next(iter(self._asked_at))]
+            return now - queried_at <= GAP_SECONDS_MAX
+        self._queried_at[key] = now
+        if len(self._queried_at) > PENDING_MAX:
+            del self._queried_at[next(iter(self._queried_at))]
         return False

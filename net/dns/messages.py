@@ -18,11 +18,11 @@ TYPE_AAAA = 28
 TYPE_SRV = 33
 TYPE_OPT = 41
 
-TYPE_META_FIRST = 249  # from here on: TKEY, TSIG, transfers and ANY, which are not data of a name
+TYPE_META_FIRST = 249  # types from here on (TKEY, TSIG, zone transfers, ANY) are not record data
 TYPE_ANY = 255
 CLASS_IN = 1
 NO_ERROR, FORMAT_ERROR, SERVER_FAILURE, NAME_ERROR, NOT_IMPLEMENTED, REFUSED = range(6)
-BAD_VERSION = 16  # of EDNS (RFC 6891, 6.1.3)
+BAD_VERSION = 16  # unsupported EDNS version (RFC 6891, 6.1.3)
 MESSAGE_BYTES_MAX = 65535
 UDP_BYTES_DEFAULT = 512
 UDP_BYTES_OURS = 1232  # fits every path without fragments (RFC 9715)
@@ -39,7 +39,7 @@ AUTHENTIC_DATA = 0x0020
 CHECKING_DISABLED = 0x0010
 OPCODE_MASK = 0x7800
 DNSSEC_OK = 0x8000  # in the TTL of the OPT record
-THE_QUESTION = b"\xc0\x0c"  # a pointer to the name asked for
+THE_QUESTION = b"\xc0\x0c"  # a compression pointer to the name in the question
 _NAME_BYTES_MAX = 255
 _LABELS_MAX = 128
 
@@ -176,14 +176,14 @@ def truncated(query: Query, answer: bytes = b"", bytes_max: int = 0) -> bytes:
     It includes the records of `answer` that fit in `bytes_max`. Some resolvers (musl before 1.2.4) never retry, and
     take an empty answer to mean that the name has no addresses.
     """
-    short = bytearray(write_response(query, NO_ERROR, authoritative=False))
+    response = bytearray(write_response(query, NO_ERROR, authoritative=False))
     if answer:
-        option = bytes(short[12 + len(query.question) :])
+        option = bytes(response[12 + len(query.question) :])
         count, end = _records_within(answer, 12 + len(query.question), bytes_max - len(option))
-        short = bytearray(answer[:end] + option)
-        struct.pack_into(">HHH", short, 6, count, 0, int(query.edns))
-    short[2] |= TRUNCATED >> 8
-    return bytes(short)
+        response = bytearray(answer[:end] + option)
+        struct.pack_into(">HHH", response, 6, count, 0, int(query.edns))
+    response[2] |= TRUNCATED >> 8
+    return bytes(response)
 
 
 def _records_within(answer: bytes, start: int, end_max: int) -> tuple[int, int]:
@@ -191,11 +191,11 @@ def _records_within(answer: bytes, start: int, end_max: int) -> tuple[int, int]:
     count = 0
     end = start
     while count < struct.unpack_from(">H", answer, 6)[0]:
-        following = skip_record(answer, end)[0]
-        if following > end_max:
+        next_offset = skip_record(answer, end)[0]
+        if next_offset > end_max:
             break
         count = count + 1
-        end = following
+        end = next_offset
     return count, end
 
 
@@ -218,8 +218,8 @@ def service_record(target: str, port: int, ttl_seconds: int) -> Record:
 def authority_record(zone: str, ttl_seconds: int, owner: bytes | None = None) -> Record:
     """Returns a zone's SOA record. Its TTL and MINIMUM say how long negative answers are cached (RFC 2308, 3)."""
     server = write_name(zone)
-    person = write_name(f"hostmaster.{zone}" if zone else "")
-    data = server + person + struct.pack(">IIIII", 1, 3600, 600, 86400, ttl_seconds)
+    mailbox = write_name(f"hostmaster.{zone}" if zone else "")
+    data = server + mailbox + struct.pack(">IIIII", 1, 3600, 600, 86400, ttl_seconds)
     return Record(TYPE_SOA, data, ttl_seconds, server if owner is None else owner)
 
 
@@ -233,10 +233,10 @@ def write_name(name: str) -> bytes:
             if not 1 <= len(raw) <= 63:
                 raise ValueError(f"{name!r} has a label of {len(raw)} bytes; 1 to 63 are possible")
             parts.append(bytes([len(raw)]) + raw)
-    written = b"".join(parts) + b"\0"
-    if len(written) > _NAME_BYTES_MAX:
+    encoded = b"".join(parts) + b"\0"
+    if len(encoded) > _NAME_BYTES_MAX:
         raise ValueError(f"{name!r} is longer than {_NAME_BYTES_MAX} bytes")
-    return written
+    return encoded
 
 
 def read_name(data: bytes, offset: int) -> tuple[str, int]:

@@ -1,4 +1,4 @@
-"""Defines who asks for a name, and what the name resolves to for them."""
+"""Defines DNS clients and the results of resolving a name for them."""
 
 from __future__ import annotations
 
@@ -11,26 +11,26 @@ from net.model import Port
 class Outcome(enum.Enum):
     FOUND = "found"  # the name exists, but may have no records of the requested type
     MISSING = "missing"  # a cluster name that does not exist
-    FOREIGN = "foreign"  # for the upstream servers
-    UNKNOWN_ASKER = "unknown asker"  # a task that is not known here (yet): ask again
-    REFUSED = "refused"  # asker from outside
+    FOREIGN = "foreign"  # not a cluster name: forward it to the upstream servers
+    UNKNOWN_ASKER = "unknown asker"  # the client is a task that is not known here yet, and should retry
+    REFUSED = "refused"  # the client is outside the cluster
 
 
 @dataclass(frozen=True, slots=True)
 class DnsClient:
     """Holds everything about a DNS client that its answers depend on."""
 
-    networks: frozenset[str] | None  # None: a host, which sees all
+    networks: frozenset[str] | None  # network ids; None for a host, which sees all networks
     apps: tuple[str, ...] = ()
-    servers: tuple[str, ...] = ()  # upstream; empty: the host's
-    closed: bool = False  # in internal networks only, so its queries must not leave the cluster either
-    reach: frozenset[str] = frozenset()  # ids of services that policies let it reach, beside those of its networks
-    tenant: str = ""  # its own, in lower case, where it reaches any of those
+    servers: tuple[str, ...] = ()  # its upstream servers; empty: the host's
+    closed: bool = False  # it is only in internal networks, so its queries must not leave the cluster either
+    reach: frozenset[str] = frozenset()  # ids of services outside its networks that policies let it reach
+    tenant: str = ""  # its tenant in lower case; set only if `reach` is not empty
     links: tuple[tuple[str, str], ...] = ()  # (link alias, the name that it stands for)
-    unasked: frozenset[str] = frozenset()  # those of `reach` whose app its own egress rules do not name
-    isolated_tenant: str = ""  # its own, if that is isolated
-    apart: frozenset[str] = frozenset()  # of a host: isolated tenants, whose services it knows only by complete names
-    service_id: str = ""  # its own, where other regions export anything
+    unasked: frozenset[str] = frozenset()  # the services in `reach` whose app its egress rules do not name
+    isolated_tenant: str = ""  # its tenant, if that is isolated
+    apart: frozenset[str] = frozenset()  # for a host: the isolated tenants, whose services need fully qualified names
+    service_id: str = ""  # its service; set only if other regions export anything
     runs_nginx: bool = False
     has_ipv4: bool = False  # it runs nginx, and has just asked for the IPv4 address of the same name
 
@@ -41,7 +41,7 @@ class Place:
 
     name: str  # fully qualified
     address: str
-    address_ipv6: str  # empty: none within the networks that it shares with the asker
+    address_ipv6: str  # empty if no network that it shares with the client has IPv6
     task: bool
     ports: tuple[Port, ...] = ()
 
@@ -53,5 +53,5 @@ class Resolution:
     services: tuple[tuple[Place, int], ...] = ()  # (place, port) of an SRV name
     pointer: str = ""  # the answer to a reverse look-up
     zone: str = ""  # for the SOA record of a negative answer
-    ours_if_unanswered: bool = False  # FOREIGN, but below a cluster name: NXDOMAIN if no server answers
-    otherwise: Resolution | None = None  # FOREIGN: what it means if the upstream servers say that it does not exist
+    ours_if_unanswered: bool = False  # with FOREIGN: the name is below a cluster name; NXDOMAIN if no server answers
+    otherwise: Resolution | None = None  # with FOREIGN: the result to use if the upstream servers answer NXDOMAIN

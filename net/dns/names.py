@@ -36,7 +36,7 @@ from proto.rules.primary import STANDBY
 
 PLANNER = "DNS"
 _HOST_KINDS = frozenset({TYPE_A, TYPE_AAAA, TYPE_SRV, TYPE_ANY, 64, 65})  # 64, 65: SVCB, HTTPS
-# The tasks that a label before a service's name stands for.
+# Maps a label that may precede a service's name to a filter for its tasks.
 _GROUPS: dict[str, Callable[[Endpoint], bool]] = {
     "tasks": lambda endpoint: endpoint.ready or endpoint.standby,
     STANDBY: lambda endpoint: endpoint.standby,
@@ -52,34 +52,34 @@ class NameIndex:
     """Indexes the names of the desired network. `resolve` takes a few microseconds."""
 
     def __init__(self) -> None:
-        self._of_services = FaultBoundary(PLANNER)  # a faulty service has no names
-        self._of_policies = FaultBoundary(PLANNER)  # a faulty policy makes no names visible
+        self._service_boundary = FaultBoundary(PLANNER)  # a faulty service has no names
+        self._policy_boundary = FaultBoundary(PLANNER)  # a faulty policy makes no names visible
         self._index = DesiredIndex()
         self._domain = ""
         self._ipv6_prefix = ""
         self._pools: tuple[special_names.Pool, ...] = ()
-        self._own = {GATEWAY_ADDRESS}  # addresses of this host
-        # (app, name) -> service id -> networks that the name holds in; None: all of the service's
+        self._local_addresses = {GATEWAY_ADDRESS}  # addresses of this host
+        # (app, name) -> service id -> the networks in which the name resolves; None: all of the service's
         self._names: dict[tuple[str, str], dict[str, frozenset[str] | None]] = defaultdict(dict)
         self._apps: dict[str, set[str]] = defaultdict(set)  # app -> service ids
         self._tenants: dict[str, dict[str, Frontend]] = defaultdict(dict)
         self._tenant_of: dict[str, str] = {}  # service id -> tenant
-        self._named: dict[str, list[tuple[str, str]]] = {}
-        self._by_vip: dict[str, str] = {}  # -> service id
+        self._name_keys: dict[str, list[tuple[str, str]]] = {}
+        self._by_vip: dict[str, str] = {}  # VIP -> service id
         self._vips: dict[str, str] = {}
-        self._fixed: dict[tuple[str, str], str] = {}  # (network id, address given to a service) -> service id
+        self._by_fixed_address: dict[tuple[str, str], str] = {}  # (network id, fixed address) -> service id
         self._by_address: dict[str, Endpoint] = {}
         self._addresses: dict[str, list[str]] = {}
-        self._local: dict[str, LocalTask] = {}  # by address
-        self._reach = PolicyReach(self._of_policies)
+        self._local_tasks: dict[str, LocalTask] = {}  # by address
+        self._reach = PolicyReach(self._policy_boundary)
         self._docker = DockerNames()
         self._regions = RegionNames()
         self._strict = self._partial = False
-        self._isolated: frozenset[str] = frozenset()  # tenants
+        self._isolated: frozenset[str] = frozenset()  # names of isolated tenants
 
     @property
     def faults(self) -> dict[str, str]:
-        return self._of_policies.faults | self._of_services.faults
+        return self._policy_boundary.faults | self._service_boundary.faults
 
     def advance(self, desired: DesiredNetwork, index: DesiredIndex, change: Change) -> None:
         """Applies `change`. `index` must already be updated to `desired`."""
@@ -91,20 +91,20 @@ class NameIndex:
         if change.settings:
             pools = (desired.config.host_pool, desired.config.vip_pool, desired.config.ipv6_prefix)
             self._pools = tuple(ipaddress.ip_network(pool) for pool in pools if pool)
-            self._own = {GATEWAY_ADDRESS, desired.local.address, desired.local.tunnel_address}
+            self._local_addresses = {GATEWAY_ADDRESS, desired.local.address, desired.local.tunnel_address}
         if change.policies:
             self._isolated = frozenset(desired.isolated_tenants)
         if change.tasks:
-            self._local = {task.address: task for task in index.tasks.values()}
+            self._local_tasks = {task.address: task for task in index.tasks.values()}
         if change.regions:
             self._regions = RegionNames(desired.regions)
         self._reach.advance(desired, index, change)
         for service_id in change.services:
             self._forget(service_id)
         for service_id in change.services:
-            self._learn_addresses(service_id)
-            self._of_services.plan(
-                service_id, partial(self._learn, service_id), partial(self._forget_names, service_id)
+            self._index_addresses(service_id)
+            self._service_boundary.plan(
+                service_id, partial(self._index_names, service_id), partial(self._forget_names, service_id)
             )
 
     def asker(self, address: str) -> DnsClient | Outcome:
@@ -112,29 +112,31 @@ class NameIndex:
         if self._is_host(address) or address.startswith("127."):
             return DnsClient(None, apart=self._isolated)
         endpoint = self._by_address.get(address)
-        task = self._local.get(address)
+        task = self._local_tasks.get(address)
         networks = (task.networks if task else ()) or (endpoint.networks if endpoint else ())
         if not networks:
-            inside = any(ipaddress.ip_address(address) in pool for pool in self._pools)
-            return Outcome.UNKNOWN_ASKER if inside else Outcome.REFUSED
-        known = [found for network_id in networks if (found := self._index.networks.get(network_id)) is not None]
-        apps = {network.app.lower() for network in known}
-        closed = bool(known) and all(network.internal for network in known)
+            in_cluster = any(ipaddress.ip_address(address) in pool for pool in self._pools)
+            return Outcome.UNKNOWN_ASKER if in_cluster else Outcome.REFUSED
+        network_infos = [info for network_id in networks if (info := self._index.networks.get(network_id)) is not None]
+        apps = {network.app.lower() for network in network_infos}
+        closed = bool(network_infos) and all(network.internal for network in network_infos)
         service_id = (task.service_id if task else "") or (endpoint.service_id if endpoint else "")
-        isolated = next((network.tenant for network in known if network.tenant in self._isolated), "")
+        isolated_tenant = next((network.tenant for network in network_infos if network.tenant in self._isolated), "")
         reach = self._reach.of(service_id)
-        named = (self._translate_server(server, networks) for server in task.dns_servers) if task else ()
-        servers = tuple(server for server in named if self._may_forward(server, isolated, reach))
+        configured_servers = (self._translate_server(server, networks) for server in task.dns_servers) if task else ()
+        servers = tuple(server for server in configured_servers if self._may_forward(server, isolated_tenant, reach))
         links = task.links if task else ()
         frontend = self._index.frontends.get(service_id)
         if frontend is None:
             return DnsClient(
-                frozenset(networks), tuple(sorted(apps)), servers, closed, links=links, isolated_tenant=isolated
+                frozenset(networks), tuple(sorted(apps)), servers, closed, links=links, isolated_tenant=isolated_tenant
             )
         tenant = frontend.tenant.lower() if reach else ""
         unasked = self._reach.unasked(service_id)
         own_app = (frontend.app.lower(),)
-        client = DnsClient(frozenset(networks), own_app, servers, closed, reach, tenant, links, unasked, isolated)
+        client = DnsClient(
+            frozenset(networks), own_app, servers, closed, reach, tenant, links, unasked, isolated_tenant
+        )
         if endpoint is not None and endpoint.runs_nginx:
             client = replace(client, runs_nginx=True)
         return replace(client, service_id=service_id) if self._regions else client
@@ -144,14 +146,14 @@ class NameIndex:
         return self._reach.of(service_id)
 
     def _is_host(self, address: str) -> bool:
-        return address in self._own or address in self._index.host_addresses
+        return address in self._local_addresses or address in self._index.host_addresses
 
     def _may_forward(self, server: str, isolated_tenant: str, reach: frozenset[str]) -> bool:
         """Returns whether a task's queries may be forwarded to `server`.
 
         This host sends them on the task's behalf, and hosts can reach every task and resolve every name.
         """
-        if server == DOCKER_DNS_ADDRESS:  # to a task, that is this name server
+        if server == DOCKER_DNS_ADDRESS:  # from a task, this address leads back to this name server
             return False
         if not self._isolated:
             return True
@@ -173,7 +175,7 @@ class NameIndex:
     def _translate_server(self, server: str, networks: Iterable[str]) -> str:
         """Translates a name server's address to a task's address, if it is the fixed address of a service."""
         for network_id in networks:
-            endpoints = self._index.endpoints_of(self._fixed.get((network_id, server), ""))
+            endpoints = self._index.endpoints_of(self._by_fixed_address.get((network_id, server), ""))
             for endpoint in sorted(endpoints, key=lambda endpoint: (not endpoint.ready, endpoint.address)):
                 return endpoint.address
         return server
@@ -188,65 +190,77 @@ class NameIndex:
             return Resolution(Outcome.MISSING)
         if name.endswith(".arpa"):
             return self._reverse(name, client)
-        relative, own = self._relative(name)
-        zone = self._domain if own else ""
-        last = relative.rpartition(".")[2]
-        single = "." not in relative and relative != "" and kind in _HOST_KINDS
+        relative, in_domain = self._relative(name)
+        zone = self._domain if in_domain else ""
+        last_label = relative.rpartition(".")[2]
+        is_single_label = "." not in relative and relative != "" and kind in _HOST_KINDS
         if not isinstance(client, DnsClient):
-            unclear = own or single or last in self._apps or last in self._tenants or last in self._docker
-            return Resolution(Outcome.UNKNOWN_ASKER if unclear else Outcome.FOREIGN)
-        if own and not relative:
+            may_be_cluster_name = (
+                in_domain
+                or is_single_label
+                or last_label in self._apps
+                or last_label in self._tenants
+                or last_label in self._docker
+            )
+            return Resolution(Outcome.UNKNOWN_ASKER if may_be_cluster_name else Outcome.FOREIGN)
+        if in_domain and not relative:
             return Resolution(Outcome.FOUND, zone=zone)
         linked = linked_name(relative, client)
-        found = self._find(linked, client, zone)
-        if found is not None and client.unasked and not (own or single or client.closed or linked != relative):
-            # Else app `com` with service `example` and an ingress rule could answer for example.com in any other app.
-            agreed = self._find(linked, replace(client, reach=client.reach - client.unasked), zone)
-            if agreed is None:
-                return Resolution(Outcome.FOREIGN, ours_if_unanswered=True, otherwise=None if self._strict else found)
-            return agreed
-        if found is not None:
-            return found
+        resolution = self._find(linked, client, zone)
+        if (
+            resolution is not None
+            and client.unasked
+            and not (in_domain or is_single_label or client.closed or linked != relative)
+        ):
+            # Otherwise app `com` with service `example` and an ingress rule could hijack example.com in other apps.
+            consented = self._find(linked, replace(client, reach=client.reach - client.unasked), zone)
+            if consented is None:
+                return Resolution(
+                    Outcome.FOREIGN, ours_if_unanswered=True, otherwise=None if self._strict else resolution
+                )
+            return consented
+        if resolution is not None:
+            return resolution
         if (imported := self._resolve_imported(linked, client, zone)) is not None:
-            found, asked = imported
-            if asked or own or linked != relative:
-                return found
-            return Resolution(Outcome.FOREIGN, ours_if_unanswered=True, otherwise=None if self._strict else found)
-        if own or single:
+            resolution, named_by_policy = imported
+            if named_by_policy or in_domain or linked != relative:
+                return resolution
+            return Resolution(Outcome.FOREIGN, ours_if_unanswered=True, otherwise=None if self._strict else resolution)
+        if in_domain or is_single_label:
             return Resolution(Outcome.MISSING, zone=zone)
-        return Resolution(Outcome.FOREIGN, ours_if_unanswered=self._something_below(last, client))
+        return Resolution(Outcome.FOREIGN, ours_if_unanswered=self._has_names_below(last_label, client))
 
     def _reverse(self, name: str, client: DnsClient | Outcome) -> Resolution:
         """Resolves a reverse name to the name of a task or service."""
-        asked = special_names.read_reverse(name)
-        pool = next((pool for pool in self._pools if asked is not None and asked.within(pool)), None)
-        if asked is None or pool is None:
+        reverse_name = special_names.read_reverse(name)
+        pool = next((pool for pool in self._pools if reverse_name is not None and reverse_name.within(pool)), None)
+        if reverse_name is None or pool is None:
             return Resolution(Outcome.FOREIGN)
         if not isinstance(client, DnsClient):
             return Resolution(Outcome.UNKNOWN_ASKER)
         zone = special_names.reverse_zone(name, pool)
-        if not asked.is_address:
+        if not reverse_name.is_address:
             return Resolution(Outcome.FOUND, zone=zone)
-        address = str(ipaddress.IPv4Address(int(asked.first) & 0xFFFFFFFF))
+        address = str(ipaddress.IPv4Address(int(reverse_name.first) & 0xFFFFFFFF))
         networks: Iterable[str] = ()
         frontend = None
-        first = ""
+        short_name = ""
         if (endpoint := self._by_address.get(address)) is not None:
             frontend = self._index.frontends.get(endpoint.service_id)
             networks = endpoint.networks
-            first = endpoint.task_name
+            short_name = endpoint.task_name
         elif (service_id := self._by_vip.get(address)) is not None:
             frontend = self._index.frontends[service_id]
             networks = frontend.networks
-            first = frontend.service
+            short_name = frontend.service
         if frontend is None or not reaches(frontend, networks, client):
             return Resolution(Outcome.MISSING, zone=zone)
-        if asked.first.version == 6 and not self._ipv6(address, networks, frontend, client):
+        if reverse_name.first.version == 6 and not self._ipv6(address, networks, frontend, client):
             return Resolution(Outcome.MISSING, zone=zone)
-        return Resolution(Outcome.FOUND, pointer=self._complete(first, frontend, client), zone=zone)
+        return Resolution(Outcome.FOUND, pointer=self._qualified_name(short_name, frontend, client), zone=zone)
 
     def _relative(self, name: str) -> tuple[str, bool]:
-        """Returns the name without the cluster's domain, and whether it was below that."""
+        """Returns the name without the cluster's domain, and whether it was in that domain."""
         if self._domain and (name == self._domain or name.endswith("." + self._domain)):
             return name[: -len(self._domain)].rstrip("."), True
         return name, False
@@ -254,51 +268,56 @@ class NameIndex:
     def _find(self, name: str, client: DnsClient, zone: str) -> Resolution | None:
         """Resolves a relative name: first in the client's own apps, then as NAME.APP, then as NAME.APP.TENANT."""
         for app in client.apps:
-            if (found := self._find_in_app(name, app, client, zone)) is not None:
-                return found
+            if (resolution := self._find_in_app(name, app, client, zone)) is not None:
+                return resolution
         head, _, last = name.rpartition(".")
-        if head and (found := self._find_in_app(head, last, client, zone)) is not None:
-            return found
+        if head and (resolution := self._find_in_app(head, last, client, zone)) is not None:
+            return resolution
         head, _, app = head.rpartition(".")
-        hidden = last in client.apart and not zone  # or tenant `shop` could answer hosts for www.example.shop
-        if head and not hidden and (found := self._find_in_app(head, f"{app}.{last}", client, zone)) is not None:
-            return found
-        if (places := self._as_in_docker(name, client)) is not None:
+        hidden = last in client.apart and not zone  # otherwise tenant `shop` could hijack www.example.shop on hosts
+        if head and not hidden and (resolution := self._find_in_app(head, f"{app}.{last}", client, zone)) is not None:
+            return resolution
+        if (places := self._find_docker_name(name, client)) is not None:
             return Resolution(Outcome.FOUND, tuple(places), zone=zone)
-        if last == self._regions.own and (here := self._resolve_exported(name.rpartition(".")[0], client, zone)):
-            return Resolution(Outcome.FOUND, tuple(here[0]), zone=zone)
-        if not head and self._something_below(name, client):
-            return Resolution(Outcome.FOUND, zone=zone)  # SERVICE.APP is below it, or SERVICE.APP.TENANT
+        if last == self._regions.own and (exported := self._resolve_exported(name.rpartition(".")[0], client, zone)):
+            return Resolution(Outcome.FOUND, tuple(exported[0]), zone=zone)
+        if not head and self._has_names_below(name, client):
+            return Resolution(Outcome.FOUND, zone=zone)  # SERVICE.APP or SERVICE.APP.TENANT exists below it
         return None
 
     def _resolve_exported(self, name: str, client: DnsClient, zone: str) -> list[list[Place]]:
         """Resolves an exported SERVICE.APP[.TENANT] in this region, avoiding VIPs that may fail over to another."""
         service, _, app = name.partition(".")
-        if client.networks is None and not zone:  # or an app could answer hosts for a public name
+        if client.networks is None and not zone:  # otherwise an app could hijack a public name on hosts
             return []
-        found = exported_services(self._visible(app, service, client), service)
+        services = exported_services(self._visible(app, service, client), service)
         return [
-            (self._ready if frontend.export and frontend.export.failover else self._of_service)(frontend, client)
-            for frontend in found
+            (self._ready_places if frontend.export and frontend.export.failover else self._service_places)(
+                frontend, client
+            )
+            for frontend in services
         ]
 
     def _resolve_imported(self, name: str, client: DnsClient, zone: str) -> tuple[Resolution, bool] | None:
         """Resolves a service of another region. Also returns whether the client's own policy names it."""
         source = self._index.frontends.get(client.service_id)
-        found = self._regions.find(name, source, self._reach.policies, self._index.networks) if source else None
-        if found is None:
+        match = self._regions.find(name, source, self._reach.policies, self._index.networks) if source else None
+        if match is None:
             return None
-        place = Place(f"{full_name(found[0])}.{self._domain}".lower(), found[0].vip, "", False)
-        return Resolution(Outcome.FOUND, (place,), zone=zone), found[1]
+        place = Place(f"{full_name(match[0])}.{self._domain}".lower(), match[0].vip, "", False)
+        return Resolution(Outcome.FOUND, (place,), zone=zone), match[1]
 
-    def _as_in_docker(self, name: str, client: DnsClient) -> list[Place] | None:
+    def _find_docker_name(self, name: str, client: DnsClient) -> list[Place] | None:
         """Resolves NAME in any of the client's networks, or NAME.NETWORK in that one. Returns None if unknown."""
         if client.networks is None:
             return None
-        known = filter(None, map(self._index.networks.get, sorted(client.networks)))
-        ends = [(f".{network.shared_name.lower()}", frozenset({network.network_id})) for network in known]
-        tries = [(name, client.networks), *((name.removesuffix(end), one) for end, one in ends if name.endswith(end))]
-        for candidate, networks in tries:
+        network_infos = filter(None, map(self._index.networks.get, sorted(client.networks)))
+        suffixes = [(f".{network.shared_name.lower()}", frozenset({network.network_id})) for network in network_infos]
+        candidates = [
+            (name, client.networks),
+            *((name.removesuffix(suffix), network_ids) for suffix, network_ids in suffixes if name.endswith(suffix)),
+        ]
+        for candidate, networks in candidates:
             if (places := self._docker_places(candidate, networks, client)) is not None:
                 return places
         return None
@@ -306,21 +325,23 @@ class NameIndex:
     def _docker_places(self, name: str, networks: frozenset[str], client: DnsClient) -> list[Place] | None:
         direct = self._docker.find(name, networks)
         group, _, rest = name.partition(".")
-        found = direct or [
-            named
-            for named in (self._docker.find(rest, networks) if group in _GROUPS else ())
-            if _has_group(self._index.frontends[named.service_id], group)
+        targets = direct or [
+            target
+            for target in (self._docker.find(rest, networks) if group in _GROUPS else ())
+            if _has_group(self._index.frontends[target.service_id], group)
         ]
         places: list[Place] = []
-        for named in found:
-            frontend = self._index.frontends[named.service_id]
-            if named.task_id:
-                places.append(self._of_endpoint(self._index.endpoints[named.task_id], frontend, client))
-            elif named.slot:
-                places += self._of_task(frontend, named.slot, client)
+        for target in targets:
+            frontend = self._index.frontends[target.service_id]
+            if target.task_id:
+                places.append(self._endpoint_place(self._index.endpoints[target.task_id], frontend, client))
+            elif target.slot:
+                places += self._slot_places(frontend, target.slot, client)
             else:
-                places += self._of_service(frontend, client) if direct else self._of_group(frontend, group, client)
-        exists = bool(places) or any(not named.slot for named in found)
+                places += (
+                    self._service_places(frontend, client) if direct else self._group_places(frontend, group, client)
+                )
+        exists = bool(places) or any(not target.slot for target in targets)
         return list(dict.fromkeys(places)) if exists else None
 
     def _find_in_app(self, name: str, app: str, client: DnsClient, zone: str) -> Resolution | None:
@@ -331,67 +352,67 @@ class NameIndex:
         first, _, rest = name.partition(".")
         if first[:1] == "_":
             return self._find_service(first, rest, app, client, zone)
-        if name.isdecimal() and any(self._visible_of_app(app, client)):
+        if name.isdecimal() and any(self._visibility_in_app(app, client)):
             return Resolution(Outcome.FOUND, zone=zone)  # SERVICE.SLOT is below it
         head, _, slot = name.rpartition(".")
-        below = rest if first.isdecimal() or first == "tasks" else head if slot.isdecimal() else ""
-        if below and self._visible(app, below, client):
+        service_name = rest if first.isdecimal() or first == "tasks" else head if slot.isdecimal() else ""
+        if service_name and self._visible(app, service_name, client):
             return Resolution(Outcome.MISSING, zone=zone)  # a slot that the service does not have
         return None
 
     def _find_service(self, first: str, rest: str, app: str, client: DnsClient, zone: str) -> Resolution | None:
         """Resolves `_PORT._PROTOCOL.NAME` (RFC 2782); PORT is a port's name or its number in the container."""
         protocol, _, name = rest.partition(".")
-        if protocol[:1] != "_":  # _PROTOCOL.NAME is no service, but has some below it
+        if protocol[:1] != "_":  # _PROTOCOL.NAME has no records, but SRV names exist below it
             places = self._places(rest, app, client) if rest else None
             return None if places is None else Resolution(Outcome.FOUND, zone=zone)
         places = self._places(name, app, client) if name else None
         if places is None:
             return None
-        found = tuple(
+        records = tuple(
             (place, port.target)
             for place in places
             for port in place.ports
             if port.protocol == protocol[1:] and first[1:] in (port.name.lower(), str(port.target))
         )
         # Without a ready task there are no ports to compare, and the name may well exist.
-        return Resolution(Outcome.FOUND if found or not places else Outcome.MISSING, services=found, zone=zone)
+        return Resolution(Outcome.FOUND if records or not places else Outcome.MISSING, services=records, zone=zone)
 
     def _places(self, name: str, app: str, client: DnsClient) -> list[Place] | None:
         """Returns the VIPs or tasks that a name in an app stands for, or None if there is no such name."""
         if services := self._visible(app, name, client):
-            return [place for frontend in services for place in self._of_service(frontend, client)]
+            return [place for frontend in services for place in self._service_places(frontend, client)]
         first, _, rest = name.partition(".")
         if not rest:
             return None
         if first in _GROUPS and (
             services := [frontend for frontend in self._visible(app, rest, client) if _has_group(frontend, first)]
         ):
-            return [place for frontend in services for place in self._of_group(frontend, first, client)]
+            return [place for frontend in services for place in self._group_places(frontend, first, client)]
         head, _, last = name.rpartition(".")
         for service, slot in ((rest, first), (head, last)):
             if slot.isdecimal():
                 for frontend in self._visible(app, service, client):
-                    if found := self._of_task(frontend, slot, client):
-                        return found
+                    if places := self._slot_places(frontend, slot, client):
+                        return places
         return None
 
     def _visible(self, app: str, name: str, client: DnsClient) -> list[Frontend]:
         app, _, tenant = app.partition(".")
-        named = self._names.get((app, name))
-        if not named:
+        networks_by_service = self._names.get((app, name))
+        if not networks_by_service:
             return []
-        found = []
-        for service_id in sorted(named):
+        services = []
+        for service_id in sorted(networks_by_service):
             frontend = self._index.frontends.get(service_id)
-            within = named[service_id]
+            networks = networks_by_service[service_id]
             if frontend is None or not is_called(frontend, tenant, client):
                 continue
-            if reaches(frontend, frontend.networks, client) if within is None else shares(within, client):
-                found.append(frontend)
-        return found
+            if reaches(frontend, frontend.networks, client) if networks is None else shares(networks, client):
+                services.append(frontend)
+        return services
 
-    def _visible_of_app(self, app: str, client: DnsClient) -> Iterator[bool]:
+    def _visibility_in_app(self, app: str, client: DnsClient) -> Iterator[bool]:
         app, _, tenant = app.partition(".")
         for service_id in self._apps.get(app, ()):
             frontend = self._index.frontends.get(service_id)
@@ -401,56 +422,58 @@ class NameIndex:
                 and reaches(frontend, frontend.networks, client)
             )
 
-    def _something_below(self, name: str, client: DnsClient) -> bool:
+    def _has_names_below(self, name: str, client: DnsClient) -> bool:
         """Returns whether the client sees any service below an APP, APP.TENANT or TENANT."""
-        if any(self._visible_of_app(name, client)):
+        if any(self._visibility_in_app(name, client)):
             return True
         return any(reaches(frontend, frontend.networks, client) for frontend in self._tenants.get(name, {}).values())
 
-    def _of_service(self, frontend: Frontend, client: DnsClient) -> list[Place]:
+    def _service_places(self, frontend: Frontend, client: DnsClient) -> list[Place]:
         if not frontend.vip:
-            return self._ready(frontend, client)
+            return self._ready_places(frontend, client)
         ipv6 = self._ipv6(frontend.vip, frontend.networks, frontend, client)
-        return [Place(self._complete(frontend.service, frontend, client), frontend.vip, ipv6, False, frontend.ports)]
+        return [
+            Place(self._qualified_name(frontend.service, frontend, client), frontend.vip, ipv6, False, frontend.ports)
+        ]
 
-    def _ready(self, frontend: Frontend, client: DnsClient) -> list[Place]:
-        return self._of_tasks(frontend, attrgetter("ready"), client)
+    def _ready_places(self, frontend: Frontend, client: DnsClient) -> list[Place]:
+        return self._task_places(frontend, attrgetter("ready"), client)
 
-    def _of_group(self, frontend: Frontend, group: str, client: DnsClient) -> list[Place]:
-        return self._of_tasks(frontend, _GROUPS[group], client)
+    def _group_places(self, frontend: Frontend, group: str, client: DnsClient) -> list[Place]:
+        return self._task_places(frontend, _GROUPS[group], client)
 
-    def _of_tasks(self, frontend: Frontend, is_chosen: Callable[[Endpoint], bool], client: DnsClient) -> list[Place]:
+    def _task_places(self, frontend: Frontend, is_chosen: Callable[[Endpoint], bool], client: DnsClient) -> list[Place]:
         endpoints = self._index.endpoints_of(frontend.service_id)
-        found = [
+        matches = [
             endpoint for endpoint in endpoints if is_chosen(endpoint) and reaches(frontend, endpoint.networks, client)
         ]
         return [
-            self._of_endpoint(endpoint, frontend, client)
-            for endpoint in sorted(found, key=lambda endpoint: endpoint.address)
+            self._endpoint_place(endpoint, frontend, client)
+            for endpoint in sorted(matches, key=lambda endpoint: endpoint.address)
         ]
 
-    def _of_task(self, frontend: Frontend, slot: str, client: DnsClient) -> list[Place]:
+    def _slot_places(self, frontend: Frontend, slot: str, client: DnsClient) -> list[Place]:
         """Returns the slot's task even if it is not ready. During a replacement, prefers the ready one.
 
         A member whose host is down keeps its name, since some clients give up on a peer that has none.
         """
         name = f"{frontend.service}.{slot}".lower()
-        found = [
+        matches = [
             endpoint
             for endpoint in self._index.endpoints_of(frontend.service_id)
             if endpoint.task_name.lower() == name and reaches(frontend, endpoint.networks, client)
         ]
-        lost = (address for its_slot, address in frontend.lost_members if str(its_slot) == slot)
-        found = found or [
-            Endpoint("", name, frontend.service_id, "", address, False, frontend.networks) for address in lost
+        lost_addresses = (address for member_slot, address in frontend.lost_members if str(member_slot) == slot)
+        matches = matches or [
+            Endpoint("", name, frontend.service_id, "", address, False, frontend.networks) for address in lost_addresses
         ]
-        ready = [endpoint for endpoint in found if endpoint.ready]
-        return [self._of_endpoint(endpoint, frontend, client) for endpoint in ready or found]
+        ready = [endpoint for endpoint in matches if endpoint.ready]
+        return [self._endpoint_place(endpoint, frontend, client) for endpoint in ready or matches]
 
-    def _of_endpoint(self, endpoint: Endpoint, frontend: Frontend, client: DnsClient) -> Place:
+    def _endpoint_place(self, endpoint: Endpoint, frontend: Frontend, client: DnsClient) -> Place:
         ipv6 = self._ipv6(endpoint.address, endpoint.networks, frontend, client)
-        complete = self._complete(endpoint.task_name, frontend, client)
-        return Place(complete, endpoint.address, ipv6, True, frontend.ports)
+        name = self._qualified_name(endpoint.task_name, frontend, client)
+        return Place(name, endpoint.address, ipv6, True, frontend.ports)
 
     def _ipv6(self, address: str, networks: Iterable[str], frontend: Frontend, client: DnsClient) -> str:
         """Returns the IPv6 form of an address if a network shared with the client has IPv6, or else "".
@@ -459,12 +482,12 @@ class NameIndex:
         """
         if not self._ipv6_prefix:
             return ""
-        # Proxies such as HAProxy ask for the IPv4 address only if there is no other.
-        needless = frontend.service_id in self._index.ipv4_only or (client.has_ipv4 and shares(networks, client))
-        ipv4_will_do = needless and not self._may_need_ipv6(frontend)
+        # Proxies such as HAProxy query the IPv4 address only if there is no IPv6 address.
+        ipv6_unneeded = frontend.service_id in self._index.ipv4_only or (client.has_ipv4 and shares(networks, client))
+        ipv4_suffices = ipv6_unneeded and not self._may_need_ipv6(frontend)
         for network_id in networks:
             network = self._index.networks.get(network_id)
-            if network is None or network.ipv6_disabled or (ipv4_will_do and not network.ipv6_wanted):
+            if network is None or network.ipv6_disabled or (ipv4_suffices and not network.ipv6_wanted):
                 continue
             if reaches(frontend, (network_id,), client):
                 return ipv6_of(self._ipv6_prefix, address)
@@ -474,7 +497,7 @@ class NameIndex:
         """Returns whether the service may listen on IPv6 only. Any UDP port may: not all kernels list UDP sockets."""
         return frontend.service_id in self._index.ipv6_only or any(port.protocol == "udp" for port in frontend.ports)
 
-    def _complete(self, name: str, frontend: Frontend, client: DnsClient) -> str:
+    def _qualified_name(self, name: str, frontend: Frontend, client: DnsClient) -> str:
         """Returns the fully qualified name that resolves to the same target for this client."""
         foreign = client.tenant not in ("", frontend.tenant.lower()) or frontend.tenant in client.apart
         tenant = f".{frontend.tenant}" if foreign else ""
@@ -482,7 +505,7 @@ class NameIndex:
 
     def _forget_names(self, service_id: str) -> None:
         self._docker.forget(service_id)
-        for key in self._named.pop(service_id, ()):
+        for key in self._name_keys.pop(service_id, ()):
             self._names[key].pop(service_id, None)
             if not self._names[key]:
                 del self._names[key]
@@ -492,7 +515,9 @@ class NameIndex:
 
     def _forget(self, service_id: str) -> None:
         self._forget_names(service_id)
-        self._fixed = {key: owner_id for key, owner_id in self._fixed.items() if owner_id != service_id}
+        self._by_fixed_address = {
+            key: owner_id for key, owner_id in self._by_fixed_address.items() if owner_id != service_id
+        }
         tenant = self._tenant_of.pop(service_id, "")
         if self._tenants.get(tenant, {}).pop(service_id, None) is not None and not self._tenants[tenant]:
             del self._tenants[tenant]
@@ -501,7 +526,7 @@ class NameIndex:
         for address in self._addresses.pop(service_id, ()):
             self._by_address.pop(address, None)
 
-    def _learn_addresses(self, service_id: str) -> None:
+    def _index_addresses(self, service_id: str) -> None:
         """Indexes a service's addresses. They identify clients and permitted servers, even if its names fail."""
         endpoints = self._index.endpoints_of(service_id)
         for endpoint in endpoints:
@@ -511,14 +536,14 @@ class NameIndex:
         frontend = self._index.frontends.get(service_id)
         if frontend is None:
             return
-        self._fixed.update((key, service_id) for key in frontend.fixed_addresses)
+        self._by_fixed_address.update((key, service_id) for key in frontend.fixed_addresses)
         self._tenant_of[service_id] = tenant = frontend.tenant.lower()
         self._tenants[tenant][service_id] = frontend
         if frontend.vip:
             self._vips[service_id] = frontend.vip
             self._by_vip[frontend.vip] = service_id
 
-    def _learn(self, service_id: str) -> None:
+    def _index_names(self, service_id: str) -> None:
         frontend = self._index.frontends.get(service_id)
         if frontend is None:
             return
@@ -529,7 +554,7 @@ class NameIndex:
             alias = alias.rstrip(".").lower()
             names[alias] = (names.get(alias) or frozenset()) | {network_id}
         names[frontend.service.lower()] = None
-        self._named[service_id] = [(app, name) for name in names]
+        self._name_keys[service_id] = [(app, name) for name in names]
         self._apps[app].add(service_id)
-        for name, within in names.items():
-            self._names[app, name][service_id] = within
+        for name, networks in names.items():
+            self._names[app, name][service_id] = networks

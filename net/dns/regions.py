@@ -28,9 +28,9 @@ class RegionNames:
     def find(self, name: str, source: Frontend, policies: Policies, networks: Networks) -> tuple[Import, bool] | None:
         """Returns the import of this name that `source` may call, and whether its own policy names it."""
         for imported in self._imports.get(name, ()):
-            named = imported.tenant == source.tenant or name == full_name(imported).lower()
+            name_applies = imported.tenant == source.tenant or name == full_name(imported).lower()
             if (
-                named
+                name_applies
                 and imported.vip
                 and any(may_call(policies, networks, source, imported, port.number) for port in imported.ports)
             ):

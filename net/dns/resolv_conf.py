@@ -14,7 +14,7 @@ log = logging.getLogger(__name__)
 HOST_FILE = Path("/etc/resolv.conf")
 SEARCH_DOMAINS_MAX = 6  # older resolvers take no more
 NO_SEARCH = "."
-# A name with a dot is tried unchanged first. After the timeout, the name servers of other hosts are asked.
+# A name with a dot is tried unchanged first. After the timeout, the resolver queries the name servers of other hosts.
 _OPTIONS = ("ndots:1", "timeout:2", "attempts:2")
 _SERVERS_MAX = 3
 
@@ -29,7 +29,7 @@ def read_resolv_conf(file: Path = HOST_FILE) -> str:
 
 def nameservers(text: str) -> tuple[str, ...]:
     """Returns the first three name servers of a resolv.conf, excluding Fairway's own."""
-    found = []
+    servers = []
     for line in text.splitlines():
         fields = line.split()
         if len(fields) < 2 or fields[0] != "nameserver":
@@ -39,18 +39,18 @@ def nameservers(text: str) -> tuple[str, ...]:
         except ValueError:
             continue
         if fields[1] not in (GATEWAY_ADDRESS, PEER_DNS_ADDRESS):
-            found.append(fields[1])
-    return tuple(found[:_SERVERS_MAX])
+            servers.append(fields[1])
+    return tuple(servers[:_SERVERS_MAX])
 
 
 def search_domains(text: str) -> tuple[str, ...]:
-    """Returns the search domains of a resolv.conf; the last line that names some counts."""
-    found: tuple[str, ...] = ()
+    """Returns the search domains of a resolv.conf. The last `search` or `domain` line wins."""
+    domains: tuple[str, ...] = ()
     for line in text.splitlines():
         fields = line.split()
         if len(fields) >= 2 and fields[0] in ("search", "domain"):
-            found = tuple(word for word in fields[1:] if word != NO_SEARCH)
-    return found
+            domains = tuple(domain for domain in fields[1:] if domain != NO_SEARCH)
+    return domains
 
 
 def write_resolv_conf(
@@ -69,7 +69,7 @@ def write_resolv_conf(
     """
     domains = [f"{app}.{domain}".lower(), domain] if domain else []
     domains += [suffix for suffix in search or host_search if suffix != NO_SEARCH]
-    named = {option.partition(":")[0]: option for option in (*_OPTIONS, *options)}
+    options_by_name = {option.partition(":")[0]: option for option in (*_OPTIONS, *options)}
     lines = [
         "# Written by fairwayd: this host's name server, then those of other hosts.",
         f"nameserver {GATEWAY_ADDRESS}",
@@ -78,5 +78,5 @@ def write_resolv_conf(
         lines.append(f"nameserver {PEER_DNS_ADDRESS}")
     if domains:
         lines.append("search " + " ".join(list(dict.fromkeys(domains))[:SEARCH_DOMAINS_MAX]))
-    lines.append("options " + " ".join(named.values()))
+    lines.append("options " + " ".join(options_by_name.values()))
     return "\n".join(lines) + "\n"

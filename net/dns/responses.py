@@ -17,13 +17,13 @@ _TTL_MAX = 0x7FFFFFFF  # a greater one counts as 0 (RFC 2181, 8)
 class Response:
     """Holds an upstream response without its question and EDNS record."""
 
-    code: int  # with the part that EDNS carries
+    code: int  # including the upper bits from EDNS
     truncated: bool
     authentic: bool  # validated by the server (AD)
-    counts: tuple[int, int, int]  # of answer, authority and additional records
+    counts: tuple[int, int, int]  # the numbers of answer, authority and additional records
     records: bytes
     ttls: tuple[tuple[int, int], ...]  # (offset in `records`, seconds)
-    lifetime_seconds: int  # how long it may be kept; 0: not at all
+    lifetime_seconds: int  # how long it may be cached; 0: not at all
 
     @property
     def size_bytes(self) -> int:
@@ -38,25 +38,25 @@ def read_response(data: bytes, identifier: int, question: bytes) -> Response | N
     """
     if len(data) < 12 + len(question):
         return None
-    got, flags, questions, answers, authorities, additionals = message.HEADER.unpack_from(data)
-    if got != identifier or not flags & message.RESPONSE or flags & message.OPCODE_MASK or questions != 1:
+    response_id, flags, questions, answers, authorities, additionals = message.HEADER.unpack_from(data)
+    if response_id != identifier or not flags & message.RESPONSE or flags & message.OPCODE_MASK or questions != 1:
         return None
     if data[12 : 12 + len(question)].lower() != question.lower():
         return None
     start = offset = 12 + len(question)
     ttls = []
-    lowest = LIFETIME_SECONDS_MAX
+    lowest_ttl = LIFETIME_SECONDS_MAX
     code = flags & 0x0F
     kept_additionals = 0
     end = -1
-    has_soa = False  # an SOA, without which a negative answer is not kept (RFC 2308, 5)
+    has_soa = False  # a negative answer is cached only if it has an SOA record (RFC 2308, 5)
     for number in range(answers + authorities + additionals):
-        begin = offset
+        record_start = offset
         name_end = message.skip_name(data, offset)
         offset, kind, _, ttl = message.skip_record(data, offset)
         if kind == message.TYPE_OPT:
             code |= ttl >> 24 << 4
-            end = begin if end < 0 else end
+            end = record_start if end < 0 else end
             continue
         if end >= 0:
             continue
@@ -67,10 +67,10 @@ def read_response(data: bytes, identifier: int, question: bytes) -> Response | N
             has_soa = True
             minimum = struct.unpack_from(">I", data, offset - 4)[0] if offset - name_end >= 14 else 0
             seconds = min(seconds, minimum, NEGATIVE_SECONDS_MAX)
-        lowest = min(lowest, seconds)
+        lowest_ttl = min(lowest_ttl, seconds)
     positive = answers and code == message.NO_ERROR
     if not (positive or (has_soa and code in (message.NO_ERROR, message.NAME_ERROR))):
-        lowest = 0
+        lowest_ttl = 0
     return Response(
         code,
         bool(flags & message.TRUNCATED),
@@ -78,7 +78,7 @@ def read_response(data: bytes, identifier: int, question: bytes) -> Response | N
         (answers, authorities, kept_additionals),
         data[start : offset if end < 0 else end],
         tuple(ttls),
-        0 if flags & message.TRUNCATED else lowest,
+        0 if flags & message.TRUNCATED else lowest_ttl,
     )
 
 
@@ -94,11 +94,11 @@ def write_answer(query: Query, response: Response, age_seconds: int = 0, ttl_sec
     """
     records = response.records
     if (age_seconds or ttl_seconds is not None) and response.ttls:
-        changed = bytearray(records)
+        buffer = bytearray(records)
         for offset, seconds in response.ttls:
-            left = max(0, seconds - age_seconds) if ttl_seconds is None else ttl_seconds
-            struct.pack_into(">I", changed, offset, left)
-        records = bytes(changed)
+            new_ttl = max(0, seconds - age_seconds) if ttl_seconds is None else ttl_seconds
+            struct.pack_into(">I", buffer, offset, new_ttl)
+        records = bytes(buffer)
     flags = message.RESPONSE | message.RECURSION_AVAILABLE
     flags |= query.flags & (message.RECURSION_DESIRED | message.CHECKING_DISABLED)
     if response.authentic and (query.dnssec_ok or query.flags & message.AUTHENTIC_DATA):

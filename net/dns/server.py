@@ -25,7 +25,7 @@ _RECEIVE_BUFFER_BYTES = 1 << 20
 
 
 class NameServer:
-    """Answers from `answers` at once and hands the rest to `upstream`, which must be running."""
+    """Answers cluster names from `answers` and forwards other queries to `upstream`, which must be running."""
 
     def __init__(self, answers: Answers, upstream: Upstream, counters: Counters, port: int = DNS_PORT) -> None:
         self._port = port
@@ -61,7 +61,7 @@ class NameServer:
 
 
 def _open(kind: int, address: str, port: int) -> plain_socket.socket:
-    """Returns a bound socket. The address need not exist yet, and the socket survives its repair."""
+    """Returns a bound socket. The address need not exist yet, and may be removed and added again."""
     socket = plain_socket.socket(plain_socket.AF_INET, kind)
     try:
         socket.setsockopt(plain_socket.SOL_IP, _IP_FREEBIND, 1)

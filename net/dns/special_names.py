@@ -16,7 +16,7 @@ Pool = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 @dataclass(frozen=True, slots=True)
 class ReverseName:
-    """Describes a name below in-addr.arpa or ip6.arpa: of one address, or of a range that ends at a label."""
+    """Describes a name below in-addr.arpa or ip6.arpa, which stands for one address or for a range."""
 
     first: ipaddress.IPv4Address | ipaddress.IPv6Address
     prefix_bits: int
@@ -45,13 +45,13 @@ def read_reverse(name: str) -> ReverseName | None:
 
 def reverse_zone(name: str, pool: Pool) -> str:
     """Returns the zone that a name within a pool belongs to: the pool's prefix rounded up to whole labels."""
-    bits, labels_of_suffix = (8, 2) if pool.version == 4 else (4, 2)
-    count = -(-pool.prefixlen // bits) + labels_of_suffix
+    bits, suffix_labels = (8, 2) if pool.version == 4 else (4, 2)
+    count = -(-pool.prefixlen // bits) + suffix_labels
     return ".".join(name.split(".")[-count:])
 
 
 def own_addresses(name: str) -> Sequence[str] | None:
-    """Returns the addresses of `localhost` and what is below it (RFC 6761, 6.3); None for other names."""
+    """Returns the addresses of `localhost` and its subdomains (RFC 6761, 6.3), or None for other names."""
     if name == "localhost" or name.endswith(".localhost"):
         return ("127.0.0.1", "::1")
     return None

@@ -34,7 +34,7 @@ class TcpService:
         self._connections: Counter[str] = Counter()
 
     async def run(self, listener: trio.socket.SocketType) -> None:
-        """Accepts until cancelled; raises OSError where the listening socket fails."""
+        """Accepts connections until cancelled. Raises OSError if the listening socket fails."""
         async with trio.open_nursery() as nursery:
             while True:
                 socket, peer = await listener.accept()
@@ -55,7 +55,7 @@ class TcpService:
                 connection = _Connection(self._answers, self._upstream, self._counters, stream, client)
                 await connection.answer_all(nursery)
         except* (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
-            pass  # the asker is gone
+            pass  # the client has disconnected
         except* Exception:
             log.exception("answer name queries over TCP from %s", client)
         finally:
@@ -72,9 +72,9 @@ class _Connection:
         self._upstream = upstream
         self._counters = counters
         self._stream = stream
-        self._asker = client
-        self._writing = trio.Lock()
-        self._forwarded = trio.Semaphore(FORWARDED_PER_CONNECTION_MAX)
+        self._client = client
+        self._write_lock = trio.Lock()
+        self._forward_slots = trio.Semaphore(FORWARDED_PER_CONNECTION_MAX)
 
     async def answer_all(self, nursery: trio.Nursery) -> None:
         """Answers until the client closes, is idle for too long, or sends something other than a query."""
@@ -82,10 +82,10 @@ class _Connection:
         count = 0
         while True:
             with trio.move_on_after(IDLE_SECONDS_MAX):
-                part = await self._stream.receive_some(_CHUNK_BYTES)
-                if not part:
+                chunk = await self._stream.receive_some(_CHUNK_BYTES)
+                if not chunk:
                     return  # forwarded queries are still answered
-                received += part
+                received += chunk
                 while (data := _pop_message(received)) is not None:
                     count += 1
                     if count % _QUERIES_PER_PAUSE == 0:
@@ -99,26 +99,26 @@ class _Connection:
 
     async def _answer(self, data: bytes, nursery: trio.Nursery) -> bool:
         self._counters.dns_query_count += 1
-        found = self._answers.answer(data, self._asker, tcp=True)
-        if found is None:
+        result = self._answers.answer(data, self._client, tcp=True)
+        if result is None:
             return False
-        if not isinstance(found, ForwardedQuery):
-            await self._send(data[:2] + found[data[1] % len(found)])
-        elif (kept := self._upstream.kept(found)) is not None:
-            await self._send(kept)
+        if not isinstance(result, ForwardedQuery):
+            await self._send(data[:2] + result[data[1] % len(result)])
+        elif (cached := self._upstream.kept(result)) is not None:
+            await self._send(cached)
         else:
-            await self._forwarded.acquire()
-            nursery.start_soon(self._forward, found)
+            await self._forward_slots.acquire()
+            nursery.start_soon(self._forward, result)
         return True
 
-    async def _forward(self, passed: ForwardedQuery) -> None:
+    async def _forward(self, request: ForwardedQuery) -> None:
         try:
-            await self._send(await self._upstream.ask(passed, self._asker))
+            await self._send(await self._upstream.ask(request, self._client))
         finally:
-            self._forwarded.release()
+            self._forward_slots.release()
 
     async def _send(self, answer: bytes) -> None:
-        async with self._writing:
+        async with self._write_lock:
             await self._stream.send_all(struct.pack(">H", len(answer)) + answer)
 
 

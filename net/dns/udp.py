@@ -71,8 +71,8 @@ class _Message(ctypes.Structure):
 class DatagramBatch:
     """Receives and sends batches of datagrams on an IPv4 socket. Not thread-safe.
 
-    Each has a slot of QUERY_BYTES_MAX in `data`. Its answer is written over it, behind the identifier that both share,
-    and the answer's length into `answer_lengths`.
+    Each datagram has a slot of QUERY_BYTES_MAX in `data`. The caller overwrites the query with its answer, starting
+    after the identifier that both share, and writes the answer's length into `answer_lengths`.
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -121,15 +121,15 @@ class DatagramBatch:
     def send(self, first: int, end: int) -> None:
         """Sends the answers of these slots, without waiting."""
         while first < end:
-            done = _libc.sendmmsg(self._descriptor, self._outgoing_from[first], end - first, _MSG_DONTWAIT)
-            if done > 0:
-                first += done
+            sent_count = _libc.sendmmsg(self._descriptor, self._outgoing_from[first], end - first, _MSG_DONTWAIT)
+            if sent_count > 0:
+                first += sent_count
             elif ctypes.get_errno() != errno.EINTR:
-                first += 1  # the kernel refuses this one; the others may go elsewhere
+                first += 1  # skip the rejected datagram; the others may have other destinations
 
 
 def wake(datagrams: socket.socket) -> None:
-    """Ends a `receive` that waits in another thread: shutdown(2) wakes it, though UDP then calls it an error."""
+    """Interrupts a `receive` in another thread. shutdown(2) wakes it, although it reports an error for UDP."""
     try:
         datagrams.shutdown(socket.SHUT_RDWR)
     except OSError as error:
@@ -156,7 +156,7 @@ log = logging.getLogger(__name__)
 FORWARDED_MAX = 1024  # in flight at a time, per socket
 STOP_SECONDS_MAX = 5.0
 
-# Query, asker's address and port.
+# Takes a query, and the client's address and port.
 Forward = Callable[[ForwardedQuery, tuple[str, int]], None]
 
 
@@ -169,20 +169,20 @@ class UdpService:
         self._upstream = upstream
         self._counters = counters
         self._limits = Limits()
-        self._forwarded = threading.BoundedSemaphore(FORWARDED_MAX)
+        self._forward_slots = threading.BoundedSemaphore(FORWARDED_MAX)
         self._error: OSError | None = None
 
     async def run(self) -> None:
-        """Answers until cancelled; raises OSError where the socket fails."""
+        """Answers queries until cancelled. Raises OSError if the socket fails."""
         ended = trio.Event()
         token = trio.lowlevel.current_trio_token()
         async with trio.open_nursery() as nursery:
 
-            def forward(passed: ForwardedQuery, sender: tuple[str, int]) -> None:
-                nursery.start_soon(self._forward, passed, sender)
+            def forward(request: ForwardedQuery, sender: tuple[str, int]) -> None:
+                nursery.start_soon(self._forward, request, sender)
 
-            def hand_over(passed: ForwardedQuery, sender: tuple[str, int]) -> None:
-                token.run_sync_soon(forward, passed, sender)
+            def hand_over(request: ForwardedQuery, sender: tuple[str, int]) -> None:
+                token.run_sync_soon(forward, request, sender)
 
             def work() -> None:
                 try:
@@ -208,7 +208,7 @@ class UdpService:
         batch = DatagramBatch(self._socket.fileno())
         limits = self._limits
         answers = self._answers
-        askers = limits.askers
+        clients = limits.askers
         data = batch.data
         senders = batch.senders
         query_lengths = batch.query_lengths
@@ -217,28 +217,28 @@ class UdpService:
             limits.turn(time.monotonic())
             self._counters.dns_query_count += count
             ready = answers.ready
-            unsent = 0
+            first_unsent = 0
             for number in range(count):  # a cached answer needs no Python function call
-                client = askers.get(senders[number])
+                client = clients.get(senders[number])
                 if client is None or client.of is not ready:
-                    client = self._learn(senders[number])
+                    client = self._refresh_client(senders[number])
                 client.points -= 1
-                rest = number * QUERY_BYTES_MAX + 2  # behind the identifier
-                packets = client.packets.get(data[rest : rest + query_lengths[number] - 2])
+                offset = number * QUERY_BYTES_MAX + 2  # the offset after the identifier
+                packets = client.packets.get(data[offset : offset + query_lengths[number] - 2])
                 if packets is None or client.points < 0:
-                    packets = self._make(batch.query(number), client, batch.sender_port(number), hand_over)
+                    packets = self._build_answer(batch.query(number), client, batch.sender_port(number), hand_over)
                     if packets is None:
-                        batch.send(unsent, number)
-                        unsent = number + 1
+                        batch.send(first_unsent, number)
+                        first_unsent = number + 1
                         continue
-                packet = packets[data[rest - 1] % len(packets)]
+                packet = packets[data[offset - 1] % len(packets)]
                 size = len(packet)
                 assert size + 2 <= ANSWER_BYTES_MAX
-                data[rest : rest + size] = packet
+                data[offset : offset + size] = packet
                 answer_lengths[number] = size + 2
-            batch.send(unsent, count)
+            batch.send(first_unsent, count)
 
-    def _learn(self, sender: int) -> AskerState:
+    def _refresh_client(self, sender: int) -> AskerState:
         client = self._limits.askers.get(sender)
         if client is None:
             client = self._limits.askers[sender] = AskerState(plain_socket.inet_ntoa(struct.pack("=I", sender)))
@@ -246,20 +246,20 @@ class UdpService:
         client.packets = {} if packets is None else packets
         return client
 
-    def _make(self, data: bytes, client: AskerState, port: int, hand_over: Forward) -> Packets | None:
+    def _build_answer(self, data: bytes, client: AskerState, port: int, hand_over: Forward) -> Packets | None:
         """Builds an uncached answer. Returns None if the query is dropped or forwarded."""
         if not self._limits.may_make(client):
             self._counters.dns_refused_count += 1
             return None
-        began = time.thread_time()
+        started_at = time.thread_time()
         try:
-            found = self._answers.answer(data, client.address, port)
-            if not isinstance(found, ForwardedQuery):
-                return found
-            if (kept := self._upstream.kept(found)) is not None:
-                return (_fit_to_datagram(found, kept)[2:],)
-            if self._forwarded.acquire(blocking=False):
-                hand_over(found, (client.address, port))
+            result = self._answers.answer(data, client.address, port)
+            if not isinstance(result, ForwardedQuery):
+                return result
+            if (cached := self._upstream.kept(result)) is not None:
+                return (_fit_to_datagram(result, cached)[2:],)
+            if self._forward_slots.acquire(blocking=False):
+                hand_over(result, (client.address, port))
             else:
                 self._counters.dns_refused_count += 1
         except trio.RunFinishedError:
@@ -267,21 +267,21 @@ class UdpService:
         except Exception:
             log.exception("answer a name query from %s", client.address)
         finally:
-            self._limits.made(time.thread_time() - began)
+            self._limits.made(time.thread_time() - started_at)
         return None
 
-    async def _forward(self, passed: ForwardedQuery, sender: tuple[str, int]) -> None:
+    async def _forward(self, request: ForwardedQuery, sender: tuple[str, int]) -> None:
         try:
-            answer = await self._upstream.ask(passed, sender[0])
-            self._socket.sendto(_fit_to_datagram(passed, answer), plain_socket.MSG_DONTWAIT, sender)
+            answer = await self._upstream.ask(request, sender[0])
+            self._socket.sendto(_fit_to_datagram(request, answer), plain_socket.MSG_DONTWAIT, sender)
         except OSError as error:
             log.debug("answer %s: %s", sender[0], error)
         except Exception:
             log.exception("pass a name query on for %s", sender[0])
         finally:
-            self._forwarded.release()
+            self._forward_slots.release()
 
 
-def _fit_to_datagram(passed: ForwardedQuery, answer: bytes) -> bytes:
-    bytes_max = passed.query.udp_bytes_max
-    return answer if len(answer) <= bytes_max else message.truncated(passed.query, answer, bytes_max)
+def _fit_to_datagram(request: ForwardedQuery, answer: bytes) -> bytes:
+    bytes_max = request.query.udp_bytes_max
+    return answer if len(answer) <= bytes_max else message.truncated(request.query, answer, bytes_max)

@@ -14,7 +14,7 @@ SERVERS_MAX = 1024
 
 @dataclass(slots=True)
 class _Server:
-    silences: int = 0  # in a row
+    silences: int = 0  # consecutive timeouts
     avoid_until: float = 0.0
     repeats_case: bool = True  # echoes the question's letter case; if not, random case is no protection
 
@@ -29,32 +29,32 @@ class ServerHealth:
         """Returns all servers, with silent ones last until they are due for a retry."""
 
         def rank(server: str) -> float:
-            known = self._servers.get(server)
-            return known.avoid_until if known is not None and known.avoid_until > now else 0.0
+            state = self._servers.get(server)
+            return state.avoid_until if state is not None and state.avoid_until > now else 0.0
 
         return sorted(servers, key=rank)
 
     def is_suspect(self, server: str) -> bool:
         """Returns whether the server left its last query unanswered."""
-        return (known := self._servers.get(server)) is not None and known.silences > 0
+        return (state := self._servers.get(server)) is not None and state.silences > 0
 
     def answered(self, server: str) -> None:
-        known = self._servers.get(server)
-        if known is not None:
-            known.silences = 0
-            known.avoid_until = 0.0
+        state = self._servers.get(server)
+        if state is not None:
+            state.silences = 0
+            state.avoid_until = 0.0
 
     def was_silent(self, server: str, now: float) -> None:
         """Avoids the server for a time that doubles with each consecutive timeout."""
-        known = self._server_state(server)
-        if now < known.avoid_until:
+        state = self._server_state(server)
+        if now < state.avoid_until:
             return  # concurrent queries count as one timeout
-        known.silences += 1
-        known.avoid_until = now + delay_after(known.silences, SILENCE_SECONDS_FIRST, SILENCE_SECONDS_MAX)
+        state.silences += 1
+        state.avoid_until = now + delay_after(state.silences, SILENCE_SECONDS_FIRST, SILENCE_SECONDS_MAX)
 
     def repeats_case(self, server: str) -> bool:
-        known = self._servers.get(server)
-        return known is None or known.repeats_case
+        state = self._servers.get(server)
+        return state is None or state.repeats_case
 
     def changed_case(self, server: str) -> None:
         self._server_state(server).repeats_case = False

@@ -17,6 +17,7 @@ def linked_name(name: str, client: DnsClient) -> str:
 
 
 def shares(networks: Iterable[str], client: DnsClient) -> bool:
+    """Returns whether the client is in one of `networks`. A host counts as being in all."""
     return client.networks is None or not client.networks.isdisjoint(networks)
 
 

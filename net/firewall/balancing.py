@@ -1,7 +1,7 @@
 """Translates a service's VIP and published ports into nftables set elements. Pure.
 
-A service's slots are held once, by its VIP and their number; its published ports lead to the VIP's slots. A port of
-host mode leads straight to the task on this host.
+A service's backend slots are stored once, keyed by its VIP and the slot number. Its published ports use the VIP's
+slots. A host-mode port maps directly to the task on this host. A "draw" is the kernel's choice of a slot.
 """
 
 from __future__ import annotations
@@ -73,9 +73,9 @@ def _by_task(endpoint: Endpoint) -> str:
 
 def _nearest(ready: list[Endpoint], local: Host) -> list[Endpoint]:
     """Returns the endpoints on this host, or else those in its zone if it has one, or else all."""
-    here = [endpoint for endpoint in ready if endpoint.node_id == local.node_id]
-    if here or not local.zone:
-        return here or ready
+    local_endpoints = [endpoint for endpoint in ready if endpoint.node_id == local.node_id]
+    if local_endpoints or not local.zone:
+        return local_endpoints or ready
     return [endpoint for endpoint in ready if endpoint.zone == local.zone] or ready
 
 
@@ -90,14 +90,14 @@ def _weighted_slots(ready: Sequence[Endpoint]) -> tuple[Endpoint, ...]:
 
 
 def apportioned(weights: Sequence[int], total: int) -> list[int]:
-    """Divides `total` >= len(weights) seats: one each, and the rest by weight and largest remainder (Hamilton)."""
-    rest = total - len(weights)
-    whole = sum(weights)
-    seats = [1 + rest * weight // whole for weight in weights]
-    by_remainder = sorted(range(len(weights)), key=lambda at: (-(rest * weights[at] % whole), at))
-    for at in by_remainder[: total - sum(seats)]:
-        seats[at] += 1
-    return seats
+    """Splits `total` >= len(weights) slots: one each, then the rest by weight and largest remainder (Hamilton)."""
+    remaining = total - len(weights)
+    weight_sum = sum(weights)
+    counts = [1 + remaining * weight // weight_sum for weight in weights]
+    by_remainder = sorted(range(len(weights)), key=lambda index: (-(remaining * weights[index] % weight_sum), index))
+    for index in by_remainder[: total - sum(counts)]:
+        counts[index] += 1
+    return counts
 
 
 def _hashed_slots(ready: Sequence[Endpoint]) -> tuple[Endpoint, ...]:
@@ -123,11 +123,11 @@ PROTOCOLS = {"tcp": 6, "udp": 17, "sctp": 132}
 class Draw:
     """Describes a chain that picks one of a service's slots."""
 
-    what: str  # what leads to the chain: "vip", "published", "published_at" or "published_at_ipv6"
+    what: str  # the traffic that uses the chain: "vip", "published", "published_at" or "published_at_ipv6"
     kind: str  # RANDOM, TURN or HASH
     count: int
     vip: str = ""  # the chain's service; empty if all services with this many slots share it
-    protocol: str = ""  # of published ports
+    protocol: str = ""  # set for published ports
 
     @property
     def chain(self) -> str:
@@ -145,7 +145,7 @@ class ServiceRules:
     """Holds one service's part of a host's table."""
 
     elements: ServiceElements = field(default_factory=dict)
-    draws: set[Draw] = field(default_factory=set)  # the chains that the elements lead to
+    draws: set[Draw] = field(default_factory=set)  # the chains that the elements jump to
 
 
 def service_rules(
@@ -153,51 +153,53 @@ def service_rules(
 ) -> ServiceRules:
     """Returns the rules with which host `local` balances a service. `ipv6_prefix` is the cluster's.
 
-    The numbers of slots are 0.. without a gap, since a chain draws one of their count.
+    Slots are numbered from 0 without gaps, since a chain picks a number below their count.
     """
     endpoints = list(endpoints)
     rules = ServiceRules()
     kind = draw_of(frontend.balance)
     count = 0
     if frontend.vip:
-        published = slots(frontend.balance, endpoints, local) or _last_resort(
+        port_slots = slots(frontend.balance, endpoints, local) or _fallback_slots(
             endpoint for endpoint in endpoints if endpoint.stopping
         )
-        chosen = published or _last_resort(endpoint for endpoint in endpoints if endpoint.starting)
-        count = len(published)
+        vip_slots = port_slots or _fallback_slots(endpoint for endpoint in endpoints if endpoint.starting)
+        count = len(port_slots)
         vip = packed(frontend.vip)
-        for number, backend in enumerate(chosen):
+        for number, backend in enumerate(vip_slots):
             rules.elements["backends", vip + struct.pack("=I", number)] = packed(backend.address)
         if any(port.published and not port.host_mode for port in frontend.ports):
-            of_vip = int.from_bytes(vip)
-            for number, backend in enumerate(published):
-                rules.elements["port_backends", struct.pack("=II", of_vip, number)] = packed(backend.address)
-        if chosen:
+            vip_number = int.from_bytes(vip)
+            for number, backend in enumerate(port_slots):
+                rules.elements["port_backends", struct.pack("=II", vip_number, number)] = packed(backend.address)
+        if vip_slots:
             # Round robin keeps a counter in the chain, so each such service needs its own.
-            _lead(rules, ("vips", vip), Draw("vip", kind, len(chosen), frontend.vip if kind == TURN else ""))
+            _jump_to_draw(rules, ("vips", vip), Draw("vip", kind, len(vip_slots), frontend.vip if kind == TURN else ""))
         elif frontend.held:
-            _lead(rules, ("vips", vip), HOLD)
+            _jump_to_draw(rules, ("vips", vip), HOLD)
     for port in frontend.ports:
         if not port.published:
             continue
-        key, at = _key(port)
+        key, suffix = _key(port)
         if port.host_mode:
             _add_host_mode_port(rules, port, endpoints, local, ipv6_prefix)
         elif count:
-            _lead(rules, ("published" + at, key), Draw("published" + at, kind, count, frontend.vip, port.protocol))
-            rules.elements["published_targets" + at, key] = struct.pack(">H", port.target)
+            _jump_to_draw(
+                rules, ("published" + suffix, key), Draw("published" + suffix, kind, count, frontend.vip, port.protocol)
+            )
+            rules.elements["published_targets" + suffix, key] = struct.pack(">H", port.target)
         elif frontend.held:
-            _lead(rules, ("published" + at, key), HOLD)
+            _jump_to_draw(rules, ("published" + suffix, key), HOLD)
         else:
-            rules.elements["refused" + at, key] = None
+            rules.elements["refused" + suffix, key] = None
     return rules
 
 
-def _last_resort(endpoints: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
+def _fallback_slots(endpoints: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
     return tuple(sorted((endpoint for endpoint in endpoints if not endpoint.avoided), key=_by_task))
 
 
-def _lead(rules: ServiceRules, element: tuple[str, bytes], draw: Draw) -> None:
+def _jump_to_draw(rules: ServiceRules, element: tuple[str, bytes], draw: Draw) -> None:
     rules.elements[element] = draw.chain
     rules.draws.add(draw)
 
@@ -205,21 +207,21 @@ def _lead(rules: ServiceRules, element: tuple[str, bytes], draw: Draw) -> None:
 def _add_host_mode_port(
     rules: ServiceRules, port: Port, endpoints: Iterable[Endpoint], local: Host, ipv6_prefix: bytes
 ) -> None:
-    """Adds a host-mode port. Leaves it alone without a local task, and refuses connections if none is ready."""
-    here = sorted(
+    """Adds a host-mode port. Adds nothing without a local task, and refuses connections if none is ready."""
+    local_endpoints = sorted(
         (endpoint for endpoint in endpoints if endpoint.node_id == local.node_id), key=lambda endpoint: endpoint.task_id
     )
-    if not here:
+    if not local_endpoints:
         return
-    key, at = _key(port)
-    if at == AT_IPV6 and not ipv6_prefix:
+    key, suffix = _key(port)
+    if suffix == AT_IPV6 and not ipv6_prefix:
         return
-    ready = next((endpoint for endpoint in here if endpoint.ready), None)
+    ready = next((endpoint for endpoint in local_endpoints if endpoint.ready), None)
     if ready is None:
-        rules.elements["refused" + at, key] = None
+        rules.elements["refused" + suffix, key] = None
     else:
-        address = packed(ready.address) if at != AT_IPV6 else ipv6_prefix + packed(ready.address)
-        rules.elements["straight" + at, key] = address + _port(port.target)
+        address = packed(ready.address) if suffix != AT_IPV6 else ipv6_prefix + packed(ready.address)
+        rules.elements["straight" + suffix, key] = address + _port(port.target)
 
 
 def _key(port: Port) -> tuple[bytes, str]:

@@ -45,9 +45,9 @@ from proto.rules.addresses import METADATA_SERVICES
 
 DNS_PEERS_MAX = 3
 _TO_THIS_HOST = nft.fib_destination_type() + nft.compare(struct.pack("=I", nft.TYPE_LOCAL))
-_OF_TCP = nft.meta(nft.META_L4PROTO) + nft.compare(b"\x06")
-# Linux notes an ICMPv6 error for a socket in `connect` only where nobody waits in it: a client on this host would wait
-# for its second SYN, a second later. A reset is kept for it.
+_IS_TCP = nft.meta(nft.META_L4PROTO) + nft.compare(b"\x06")
+# TCP is refused with a reset. Linux misses an ICMPv6 error that arrives during `connect`, so a client on this host
+# would wait a second, until its second SYN. A reset is not missed.
 _IPV6 = nft.meta(nft.META_NFPROTO) + nft.compare(bytes([NFPROTO_IPV6]))
 
 _PORT_KEY = concatenation(TYPE_PROTOCOL, TYPE_PORT)
@@ -57,27 +57,29 @@ _ONE_ADDRESS = (TYPE_ADDRESS, 4)
 _ONE_ADDRESS_IPV6 = (TYPE_ADDRESS_IPV6, 16)
 
 
-def _port_sets(at: str, key_type: int, key_bytes: int, address: tuple[int, int] = _ONE_ADDRESS) -> dict[str, SetShape]:
-    """Returns the sets of ports published at all addresses (`at` is empty) or at one.
+def _port_sets(
+    suffix: str, key_type: int, key_bytes: int, address: tuple[int, int] = _ONE_ADDRESS
+) -> dict[str, SetShape]:
+    """Returns the sets of ports published at all addresses (`suffix` is empty) or at one.
 
     `address` is the type and size of a task's address.
     """
     kind, address_bytes = address
     return {
-        f"published{at}": SetShape(key_type, key_bytes, goes_to_chains=True),
-        f"published_targets{at}": SetShape(key_type, key_bytes, TYPE_PORT, 2),
-        f"straight{at}": SetShape(
-            key_type, key_bytes, concatenation(kind, TYPE_PORT), address_bytes + 4, has_twin=not at
+        f"published{suffix}": SetShape(key_type, key_bytes, goes_to_chains=True),
+        f"published_targets{suffix}": SetShape(key_type, key_bytes, TYPE_PORT, 2),
+        f"straight{suffix}": SetShape(
+            key_type, key_bytes, concatenation(kind, TYPE_PORT), address_bytes + 4, has_twin=not suffix
         ),
-        f"refused{at}": SetShape(key_type, key_bytes),
+        f"refused{suffix}": SetShape(key_type, key_bytes),
     }
 
 
 FIXED_SETS: dict[str, SetShape] = {
     "vips": SetShape(TYPE_ADDRESS, 4, goes_to_chains=True, has_twin=True),
-    # (VIP, number of a slot) -> task.
+    # (VIP, slot number) -> task address.
     "backends": SetShape(concatenation(TYPE_ADDRESS, TYPE_INTEGER), 8, TYPE_ADDRESS, 4, has_twin=True),
-    # The same for services with a published port, whose packets do not name the VIP: it is a number here.
+    # The same for services with a published port. Their packets do not contain the VIP, so it is stored as an integer.
     "port_backends": SetShape(concatenation(TYPE_INTEGER, TYPE_INTEGER), 8, TYPE_ADDRESS, 4, has_twin=True),
     **_port_sets("", _PORT_KEY, 8),
     **_port_sets("_at", concatenation(TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT), 12),
@@ -87,23 +89,23 @@ FIXED_SETS: dict[str, SetShape] = {
     "host_ports_ipv6": SetShape(_PORT_KEY, 8),
     "host_ports_at": SetShape(concatenation(TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT), 12),
     "host_ports_at_ipv6": SetShape(concatenation(TYPE_ADDRESS_IPV6, TYPE_PROTOCOL, TYPE_PORT), 24),
-    # (task of this host, address that a service of its network has been given) -> the service's task. `fixed_users`
-    # has the same keys: a rule cannot ask a map without taking its value.
+    # (local task, fixed address of a service in its network) -> the service's task. `fixed_users` has the same keys,
+    # because a rule cannot test whether a map has a key without loading its value.
     "fixed": SetShape(_FIXED_KEY, 8, TYPE_ADDRESS, 4),
     "fixed_users": SetShape(_FIXED_KEY, 8),
     "fixed_ipv6": SetShape(_FIXED_KEY_IPV6, 32, TYPE_ADDRESS_IPV6, 16),
     "fixed_users_ipv6": SetShape(_FIXED_KEY_IPV6, 32),
-    # Where the name server really is (net/dns_ports.py).
+    # Redirects port 53 to the port on which the name server listens (net/dns_ports.py).
     "names_at": SetShape(
         concatenation(TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT), 12, concatenation(TYPE_ADDRESS, TYPE_PORT), 8
     ),
     "host_marks": SetShape(TYPE_MAC, 6, TYPE_MARK, 4),
-    "earlier_marks": SetShape(TYPE_MARK, 4, TYPE_MARK, 4),  # of connections that an earlier version marked
+    "earlier_marks": SetShape(TYPE_MARK, 4, TYPE_MARK, 4),  # legacy connection mark -> current mark
     "tunnels": ADDRESSES,
     "underlays": SetShape(TYPE_ADDRESS, 4),
     "underlays_ipv6": SetShape(TYPE_ADDRESS_IPV6, 16),
     "dns_peers": SetShape(TYPE_INTEGER, 4, TYPE_ADDRESS, 4),
-    # Of net/firewall/own_ports.py: the ports of this host, and those of every host at each of its addresses.
+    # For net/firewall/own_ports.py: the ports of this host, and those of every host at each of its addresses.
     OWN_PORTS: SetShape(_PORT_KEY, 8),
     "cluster_ports": SetShape(concatenation(TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT), 12),
     "cluster_ports_ipv6": SetShape(concatenation(TYPE_ADDRESS_IPV6, TYPE_PROTOCOL, TYPE_PORT), 24),
@@ -117,7 +119,7 @@ FIXED_SETS: dict[str, SetShape] = {
     "egress": SetShape(TYPE_ADDRESS, 4, TYPE_MARK, 4, has_twin=True),
     "egress_groups": SetShape(TYPE_MARK, 4, goes_to_chains=True),
     "guarded": ADDRESSES,
-    # Of net/firewall/mesh.py.
+    # For net/firewall/mesh.py.
     "mesh_tasks": ADDRESSES,
     "mesh_ports": SetShape(concatenation(TYPE_ADDRESS, TYPE_PROTOCOL, TYPE_PORT), 12),
     "mesh_ports_ipv6": SetShape(concatenation(TYPE_ADDRESS_IPV6, TYPE_PROTOCOL, TYPE_PORT), 24),
@@ -129,33 +131,33 @@ def rule(comment: str, *expressions: bytes) -> Rule:
 
 
 def fixed_chains(config: NetworkConfig, local: Host, tunnel: str, veths: str, dns_peer_count: int) -> dict[str, Chain]:
-    """Returns all chains but those that draw a backend and those per group of networks.
+    """Returns all chains except those that choose a backend and those for a group of networks.
 
     `tunnel` is the name of the VXLAN device, `veths` the pattern of the tasks' interfaces.
     """
-    both = families(config, local)
+    all_families = families(config, local)
     chains = {
         "refuse": Chain(
             (
-                rule("refuse TCP at once", _OF_TCP, nft.reject_by_reset()),
+                rule("refuse TCP at once", _IS_TCP, nft.reject_by_reset()),
                 rule("refuse the rest at once", nft.reject_by_icmp(nft.PORT_UNREACHABLE)),
             )
         ),
         "not_allowed": Chain(
             (
                 # The kernel rate-limits ICMP errors per host, which would leave clients waiting.
-                rule("not in a common network, TCP", _OF_TCP, nft.reject_by_reset()),
+                rule("not in a common network, TCP", _IS_TCP, nft.reject_by_reset()),
                 rule("not in a common network", nft.reject_by_icmp(nft.ADMINISTRATIVELY_PROHIBITED)),
             )
         ),
         "way_out": Chain((_unmark(tunnel),), Hook("filter", POSTROUTING, -150)),
     }
-    parts: dict[str, tuple[Hook | None, Callable[[Family], tuple[Rule, ...]]]] = {
+    builders: dict[str, tuple[Hook | None, Callable[[Family], tuple[Rule, ...]]]] = {
         "stranger": (None, _stranger),
         "this_host": (None, _this_host),
         "refuse_published": (None, _refuse_published),
         "forged": (Hook("filter", PREROUTING, -300), lambda family: _raw(family, tunnel, veths)),
-        # After -150, where wg-quick gives packets the marks of their connections, ours as well.
+        # Runs after priority -150, where wg-quick copies connection marks to packets, including ours.
         "way_in": (Hook("filter", PREROUTING, -145), lambda family: _mark(family, tunnel, veths)),
         "prerouting": (Hook("nat", PREROUTING, -100), lambda family: _prerouting(family, veths, dns_peer_count)),
         "output": (Hook("nat", OUTPUT, -100), _output),
@@ -166,16 +168,16 @@ def fixed_chains(config: NetworkConfig, local: Host, tunnel: str, veths: str, dn
         "local_output": (Hook("filter", OUTPUT, 0), _local_output),
         "postrouting": (Hook("nat", POSTROUTING, 100), lambda family: _postrouting(family, tunnel)),
     }
-    for name, (hook, rules) in parts.items():
-        for family in both:
-            first = (_to_ipv6(name, both),) if hook is not None and not family.is_ipv6 else ()
+    for name, (hook, rules) in builders.items():
+        for family in all_families:
+            first = (_to_ipv6(name, all_families),) if hook is not None and not family.is_ipv6 else ()
             chains[name + family.suffix] = Chain((*first, *rules(family)), None if family.is_ipv6 else hook)
     return chains
 
 
-def _to_ipv6(name: str, both: tuple[Family, ...]) -> Rule:
+def _to_ipv6(name: str, all_families: tuple[Family, ...]) -> Rule:
     """Returns the rule that splits off IPv6, since a base chain sees packets of both families."""
-    if len(both) == 1:
+    if len(all_families) == 1:
         return rule("IPv6 is not ours", _IPV6, nft.verdict(nft.ACCEPT))
     return rule("IPv6", _IPV6, nft.verdict(nft.GOTO, f"{name}_ipv6"))
 
@@ -228,25 +230,25 @@ def _raw(family: Family, tunnel: str, veths: str) -> tuple[Rule, ...]:
             drop,
         ),
         *_docker_names(family, veths, nft.verdict(nft.ACCEPT)),
-        # Publishing on 127.0.0.1 needs route_localnet on these devices; this keeps its services shut.
+        # Publishing on 127.0.0.1 needs route_localnet on these devices. These rules keep loopback services private.
         rule("tasks do not reach the host's loopback", nft.from_interface(veths), loopback, drop),
         rule("nor do other hosts", nft.from_interface(tunnel), loopback, drop),
     )
     if family.is_ipv6:
         return rules
-    elsewhere = nft.from_interface(veths, unequal=True) + nft.from_interface("lo", unequal=True)
-    return (*rules, rule("the gateway is for tasks and this host", elsewhere, family.to(GATEWAY_ADDRESS), drop))
+    from_other_device = nft.from_interface(veths, unequal=True) + nft.from_interface("lo", unequal=True)
+    return (*rules, rule("the gateway is for tasks and this host", from_other_device, family.to(GATEWAY_ADDRESS), drop))
 
 
 def _mark(family: Family, tunnel: str, veths: str) -> tuple[Rule, ...]:
-    ours = nft.mask(nft.host_word(TAG_MASK)) + nft.compare(nft.host_word(host_mark(0)))
+    has_host_mark = nft.mask(nft.host_word(TAG_MASK)) + nft.compare(nft.host_word(host_mark(0)))
     from_tasks = nft.from_interface(veths)
     return (
         rule(
             "a mark of ours that another program put on a packet",
             nft.from_interface(veths, unequal=True),
             nft.meta(nft.META_MARK),
-            ours,
+            has_host_mark,
             nft.load(bytes(4)),
             nft.set_mark(),
         ),
@@ -254,7 +256,8 @@ def _mark(family: Family, tunnel: str, veths: str) -> tuple[Rule, ...]:
             "remember which host a connection from outside came in by",
             nft.from_interface(tunnel),
             family.from_pool(family.host_pool, outside=True),
-            # At every packet: a UDP client keeps its port when it turns to another host, which may pick this task.
+            # Mark on every packet: a UDP client keeps its port when it switches to another host, which may pick this
+            # task.
             nft.connection_has(nft.CT_STATE, nft.STATE_NEW | nft.STATE_ESTABLISHED),
             nft.from_ethernet(),
             nft.ethernet_source(),
@@ -272,7 +275,7 @@ def _mark(family: Family, tunnel: str, veths: str) -> tuple[Rule, ...]:
             "answer through that host",
             from_tasks,
             nft.connection(nft.CT_MARK),
-            ours,
+            has_host_mark,
             nft.connection(nft.CT_MARK),
             nft.set_mark(),
         ),
@@ -299,13 +302,13 @@ def _balance(family: Family) -> tuple[Rule, ...]:
 def _this_host(family: Family) -> tuple[Rule, ...]:
     """Returns the rules for published ports. A port of one address takes precedence over one of all addresses."""
     rules = list(_host_ports(family, nft.verdict(nft.ACCEPT)))
-    for at, where in ((at_suffix(family), "of one address"), ("", "of every address")):
-        key = family.only() + port_key(family, at=bool(at))
-        straight = nft.lookup(f"straight{at or family.suffix}", nft.FIRST, nft.FIRST)
+    for suffix, where in ((at_suffix(family), "of one address"), ("", "of every address")):
+        key = family.only() + port_key(family, at=bool(suffix))
+        straight = nft.lookup(f"straight{suffix or family.suffix}", nft.FIRST, nft.FIRST)
         straight += family.redirect(family.after_address)
         rules += [
             rule(f"ports {where} that lead to a task here", key, straight),
-            rule(f"ports {where}", key, nft.lookup(f"published{at}", nft.FIRST, nft.VERDICT)),
+            rule(f"ports {where}", key, nft.lookup(f"published{suffix}", nft.FIRST, nft.VERDICT)),
         ]
     return tuple(rules)
 
@@ -343,19 +346,19 @@ def _names_at(family: Family) -> tuple[Rule, ...]:
     if family.is_ipv6:
         return ()
     key = family.only() + port_key(family, at=True)
-    moved = nft.lookup("names_at", nft.FIRST, nft.FIRST) + family.redirect(family.after_address)
-    return (rule("questions for the name server of this host", key, moved),)
+    redirect = nft.lookup("names_at", nft.FIRST, nft.FIRST) + family.redirect(family.after_address)
+    return (rule("questions for the name server of this host", key, redirect),)
 
 
 def _docker_names(family: Family, veths: str, action: bytes) -> tuple[Rule, ...]:
     """Matches only the queries of tasks, since a host in a container has Docker's own name server at that address."""
     if family.is_ipv6:
         return ()
-    asked = nft.from_interface(veths) + family.to(DOCKER_DNS_ADDRESS)
+    to_docker_dns = nft.from_interface(veths) + family.to(DOCKER_DNS_ADDRESS)
     port = nft.destination_port(nft.FIRST) + nft.compare(struct.pack(">H", DNS_PORT))
     return tuple(
-        rule(f"questions for Docker's name server, {name}", asked, protocol, port, action)
-        for name, protocol in (("UDP", nft.is_udp()), ("TCP", _OF_TCP))
+        rule(f"questions for Docker's name server, {name}", to_docker_dns, protocol, port, action)
+        for name, protocol in (("UDP", nft.is_udp()), ("TCP", _IS_TCP))
     )
 
 
@@ -385,15 +388,15 @@ def _fixed_address_rule(family: Family) -> Rule:
 
 def _output(family: Family) -> tuple[Rule, ...]:
     if family.is_ipv6:
-        # What is redirected from ::1 gets no answer: the kernel takes no packet to it from another device. So a
-        # client that tries ::1 first is refused at once and goes on to 127.0.0.1.
+        # A connection that is redirected from ::1 gets no reply, since the kernel accepts no packet to ::1 from another
+        # device. Without the redirect, a client that tries ::1 first is refused at once and falls back to 127.0.0.1.
         first = rule("the loopback publishes over IPv4", family.to_pool(family.loopback), nft.verdict(nft.ACCEPT))
         return (first, *_balance(family))
-    not_first = family.destination() + nft.compare(bytes([127, 0, 0, 1]), unequal=True)
+    not_localhost = family.destination() + nft.compare(bytes([127, 0, 0, 1]), unequal=True)
     loopback = rule(
         "of the loopback only 127.0.0.1 publishes (127.0.0.53 is a resolver)",
         family.to_pool(family.loopback),
-        not_first,
+        not_localhost,
         nft.verdict(nft.ACCEPT),
     )
     return (*_names_at(family), *_name_server(family), loopback, *_balance(family))
@@ -401,17 +404,20 @@ def _output(family: Family) -> tuple[Rule, ...]:
 
 def _ports_without_backends(family: Family, condition: bytes) -> tuple[Rule, ...]:
     refuse = nft.verdict(nft.JUMP, f"refuse_published{family.suffix}")
-    of_one = family.only() + port_key(family, at=True) + nft.lookup(f"refused{at_suffix(family)}")
+    refused_at_address = family.only() + port_key(family, at=True) + nft.lookup(f"refused{at_suffix(family)}")
     return (
         rule("published ports without a ready backend", condition, port_key(family), nft.lookup("refused"), refuse),
-        rule("published ports of one address without a ready backend", condition, of_one, refuse),
+        rule("published ports of one address without a ready backend", condition, refused_at_address, refuse),
     )
 
 
 def _local_output(family: Family) -> tuple[Rule, ...]:
-    """Refuses the host's own clients before conntrack records them. An entry would outlive the refusal, and keep
-    the next connection from the same port away from a backend that has become ready."""
-    is_local = nft.connection_has(nft.CT_STATE, nft.STATE_NEW) + _OF_TCP + _TO_THIS_HOST
+    """Returns the rules that refuse the host's own clients before conntrack records them.
+
+    An entry would outlive the refusal, and keep the next connection from the same port away from a backend that has
+    become ready.
+    """
+    is_local = nft.connection_has(nft.CT_STATE, nft.STATE_NEW) + _IS_TCP + _TO_THIS_HOST
     return (_vip_without_backends(family), _removed_task_rule(family), *_ports_without_backends(family, is_local))
 
 
@@ -461,10 +467,10 @@ def _ingress_jump(family: Family) -> bytes:
 
 def _metadata_service(family: Family, veths: str) -> tuple[Rule, ...]:
     """Blocks cloud metadata services, which hand out the host's credentials. DNS at those addresses stays open."""
-    no_names = nft.destination_port(nft.FIRST) + nft.compare(struct.pack(">H", 53), unequal=True)
+    not_dns = nft.destination_port(nft.FIRST) + nft.compare(struct.pack(">H", 53), unequal=True)
     refuse = nft.verdict(nft.GOTO, "not_allowed")
     return tuple(
-        rule("the cloud's metadata service", nft.from_interface(veths), family.to(address), _OF_TCP, no_names, refuse)
+        rule("the cloud's metadata service", nft.from_interface(veths), family.to(address), _IS_TCP, not_dns, refuse)
         for address in METADATA_SERVICES
         if (":" in address) == family.is_ipv6
     )
@@ -473,9 +479,9 @@ def _metadata_service(family: Family, veths: str) -> tuple[Rule, ...]:
 def _limits(family: Family, veths: str, metadata_service: bool) -> tuple[Rule, ...]:
     """Returns the egress rules. `forward` runs next, so packets that it refuses anyway are accepted here."""
     accept = nft.verdict(nft.ACCEPT)
-    known = nft.connection_has(nft.CT_STATE, nft.STATE_ESTABLISHED | nft.STATE_RELATED)
+    established = nft.connection_has(nft.CT_STATE, nft.STATE_ESTABLISHED | nft.STATE_RELATED)
     return (
-        rule("what was allowed goes on", known, accept),
+        rule("what was allowed goes on", established, accept),
         *(() if metadata_service else _metadata_service(family, veths)),
         rule("virtual addresses without a ready backend", family.to_pool(family.vip_pool), accept),
         rule("tasks that policies limit", _egress_jump(family)),
@@ -506,26 +512,32 @@ def _forward(family: Family, tunnel: str) -> tuple[Rule, ...]:
     admit = nft.verdict(nft.GOTO, f"admit{family.suffix}")
     not_allowed = nft.verdict(nft.GOTO, "not_allowed")
     invalid = nft.connection_has(nft.CT_STATE, nft.STATE_INVALID) + nft.verdict(nft.DROP)
-    known = nft.connection_has(nft.CT_STATE, nft.STATE_ESTABLISHED | nft.STATE_RELATED)
+    established = nft.connection_has(nft.CT_STATE, nft.STATE_ESTABLISHED | nft.STATE_RELATED)
     to_tasks = family.to_pool(family.host_pool)
     from_tasks = family.from_pool(family.host_pool)
     from_outside = family.from_pool(family.host_pool, outside=True)
     to_outside = family.to_pool(family.host_pool, outside=True)
     refuse = nft.verdict(nft.GOTO, "refuse")
-    no_server = () if family.is_ipv6 else (rule("no other name server", family.to(PEER_DNS_ADDRESS), refuse),)
+    no_peer_dns = () if family.is_ipv6 else (rule("no other name server", family.to(PEER_DNS_ADDRESS), refuse),)
     # Otherwise a packet from the other end would reopen a cut connection in the opposite direction.
-    cut = nft.tcp_begins(no=True)
+    mid_connection = nft.tcp_begins(no=True)
     tasks = nft.lookup(f"tasks{family.suffix}", nft.FIRST, nft.VERDICT)
     return (
-        rule("what was allowed goes on", known, accept),
+        rule("what was allowed goes on", established, accept),
         rule("out of any connection, from tasks", from_tasks, invalid),
         rule("out of any connection, to tasks", to_tasks, invalid),
-        rule("connections that a policy cut, from the task", cut, family.source_in("guarded"), refuse),
-        rule("connections that a policy cut, to it", cut, family.destination_in("guarded"), refuse),
-        rule("answers to outside clients that were given up", cut, nft.from_interface(tunnel), to_outside, refuse),
+        rule("connections that a policy cut, from the task", mid_connection, family.source_in("guarded"), refuse),
+        rule("connections that a policy cut, to it", mid_connection, family.destination_in("guarded"), refuse),
+        rule(
+            "answers to outside clients that were given up",
+            mid_connection,
+            nft.from_interface(tunnel),
+            to_outside,
+            refuse,
+        ),
         _vip_without_backends(family),
         _removed_task_rule(family),
-        *no_server,
+        *no_peer_dns,
         rule("published ports are open to all that policies let in", to_tasks, asked_outside(family), admit),
         rule("to other hosts: theirs to check", nft.to_interface(tunnel), from_tasks, accept),
         rule("to other hosts, from outside", nft.to_interface(tunnel), stranger),
@@ -550,9 +562,9 @@ def _admit(family: Family) -> tuple[Rule, ...]:
 def _postrouting(family: Family, tunnel: str) -> tuple[Rule, ...]:
     as_tunnel = family.as_tunnel()
     to_tasks = family.to_pool(family.host_pool)
-    no_server = b""
+    not_peer_dns = b""
     if not family.is_ipv6:
-        no_server = family.original_destination() + nft.compare(pack_address(PEER_DNS_ADDRESS), unequal=True)
+        not_peer_dns = family.original_destination() + nft.compare(pack_address(PEER_DNS_ADDRESS), unequal=True)
     leaving = (
         family.from_pool(family.block)
         + family.to_pool(family.host_pool, outside=True)
@@ -575,7 +587,7 @@ def _postrouting(family: Family, tunnel: str) -> tuple[Rule, ...]:
             family.from_pool(family.host_pool),
             to_tasks,
             asked_outside(family),
-            no_server,
+            not_peer_dns,
             as_tunnel,
         ),
         rule(
@@ -586,7 +598,7 @@ def _postrouting(family: Family, tunnel: str) -> tuple[Rule, ...]:
             nft.lookup(f"underlays{family.suffix}"),
             as_tunnel,
         ),
-        # Else what other hosts send to that port would count as the reply, and go to the task.
+        # Otherwise packets that other hosts send to that port would count as replies, and go to the task.
         rule("tasks on their way out, from a port of ours", leaving, from_own_port(), nft.masquerade(random_port=True)),
         rule("tasks on their way out", leaving, nft.masquerade()),
     )

@@ -42,9 +42,9 @@ VIP = "virtual address"
 PORTS = "published ports"
 FIXED = "fixed addresses"
 POLICY = "policy"
-_CLOSED = "closed"  # the id of a policy that stands in for another
-# What the kernel says about the content of a table. Other errors, such as a lack of memory, are nobody's fault.
-_ABOUT_CONTENT = {
+_CLOSED = "closed"  # the id of the deny-all policy that replaces a faulty one
+# The errors that the content of a table can cause. Others, such as a lack of memory, are not any object's fault.
+_CONTENT_ERRORS = {
     *(errno.EINVAL, errno.E2BIG, errno.EFBIG, errno.ERANGE, errno.EOVERFLOW, errno.EMSGSIZE, errno.ENAMETOOLONG),
     *(errno.EMLINK, errno.ELOOP, errno.EEXIST, errno.ENOENT, errno.EOPNOTSUPP),
 }
@@ -54,7 +54,7 @@ class FirewallFaults:
     """Finds and omits the parts that cannot be applied. Costs nothing while there is no fault."""
 
     def __init__(self) -> None:
-        self._boundary = PartFaultBoundary[Owner](PLANNER, _stand_ins)
+        self._boundary = PartFaultBoundary[Owner](PLANNER, _fallbacks)
 
     @property
     def faults(self) -> Mapping[str, str]:
@@ -77,8 +77,10 @@ class FirewallFaults:
     def search(
         self, desired: DesiredNetwork, new_plan: Callable[[], RulesetPlan], check: Callable[[Ruleset], None]
     ) -> bool:
-        """Finds the parts that fail, and returns whether `usable` now has another result. `check` raises KernelError
-        for a table that the kernel would refuse."""
+        """Finds the parts that fail, and returns whether the result of `usable` has changed.
+
+        `check` raises KernelError for a table that the kernel would refuse.
+        """
         desired = _with_keys(desired)
         owners: list[Owner] = [
             *sorted(desired.networks, key=model.NETWORK_KEY),
@@ -89,12 +91,12 @@ class FirewallFaults:
         def attempt(chosen: Chosen) -> None:
             index = DesiredIndex()
             plan = new_plan()
-            tried = _reduce_to_chosen(desired, owners, chosen, final=False)
-            plan.advance(tried, index, index.advance(tried))
+            candidate = _reduce_to_chosen(desired, owners, chosen, final=False)
+            plan.advance(candidate, index, index.advance(candidate))
             try:
                 check(plan.ruleset)
             except KernelError as error:
-                if error.code not in _ABOUT_CONTENT:
+                if error.code not in _CONTENT_ERRORS:
                     raise Inconclusive(str(error)) from error
                 # The original message may name the chains of other tenants.
                 raise Rejected(f"nftables refuses it with {errno.errorcode[error.code]}") from error
@@ -125,8 +127,8 @@ def _keyed(values: Collection[T], key: Callable[[T], str]) -> KeyedCollection[T]
 def _owners(desired: DesiredNetwork, ids: Collection[str]) -> list[Owner]:
     frontends = _keyed(desired.frontends, model.FRONTEND_KEY)
     networks = _keyed(desired.networks, model.NETWORK_KEY)
-    found = (frontends.get(owner_id) or networks.get(owner_id) for owner_id in ids)
-    return [*filter(None, found), *(policy for policy in desired.policies if policy.policy_id in ids)]
+    candidates = (frontends.get(owner_id) or networks.get(owner_id) for owner_id in ids)
+    return [*filter(None, candidates), *(policy for policy in desired.policies if policy.policy_id in ids)]
 
 
 def _parts(owners: Iterable[Owner]) -> dict[Part, Owner]:
@@ -157,13 +159,13 @@ def rule_parts(policy: Policy, direction: str) -> Iterator[tuple[Part, PolicyRul
         yield Part(policy.policy_id, f"{direction} rule {number}"), rule
 
 
-def _stand_ins(owner: Owner) -> Iterator[Owner]:
+def _fallbacks(owner: Owner) -> Iterator[Owner]:
     if isinstance(owner, Policy):
         yield replace(owner, policy_id=_CLOSED, name="a policy that cannot be applied")
 
 
 def _policy(policy: Policy, chosen: Chosen) -> Policy | None:
-    """Returns the policy with its chosen rules, its stand-in without any, or None."""
+    """Returns the policy with only its chosen rules, or its replacement without rules, or None."""
     base = chosen.get(Part(policy.policy_id, POLICY))
     if not isinstance(base, Policy):
         return None
@@ -195,24 +197,24 @@ def _reduce_to_chosen(
     """Reduces `owners` to their chosen parts. Unless it is `final`, a policy that is missing has not been tried yet."""
     services = [owner for owner in owners if isinstance(owner, Frontend)]
     policies = {owner.policy_id: _policy(owner, chosen) for owner in owners if isinstance(owner, Policy)}
-    lost_networks = [
+    failed_networks = [
         owner for owner in owners if isinstance(owner, NetworkInfo) and Part(owner.network_id) not in chosen
     ]
-    lost = {service.service_id: service for service in services if Part(service.service_id) not in chosen}
+    failed_services = {service.service_id: service for service in services if Part(service.service_id) not in chosen}
     if final:
         for owner in owners:
             policy = owner.policy if isinstance(owner, Frontend) else owner
             if isinstance(policy, Policy) and not policy.dry_run and Part(policy.policy_id, POLICY) not in chosen:
-                lost |= {
+                failed_services |= {
                     service.service_id: service for service in desired.frontends if matches(policy.selects, service)
                 }
-    kept = (_service(service, chosen) for service in services if service.service_id not in lost)
+    reduced_services = (_service(service, chosen) for service in services if service.service_id not in failed_services)
     reduced = replace(
         desired,
-        frontends=_keyed(desired.frontends, model.FRONTEND_KEY).updated(kept, lost.values()),
+        frontends=_keyed(desired.frontends, model.FRONTEND_KEY).updated(reduced_services, failed_services.values()),
         policies=tuple(filter(None, (policies.get(policy.policy_id, policy) for policy in desired.policies))),
     )
-    return _quarantined(reduced, lost, lost_networks) if lost or lost_networks else reduced
+    return _quarantined(reduced, failed_services, failed_networks) if failed_services or failed_networks else reduced
 
 
 def _quarantined(
@@ -220,13 +222,13 @@ def _quarantined(
 ) -> DesiredNetwork:
     network_ids = {network.network_id for network in networks}
 
-    def moved(task: LocalTask) -> LocalTask:
-        kept = (
+    def quarantine_task(task: LocalTask) -> LocalTask:
+        remaining = (
             ()
             if task.service_id in services
             else tuple(network_id for network_id in task.networks if network_id not in network_ids)
         )
-        return task if kept == task.networks else replace(task, networks=(*kept, QUARANTINE.network_id))
+        return task if remaining == task.networks else replace(task, networks=(*remaining, QUARANTINE.network_id))
 
     endpoints = [endpoint for endpoint in desired.endpoints if endpoint.service_id in services]
     addresses = {endpoint.address for endpoint in endpoints} | {service.vip for service in services.values()}
@@ -238,13 +240,13 @@ def _quarantined(
     if regions is not None:
         regions = replace(
             regions,
-            crossings=frozenset(crossing for crossing in regions.crossings if addresses.isdisjoint(crossing[:2])),
+            crossings=frozenset(redirect for redirect in regions.crossings if addresses.isdisjoint(redirect[:2])),
         )
     return replace(
         desired,
         endpoints=_keyed(desired.endpoints, model.ENDPOINT_KEY).updated(removed=endpoints),
         networks=_keyed(desired.networks, model.NETWORK_KEY).updated([QUARANTINE], networks),
-        tasks=tuple(map(moved, desired.tasks)),
+        tasks=tuple(map(quarantine_task, desired.tasks)),
         mesh=mesh,
         regions=regions,
     )

@@ -1,4 +1,4 @@
-"""Lets the connections of tasks go on as soon as they no longer have to wait for a service's next task.
+"""Resumes the connections that wait for a service's next task, as soon as that task is available.
 
 The firewall holds a connection by dropping its SYN. TCP repeats that after a pause of up to four seconds, which would
 add to the outage. So the firewall passes a copy to fairwayd, which sends it again from the task's namespace after the
@@ -40,7 +40,7 @@ class HeldConnections:
     def __init__(self, desired: Callable[[], DesiredNetwork | None], tasks: TaskNetworks) -> None:
         self._desired = desired
         self._tasks = tasks
-        self._held: dict[tuple[str, str, bytes], LoggedPacket] = {}  # by addresses and ports
+        self._dropped_syns: dict[tuple[str, str, bytes], LoggedPacket] = {}  # by addresses and ports
         self._changed = trio.Event()
 
     def services_changed(self) -> None:
@@ -71,19 +71,23 @@ class HeldConnections:
     def _store(self, packets: Iterable[LoggedPacket]) -> None:
         for packet in packets:
             # A longer packet was truncated.
-            if packet.protocol == "tcp" and len(packet.data) < SYN_BYTES_MAX and len(self._held) < CONNECTIONS_MAX:
+            if (
+                packet.protocol == "tcp"
+                and len(packet.data) < SYN_BYTES_MAX
+                and len(self._dropped_syns) < CONNECTIONS_MAX
+            ):
                 _, segment = _split(packet)
-                self._held[packet.source, packet.target, segment[:4]] = packet
+                self._dropped_syns[packet.source, packet.target, segment[:4]] = packet
 
     async def _resend(self) -> None:
         desired = self._desired()
-        if not self._held or desired is None:
+        if not self._dropped_syns or desired is None:
             return
         by_address = defaultdict(list)
-        for packet in self._held.values():
+        for packet in self._dropped_syns.values():
             source = packet.source
             by_address[ipv4_of(desired.config.ipv6_prefix, source) if ":" in source else source].append(packet)
-        self._held.clear()
+        self._dropped_syns.clear()
         for task in desired.tasks:
             if task.address in by_address:
                 with contextlib.suppress(NetworkError, OSError):  # the task has ended
@@ -95,7 +99,7 @@ def _send(task_id: str, packets: Iterable[LoggedPacket], interfaces: TaskInterfa
     def send_all() -> None:
         for packet in packets:
             header, segment = _split(packet)
-            # The task left the checksum to its device.
+            # The task offloaded the checksum to its device, so it is not filled in yet.
             segment = with_tcp_checksum(pack_address(packet.source) + pack_address(packet.target), segment)
             family = socket.AF_INET6 if ":" in packet.target else socket.AF_INET
             with socket.socket(family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_RAW) as sender:

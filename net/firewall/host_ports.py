@@ -10,10 +10,10 @@ from net.firewall.balancing import packed, port_key_bytes
 from net.nftables.ruleset import Data
 from net.tasks.listeners import Listener, listening
 
-_RANGE = Path("/proc/sys/net/ipv4/ip_local_port_range")
-_EVERY = {"0.0.0.0": "", "::": "_ipv6"}  # noqa: S104 - compared with, not bound to
+_EPHEMERAL_RANGE_FILE = Path("/proc/sys/net/ipv4/ip_local_port_range")
+_WILDCARD_SUFFIXES = {"0.0.0.0": "", "::": "_ipv6"}  # noqa: S104 - compared with, not bound to
 PUBLISHED_SETS = tuple(what + at for what in ("published", "straight", "refused") for at in ("", "_at", "_at_ipv6"))
-KEY_BYTES = 8  # protocol and port, as the sets of published ports have them
+KEY_BYTES = 8  # the protocol and port at the end of a key in the sets of published ports
 SETS = ("host_ports", "host_ports_ipv6", "host_ports_at", "host_ports_at_ipv6")
 
 
@@ -38,15 +38,15 @@ class HostPorts:
             seen = frozenset(listening("tcp") | listening("udp"))
         except KernelError:
             return False
-        chosen_by_kernel = _ephemeral()
-        lasting = frozenset(
+        ephemeral_ports = _ephemeral_ports()
+        stable = frozenset(
             listener
             for listener in seen
-            if listener.protocol == "tcp" or listener.port not in chosen_by_kernel or listener in self._seen
+            if listener.protocol == "tcp" or listener.port not in ephemeral_ports or listener in self._seen
         )
         self._seen = seen
-        changed = lasting != self.listeners
-        self.listeners = lasting
+        changed = stable != self.listeners
+        self.listeners = stable
         return changed
 
 
@@ -57,29 +57,29 @@ def host_port_elements(
 
     `published` holds the keys of PUBLISHED_SETS.
     """
-    wanted: dict[str, dict[bytes, Data]] = {name: {} for name in SETS}
+    elements_by_set: dict[str, dict[bytes, Data]] = {name: {} for name in SETS}
     keys = {key[-KEY_BYTES:] for elements in published.values() for key in elements}
     if not keys:
-        return wanted
+        return elements_by_set
     for listener in listeners:
         key = port_key_bytes(listener.protocol, listener.port)
         if key not in keys:
             continue
-        if listener.address in _EVERY:
-            wanted["host_ports" + _EVERY[listener.address]][key] = None
+        if listener.address in _WILDCARD_SUFFIXES:
+            elements_by_set["host_ports" + _WILDCARD_SUFFIXES[listener.address]][key] = None
             if listener.takes_ipv4:
-                wanted["host_ports"][key] = None
+                elements_by_set["host_ports"][key] = None
             continue
         # An IPv4 address that an IPv6 socket is bound to.
         address = listener.address.removeprefix("::ffff:") if "." in listener.address else listener.address
-        wanted["host_ports_at" + ("_ipv6" if ":" in address else "")][packed(address) + key] = None
-    return wanted
+        elements_by_set["host_ports_at" + ("_ipv6" if ":" in address else "")][packed(address) + key] = None
+    return elements_by_set
 
 
-def _ephemeral() -> range:
+def _ephemeral_ports() -> range:
     """Returns the kernel's ephemeral port range (ip-sysctl.rst)."""
     try:
-        first, last = _RANGE.read_text().split()
+        first, last = _EPHEMERAL_RANGE_FILE.read_text().split()
         return range(int(first), int(last) + 1)
     except (OSError, ValueError):
         return range(32768, 61000)

@@ -31,7 +31,7 @@ class HostSets:
 
     def _start(self) -> None:
         self._hosts = ChangeTracker[Host](HOST_KEY)
-        self._uses: Counter[_Element] = Counter()
+        self._reference_counts: Counter[_Element] = Counter()
         self._daemon_ports: Counter[int] = Counter()
         self._peers: list[Host] = []
         self._floating: Sequence[_Element] = ()
@@ -40,9 +40,11 @@ class HostSets:
         """Adds the set updates to `steps`. Pass `rebuild` if the settings or the local host have changed."""
         if rebuild:
             self._start()
-        own = desired.local.node_id
+        local_id = desired.local.node_id
         pairs = [
-            pair for pair in self._hosts.advance(desired.hosts) if all(not host or host.node_id != own for host in pair)
+            pair
+            for pair in self._hosts.advance(desired.hosts)
+            if all(not host or host.node_id != local_id for host in pair)
         ]
         removed_hosts = [before for before, _ in pairs if before]
         added_hosts = [after for _, after in pairs if after] + ([desired.local] if rebuild else [])
@@ -56,16 +58,16 @@ class HostSets:
         old = [*self._floating, *(element for host in removed_hosts for element in _elements(desired, host))]
         new = [*floating, *(element for host in added_hosts for element in _elements(desired, host))]
         self._floating = floating
-        added = dict(element for element in new if element not in self._uses)
-        count(self._uses, new, 1)
-        count(self._uses, old, -1)
+        added = dict(element for element in new if element not in self._reference_counts)
+        count(self._reference_counts, new, 1)
+        count(self._reference_counts, old, -1)
         if not rebuild:
-            steps.elements(dict(element for element in old if element not in self._uses), added)
+            steps.elements(dict(element for element in old if element not in self._reference_counts), added)
             return
-        wanted: dict[str, dict[bytes, Data]] = {name: {} for name in _SETS}
+        elements_by_set: dict[str, dict[bytes, Data]] = {name: {} for name in _SETS}
         for (name, key), data in added.items():
-            wanted[name][key] = data
-        for name, elements in wanted.items():
+            elements_by_set[name][key] = data
+        for name, elements in elements_by_set.items():
             steps.fixed_set(name, elements)
 
 

@@ -50,13 +50,13 @@ def advance_mesh(mesh: Mesh | None, families: Sequence[Family], veths: str, tunn
         )
         for family in families
     ]
-    others = tuple(rule("only the mesh reaches members", _to_member(family), _REFUSE) for family in families)
+    non_mesh_rules = tuple(rule("only the mesh reaches members", _to_member(family), _REFUSE) for family in families)
     chains = (
         Chain((incoming, *outgoing), Hook("nat", PREROUTING, BEFORE_BALANCING)),
         Chain((incoming,), Hook("nat", OUTPUT, BEFORE_BALANCING)),
-        Chain(others, Hook("filter", FORWARD, _BEFORE_POLICIES)),
+        Chain(non_mesh_rules, Hook("filter", FORWARD, _BEFORE_POLICIES)),
         Chain(
-            tuple(one for family in families for one in _input(family, veths, tunnel)),
+            tuple(input_rule for family in families for input_rule in _input(family, veths, tunnel)),
             Hook("filter", INPUT, BEFORE_FILTERS),
         ),
     )
@@ -65,14 +65,14 @@ def advance_mesh(mesh: Mesh | None, families: Sequence[Family], veths: str, tunn
 
 
 def _input(family: Family, veths: str, tunnel: str) -> Iterator[Rule]:
-    let_in = MARK + nft.verdict(nft.ACCEPT)
+    accept = MARK + nft.verdict(nft.ACCEPT)
     for port in (MESH_OUT_PORT, MESH_IN_PORT, COUNTER_PORT, WEB_PAGE_PORT):
         to_port = family.to_own(port)
         if port == MESH_OUT_PORT:
-            yield rule("members", to_port, nft.from_interface(veths), family.source_in("mesh_tasks"), let_in)
+            yield rule("members", to_port, nft.from_interface(veths), family.source_in("mesh_tasks"), accept)
         else:
             for device in (tunnel, "lo"):
-                yield rule("proxies", to_port, nft.from_interface(device), family.source_in("tunnels"), let_in)
+                yield rule("proxies", to_port, nft.from_interface(device), family.source_in("tunnels"), accept)
         yield rule("nobody else reaches the proxy here", to_port, nft.tcp_begins(), _REFUSE)
 
 

@@ -81,20 +81,20 @@ def own_port_chains(config: NetworkConfig, families: Sequence[Family], tunnel: s
 
 def _input(families: Sequence[Family], tunnel: str, veths: str) -> Iterator[Rule]:
     yield _REPLIES
-    to_us = port_key(families[0]) + nft.lookup(OWN_PORTS)
-    yield rule("tasks of this host", nft.from_interface(veths), to_us, _REFUSE)
+    to_own_port = port_key(families[0]) + nft.lookup(OWN_PORTS)
+    yield rule("tasks of this host", nft.from_interface(veths), to_own_port, _REFUSE)
     for family in families:
         yield rule("hosts, over the overlay", nft.from_interface(tunnel), family.source_in("tunnels"), _ACCEPT)
         yield rule(
-            "tasks of other hosts", nft.from_interface(tunnel), family.from_pool(family.host_pool), to_us, _REFUSE
+            "tasks of other hosts", nft.from_interface(tunnel), family.from_pool(family.host_pool), to_own_port, _REFUSE
         )
-    # Not for TCP: after its address has changed, a host must be reachable before the cluster can record that.
+    # This does not apply to TCP: a host whose address has changed must be reachable before the cluster records that.
     for family in underlay_families(families):
         yield rule(
             "other hosts send datagrams to addresses that they know",
             nft.from_interface("lo", unequal=True),
             nft.is_udp(),
-            to_us,
+            to_own_port,
             family.source_in("underlays"),
             _to_cluster_port(family, absent=True),
             _DROP,

@@ -33,7 +33,7 @@ class Party:
     kind: str
     address: str
     label: str
-    service: Frontend | None = None  # of a task; None: not known (any more), so no policy selects it
+    service: Frontend | None = None  # a task's service; None if unknown, in which case no policy selects it
     networks: tuple[str, ...] = ()  # ids
 
 
@@ -41,10 +41,10 @@ class Party:
 class Connection:
     source: Party
     target: Party  # after load balancing
-    protocol: str  # "tcp", "udp", "sctp"; another one has no ports
+    protocol: str  # "tcp", "udp" or "sctp"; any other protocol has no ports
     port: int = 0
     ipv6: bool = False
-    published: bool = False  # by a published port
+    published: bool = False  # it came through a published port
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,23 +90,23 @@ class Policies:
         """Returns the policies with rules for this direction of a service, or None if there are none."""
         if service is None:
             return None
-        found = [policy for policy in self._by_tenant.get(service.tenant, ()) if matches(policy.selects, service)]
+        policies = [policy for policy in self._by_tenant.get(service.tenant, ()) if matches(policy.selects, service)]
         if service.policy is not None:
-            found.append(self.with_consent(service.policy))
-        found = [policy for policy in found if policy.rules(direction) is not None]
-        enforcing = tuple(policy for policy in found if not policy.dry_run)
-        if not found:
+            policies.append(self.with_consent(service.policy))
+        policies = [policy for policy in policies if policy.rules(direction) is not None]
+        enforcing = tuple(policy for policy in policies if not policy.dry_run)
+        if not policies:
             return None
-        return ApplicablePolicies(enforcing or tuple(found), counting=not enforcing)
+        return ApplicablePolicies(enforcing or tuple(policies), counting=not enforcing)
 
     def with_consent(self, policy: Policy) -> Policy:
         """Returns the policy as enforced: across an isolated tenant's boundary it admits only peers that consent."""
-        own = policy.selects.tenant
+        tenant = policy.selects.tenant
 
         def enforced(peer: Peer) -> Peer:
-            if peer.services is None or not self.separates(own, peer.services.tenant):
+            if peer.services is None or not self.separates(tenant, peer.services.tenant):
                 return peer
-            return Peer(replace(peer.services, agrees_with=own))
+            return Peer(replace(peer.services, agrees_with=tenant))
 
         if not self._isolated or not policy.ingress:
             return policy
@@ -114,9 +114,9 @@ class Policies:
             policy, ingress=tuple(replace(rule, peers=tuple(map(enforced, rule.peers))) for rule in policy.ingress)
         )
 
-    def separates(self, one: str, other: str) -> bool:
+    def separates(self, first: str, second: str) -> bool:
         """Returns whether connections between two tenants need the consent of both."""
-        return one != other and (one in self._isolated or other in self._isolated)
+        return first != second and (first in self._isolated or second in self._isolated)
 
     def finds(self, selector: Selector, service: Frontend) -> bool:
         """Returns whether a peer selector matches the service, and the service gives any required consent."""
@@ -162,14 +162,14 @@ class PolicyEvaluator:
         target = connection.target
         if is_to_itself(connection):
             return Step(EGRESS, True, "a task reaches itself")
-        known = [self._networks[network_id] for network_id in source.networks if network_id in self._networks]
-        if target.kind == OUTSIDE and known and all(network.internal for network in known):
+        source_networks = [self._networks[network_id] for network_id in source.networks if network_id in self._networks]
+        if target.kind == OUTSIDE and source_networks and all(network.internal for network in source_networks):
             return Step(EGRESS, False, f"{source.label} is in internal networks only: there is no way out of them")
         applicable = self._policies.deciding(source.service, EGRESS)
         if applicable is None:
             return Step(EGRESS, True, f"no policy limits what {source.label} may reach")
-        found = self._first_allowing_rule(applicable, EGRESS, connection)
-        return _verdict_step(EGRESS, applicable, found, f"{source.label} to {target.label}")
+        match = self._first_allowing_rule(applicable, EGRESS, connection)
+        return _verdict_step(EGRESS, applicable, match, f"{source.label} to {target.label}")
 
     def _ingress(self, connection: Connection) -> Step:
         source = connection.source
@@ -183,17 +183,19 @@ class PolicyEvaluator:
         if applicable is None or (applicable.counting and not default.allowed):
             return default
         if source.kind == OUTSIDE and not default.allowed:
-            return default  # what is not exposed is not opened by policies
-        found = self._first_allowing_rule(applicable, INGRESS, connection)
-        if found is not None and not found[1].peers and not default.allowed and not self._in_common(connection):
+            return default  # policies cannot open a port that is not exposed
+        match = self._first_allowing_rule(applicable, INGRESS, connection)
+        if match is not None and not match[1].peers and not default.allowed and not self._shared_networks(connection):
             return default
         description = f"{source.label} to {target.label}"
         if applicable.counting:
-            step = _verdict_step(INGRESS, applicable, found, description)
+            step = _verdict_step(INGRESS, applicable, match, description)
             return Step(INGRESS, True, default.rule, step.would)
-        if found is None and (silent := self._without_consent(connection)):
-            return Step(INGRESS, False, f"no egress rule of {source.label} names tenant {silent}: both must agree")
-        return _verdict_step(INGRESS, applicable, found, description)
+        if match is None and (unnamed_tenant := self._without_consent(connection)):
+            return Step(
+                INGRESS, False, f"no egress rule of {source.label} names tenant {unnamed_tenant}: both must agree"
+            )
+        return _verdict_step(INGRESS, applicable, match, description)
 
     def _without_consent(self, connection: Connection) -> str:
         """Returns the target's tenant if the source's egress rules must name it but do not, or else ""."""
@@ -208,16 +210,16 @@ class PolicyEvaluator:
     ) -> tuple[Policy, PolicyRule, int] | None:
         """Returns the first allowing rule, with its policy and 1-based number. Prefers rules with peers."""
         other = connection.source if direction == INGRESS else connection.target
-        plain = None
+        without_peers = None
         for policy in applicable.policies:
             for number, rule in enumerate(policy.rules(direction) or (), start=1):
                 if rule.ports and not any(port.covers(connection.protocol, connection.port) for port in rule.ports):
                     continue
                 if any(_peer_matches(peer, other, self._policies) for peer in rule.peers):
                     return policy, rule, number
-                if not rule.peers and plain is None:
-                    plain = (policy, rule, number)
-        return plain
+                if not rule.peers and without_peers is None:
+                    without_peers = (policy, rule, number)
+        return without_peers
 
     def _default(self, connection: Connection) -> Step:
         """Returns the ingress decision that applies without policies."""
@@ -230,7 +232,7 @@ class PolicyEvaluator:
             if trusted:
                 return Step(INGRESS, True, f"the cluster trusts {trusted}")
             return Step(INGRESS, False, "from outside only published ports can be reached")
-        common = self._in_common(connection)
+        common = self._shared_networks(connection)
         for network in common:
             if not network.closed:
                 return Step(INGRESS, True, f"both are in network {network.app}/{network.name}")
@@ -238,10 +240,10 @@ class PolicyEvaluator:
             return Step(INGRESS, False, f"network {common[0].app}/{common[0].name} is closed, and no policy allows it")
         return Step(INGRESS, False, f"{source.label} and {target.label} share no network, and no policy allows it")
 
-    def _in_common(self, connection: Connection) -> list[NetworkInfo]:
+    def _shared_networks(self, connection: Connection) -> list[NetworkInfo]:
         common = [network_id for network_id in connection.target.networks if network_id in connection.source.networks]
-        known = [self._networks[network_id] for network_id in common if network_id in self._networks]
-        return [network for network in known if not (connection.ipv6 and network.ipv6_disabled)]
+        networks = [self._networks[network_id] for network_id in common if network_id in self._networks]
+        return [network for network in networks if not (connection.ipv6 and network.ipv6_disabled)]
 
 
 def is_to_itself(connection: Connection) -> bool:
@@ -271,12 +273,12 @@ def _network(cidr: str) -> ipaddress.IPv4Network | ipaddress.IPv6Network:
 
 
 def _verdict_step(
-    direction: str, applicable: ApplicablePolicies, found: tuple[Policy, PolicyRule, int] | None, description: str
+    direction: str, applicable: ApplicablePolicies, match: tuple[Policy, PolicyRule, int] | None, description: str
 ) -> Step:
     names = ", ".join(policy.name for policy in applicable.policies)
     ending = "ies" if len(applicable.policies) > 1 else "y"
-    if found is not None:
-        policy, _, number = found
+    if match is not None:
+        policy, _, number = match
         return Step(direction, True, f"rule {number} of policy {policy.name} allows {direction}: {description}")
     if applicable.counting:
         return Step(

@@ -29,13 +29,13 @@ from net.policy import INGRESS, PROTOCOLS, Peer, Policy, PolicyPort, Selector
 from proto.process.fault_boundary import Rejected
 from proto.rules.addresses import parse_network
 
-LOG_GROUP = 7447  # of NFLOG
+LOG_GROUP = 7447  # the NFLOG group
 LOGGED_PER_SECOND = 10
 LOGGED_BURST = 20
 RULE_COUNTERS_MAX = 100  # the kernel allows 128 expressions in a rule
-LOG_POLICIES_MAX = 4  # named in the prefix, which has 127 characters
+LOG_POLICIES_MAX = 4  # how many policies the log prefix names; it holds 127 characters
 
-# What a line looks for; all but port and cidr stand for one fixed expression or set.
+# The conditions of a line. All except port and cidr stand for one fixed expression or set.
 ITSELF = "itself"
 HOST = "host"
 SERVICE = "service"
@@ -56,12 +56,12 @@ class Line:
 
     comment: str
     action: str
-    chain: str = ""  # of GOTO and JUMP, without the family's suffix
+    chain: str = ""  # the target of GOTO or JUMP, without the family's suffix
     port: PolicyPort | None = None
-    other: str = ""  # what the other end must be; empty: anything
-    peer: Peer | None = None  # of CIDR
-    name: str = ""  # of the set, for SERVICE and NETWORK
-    policies: tuple[str, ...] = ()  # ids, of COUNT
+    other: str = ""  # the condition on the other end of the connection; empty: none
+    peer: Peer | None = None  # for CIDR
+    name: str = ""  # the set's name, for SERVICE and NETWORK
+    policies: tuple[str, ...] = ()  # policy ids, for COUNT
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,7 +125,7 @@ def policy_lines(group: Group, *, ipv6: bool) -> Lines:
 
 def _ingress_lines(group: Group, ipv6: bool) -> Lines:
     members = [network for network in group.networks if not (ipv6 and network.ipv6_disabled)]
-    by_default = [
+    default_lines = [
         ("published", Line("", "", other=PUBLISHED)),
         ("from outside", Line("", "", other=OUTSIDE)),
         *(_member(network) for network in members if not network.closed),
@@ -140,15 +140,15 @@ def _ingress_lines(group: Group, ipv6: bool) -> Lines:
     if counting:
         # The default still applies. Of the traffic that it allows, count what no rule allows.
         lines += [
-            Line(comment, GOTO, f"{name}_count", other=line.other, name=line.name) for comment, line in by_default
+            Line(comment, GOTO, f"{name}_count", other=line.other, name=line.name) for comment, line in default_lines
         ]
         lines.append(Line("anyone else", GOTO, "stranger"))
         lines = chains[f"{name}_count"] = []
     anyone = f"{name}_anyone"
     lines += _rules(group, chains, anyone)
-    lines += _at_the_end(group)
+    lines += _final_lines(group)
     if any(line.chain == anyone for line in lines):
-        everyone = by_default[:2] + [_member(network) for network in members]
+        everyone = default_lines[:2] + [_member(network) for network in members]
         chains[anyone] = [Line(comment, ACCEPT, other=line.other, name=line.name) for comment, line in everyone]
     return chains
 
@@ -165,7 +165,7 @@ def _egress_lines(group: Group) -> Lines:
     ]
     chains: Lines = {group.chain: lines}
     lines += _rules(group, chains, "")
-    lines += _at_the_end(group)
+    lines += _final_lines(group)
     return chains
 
 
@@ -192,7 +192,7 @@ def _peer_line(peer: Peer) -> Line:
     return Line(str(peer), ACCEPT, other=CIDR, peer=peer)
 
 
-def _at_the_end(group: Group) -> list[Line]:
+def _final_lines(group: Group) -> list[Line]:
     names = ", ".join(policy.name for policy in group.deciding.policies)
     ids = tuple(policy.policy_id for policy in group.deciding.policies)
     if group.deciding.counting:
@@ -202,7 +202,7 @@ def _at_the_end(group: Group) -> list[Line]:
 
 def nft_chains(group: Group, families: tuple[Family, ...]) -> dict[str, Chain]:
     """Compiles the group's lines into nftables chains."""
-    found: dict[str, Chain] = {}
+    chains: dict[str, Chain] = {}
     for family in families:
         for name, lines in policy_lines(group, ipv6=family.is_ipv6).items():
             rules: list[Rule] = []
@@ -213,8 +213,8 @@ def nft_chains(group: Group, families: tuple[Family, ...]) -> dict[str, Chain]:
                 rules.append(_rule("IPv6", ipv6.only() + nft.verdict(nft.GOTO, name + ipv6.suffix)))
             for line in lines:
                 rules += _nft_rules(line, group.direction, family)
-            found[name + family.suffix] = Chain(tuple(rules))
-    return found
+            chains[name + family.suffix] = Chain(tuple(rules))
+    return chains
 
 
 def _rule(comment: str, expressions: bytes) -> Rule:

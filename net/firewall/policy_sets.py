@@ -35,13 +35,13 @@ class PolicyElements:
         self.policies = Policies(())
         # A removed service stays here until its last task is gone.
         self.frontends: dict[str, Frontend] = {}
-        self._local: dict[str, list[LocalTask]] = {}  # service id -> tasks of this host
+        self._local_tasks: dict[str, list[LocalTask]] = {}  # service id -> tasks of this host
         self._groups: dict[str, dict[tuple[str, str], Group]] = {}  # service id -> (map, address) -> group
         self._elements: dict[str, _Elements] = {}  # by service id
         self._uses: Counter[Group] = Counter()  # how many tasks are in each group
-        self._numbers: dict[Group, int] = {}  # of the groups in use
-        self._selectors: dict[Selector, str] = {}  # of the groups in use -> their sets
-        self._chains: dict[Group, dict[str, Chain]] = {}  # of the groups in use
+        self._numbers: dict[Group, int] = {}  # the number of each group in use
+        self._selectors: dict[Selector, str] = {}  # the set name of each selector that the groups in use have
+        self._chains: dict[Group, dict[str, Chain]] = {}  # the chains of each group in use
 
     def advance(
         self,
@@ -57,41 +57,45 @@ class PolicyElements:
         if change.policies:
             self.policies = Policies(desired.policies, desired.isolated_tenants)
         if change.tasks:
-            before = self._local
-            self._local = _by_service(desired.tasks)
-            known = before.keys() | self._local.keys()
-            touched.update(service_id for service_id in known if before.get(service_id) != self._local.get(service_id))
+            before = self._local_tasks
+            self._local_tasks = _by_service(desired.tasks)
+            service_ids = before.keys() | self._local_tasks.keys()
+            touched.update(
+                service_id for service_id in service_ids if before.get(service_id) != self._local_tasks.get(service_id)
+            )
         if change.policies or change.networks or rebuild:
             # Networks matter only to the groups of local tasks.
-            touched.update(self._known(index) if change.policies or rebuild else self._local)
+            touched.update(self._all_service_ids(index) if change.policies or rebuild else self._local_tasks)
             self.changed |= change.policies or rebuild or index.has_members(change.networks)
         regrouped = [self._regroup(service_id, index) for service_id in touched]
         groups_changed = rebuild or (any(regrouped) and self._uses.keys() != self._numbers.keys())
         if groups_changed:
             in_use = self._uses.keys()
-            self._number(in_use)
+            self._assign_numbers(in_use)
             policies = {policy.policy_id: policy for group in in_use for policy in group.deciding.policies}
-            wanted = {selector: peers_set(selector) for policy in policies.values() for selector in selectors(policy)}
-            if wanted != self._selectors:
-                self._selectors = wanted
-                touched |= self._known(index)
+            selector_sets = {
+                selector: peers_set(selector) for policy in policies.values() for selector in selectors(policy)
+            }
+            if selector_sets != self._selectors:
+                self._selectors = selector_sets
+                touched |= self._all_service_ids(index)
             old_chains = {} if rebuild else self._chains
             self._chains = {group: old_chains.get(group) or nft_chains(group, families) for group in in_use}
-        self._step(touched, index, steps, others=groups_changed)
+        self._add_steps(touched, index, steps, groups_changed=groups_changed)
 
     @property
     def groups_in_use(self) -> Collection[Group]:
         return self._uses.keys()
 
-    def _number(self, groups: Collection[Group]) -> None:
+    def _assign_numbers(self, groups: Collection[Group]) -> None:
         """Gives new groups the lowest free numbers. A group keeps its number while it is in use."""
         self._numbers = {group: number for group, number in self._numbers.items() if group in groups}
         taken = set(self._numbers.values())
         free = (number for number in itertools.count(1) if number not in taken)
         self._numbers.update(zip((group for group in groups if group not in self._numbers), free, strict=False))
 
-    def _step(self, touched: Iterable[str], index: DesiredIndex, steps: Steps, *, others: bool) -> None:
-        """Adds the updates for the touched services to `steps`. `others` means that the groups have changed."""
+    def _add_steps(self, touched: Iterable[str], index: DesiredIndex, steps: Steps, *, groups_changed: bool) -> None:
+        """Adds the updates for the touched services to `steps`."""
         removed: _Elements = {}
         added: _Elements = {}
         for service_id in touched:
@@ -101,18 +105,18 @@ class PolicyElements:
                 self._elements[service_id] = after
             removed.update(item for item in before.items() if after.get(item[0], before) != item[1])
             added.update(item for item in after.items() if before.get(item[0], after) != item[1])
-        if not others:
+        if not groups_changed:
             steps.elements(removed, added)
             return
         for name in self._selectors.values():
             steps.new_set(name)
         for direction in (INGRESS, EGRESS):
-            of_direction: dict[bytes, Data] = {
+            group_chains: dict[bytes, Data] = {
                 struct.pack("=I", number): group.chain
                 for group, number in self._numbers.items()
                 if group.direction == direction
             }
-            steps.fixed_set(f"{direction}_groups", of_direction)
+            steps.fixed_set(f"{direction}_groups", group_chains)
         chains = {name: chain for chains in self._chains.values() for name, chain in chains.items()}
         for name, chain in chains.items():
             steps.chain(name, chain)
@@ -120,8 +124,8 @@ class PolicyElements:
         counters = {counter_name(policy.policy_id) for group in self._uses for policy in group.deciding.policies}
         steps.keep_policy_parts(chains.keys(), set(self._selectors.values()), counters)
 
-    def _known(self, index: DesiredIndex) -> set[str]:
-        return self._elements.keys() | self.frontends.keys() | index.frontends.keys() | self._local.keys()
+    def _all_service_ids(self, index: DesiredIndex) -> set[str]:
+        return self._elements.keys() | self.frontends.keys() | index.frontends.keys() | self._local_tasks.keys()
 
     def _regroup(self, service_id: str, index: DesiredIndex) -> bool:
         """Recomputes the groups of a service's tasks, and returns whether they changed."""
@@ -130,17 +134,17 @@ class PolicyElements:
         if after is not None:
             self.changed |= before is not None and as_policies_see(before) != as_policies_see(after)
             self.frontends[service_id] = after
-        elif before is not None and not index.members_of(service_id) and service_id not in self._local:
+        elif before is not None and not index.members_of(service_id) and service_id not in self._local_tasks:
             del self.frontends[service_id]
         groups = dict(self._groups_of(service_id, index))
-        known = self._groups.pop(service_id, {})
+        old_groups = self._groups.pop(service_id, {})
         if groups:
             self._groups[service_id] = groups
-        if groups == known:
+        if groups == old_groups:
             return False
-        self._uses.subtract(known.values())
+        self._uses.subtract(old_groups.values())
         self._uses.update(groups.values())
-        for group in known.values():
+        for group in old_groups.values():
             if not self._uses[group]:
                 del self._uses[group]
         return True
@@ -154,7 +158,7 @@ class PolicyElements:
         if ingress is not None and any(port.published and not port.host_mode for port in frontend.ports):
             for endpoint in index.members_of(service_id):
                 yield (INGRESS, endpoint.address), Group(INGRESS, ingress)
-        for task in self._local.get(service_id, ()):
+        for task in self._local_tasks.get(service_id, ()):
             if ingress is not None:
                 yield (INGRESS, task.address), Group(INGRESS, ingress, _memberships(task, index.networks))
             if egress is not None:
@@ -162,39 +166,40 @@ class PolicyElements:
 
     def _elements_of(self, service_id: str, index: DesiredIndex) -> Iterator[tuple[tuple[str, bytes], Data]]:
         frontend = self.frontends.get(service_id)
-        local = self._local.get(service_id, ())
+        local_tasks = self._local_tasks.get(service_id, ())
         sets = [
             name for selector, name in self._selectors.items() if frontend and self.policies.finds(selector, frontend)
         ]
         if sets:
             addresses = {endpoint.address for endpoint in index.members_of(service_id)}
-            addresses.update(task.address for task in local)
+            addresses.update(task.address for task in local_tasks)
             for name in sets:
                 for address in addresses:
                     yield (name, packed(address)), None
         groups = self._groups.get(service_id, {})
         for (direction, address), group in groups.items():
             yield (direction, packed(address)), struct.pack("=I", self._numbers[group])
-        for task in local:
-            found = (groups.get((direction, task.address)) for direction in (INGRESS, EGRESS))
+        for task in local_tasks:
+            task_groups = (groups.get((direction, task.address)) for direction in (INGRESS, EGRESS))
             networks = (index.networks.get(network_id) for network_id in task.networks)
-            if any(group is not None and not group.deciding.counting for group in found) or any(
+            if any(group is not None and not group.deciding.counting for group in task_groups) or any(
                 network is not None and network.closed for network in networks
             ):
                 yield ("guarded", packed(task.address)), None
 
 
 def _by_service(tasks: Iterable[LocalTask]) -> dict[str, list[LocalTask]]:
-    found: dict[str, list[LocalTask]] = defaultdict(list)
+    by_service: dict[str, list[LocalTask]] = defaultdict(list)
     for task in tasks:
-        found[task.service_id].append(task)
-    return dict(found)
+        by_service[task.service_id].append(task)
+    return dict(by_service)
 
 
 def _memberships(task: LocalTask, networks: Mapping[str, NetworkInfo]) -> tuple[Membership, ...]:
-    known = [networks[network_id] for network_id in task.networks if network_id in networks]
+    task_networks = [networks[network_id] for network_id in task.networks if network_id in networks]
     return tuple(
-        Membership(network.ordinal, network.closed, network.ipv6_disabled) for network in sorted(known, key=_ordinal)
+        Membership(network.ordinal, network.closed, network.ipv6_disabled)
+        for network in sorted(task_networks, key=_ordinal)
     )
 
 

@@ -1,7 +1,7 @@
 """Builds the rules that redirect calls to the host's proxy if they may go to another region. Pure.
 
-A host without such calls has none of these chains. A call that is not led there finds a virtual address without
-backends, or the local tasks of a service.
+Such a call is a "crossing": a (local task, VIP, TCP port) in `Regions.crossings`. A host without crossings has none of
+these chains. A call that is not redirected reaches a VIP without backends, or the service's local tasks.
 """
 
 from __future__ import annotations
@@ -50,12 +50,12 @@ def advance_regions(regions: Regions | None, families: Sequence[Family], veths: 
         rule(
             "calls that may leave the region",
             nft.from_interface(veths),
-            _is_one(family),
+            _is_crossing(family),
             to_proxy(family, CROSSING_PORT),
         )
         for family in families
     )
-    incoming = tuple(one for family in families for one in _input(family, veths))
+    incoming = tuple(input_rule for family in families for input_rule in _input(family, veths))
     steps.chain(CHAINS[0], Chain(outgoing, Hook("nat", PREROUTING, BEFORE_BALANCING)))
     steps.chain(CHAINS[1], Chain(incoming, Hook("filter", INPUT, BEFORE_FILTERS)))
 
@@ -65,7 +65,7 @@ def _shape(family: Family) -> SetShape:
     return SetShape(concatenation(address, address, TYPE_PROTOCOL, TYPE_PORT), 2 * family.address_bytes + 8)
 
 
-def _is_one(family: Family) -> bytes:
+def _is_crossing(family: Family) -> bytes:
     key = family.source(nft.WORD_0) + port_key(family, at=True, register=nft.WORD_0 + family.address_bytes // 4)
     return family.only() + key + nft.lookup(f"crossings{family.suffix}")
 

@@ -66,12 +66,13 @@ class RulesetPlan:
         self._sites = sites
         self._can_log = can_log
         self._services: dict[str, ServiceRules] = {}
-        self._place = ("", "")  # this host's node id and zone
+        self._location = ("", "")  # this host's node id and zone
         self._families: tuple[Family, ...] = ()
         self._gone: dict[bytes, None] = {}  # addresses of removed tasks, oldest first
         self._members: dict[str, Counter[bytes]] = defaultdict(Counter)  # network id -> addresses of its endpoints
-        self._local: dict[str, set[str]] = {}  # network id -> addresses of local tasks, of the networks with a set
-        self._fixed: set[str] = set()  # ids of services with fixed addresses
+        # Network id -> addresses of local tasks, for the networks that have a set.
+        self._local: dict[str, set[str]] = {}
+        self._with_fixed_addresses: set[str] = set()  # ids of services with fixed addresses
         self._hosts = HostSets()
         self._tenants = TenantLimits()
         self._peer_count = 0  # the number of fallback name servers in the current chains
@@ -80,9 +81,9 @@ class RulesetPlan:
 
     def advance(self, desired: DesiredNetwork, index: DesiredIndex, change: Change) -> RulesetChange:
         """Applies `change` and returns the table's difference. `index` must already be updated to `desired`."""
-        both = families(desired.config, desired.local) if change.settings else self._families
-        rebuild = both != self._families
-        self._families = both
+        all_families = families(desired.config, desired.local) if change.settings else self._families
+        rebuild = all_families != self._families
+        self._families = all_families
         steps = Steps(self.ruleset, self._ipv6_prefix, rebuild=rebuild)
         self._advance_services(desired.local, index, change, steps, rebuild)
         self._advance_host_ports(steps)
@@ -95,23 +96,23 @@ class RulesetPlan:
         if change.settings or self._peer_count != len(self.ruleset.elements["dns_peers"]):
             self._peer_count = len(self.ruleset.elements["dns_peers"])
             fixed = fixed_chains(desired.config, desired.local, self._tunnel, self._veths, self._peer_count)
-            fixed[vouch_plan.CHAIN] = vouch_plan.vouch(both, self._tunnel, self._veths, self._wireguard)
-            fixed |= own_port_chains(desired.config, both, self._tunnel, self._veths)
+            fixed[vouch_plan.CHAIN] = vouch_plan.vouch(all_families, self._tunnel, self._veths, self._wireguard)
+            fixed |= own_port_chains(desired.config, all_families, self._tunnel, self._veths)
             fixed |= sampling_chains(self._tunnel) if self._can_log else {}
             advance_own_ports(desired, self._ports, steps)
             steps.fixed_set("names_at", name_elements(desired.local.tunnel_address))
-            fixed[tunnel_senders.CHAIN] = tunnel_senders.tunnel_senders(desired.config, both, self._wireguard)
+            fixed[tunnel_senders.CHAIN] = tunnel_senders.tunnel_senders(desired.config, all_families, self._wireguard)
             if desired.config.stretched:
-                fixed |= sites.site_chains(desired.local, both, self._sites)
+                fixed |= sites.site_chains(desired.local, all_families, self._sites)
             else:
                 steps.remove_chains(filter(steps.has_chain, sites.CHAINS))
             for name, chain in fixed.items():
                 steps.chain(name, chain)
         if change.mesh or change.settings:
-            advance_mesh(desired.mesh, both, self._veths, self._tunnel, steps)
+            advance_mesh(desired.mesh, all_families, self._veths, self._tunnel, steps)
         if change.regions or change.settings:
-            advance_regions(desired.regions, both, self._veths, steps)
-        self._tenants.advance(index, change, both, self._veths, steps)
+            advance_regions(desired.regions, all_families, self._veths, steps)
+        self._tenants.advance(index, change, all_families, self._veths, steps)
         return steps.finish()
 
     def listen(self, listeners: frozenset[Listener]) -> RulesetChange:
@@ -128,19 +129,19 @@ class RulesetPlan:
 
     def _advance_host_ports(self, steps: Steps) -> None:
         published = {name: self.ruleset.elements[name] for name in PUBLISHED_SETS}
-        for name, wanted in host_port_elements(self.listeners, published).items():
-            steps.fixed_set(name, wanted)
+        for name, elements in host_port_elements(self.listeners, published).items():
+            steps.fixed_set(name, elements)
 
     def _advance_services(self, local: Host, index: DesiredIndex, change: Change, steps: Steps, rebuild: bool) -> None:
         """Updates the balancing rules. `rebuild` means that the address families have changed."""
         services = change.services
-        if rebuild or (local.node_id, local.zone) != self._place:
-            self._place = (local.node_id, local.zone)
+        if rebuild or (local.node_id, local.zone) != self._location:
+            self._location = (local.node_id, local.zone)
             services = services | index.frontends.keys()
         removed: ServiceElements = {}
         added: ServiceElements = {}
         draws: set[Draw] = set()
-        left: set[Draw] = set()
+        old_draws: set[Draw] = set()
         for service_id in services:
             frontend = index.frontends.get(service_id)
             old = self._services.pop(service_id, _NOTHING)
@@ -155,36 +156,36 @@ class RulesetPlan:
             removed.update(item for item in before.items() if after.get(item[0], before) != item[1])
             added.update(item for item in after.items() if before.get(item[0], after) != item[1])
             draws |= new.draws
-            left |= old.draws
+            old_draws |= old.draws
         for draw in draws:
             chain = hold_chain(self._veths, self._can_log) if draw == HOLD else balance_chain(draw, self._families)
             steps.chain(draw.chain, chain)
         # A port or VIP may pass from one service to another within one change.
         steps.elements(removed, added)
         # Shared chains are never removed: there are few, and they depend on nothing.
-        steps.remove_chains({draw.chain for draw in left if draw.vip} - {draw.chain for draw in draws})
+        steps.remove_chains({draw.chain for draw in old_draws if draw.vip} - {draw.chain for draw in draws})
 
     def _advance_fixed(self, index: DesiredIndex, change: Change, steps: Steps) -> None:
         """Updates the fixed addresses. Without a task, one maps to the VIP, so traffic is refused and never leaks."""
-        given = {
+        changed_with_fixed = {
             service_id
             for service_id in change.services
             if service_id in index.frontends and index.frontends[service_id].fixed_addresses
         }
-        before = set(self._fixed)
-        self._fixed = (self._fixed - change.services) | given
-        if not before and not self._fixed:
+        before = set(self._with_fixed_addresses)
+        self._with_fixed_addresses = (self._with_fixed_addresses - change.services) | changed_with_fixed
+        if not before and not self._with_fixed_addresses:
             return
         elements: dict[str, dict[bytes, Data]] = {"fixed": {}, "fixed_ipv6": {}}
-        for service_id in sorted(self._fixed):
+        for service_id in sorted(self._with_fixed_addresses):
             frontend = index.frontends[service_id]
             endpoints = sorted(
                 index.endpoints_of(service_id), key=lambda endpoint: (not endpoint.ready, endpoint.address)
             )
-            leads_to = endpoints[0].address if endpoints else frontend.vip
+            target = endpoints[0].address if endpoints else frontend.vip
             for network_id, address in frontend.fixed_addresses:
                 network = index.networks.get(network_id)
-                if network is None or network.closed or not leads_to:
+                if network is None or network.closed or not target:
                     continue
                 key = packed(address)
                 name = "fixed"
@@ -195,14 +196,17 @@ class RulesetPlan:
                     if not prefix:
                         continue
                 for task in index.local_networks.get(network_id, ()):
-                    elements[name][prefix + packed(task) + key] = prefix + packed(leads_to)
-        for name, wanted in elements.items():
+                    elements[name][prefix + packed(task) + key] = prefix + packed(target)
+        for name, set_elements in elements.items():
             users = name.replace("fixed", "fixed_users")
-            steps.whole_set(name, wanted, FIXED_SETS[name])
-            steps.whole_set(users, dict.fromkeys(wanted), FIXED_SETS[users])
+            steps.whole_set(name, set_elements, FIXED_SETS[name])
+            steps.whole_set(users, dict.fromkeys(set_elements), FIXED_SETS[users])
 
     def _advance_gone(self, index: DesiredIndex, change: Change, steps: Steps) -> None:
-        """Keeps removed tasks' addresses until reuse. Only the latest stay, since clients do not wait forever."""
+        """Updates the set of removed tasks' addresses, which stay in it until they are reused.
+
+        Only the latest are kept, since clients do not wait forever.
+        """
         gone = dict(self._gone)
         gone.update((packed(address), None) for address in change.gone if address not in index.addresses)
         for _, address, step in change.memberships:
@@ -220,36 +224,40 @@ class RulesetPlan:
             steps.whole_set("gone", dict(gone), FIXED_SETS["gone"])
 
     def _advance_members(self, index: DesiredIndex, change: Change, steps: Steps, rebuild: bool) -> None:
-        moved: set[tuple[str, str]] = set()  # (network id, address)
+        changed_members: set[tuple[str, str]] = set()  # (network id, address)
         for networks, address, step in change.memberships:
             for network_id in networks:
-                moved.add((network_id, address))
+                changed_members.add((network_id, address))
                 count(self._members[network_id], (packed(address),), step)
                 if not self._members[network_id]:
                     del self._members[network_id]
         if change.tasks or change.networks or rebuild:
             self._advance_tasks(index, steps)
         before = self._local
-        self._local = {key: of for key, of in index.local_networks.items() if key in index.networks}
-        whole = {
+        self._local = {
+            key: task_addresses for key, task_addresses in index.local_networks.items() if key in index.networks
+        }
+        rebuilt = {
             network_id
             for network_id in self._local
             if rebuild or network_id in change.networks or network_id not in before
         }
         for network_id, addresses in self._local.items():
-            if network_id in whole:
-                wanted: dict[bytes, Data] = dict.fromkeys([*self._members.get(network_id, ()), *map(packed, addresses)])
-                steps.whole_set(f"net_{index.networks[network_id].ordinal}", wanted, ADDRESSES)
+            if network_id in rebuilt:
+                elements: dict[bytes, Data] = dict.fromkeys(
+                    [*self._members.get(network_id, ()), *map(packed, addresses)]
+                )
+                steps.whole_set(f"net_{index.networks[network_id].ordinal}", elements, ADDRESSES)
             elif addresses is not before[network_id]:
-                moved.update((network_id, address) for address in addresses ^ before[network_id])
-        for network_id, address in moved:
-            if network_id in self._local and network_id not in whole:
+                changed_members.update((network_id, address) for address in addresses ^ before[network_id])
+        for network_id, address in changed_members:
+            if network_id in self._local and network_id not in rebuilt:
                 name = f"net_{index.networks[network_id].ordinal}"
                 key = packed(address)
-                member = address in self._local[network_id] or key in self._members.get(network_id, ())
-                if member != (key in self.ruleset.elements[name]):
+                is_member = address in self._local[network_id] or key in self._members.get(network_id, ())
+                if is_member != (key in self.ruleset.elements[name]):
                     element = {(name, key): None}
-                    steps.elements({} if member else element, element if member else {})
+                    steps.elements({} if is_member else element, element if is_member else {})
 
     def _advance_tasks(self, index: DesiredIndex, steps: Steps) -> None:
         hairpins: dict[bytes, Data] = {}
@@ -258,13 +266,13 @@ class RulesetPlan:
         groups: set[str] = set()
         for task in index.tasks.values():
             key = packed(task.address)
-            known = [index.networks[network_id] for network_id in task.networks if network_id in index.networks]
-            ordinals = tuple(sorted(network.ordinal for network in known))
+            networks = [index.networks[network_id] for network_id in task.networks if network_id in index.networks]
+            ordinals = tuple(sorted(network.ordinal for network in networks))
             name = group_name(ordinals)
             open_to = {
-                NFPROTO_IPV4: tuple(sorted(network.ordinal for network in known if not network.closed)),
+                NFPROTO_IPV4: tuple(sorted(network.ordinal for network in networks if not network.closed)),
                 NFPROTO_IPV6: tuple(
-                    sorted(network.ordinal for network in known if not network.closed and not network.ipv6_disabled)
+                    sorted(network.ordinal for network in networks if not network.closed and not network.ipv6_disabled)
                 ),
             }
             for chain_name, chain in group_chains(name, self._families, open_to).items():
@@ -272,16 +280,16 @@ class RulesetPlan:
                 steps.chain(chain_name, chain)
             hairpins[key + key] = None
             tasks[key] = name
-            if known and all(network.internal for network in known):
+            if networks and all(network.internal for network in networks):
                 confined[key] = None
-        for set_name, wanted in (("hairpins", hairpins), ("confined", confined), ("tasks", tasks)):
-            steps.whole_set(set_name, wanted, FIXED_SETS[set_name])
-        used = {
+        for set_name, elements in (("hairpins", hairpins), ("confined", confined), ("tasks", tasks)):
+            steps.whole_set(set_name, elements, FIXED_SETS[set_name])
+        network_sets = {
             f"net_{index.networks[network_id].ordinal}"
             for network_id in index.local_networks
             if network_id in index.networks
         }
-        steps.keep_only(groups, used)
+        steps.keep_only(groups, network_sets)
 
 
 def name_elements(tunnel_address: str) -> dict[bytes, Data]:

@@ -12,10 +12,10 @@ from net.netlink.packet_log import LOGGED_BYTES
 from net.nftables import expressions as nft
 from net.nftables.ruleset import OUTPUT, POSTROUTING, Chain, Hook
 
-LOG_GROUP = 7448  # of NFLOG
+LOG_GROUP = 7448  # the NFLOG group
 WITHOUT_SAMPLES = "only the leader takes the tasks of a lost host out of load balancing"
-SAMPLES_PER_SECOND_MAX = 100  # of each chain
-SAMPLES_BURST_MAX = 20  # of each chain
+SAMPLES_PER_SECOND_MAX = 100  # per chain
+SAMPLES_BURST_MAX = 20  # per chain
 
 
 def sampling_chains(tunnel: str) -> dict[str, Chain]:

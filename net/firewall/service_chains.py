@@ -10,14 +10,14 @@ from net.nftables import expressions as nft
 from net.nftables.families import Family
 from net.nftables.ruleset import Chain, Rule
 
-HELD_LOG_GROUP = 7449  # of NFLOG
+HELD_LOG_GROUP = 7449  # the NFLOG group
 SYN_BYTES_MAX = 128
 SYNS_PER_SECOND_MAX = 1000
 
 
 def hold_chain(veths: str, can_log: bool) -> Chain:
     """Drops first packets, and passes those of tasks to net/firewall/held_connections.py."""
-    former = rule("former connections go on to be refused", nft.tcp_begins(no=True), nft.verdict(nft.ACCEPT))
+    established = rule("former connections go on to be refused", nft.tcp_begins(no=True), nft.verdict(nft.ACCEPT))
     copy = rule(
         "fairwayd sends it again",
         nft.from_interface(veths),
@@ -26,47 +26,47 @@ def hold_chain(veths: str, can_log: bool) -> Chain:
         nft.log(HELD_LOG_GROUP, "fairway", SYN_BYTES_MAX),
     )
     drop = rule("a backend is expected", nft.verdict(nft.DROP))
-    return Chain((former, copy, drop) if can_log else (former, drop))
+    return Chain((established, copy, drop) if can_log else (established, drop))
 
 
 @lru_cache(maxsize=8192)
 def balance_chain(draw: Draw, families: tuple[Family, ...]) -> Chain:
-    """Draws one of a service's slots and sends the connection to its backend.
+    """Returns a chain that picks one of a service's slots and sends the connection to its backend.
 
-    Chains of one service know its VIP, so that what leads to them need not change with the number of slots.
+    A service's own chain contains its VIP, so the elements that jump to it need not change with the number of slots.
     """
-    of_vip = draw.what == "vip"
-    rules = (_to_slot(draw, family) if of_vip else _to_slot_and_port(draw, family) for family in families)
+    is_vip = draw.what == "vip"
+    rules = (_to_slot(draw, family) if is_vip else _to_slot_and_port(draw, family) for family in families)
     return Chain(tuple(slot_rule for slot_rule in rules if slot_rule is not None))
 
 
 def _to_slot(draw: Draw, family: Family) -> Rule:
-    key = family.destination() + _number(draw, family, family.after_address)
+    key = family.destination() + _load_slot_number(draw, family, family.after_address)
     return rule(f"one of {draw.count} slots", family.only(), key, family.redirect_by("backends"))
 
 
 def _to_slot_and_port(draw: Draw, family: Family) -> Rule | None:
     """Returns the rule for a published port, or None if it is published at an address of the other family."""
-    at = draw.what.removeprefix("published")
-    if at and at != at_suffix(family):
+    suffix = draw.what.removeprefix("published")
+    if suffix and suffix != at_suffix(family):
         return None
     # `nft` accepts a constant in such a key only as a random number modulo 1 with an offset.
     vip = nft.random_number(1, nft.WORD_0, first=int.from_bytes(packed(draw.vip)))
     return rule(
         f"one of {draw.count} slots of {draw.vip} and its port",
         family.only(),
-        nft.meta(nft.META_L4PROTO),  # without it `nft` takes no port
+        nft.meta(nft.META_L4PROTO),  # `nft` accepts a port only after a protocol match
         nft.compare(bytes([PROTOCOLS[draw.protocol]])),
         vip,
-        _number(draw, family, nft.WORD_1),
+        _load_slot_number(draw, family, nft.WORD_1),
         nft.lookup(f"port_backends{family.suffix}", nft.FIRST, nft.FIRST),
-        port_key(family, at=bool(at), register=nft.WORD_4),
-        nft.lookup(f"published_targets{at}", nft.SECOND, nft.SECOND),
+        port_key(family, at=bool(suffix), register=nft.WORD_4),
+        nft.lookup(f"published_targets{suffix}", nft.SECOND, nft.SECOND),
         family.redirect(nft.SECOND),
     )
 
 
-def _number(draw: Draw, family: Family, register: int) -> bytes:
+def _load_slot_number(draw: Draw, family: Family, register: int) -> bytes:
     """Loads a slot's number."""
     if draw.kind == TURN:
         return nft.next_number(draw.count, register)

@@ -25,23 +25,26 @@ def site_chains(local: Host, families: Sequence[Family], device: str) -> dict[st
     """Returns the chains for a stretched cluster. `device` is the name of the tunnel."""
     family = underlay_families(families)[":" in local.address]
     pool = site_pool(local.address)
-    inside = nft.from_interface(device)
-    not_in, not_out = (
-        way(device, unequal=True) + way("lo", unequal=True) for way in (nft.from_interface, nft.to_interface)
+    from_tunnel = nft.from_interface(device)
+    not_from_tunnel, not_to_tunnel = (
+        match_interface(device, unequal=True) + match_interface("lo", unequal=True)
+        for match_interface in (nft.from_interface, nft.to_interface)
     )
     to_port = nft.is_udp() + nft.destination_port(nft.FIRST) + nft.compare(struct.pack(">H", SITE_PORT))
     published = nft.connection_has(nft.CT_STATUS, nft.STATUS_DNAT)
     forward = (
-        rule("relayed between two sites", inside, nft.to_interface(device), _ACCEPT),
+        rule("relayed between two sites", from_tunnel, nft.to_interface(device), _ACCEPT),
         rule("replies", nft.is_reply(), _ACCEPT),
         rule("nothing else enters the tunnel", family.to_pool(pool), nft.verdict(nft.GOTO, "not_allowed")),
-        rule("other sites use published ports", inside, published, _ACCEPT),
-        rule("this host is no router for other sites", inside, _DROP),
+        rule("other sites use published ports", from_tunnel, published, _ACCEPT),
+        rule("this host is no router for other sites", from_tunnel, _DROP),
     )
     chains = (
-        Chain((rule("forged", not_in, family.from_pool(pool), _DROP),), Hook("filter", PREROUTING, -301)),
+        Chain((rule("forged", not_from_tunnel, family.from_pool(pool), _DROP),), Hook("filter", PREROUTING, -301)),
         Chain((rule("hosts dial in from any address", to_port, MARK),), Hook("filter", INPUT, BEFORE_FILTERS)),
         Chain(forward, Hook("filter", FORWARD, -4)),
-        Chain((rule("never in the clear", not_out, family.to_pool(pool), _DROP),), Hook("filter", POSTROUTING, 120)),
+        Chain(
+            (rule("never in the clear", not_to_tunnel, family.to_pool(pool), _DROP),), Hook("filter", POSTROUTING, 120)
+        ),
     )
     return dict(zip(CHAINS, chains, strict=True))

@@ -1,4 +1,4 @@
-"""Keeps the tasks of isolated tenants from the other programs of all hosts, in a strict cluster; pure.
+"""Blocks the tasks of isolated tenants from reaching other programs on any host, in a strict cluster. Pure.
 
 Only a task's own host can tell its packets from the host's (own_ports.py), so all rules apply there, after destination
 NAT. The set lists the tasks that are exempt, so a task that the host does not know yet is restricted too. Other
@@ -36,7 +36,7 @@ _ICMPV6 = b"\x3a"
 
 
 class TenantLimits:
-    """Follows the desired network. A change costs nothing here unless it concerns hosts, local tasks or open ports."""
+    """Maintains these rules and sets. It does work only for changes to hosts, local tasks or open ports."""
 
     def __init__(self) -> None:
         self._published: dict[str, list[Port]] = {}  # by service id
@@ -70,13 +70,13 @@ class TenantLimits:
             steps.whole_set(_PUBLISHED, dict.fromkeys(keys), FIXED_SETS["host_ports"])
             _set_by_family(steps, _OPEN_AT, "cluster_ports", _open_at(desired, ports))
         if rebuild:
-            inward = (*_unrestricted_rules(families, veths), *_input(families))
-            onward = (*_unrestricted_rules(families, veths), *_forward(families))
-            steps.chain(CHAINS[0], Chain(inward, Hook("filter", INPUT, _BEFORE_POLICIES)))
-            steps.chain(CHAINS[1], Chain(onward, Hook("filter", FORWARD, _BEFORE_POLICIES)))
+            input_rules = (*_unrestricted_rules(families, veths), *_input(families))
+            forward_rules = (*_unrestricted_rules(families, veths), *_forward(families))
+            steps.chain(CHAINS[0], Chain(input_rules, Hook("filter", INPUT, _BEFORE_POLICIES)))
+            steps.chain(CHAINS[1], Chain(forward_rules, Hook("filter", FORWARD, _BEFORE_POLICIES)))
 
     def _follow_ports(self, index: DesiredIndex, service_ids: Iterable[str]) -> bool:
-        """Returns whether the published ports have changed."""
+        """Records the services' published ports, and returns whether they have changed."""
         changed = False
         for service_id in service_ids:
             frontend = index.frontends.get(service_id)
@@ -88,7 +88,7 @@ class TenantLimits:
 
 
 def _open_at(desired: DesiredNetwork, published: Iterable[Port]) -> Iterator[bytes]:
-    """Yields the ports that are open at single addresses: published ones, those of routes, and that of metrics."""
+    """Yields the keys of the ports that are open only at specific addresses: for services, routes and metrics."""
     yield from (
         packed(port.address) + port_key_bytes(port.protocol, port.published) for port in published if port.address
     )
@@ -120,8 +120,8 @@ def _unrestricted_rules(families: Sequence[Family], veths: str) -> Iterator[Rule
 def _input(families: Sequence[Family]) -> Iterator[Rule]:
     """Yields the input rules. A published port has been redirected by now, unless a program of this host has it."""
     ipv4 = families[0]
-    own = ipv4.only() + ipv4.destination() + nft.compare(ipv4.tunnel_address)
-    for address in (ipv4.to(GATEWAY_ADDRESS), own):
+    to_tunnel_address = ipv4.only() + ipv4.destination() + nft.compare(ipv4.tunnel_address)
+    for address in (ipv4.to(GATEWAY_ADDRESS), to_tunnel_address):
         yield rule("the name server", address, _to_port(PORT_BEHIND_RULES), _ACCEPT)
     for family in families:
         for port in (MESH_OUT_PORT, CROSSING_PORT):
@@ -133,10 +133,10 @@ def _input(families: Sequence[Family]) -> Iterator[Rule]:
 def _forward(families: Sequence[Family]) -> Iterator[Rule]:
     yield rule("name servers of other hosts", families[0].destination_in("tunnels"), _to_port(DNS_PORT), _ACCEPT)
     for family in families:
-        # Such as a port that Docker publishes.
-        asked_host = family.only() + family.original_destination() + nft.lookup(_HOSTS + family.suffix)
-        elsewhere = family.to_pool(family.host_pool, outside=True)
-        yield rule("ports that other programs redirect", _is_redirected(), elsewhere, asked_host, _REFUSE)
+        # For example, a port that Docker publishes.
+        originally_to_host = family.only() + family.original_destination() + nft.lookup(_HOSTS + family.suffix)
+        outside_overlay = family.to_pool(family.host_pool, outside=True)
+        yield rule("ports that other programs redirect", _is_redirected(), outside_overlay, originally_to_host, _REFUSE)
     for family in underlay_families(families):
         to_host = family.destination_in(_HOSTS)
         yield rule("published ports", to_host, port_key(family), nft.lookup(_PUBLISHED), _ACCEPT)

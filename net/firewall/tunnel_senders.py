@@ -20,28 +20,28 @@ _BEFORE_FILTER = -10
 
 
 def tunnel_packet(config: NetworkConfig) -> bytes:
-    """Matches VXLAN packets of the cluster's network; others may use the port as well."""
+    """Matches VXLAN packets with the cluster's network id, since other networks may share the port."""
     port = nft.destination_port(nft.FIRST) + nft.compare(struct.pack(">H", config.vxlan_port))
     network = nft.payload(nft.FIRST, nft.TRANSPORT, _VXLAN_ID_OFFSET, 3) + nft.compare(config.vxlan_id.to_bytes(3))
     return nft.is_udp() + port + network
 
 
 def tunnel_senders(config: NetworkConfig, families: Sequence[Family], wireguard: str) -> Chain:
-    """Drops the cluster's unencrypted VXLAN packets: all if hosts encrypt, and otherwise those from unknown sources.
+    """Returns a chain that drops unencrypted VXLAN packets: all if hosts encrypt, or else those of unknown senders.
 
     `wireguard` is the pattern of the devices' names. WireGuard itself lets a peer send from its one address only.
     """
-    in_the_clear = tunnel_packet(config) + nft.from_interface(wireguard, unequal=True)
+    unencrypted = tunnel_packet(config) + nft.from_interface(wireguard, unequal=True)
     drop = nft.verdict(nft.DROP)
     rules: tuple[Rule, ...]
     if not accepts_clear(config.encryption):
-        rules = (Rule("hosts send to each other encrypted only", in_the_clear + drop),)
+        rules = (Rule("hosts send to each other encrypted only", unencrypted + drop),)
     else:
         rules = tuple(
             Rule(
                 "no host of the cluster",
                 family.only()
-                + in_the_clear
+                + unencrypted
                 + family.source()
                 + nft.lookup(f"underlays{family.suffix}", absent=True)
                 + drop,

@@ -28,18 +28,18 @@ MARK = (
 
 def vouch(families: Iterable[Family], tunnel: str, veths: str, wireguard: str) -> Chain:
     """Returns the chain that marks DNS queries and traffic between the cluster's hosts."""
-    to_names = nft.destination_port(nft.FIRST) + nft.compare(struct.pack(">H", PORT_BEHIND_RULES))
-    to_us = nft.meta(nft.META_L4PROTO, nft.WORD_0) + nft.destination_port(nft.WORD_1) + nft.lookup(OWN_PORTS)
+    to_dns_port = nft.destination_port(nft.FIRST) + nft.compare(struct.pack(">H", PORT_BEHIND_RULES))
+    to_own_port = nft.meta(nft.META_L4PROTO, nft.WORD_0) + nft.destination_port(nft.WORD_1) + nft.lookup(OWN_PORTS)
     rules = []
     for family in families:
         if not family.is_ipv6:
-            gateway = nft.from_interface(veths) + family.to(GATEWAY_ADDRESS) + to_names
+            gateway = nft.from_interface(veths) + family.to(GATEWAY_ADDRESS) + to_dns_port
             rules.append(Rule("tasks ask for names", gateway + MARK))
-        hosts = family.only() + family.source() + nft.lookup(f"underlays{family.suffix}") + to_us
+        hosts = family.only() + family.source() + nft.lookup(f"underlays{family.suffix}") + to_own_port
         rules.append(Rule("hosts of the cluster", hosts + MARK))
     rules += [
-        Rule("hosts ask for names over the overlay", nft.from_interface(tunnel) + to_names + MARK),
-        Rule("hosts of the cluster, over the overlay", nft.from_interface(tunnel) + to_us + MARK),
-        Rule("hosts of the cluster, encrypted", nft.from_interface(wireguard) + to_us + MARK),
+        Rule("hosts ask for names over the overlay", nft.from_interface(tunnel) + to_dns_port + MARK),
+        Rule("hosts of the cluster, over the overlay", nft.from_interface(tunnel) + to_own_port + MARK),
+        Rule("hosts of the cluster, encrypted", nft.from_interface(wireguard) + to_own_port + MARK),
     ]
     return Chain(tuple(rules), Hook("filter", INPUT, BEFORE_FILTERS))

@@ -1,7 +1,7 @@
 """Lists other programs' packet filters that may drop Fairway's traffic. Never changes them.
 
-Formats: the kernel's `include/uapi/linux/netfilter/nf_tables.h`. What iptables-nft writes is seen here too; the older
-iptables keeps its tables elsewhere, and only their names can be had cheaply.
+Formats: the kernel's `include/uapi/linux/netfilter/nf_tables.h`. This also covers iptables-nft. Legacy iptables keeps
+its tables elsewhere, and only their names are cheap to read.
 """
 
 from __future__ import annotations
@@ -26,51 +26,53 @@ def other_filters() -> list[str]:
     """Describes up to FILTERS_MAX chains that drop or reject packets, and legacy iptables tables."""
     with Netlink(NETLINK_NETFILTER) as netlink:
         dropping = _dropping_chains(netlink)
-        found = []
+        descriptions = []
         header = _HEADER.pack(0, 0, 0)
-        for answer in netlink.dump(Request(_GET_CHAIN, 0, header, "list chains")):
-            chain = attribute_map(answer.body, 4)
-            family = answer.body[0]
+        for reply in netlink.dump(Request(_GET_CHAIN, 0, header, "list chains")):
+            chain = attribute_map(reply.body, 4)
+            family = reply.body[0]
             table = _text(chain[1])
             name = _text(chain[3])
             if table.startswith(OURS_PREFIX):
                 continue
             policy = struct.unpack(">I", chain[5])[0] if 5 in chain else None
             if policy == _DROP and 4 in chain:
-                found.append(f"table {_FAMILIES.get(family, family)} {table}, chain {name} (policy drop)")
+                descriptions.append(f"table {_FAMILIES.get(family, family)} {table}, chain {name} (policy drop)")
             elif (family, table, name) in dropping:
-                found.append(f"table {_FAMILIES.get(family, family)} {table}, chain {name} (has rules that drop)")
-    found += [f"iptables-legacy, table {table}" for table in _legacy()]
-    return found[:FILTERS_MAX]
+                descriptions.append(
+                    f"table {_FAMILIES.get(family, family)} {table}, chain {name} (has rules that drop)"
+                )
+    descriptions += [f"iptables-legacy, table {table}" for table in _legacy_tables()]
+    return descriptions[:FILTERS_MAX]
 
 
 def _dropping_chains(netlink: Netlink) -> set[tuple[int, str, str]]:
-    found = set()
-    for answer in netlink.dump(Request(_GET_RULE, 0, _HEADER.pack(0, 0, 0), "list rules")):
-        rule = attribute_map(answer.body, 4)
+    chains = set()
+    for reply in netlink.dump(Request(_GET_RULE, 0, _HEADER.pack(0, 0, 0), "list rules")):
+        rule = attribute_map(reply.body, 4)
         table = _text(rule[1])
         chain = _text(rule[2])
         if not table.startswith(OURS_PREFIX) and any(
             _drops(expression) for _, expression in attributes(rule.get(4, b""))
         ):
-            found.add((answer.body[0], table, chain))
-    return found
+            chains.add((reply.body[0], table, chain))
+    return chains
 
 
 def _drops(expression: bytes) -> bool:
     """Returns whether an expression is `reject`, or sets the verdict to drop."""
-    found = attribute_map(expression)
-    name = _text(found.get(1, b""))
+    fields = attribute_map(expression)
+    name = _text(fields.get(1, b""))
     if name == "reject":
         return True
     if name != "immediate":
         return False
-    data = attribute_map(attribute_map(found.get(2, b"")).get(2, b""))
+    data = attribute_map(attribute_map(fields.get(2, b"")).get(2, b""))
     verdict = attribute_map(data.get(2, b""))
     return 1 in verdict and struct.unpack(">I", verdict[1])[0] == _DROP
 
 
-def _legacy() -> list[str]:
+def _legacy_tables() -> list[str]:
     names: set[str] = set()
     for path in _LEGACY:
         try:

@@ -1,7 +1,7 @@
 """Reads other programs' firewalls, and maintains the rules in them that accept Fairway's traffic.
 
-Formats: the kernel's `include/uapi/linux/netfilter/nf_tables.h`. What iptables-nft writes is seen here too; the older
-iptables keeps its tables elsewhere.
+Formats: the kernel's `include/uapi/linux/netfilter/nf_tables.h`. This also covers iptables-nft, but not legacy
+iptables, which keeps its tables elsewhere.
 """
 
 from __future__ import annotations
@@ -57,11 +57,11 @@ _RULE_USER_DATA = 7
 
 
 class OtherFirewalls:
-    """Maintains our rules in other firewalls. `prefix` starts our interface names. Blocking and not thread-safe."""
+    """Maintains our rules in other firewalls. `prefix` is our interface prefix. Blocking and not thread-safe."""
 
     def __init__(self, prefix: str) -> None:
         self._prefix = prefix
-        self._mark = opening_mark(table_name(prefix))  # identifies our rules, even after iptables-restore
+        self._comment_prefix = opening_mark(table_name(prefix))  # identifies our rules, even after iptables-restore
         self._netlink = Netlink(NETLINK_NETFILTER)
 
     def close(self) -> None:
@@ -75,19 +75,19 @@ class OtherFirewalls:
         add, remove = plan(self._observe(), self._prefix)
         self._change(add, remove)
         return sorted(
-            {f"{opening.chain[2]} of table {opening.chain[1]} lets the cluster's packets pass" for opening in add}
+            {f"{insertion.chain[2]} of table {insertion.chain[1]} lets the cluster's packets pass" for insertion in add}
         )
 
     def close_again(self) -> None:
         """Removes our rules, when the host leaves its cluster."""
-        ours = [(chain.key, rule.handle) for chain in self._observe() for rule in chain.rules if rule.opening >= 0]
-        self._change([], ours)
+        our_rules = [(chain.key, rule.handle) for chain in self._observe() for rule in chain.rules if rule.opening >= 0]
+        self._change([], our_rules)
 
     def in_the_way(self) -> list[str]:
-        """Describes the chains that lack our rules and so drop Fairway's traffic, except in `locked_tables` tables."""
+        """Describes the chains that lack our rules and so drop Fairway's traffic, except those in locked tables."""
         chains = self._observe()
         owned = self._owned_tables()
-        blocking = {opening.chain for opening in plan(chains, self._prefix)[0]}
+        blocking = {insertion.chain for insertion in plan(chains, self._prefix)[0]}
         return [chain_text(chain) for chain in chains if chain.key in blocking and chain.key[:2] not in owned]
 
     def closed_inputs(self) -> list[str]:
@@ -96,50 +96,48 @@ class OtherFirewalls:
 
     def locked(self) -> list[str]:
         """Returns the tables that drop Fairway's traffic and that only their owner may change, as in firewalld 2."""
-        blocking = {opening.chain[:2] for opening in plan(self._observe(), self._prefix)[0]}
+        blocking = {insertion.chain[:2] for insertion in plan(self._observe(), self._prefix)[0]}
         return sorted({name for _, name in blocking & self._owned_tables()})
 
     def _owned_tables(self) -> set[tuple[int, str]]:
         """Returns the family and name of tables that only their owner may change."""
-        found = set()
-        for answer in self._dump(nft.NFT_MSG_GETTABLE, "list tables"):
-            table = attribute_map(answer.body, 4)
+        tables = set()
+        for reply in self._dump(nft.NFT_MSG_GETTABLE, "list tables"):
+            table = attribute_map(reply.body, 4)
             if int.from_bytes(table.get(_TABLE_FLAGS, b""), "big") & _OWNED:
-                found.add((answer.body[0], _text(table[_TABLE_NAME])))
-        return found
+                tables.add((reply.body[0], _text(table[_TABLE_NAME])))
+        return tables
 
     def _observe(self) -> list[OtherChain]:
         rules: dict[ChainKey, list[OtherRule]] = {}
-        for answer in self._dump(nft.NFT_MSG_GETRULE, "list rules"):
-            found = attribute_map(answer.body, 4)
-            key = (answer.body[0], _text(found[_RULE_TABLE]), _text(found[_RULE_CHAIN]))
+        for reply in self._dump(nft.NFT_MSG_GETRULE, "list rules"):
+            fields = attribute_map(reply.body, 4)
+            key = (reply.body[0], _text(fields[_RULE_TABLE]), _text(fields[_RULE_CHAIN]))
             if not key[1].startswith(OURS_PREFIX) and key[0] in _FAMILIES:
-                rules.setdefault(key, []).append(self._rule(found))
+                rules.setdefault(key, []).append(self._rule(fields))
         chains = []
-        for answer in self._netlink.dump(
-            Request(_SUBSYSTEM | nft.NFT_MSG_GETCHAIN, 0, _HEADER.pack(0, 0, 0), "chains")
-        ):
-            found = attribute_map(answer.body, 4)
-            key = (answer.body[0], _text(found[1]), _text(found[3]))
+        for reply in self._netlink.dump(Request(_SUBSYSTEM | nft.NFT_MSG_GETCHAIN, 0, _HEADER.pack(0, 0, 0), "chains")):
+            fields = attribute_map(reply.body, 4)
+            key = (reply.body[0], _text(fields[1]), _text(fields[3]))
             if key[1].startswith(OURS_PREFIX) or key[0] not in _FAMILIES:
                 continue
             hook = -1
-            if 4 in found and _text(found.get(7, b"")) == "filter":
-                hook = int.from_bytes(attribute_map(found[4])[1], "big")
-            drops = 5 in found and int.from_bytes(found[5], "big") == _DROP
+            if 4 in fields and _text(fields.get(7, b"")) == "filter":
+                hook = int.from_bytes(attribute_map(fields[4])[1], "big")
+            drops = 5 in fields and int.from_bytes(fields[5], "big") == _DROP
             chains.append(OtherChain(key, hook, drops, tuple(rules.get(key, ()))))
         return chains
 
-    def _dump(self, kind: int, asked: str) -> list[Reply]:
-        return self._netlink.dump(Request(_SUBSYSTEM | kind, 0, _HEADER.pack(0, 0, 0), asked))
+    def _dump(self, kind: int, description: str) -> list[Reply]:
+        return self._netlink.dump(Request(_SUBSYSTEM | kind, 0, _HEADER.pack(0, 0, 0), description))
 
-    def _rule(self, found: dict[int, bytes]) -> OtherRule:
-        handle = int.from_bytes(found[_RULE_HANDLE], "big")
-        expressions = found.get(_RULE_EXPRESSIONS, b"")
-        for part in (found.get(_RULE_USER_DATA, b""), expressions):
-            at = part.find(f"{self._mark} ".encode())
-            if at >= 0:
-                return OtherRule(handle, opening=part[at + len(self._mark) + 1] - ord("0"))
+    def _rule(self, fields: dict[int, bytes]) -> OtherRule:
+        handle = int.from_bytes(fields[_RULE_HANDLE], "big")
+        expressions = fields.get(_RULE_EXPRESSIONS, b"")
+        for data in (fields.get(_RULE_USER_DATA, b""), expressions):
+            offset = data.find(f"{self._comment_prefix} ".encode())
+            if offset >= 0:
+                return OtherRule(handle, opening=data[offset + len(self._comment_prefix) + 1] - ord("0"))
         return OtherRule(handle, final=_is_final(expressions))
 
     def _change(self, add: Collection[RuleInsertion], remove: Collection[tuple[ChainKey, int]]) -> None:
@@ -147,16 +145,16 @@ class OtherFirewalls:
         by_table: dict[tuple[int, str], list[Request]] = {}
         for key, handle in remove:
             by_table.setdefault(key[:2], []).append(self._remove(key, handle))
-        for opening in add:
-            by_table.setdefault(opening.chain[:2], []).append(self._add(opening))
-        refused: KernelError | None = None
+        for insertion in add:
+            by_table.setdefault(insertion.chain[:2], []).append(self._add(insertion))
+        first_error: KernelError | None = None
         for requests in by_table.values():
             try:
                 self._netlink.transaction(BEGIN, requests, END)
             except KernelError as error:
-                refused = refused or error
-        if refused is not None:
-            raise refused
+                first_error = first_error or error
+        if first_error is not None:
+            raise first_error
 
     def _remove(self, chain: ChainKey, handle: int) -> Request:
         family, table, name = chain
@@ -164,18 +162,18 @@ class OtherFirewalls:
         body += attribute(_RULE_HANDLE, struct.pack(">Q", handle))
         return Request(_SUBSYSTEM | nft.NFT_MSG_DELRULE, 0, body, f"remove our rule from chain {name} of {table}")
 
-    def _add(self, opening: RuleInsertion) -> Request:
-        family, table, name = opening.chain
-        comment = f"{self._mark} {opening.number}".encode() + b"\0"
+    def _add(self, insertion: RuleInsertion) -> Request:
+        family, table, name = insertion.chain
+        comment = f"{self._comment_prefix} {insertion.number}".encode() + b"\0"
         body = _HEADER.pack(family, 0, 0) + string(_RULE_TABLE, table) + string(_RULE_CHAIN, name)
-        body += nest(_RULE_EXPRESSIONS, opening.expressions)
-        if opening.before:
-            body += attribute(_RULE_POSITION, struct.pack(">Q", opening.before))
+        body += nest(_RULE_EXPRESSIONS, insertion.expressions)
+        if insertion.before:
+            body += attribute(_RULE_POSITION, struct.pack(">Q", insertion.before))
         body += attribute(_RULE_USER_DATA, bytes([0, len(comment)]) + comment)
         # Without APPEND the rule goes before the one whose handle is given.
-        flags = NLM_F_CREATE if opening.before else NLM_F_CREATE | NLM_F_APPEND
-        asked = f"let the cluster's packets pass in chain {name} of table {table}"
-        return Request(_SUBSYSTEM | nft.NFT_MSG_NEWRULE, flags, body, asked)
+        flags = NLM_F_CREATE if insertion.before else NLM_F_CREATE | NLM_F_APPEND
+        description = f"let the cluster's packets pass in chain {name} of table {table}"
+        return Request(_SUBSYSTEM | nft.NFT_MSG_NEWRULE, flags, body, description)
 
 
 def in_the_way(prefix: str) -> list[str]:
@@ -200,14 +198,14 @@ def _is_final(expressions: bytes) -> bool:
     """Returns whether a rule drops or refuses everything."""
     names = []
     for _, expression in attributes(expressions):
-        found = attribute_map(expression)
-        name = _text(found.get(1, b""))
+        fields = attribute_map(expression)
+        name = _text(fields.get(1, b""))
         if name == "immediate":
-            data = attribute_map(attribute_map(found.get(2, b"")).get(2, b""))
+            data = attribute_map(attribute_map(fields.get(2, b"")).get(2, b""))
             verdict = attribute_map(data.get(2, b""))
             if 1 not in verdict or int.from_bytes(verdict[1], "big") != _DROP:
                 return False
-        elif name == "target" and _text(attribute_map(found.get(2, b"")).get(1, b"")) != "REJECT":
+        elif name == "target" and _text(attribute_map(fields.get(2, b"")).get(1, b"")) != "REJECT":
             return False
         names.append(name)
     return any(name in ("immediate", "reject", "target") for name in names) and all(

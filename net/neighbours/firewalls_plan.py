@@ -15,10 +15,10 @@ from net.nftables import expressions as nft
 from net.nftables.ruleset import FORWARD, INPUT
 
 ChainKey = tuple[int, str, str]  # family, table, chain
-FIREWALLD = "firewalld"  # its table; its zones refuse before its chains end
+FIREWALLD = "firewalld"  # the name of firewalld's table, whose zones reject packets before the end of its chains
 _FAMILIES = {1: "inet", 2: "ip", 10: "ip6"}
-# Chains that ufw never deletes. A rule that we put back into ufw-user-input during a reload would keep ufw from
-# deleting that chain; it then takes itself for started, and the host is left without a firewall.
+# Chains that ufw never deletes. If we restored a rule in ufw-user-input during a reload, ufw could not delete that
+# chain. It would then assume that it is already running, and leave the host without a firewall.
 _UFW = {INPUT: ("ufw-after-input", "ufw6-after-input"), FORWARD: ("ufw-after-forward", "ufw6-after-forward")}
 
 
@@ -32,7 +32,7 @@ class OtherRule:
 @dataclass(frozen=True)
 class OtherChain:
     key: ChainKey
-    hook: int = -1  # -1: none, or of another type than filter
+    hook: int = -1  # -1: not a base chain, or not of type filter
     drops: bool = False  # its default policy is drop
     rules: tuple[OtherRule, ...] = ()
 
@@ -44,23 +44,23 @@ class RuleInsertion:
     chain: ChainKey
     number: int
     expressions: bytes
-    before: int = 0  # a handle
+    before: int = 0  # the handle of the rule to precede; 0: append
 
 
 def openings(prefix: str) -> dict[int, tuple[bytes, ...]]:
     """Returns our accept rules by hook. The input rule accepts what the `vouch` chain has marked."""
     accept = nft.verdict(nft.ACCEPT)
-    vouched = (
+    has_accept_mark = (
         nft.meta(nft.META_MARK) + nft.mask(nft.host_word(ACCEPT_MARK_MASK)) + nft.compare(nft.host_word(ACCEPT_MARK))
     )
     return {
-        # Not all names that begin with the prefix: Proxmox has fwbr*, fwln* and fwpr*.
+        # The bare prefix would match too much: Proxmox has fwbr*, fwln* and fwpr*.
         FORWARD: tuple(
-            way(name) + accept
+            match_interface(name) + accept
             for name in (f"{prefix}t*", f"{prefix}x*")
-            for way in (nft.from_interface, nft.to_interface)
+            for match_interface in (nft.from_interface, nft.to_interface)
         ),
-        INPUT: (vouched + accept,),
+        INPUT: (has_accept_mark + accept,),
     }
 
 
@@ -73,25 +73,32 @@ def closed_chains(chains: Collection[OtherChain]) -> Iterator[OtherChain]:
 
 def plan(chains: Collection[OtherChain], prefix: str) -> tuple[list[RuleInsertion], list[tuple[ChainKey, int]]]:
     """Returns the rules to add, and the chains and handles of our rules to remove."""
-    wanted = openings(prefix)
+    accept_rules = openings(prefix)
     by_key = {chain.key: chain for chain in chains}
-    places = {place.key: base.hook for base in closed_chains(chains) for place in [_place(base, by_key)]}
+    hook_by_chain = {
+        target.key: base.hook for base in closed_chains(chains) for target in [_target_chain(base, by_key)]
+    }
     add: list[RuleInsertion] = []
     remove: list[tuple[ChainKey, int]] = []
     for chain in chains:
-        ours = [rule for rule in chain.rules if rule.opening >= 0]
-        hook = places.get(chain.key)
+        our_rules = [rule for rule in chain.rules if rule.opening >= 0]
+        hook = hook_by_chain.get(chain.key)
         if hook is None:
-            remove += [(chain.key, rule.handle) for rule in ours]
+            remove += [(chain.key, rule.handle) for rule in our_rules]
             continue
-        before = _insertion_index(chain)
-        effective = chain.rules[: before if before is not None else len(chain.rules)]
-        if [rule.opening for rule in ours] == [*range(len(wanted[hook]))] and set(ours) <= set(effective):
+        index = _insertion_index(chain)
+        effective = chain.rules[: index if index is not None else len(chain.rules)]
+        if [rule.opening for rule in our_rules] == [*range(len(accept_rules[hook]))] and set(our_rules) <= set(
+            effective
+        ):
             continue
-        remove += [(chain.key, rule.handle) for rule in ours]
-        others = [rule for rule in chain.rules[before:] if rule.opening < 0] if before is not None else []
-        at = others[0].handle if others else 0
-        add += [RuleInsertion(chain.key, number, expressions, at) for number, expressions in enumerate(wanted[hook])]
+        remove += [(chain.key, rule.handle) for rule in our_rules]
+        later_rules = [rule for rule in chain.rules[index:] if rule.opening < 0] if index is not None else []
+        before_handle = later_rules[0].handle if later_rules else 0
+        add += [
+            RuleInsertion(chain.key, number, expressions, before_handle)
+            for number, expressions in enumerate(accept_rules[hook])
+        ]
     return add, remove
 
 
@@ -100,7 +107,7 @@ def chain_text(chain: OtherChain) -> str:
     return f"table {_FAMILIES.get(family, family)} {table}, chain {name}"
 
 
-def _place(base: OtherChain, chains: dict[ChainKey, OtherChain]) -> OtherChain:
+def _target_chain(base: OtherChain, chains: dict[ChainKey, OtherChain]) -> OtherChain:
     """Returns the chain for our rules. With ufw, that is the one after the user's rules and before its logging."""
     family, table, _ = base.key
     for name in _UFW[base.hook]:

@@ -20,7 +20,7 @@ NETWORKS_MAX = 256
 
 class HostNetwork(NamedTuple):
     cidr: str
-    device: str  # empty: several, or gone
+    device: str  # empty if the route has no single device
 
 
 def host_networks(interface_prefix: str) -> list[HostNetwork]:
@@ -30,25 +30,29 @@ def host_networks(interface_prefix: str) -> list[HostNetwork]:
     KernelError.
     """
     with Netlink(NETLINK_ROUTE) as netlink:
-        answers = netlink.dump(Request(GETROUTE, 0, _HEADER.pack(socket.AF_INET, *[0] * 8), "list routes"))
-    ours = tuple(f"{interface_prefix}{kind}" for kind in "txw")
-    found = {network for network in map(_read, answers) if network is not None and not network.device.startswith(ours)}
-    ranked = sorted(found, key=lambda network: (int(network.cidr.split("/")[1]), network))
+        replies = netlink.dump(Request(GETROUTE, 0, _HEADER.pack(socket.AF_INET, *[0] * 8), "list routes"))
+    own_prefixes = tuple(f"{interface_prefix}{kind}" for kind in "txw")
+    networks = {
+        network
+        for network in map(_read, replies)
+        if network is not None and not network.device.startswith(own_prefixes)
+    }
+    ranked = sorted(networks, key=lambda network: (int(network.cidr.split("/")[1]), network))
     return ranked[:NETWORKS_MAX]
 
 
-def _read(answer: Reply) -> HostNetwork | None:
-    family, bits, _, _, _, protocol, _, kind, _ = _HEADER.unpack_from(answer.body)
+def _read(reply: Reply) -> HostNetwork | None:
+    family, bits, _, _, _, protocol, _, kind, _ = _HEADER.unpack_from(reply.body)
     if family != socket.AF_INET or kind != ROUTE_UNICAST or protocol == PROTOCOL or bits <= _DEFAULT_BITS_MAX:
         return None
-    found = attribute_map(answer.body, _HEADER.size)
-    address = unpack_address(found[_DESTINATION])
+    fields = attribute_map(reply.body, _HEADER.size)
+    address = unpack_address(fields[_DESTINATION])
     if ipaddress.ip_address(address).is_link_local or ipaddress.ip_address(address).is_loopback:
         return None
     device = ""
-    if _DEVICE in found:
+    if _DEVICE in fields:
         try:
-            device = socket.if_indextoname(struct.unpack("=I", found[_DEVICE])[0])
+            device = socket.if_indextoname(struct.unpack("=I", fields[_DEVICE])[0])
         except OSError:
-            return None  # it has just gone
+            return None  # the device was just removed
     return HostNetwork(f"{address}/{bits}", device)

@@ -17,20 +17,20 @@ class Owner(NamedTuple):
 
 def owners(inodes: Collection[int]) -> dict[int, Owner]:
     """Maps socket inodes to their visible owners. Scans all processes, which takes milliseconds for hundreds."""
-    left = set(inodes) - {0}
-    found: dict[int, Owner] = {}
-    if not left:
-        return found
+    remaining = set(inodes) - {0}
+    by_inode: dict[int, Owner] = {}
+    if not remaining:
+        return by_inode
     for process in Path("/proc").iterdir():
-        if not left:
+        if not remaining:
             break
         if process.name.isdecimal():
-            held = _sockets(process) & left
-            if held:
+            process_inodes = _sockets(process) & remaining
+            if process_inodes:
                 owner = Owner(_text(process / "comm").strip(), _text(process / "cgroup"))
-                found.update(dict.fromkeys(held, owner))
-                left -= held
-    return found
+                by_inode.update(dict.fromkeys(process_inodes, owner))
+                remaining -= process_inodes
+    return by_inode
 
 
 def own_sockets() -> set[int]:
@@ -39,7 +39,7 @@ def own_sockets() -> set[int]:
 
 
 def _sockets(process: Path) -> set[int]:
-    found = set()
+    inodes = set()
     try:
         for name in os.listdir(process / "fd"):  # noqa: PTH208 - a Path for each of thousands would cost more
             try:
@@ -47,10 +47,10 @@ def _sockets(process: Path) -> set[int]:
             except OSError:
                 continue
             if target.startswith(_PREFIX):
-                found.add(int(target[len(_PREFIX) : -1]))
+                inodes.add(int(target[len(_PREFIX) : -1]))
     except OSError:
-        return found  # it has just ended
-    return found
+        return inodes  # the process has just exited
+    return inodes
 
 
 def _text(path: Path) -> str:

@@ -11,7 +11,7 @@ from net.tasks.listeners import listening
 
 _DNS_PORT = 53
 _KUBELET_PORT = 10250
-_KUBELETS = ("kubelet", "kubelite", "k3s")  # beginnings of process names
+_KUBELETS = ("kubelet", "kubelite", "k3s")  # prefixes of process names
 
 
 class Program(Enum):
@@ -24,24 +24,24 @@ class Program(Enum):
 
 def other_programs(interface_prefix: str) -> dict[Program, list[str]]:
     """Returns each detected program with the interfaces or processes that reveal it. Raises KernelError."""
-    signs = [*_by_interfaces(interface_prefix), *_by_sockets()]
-    found = {program: sorted({name for shown, name in signs if shown is program}) for program in Program}
-    return {program: names for program, names in found.items() if names}
+    evidence = [*_by_interfaces(interface_prefix), *_by_sockets()]
+    by_program = {program: sorted({name for detected, name in evidence if detected is program}) for program in Program}
+    return {program: names for program, names in by_program.items() if names}
 
 
 def _by_interfaces(interface_prefix: str) -> list[tuple[Program, str]]:
     with Netlink(NETLINK_ROUTE) as netlink:
-        answers = netlink.dump(links.list_links())
-    found = []
-    for link in map(links.read_link, answers):
+        replies = netlink.dump(links.list_links())
+    evidence = []
+    for link in map(links.read_link, replies):
         wireguard = link.kind == "wireguard" or (link.kind == "tun" and link.name.startswith("wg"))
         if link.name in ("docker0", "docker_gwbridge"):
-            found.append((Program.DOCKER, link.name))
+            evidence.append((Program.DOCKER, link.name))
         elif link.name.startswith("tailscale"):
-            found.append((Program.TAILSCALE, link.name))
+            evidence.append((Program.TAILSCALE, link.name))
         elif wireguard and not link.name.startswith(f"{interface_prefix}w"):
-            found.append((Program.WIREGUARD, link.name))
-    return found
+            evidence.append((Program.WIREGUARD, link.name))
+    return evidence
 
 
 def _by_sockets() -> list[tuple[Program, str]]:

@@ -21,7 +21,7 @@ _HEADER = struct.Struct("=BBBBI")
 _IFA_ADDRESS = 1
 _IFA_LOCAL = 2
 _IFA_CACHEINFO = 6
-_DEPRECATED = struct.pack("=IIII", 0, 0xFFFFFFFF, 0, 0)  # preferred for no time, and valid for ever
+_DEPRECATED = struct.pack("=IIII", 0, 0xFFFFFFFF, 0, 0)  # preferred lifetime 0, valid lifetime infinite
 # No duplicate address detection, which would keep an IPv6 address from being used for a second (RFC 4862, 5.4).
 _IFA_F_NODAD = 0x02
 
@@ -59,13 +59,13 @@ def list_addresses(device: int = 0) -> Request:
     return Request(rtnl.RTM_GETADDR, 0, _HEADER.pack(socket.AF_UNSPEC, 0, 0, 0, device), "list addresses")
 
 
-def read_address(answer: Reply) -> Address | None:
+def read_address(reply: Reply) -> Address | None:
     """Decodes an address. Returns None unless it is IPv4 or IPv6."""
-    family, bits, _, scope, device = _HEADER.unpack_from(answer.body)
+    family, bits, _, scope, device = _HEADER.unpack_from(reply.body)
     if family not in (socket.AF_INET, socket.AF_INET6):
         return None
-    found = attribute_map(answer.body, _HEADER.size)
-    local = found.get(_IFA_LOCAL) or found.get(_IFA_ADDRESS)
+    fields = attribute_map(reply.body, _HEADER.size)
+    local = fields.get(_IFA_LOCAL) or fields.get(_IFA_ADDRESS)
     return Address(unpack_address(local), scope, device, bits % (8 * len(local))) if local else None
 
 
@@ -77,10 +77,10 @@ def _header(item: Address, flags: int) -> bytes:
 
 def mtu_bytes_at(netlink: Netlink, address: str) -> int:
     """Returns the MTU of the interface with this address, or 0 if there is none."""
-    for answer in netlink.dump(list_addresses()):
-        found = read_address(answer)
-        if found is not None and found.address == address:
-            link = netlink.get(links.get_link_by_index(found.device))
+    for reply in netlink.dump(list_addresses()):
+        entry = read_address(reply)
+        if entry is not None and entry.address == address:
+            link = netlink.get(links.get_link_by_index(entry.device))
             if link is not None:
                 return min(tunnels.read_link(link).mtu_bytes, 65535)
     return 0

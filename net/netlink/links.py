@@ -43,7 +43,7 @@ CONF_NAMES = {
     CONF_ACCEPT_LOCAL: "accept_local",
     CONF_ROUTE_LOCALNET: "route_localnet",
 }
-LOOSE_FILTER = 2  # of rp_filter; what udev gives every new interface on many distributions
+LOOSE_FILTER = 2  # rp_filter's loose mode, which udev sets on every new interface on many distributions
 
 _HEADER = struct.Struct("=BBHiII")
 _IFLA_ADDRESS = 1
@@ -94,7 +94,7 @@ def set_link(
     alias: str = "",
     settings: dict[int, int] | None = None,
 ) -> Request:
-    """Changes a link; `settings` are per-device IPv4 settings by CONF_ number."""
+    """Builds a request to change a link. `settings` are per-device IPv4 settings by CONF_ number."""
     flags = UP if up else 0
     body = _HEADER.pack(0, 0, 0, index, flags, UP)
     if mac:
@@ -118,7 +118,7 @@ def without_ipv6_address(number: int, name: str) -> Request:
 
 
 def delete_link(index: int, name: str) -> Request:
-    # Asked to echo, the kernel (6.2 and later) names us in the notification: see net/outside_changes_plan.py.
+    # With NLM_F_ECHO, the kernel (6.2 and later) names us as the notification's sender (net/outside_changes_plan.py).
     return Request(DELLINK, NLM_F_ECHO, _HEADER.pack(0, 0, 0, index, 0, 0), f"remove link {name}")
 
 
@@ -135,12 +135,12 @@ def list_links() -> Request:
     return Request(GETLINK, 0, _HEADER.pack(0, 0, 0, 0, 0, 0) + _SKIP_STATISTICS, "list links")
 
 
-def read_link(answer: Reply) -> LinkBrief:
+def read_link(reply: Reply) -> LinkBrief:
     """Decodes only the fields needed for a task's interface, six times as fast as `tunnels.read_link`."""
-    _, _, _, number, flags, _ = _HEADER.unpack_from(answer.body)
-    found = attribute_map(answer.body, 16)
-    information = attribute_map(found.get(_IFLA_LINKINFO, b""))
-    return LinkBrief(number, _string(found.get(_IFLA_IFNAME)), bool(flags & UP), _string(information.get(_INFO_KIND)))
+    _, _, _, number, flags, _ = _HEADER.unpack_from(reply.body)
+    fields = attribute_map(reply.body, 16)
+    link_info = attribute_map(fields.get(_IFLA_LINKINFO, b""))
+    return LinkBrief(number, _string(fields.get(_IFLA_IFNAME)), bool(flags & UP), _string(link_info.get(_INFO_KIND)))
 
 
 def _string(data: bytes | None) -> str:

@@ -21,40 +21,40 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def is_namespace(path: Path) -> bool:
-    """Returns whether a namespace is mounted on the file; a plain file is what a reboot leaves."""
+    """Returns whether a namespace is mounted on the file. After a reboot, only a plain file is left."""
     try:
         return path.stat().st_dev != path.parent.stat().st_dev
     except FileNotFoundError:
         return False
 
 
-def make_namespace(path: Path, within: Callable[[], T]) -> T:
-    """Makes a network namespace, mounts it on `path` and runs `within` in it; raises KernelError.
+def make_namespace(path: Path, function: Callable[[], T]) -> T:
+    """Creates a network namespace, mounts it on `path` and runs `function` in it. Raises KernelError.
 
-    The thread that enters the namespace does nothing else and ends: no other code ever runs in the wrong one.
+    It uses a short-lived thread, so that no other code ever runs in the wrong namespace.
     """
 
     def body() -> T:
         path.touch(mode=0o600, exist_ok=True)
-        _call("make a network namespace", _libc.unshare(_CLONE_NEWNET))
+        _check_result("make a network namespace", _libc.unshare(_CLONE_NEWNET))
         source = f"/proc/self/task/{threading.get_native_id()}/ns/net".encode()
         mounted = _libc.mount(source, os.fsencode(path), None, ctypes.c_ulong(_MS_BIND), None)
-        _call(f"keep a network namespace at {path}", mounted)
-        return within()
+        _check_result(f"keep a network namespace at {path}", mounted)
+        return function()
 
     return _in_own_thread(body)
 
 
-def within_namespace(path: Path, within: Callable[[], T]) -> T:
-    """Runs `within` in the network namespace at `path`."""
+def within_namespace(path: Path, function: Callable[[], T]) -> T:
+    """Runs `function` in the network namespace at `path`."""
 
     def body() -> T:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
-            _call(f"enter the network namespace at {path}", _libc.setns(descriptor, _CLONE_NEWNET))
+            _check_result(f"enter the network namespace at {path}", _libc.setns(descriptor, _CLONE_NEWNET))
         finally:
             os.close(descriptor)
-        return within()
+        return function()
 
     return _in_own_thread(body)
 
@@ -68,9 +68,9 @@ def remove_namespace(path: Path) -> None:
     path.unlink(missing_ok=True)
 
 
-def _call(asked: str, result: int) -> None:
+def _check_result(operation: str, result: int) -> None:
     if result:
-        raise KernelError(asked, ctypes.get_errno())
+        raise KernelError(operation, ctypes.get_errno())
 
 
 def _in_own_thread(body: Callable[[], T]) -> T:

@@ -12,30 +12,30 @@ import trio
 from net.errors import KernelError
 from net.netlink.socket import SO_RCVBUFFORCE
 
-_DATAGRAMS_MAX = 1024  # read in one go; the rest after the next wait
+_DATAGRAMS_MAX = 1024  # per `read`; the rest follow after the next wait
 _DATAGRAM_BYTES_MAX = 1 << 16
 # Our own changes are reported too. An overflow counts as an outside change, and costs a full check.
 _RECEIVE_BUFFER_BYTES = 8 << 20
 
 
 class Notifications:
-    """Subscribes in the network namespace of the thread that makes it; raises KernelError."""
+    """Receives notifications in the network namespace of the thread that creates it. Raises KernelError."""
 
-    def __init__(self, protocol: int, groups: int, asked: str) -> None:
-        """Subscribes to the bitmask `groups` (`nl_groups` in netlink(7)). `asked` describes the purpose in errors."""
-        self._asked = asked
+    def __init__(self, protocol: int, groups: int, purpose: str) -> None:
+        """Subscribes to the bitmask `groups` (`nl_groups` in netlink(7)). `purpose` appears in errors."""
+        self._purpose = purpose
         kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
         try:
             self._socket = socket.socket(socket.AF_NETLINK, kind, protocol)
         except OSError as error:
-            raise KernelError(asked, error.errno or errno.EIO) from error
-        with contextlib.suppress(PermissionError):  # in a user namespace
+            raise KernelError(purpose, error.errno or errno.EIO) from error
+        with contextlib.suppress(PermissionError):  # not permitted in a user namespace
             self._socket.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, _RECEIVE_BUFFER_BYTES)
         try:
             self._socket.bind((0, groups))
         except OSError as error:
             self.close()
-            raise KernelError(asked, error.errno or errno.EIO) from error
+            raise KernelError(purpose, error.errno or errno.EIO) from error
 
     def close(self) -> None:
         self._socket.close()
@@ -53,7 +53,7 @@ class Notifications:
                 return
             except OSError as error:
                 if error.errno != errno.ENOBUFS:
-                    raise KernelError(self._asked, error.errno or errno.EIO) from error
+                    raise KernelError(self._purpose, error.errno or errno.EIO) from error
                 yield None
                 continue
             yield data

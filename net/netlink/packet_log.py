@@ -17,7 +17,7 @@ import trio
 from net.netlink.socket import NETLINK_NETFILTER, Netlink, Request, attribute, attribute_map, messages
 from net.policy import PROTOCOLS
 
-LOGGED_BYTES = 64  # of a packet: its headers
+LOGGED_BYTES = 64  # how much of a packet is logged: enough for its headers
 DATAGRAMS_AT_ONCE_MAX = 256
 _PACKET = 4 << 8
 _CONFIG = 4 << 8 | 1
@@ -26,12 +26,12 @@ _COPY_PACKET = 2
 _PAYLOAD = 9
 _PREFIX = 10
 _DATAGRAM_BYTES_MAX = 1 << 16
-_BUFFER_BYTES = 104 << 10  # the kernel doubles it, to its own default
+_BUFFER_BYTES = 104 << 10  # the kernel doubles this, which gives its default size
 _NAMES = {number: name for name, number in PROTOCOLS.items()} | {1: "icmp", 58: "icmpv6"}
 
 
 class LoggedPacket(NamedTuple):
-    prefix: str  # of the rule
+    prefix: str  # the rule's log prefix
     source: str
     target: str
     protocol: str
@@ -41,7 +41,10 @@ class LoggedPacket(NamedTuple):
 
 class PacketLog(contextlib.AbstractContextManager["PacketLog"]):
     def __init__(self, group: int, logged_bytes: int = LOGGED_BYTES) -> None:
-        """Raises OSError, or KernelError if the kernel has no NFLOG or another program listens to the group."""
+        """Subscribes to an NFLOG group.
+
+        Raises OSError, or KernelError if the kernel has no NFLOG or another program listens to the group.
+        """
         settings = (
             attribute(1, struct.pack("B", _BIND)),
             attribute(2, struct.pack(">IBB", logged_bytes, _COPY_PACKET, 0)),
@@ -77,10 +80,10 @@ def read_packets(data: bytes) -> Iterator[LoggedPacket]:
     """Yields the packets in one datagram of the kernel."""
     for _, message, _ in messages(data):
         if message.kind == _PACKET:
-            found = attribute_map(message.body, 4)
-            packet = found.get(_PAYLOAD, b"")
+            fields = attribute_map(message.body, 4)
+            packet = fields.get(_PAYLOAD, b"")
             if (ends := read_ends(packet)) is not None:
-                yield LoggedPacket(found.get(_PREFIX, b"").rstrip(b"\0").decode(errors="replace"), *ends, packet)
+                yield LoggedPacket(fields.get(_PREFIX, b"").rstrip(b"\0").decode(errors="replace"), *ends, packet)
 
 
 def read_ends(packet: bytes) -> tuple[str, str, str, int] | None:
@@ -88,11 +91,11 @@ def read_ends(packet: bytes) -> tuple[str, str, str, int] | None:
     if len(packet) >= 20 and packet[0] >> 4 == 4:
         number = packet[9]
         start = (packet[0] & 15) * 4
-        source, target = (socket.inet_ntop(socket.AF_INET, packet[at : at + 4]) for at in (12, 16))
+        source, target = (socket.inet_ntop(socket.AF_INET, packet[offset : offset + 4]) for offset in (12, 16))
     elif len(packet) >= 40 and packet[0] >> 4 == 6:
         number = packet[6]
         start = 40
-        source, target = (socket.inet_ntop(socket.AF_INET6, packet[at : at + 16]) for at in (8, 24))
+        source, target = (socket.inet_ntop(socket.AF_INET6, packet[offset : offset + 16]) for offset in (8, 24))
     else:
         return None
     name = _NAMES.get(number, str(number))

@@ -26,22 +26,22 @@ _HEADER_BYTES = 16
 
 
 @contextmanager
-def _without_the_rest() -> Iterator[None]:
+def _without_package_init() -> Iterator[None]:
     """Lets submodules be imported while the package's own `__init__` is not run."""
-    found = importlib.util.find_spec(_PACKAGE) if _PACKAGE not in sys.modules else None
-    if found is None:
+    package_spec = importlib.util.find_spec(_PACKAGE) if _PACKAGE not in sys.modules else None
+    if package_spec is None:
         yield
         return
-    bare = ModuleSpec(_PACKAGE, None, is_package=True)
-    bare.submodule_search_locations = found.submodule_search_locations
-    sys.modules[_PACKAGE] = importlib.util.module_from_spec(bare)
+    empty_spec = ModuleSpec(_PACKAGE, None, is_package=True)
+    empty_spec.submodule_search_locations = package_spec.submodule_search_locations
+    sys.modules[_PACKAGE] = importlib.util.module_from_spec(empty_spec)
     try:
         yield
     finally:
         del sys.modules[_PACKAGE]
 
 
-with _without_the_rest():
+with _without_package_init():
     from pyroute2.netlink import rtnl
     from pyroute2.netlink.marshal import Marshal
     from pyroute2.netlink.nfnetlink import NFNL_SUBSYS_NFTABLES
@@ -104,9 +104,9 @@ def encode(kind: type[Any], pairs: Sequence[tuple[str, Any]] = (), **fields: int
     return bytes(message.data[_HEADER_BYTES:])
 
 
-def decode(kind: type[Any], answer: Reply) -> Any:
+def decode(kind: type[Any], reply: Reply) -> Any:
     """Decodes a kernel reply into a pyroute2 message."""
-    header = struct.pack("=IHHII", _HEADER_BYTES + len(answer.body), answer.kind, 0, 0, 0)
-    message = kind(header + answer.body)
+    header = struct.pack("=IHHII", _HEADER_BYTES + len(reply.body), reply.kind, 0, 0, 0)
+    message = kind(header + reply.body)
     message.decode()
     return message

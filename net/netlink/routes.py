@@ -1,7 +1,7 @@
 """Encodes and decodes routes, neighbours and FDB entries without pyroute2, since there can be thousands.
 
-Formats: the kernel's `include/uapi/linux/{rtnetlink,neighbour}.h`. What is read comes back
-as the same tuples that are written, so that planners compare them with set arithmetic.
+Formats: the kernel's `include/uapi/linux/{rtnetlink,neighbour}.h`. Decoding returns the same tuples that encoding
+takes, so that planners can compare them with set operations.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ _METRICS = 8
 _METRIC_MTU = 2
 _METRIC_SEGMENT = 8
 _FAMILY_BRIDGE = 7
-_NOWHERE = {socket.AF_INET: "0.0.0.0", socket.AF_INET6: "::"}  # noqa: S104 - as a destination
+_UNSPECIFIED_ADDRESS = {socket.AF_INET: "0.0.0.0", socket.AF_INET6: "::"}  # noqa: S104 - as a destination
 _ROUTE_HEADER = struct.Struct("=BBBBBBBBI")
 _NEIGHBOUR_HEADER = struct.Struct("=BBHiHBB")
 
@@ -115,9 +115,9 @@ def _route_body(item: Route) -> bytes:
     destination, length = item.destination.split("/")
     family = family_of(destination)
     # IPv6 routes have no scope.
-    linked = item.kind == ROUTE_UNICAST and not item.gateway and family == socket.AF_INET
+    is_link_scope = item.kind == ROUTE_UNICAST and not item.gateway and family == socket.AF_INET
     flags = _ONLINK if item.gateway else 0
-    scope = _SCOPE_LINK if linked else _SCOPE_GLOBAL
+    scope = _SCOPE_LINK if is_link_scope else _SCOPE_GLOBAL
     body = _ROUTE_HEADER.pack(family, int(length), 0, 0, min(item.table, 252), PROTOCOL, scope, item.kind, flags)
     body += u32(15, item.table)
     if length != "0":
@@ -154,24 +154,24 @@ def list_routes(family: socket.AddressFamily) -> Request:
     return Request(GETROUTE, 0, header, "list routes")
 
 
-def is_to_one_address(answer: Reply) -> bool:
+def is_to_one_address(reply: Reply) -> bool:
     """Returns whether the reply is a /32 or /128 route. Much faster than `read_route`."""
-    return answer.body[1] == (32 if answer.body[0] == socket.AF_INET else 128)
+    return reply.body[1] == (32 if reply.body[0] == socket.AF_INET else 128)
 
 
-def read_route(answer: Reply) -> Route | None:
-    family, length, _, _, table, protocol, _, kind, _ = _ROUTE_HEADER.unpack_from(answer.body)
-    if family not in _NOWHERE or protocol != PROTOCOL:
+def read_route(reply: Reply) -> Route | None:
+    family, length, _, _, table, protocol, _, kind, _ = _ROUTE_HEADER.unpack_from(reply.body)
+    if family not in _UNSPECIFIED_ADDRESS or protocol != PROTOCOL:
         return None
-    found = attribute_map(answer.body, 12)
-    if 15 in found:
-        table = struct.unpack("=I", found[15])[0]
-    destination = unpack_address(found[1]) if 1 in found else _NOWHERE[family]
-    gateway = unpack_address(found[5]) if 5 in found else ""
-    # IPv6 gives routes that lead nowhere the loopback as their device.
-    device = struct.unpack("=I", found[4])[0] if 4 in found and kind == ROUTE_UNICAST else 0
-    source = unpack_address(found[7]) if 7 in found else ""
-    mtu = attribute_map(found.get(_METRICS, b"")).get(_METRIC_MTU)
+    fields = attribute_map(reply.body, 12)
+    if 15 in fields:
+        table = struct.unpack("=I", fields[15])[0]
+    destination = unpack_address(fields[1]) if 1 in fields else _UNSPECIFIED_ADDRESS[family]
+    gateway = unpack_address(fields[5]) if 5 in fields else ""
+    # IPv6 reports the loopback as the device of unreachable routes.
+    device = struct.unpack("=I", fields[4])[0] if 4 in fields and kind == ROUTE_UNICAST else 0
+    source = unpack_address(fields[7]) if 7 in fields else ""
+    mtu = attribute_map(fields.get(_METRICS, b"")).get(_METRIC_MTU)
     mtu_bytes = struct.unpack("=I", mtu)[0] if mtu else 0
     return Route(table, f"{destination}/{length}", kind, gateway, device, source, mtu_bytes)
 
@@ -194,19 +194,19 @@ def list_neighbours(device: int) -> Request:
     return Request(GETNEIGHBOUR, 0, header + u32(8, device), "list neighbours")
 
 
-def read_neighbour(answer: Reply) -> Neighbour | None:
-    family, _, _, device, state, _, _ = _NEIGHBOUR_HEADER.unpack_from(answer.body)
-    found = attribute_map(answer.body, 12)
-    if family not in _NOWHERE or not state & _NEIGHBOUR_PERMANENT or 1 not in found or 2 not in found:
+def read_neighbour(reply: Reply) -> Neighbour | None:
+    family, _, _, device, state, _, _ = _NEIGHBOUR_HEADER.unpack_from(reply.body)
+    fields = attribute_map(reply.body, 12)
+    if family not in _UNSPECIFIED_ADDRESS or not state & _NEIGHBOUR_PERMANENT or 1 not in fields or 2 not in fields:
         return None
-    return Neighbour(device, unpack_address(found[1]), found[2].hex(":"))
+    return Neighbour(device, unpack_address(fields[1]), fields[2].hex(":"))
 
 
 def new_forwarding(item: Forwarding) -> Request:
     body = _NEIGHBOUR_HEADER.pack(_FAMILY_BRIDGE, 0, 0, item.device, _NEIGHBOUR_PERMANENT, _NEIGHBOUR_SELF, 0)
     body += attribute(1, pack_address(item.address)) + attribute(2, pack_mac(item.mac))
-    asked = f"add FDB entry {item.mac} to host {item.address}"
-    return Request(NEWNEIGHBOUR, NLM_F_CREATE | NLM_F_REPLACE, body, asked)
+    description = f"add FDB entry {item.mac} to host {item.address}"
+    return Request(NEWNEIGHBOUR, NLM_F_CREATE | NLM_F_REPLACE, body, description)
 
 
 def delete_forwarding(item: Forwarding) -> Request:
@@ -220,10 +220,10 @@ def list_forwardings(device: int) -> Request:
     return Request(GETNEIGHBOUR, 0, header, "list FDB entries")
 
 
-def read_forwarding(answer: Reply) -> Forwarding | None:
-    family, _, _, device, _, _, _ = _NEIGHBOUR_HEADER.unpack_from(answer.body)
-    found = attribute_map(answer.body, 12)
-    if family != _FAMILY_BRIDGE or 2 not in found:
+def read_forwarding(reply: Reply) -> Forwarding | None:
+    family, _, _, device, _, _, _ = _NEIGHBOUR_HEADER.unpack_from(reply.body)
+    fields = attribute_map(reply.body, 12)
+    if family != _FAMILY_BRIDGE or 2 not in fields:
         return None
-    address = unpack_address(found[1]) if len(found.get(1, b"")) in (4, 16) else ""
-    return Forwarding(device, found[2].hex(":"), address)
+    address = unpack_address(fields[1]) if len(fields.get(1, b"")) in (4, 16) else ""
+    return Forwarding(device, fields[2].hex(":"), address)

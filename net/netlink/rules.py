@@ -14,7 +14,7 @@ LOOKUP: int = rules.FR_ACT_TO_TBL
 GOTO: int = rules.FR_ACT_GOTO
 NOP: int = rules.FR_ACT_NOP
 
-_TABLE_COMPAT = 252  # stands in the header for a table number that exceeds one byte
+_TABLE_COMPAT = 252  # the header's placeholder for a table number that exceeds one byte
 _HEADER = struct.Struct("=B3xB2xB4x")  # fib_rule_hdr: family, table, action
 _RULE_KINDS: dict[int, str] = {socket.AF_INET: "routing", socket.AF_INET6: "IPv6 routing"}
 _NUMBERS = {name: number for number, name, _ in fibmsg.nla_map}
@@ -47,30 +47,30 @@ def _body(item: Rule) -> bytes:
 
 
 def new_rule(item: Rule) -> Request:
-    asked = f"add {_RULE_KINDS[item.family]} rule {item.preference} for mark {item.mark:#x}"
-    return Request(rtnl.RTM_NEWRULE, NLM_F_CREATE | NLM_F_EXCL, _body(item), asked)
+    description = f"add {_RULE_KINDS[item.family]} rule {item.preference} for mark {item.mark:#x}"
+    return Request(rtnl.RTM_NEWRULE, NLM_F_CREATE | NLM_F_EXCL, _body(item), description)
 
 
 def delete_rule(item: Rule) -> Request:
-    asked = f"remove {_RULE_KINDS[item.family]} rule {item.preference} for mark {item.mark:#x}"
-    return Request(rtnl.RTM_DELRULE, 0, _body(item), asked)
+    description = f"remove {_RULE_KINDS[item.family]} rule {item.preference} for mark {item.mark:#x}"
+    return Request(rtnl.RTM_DELRULE, 0, _body(item), description)
 
 
 def list_rules(family: socket.AddressFamily) -> Request:
     return Request(rtnl.RTM_GETRULE, 0, encode(fibmsg, family=family), "list routing rules")
 
 
-def read_rule(answer: Reply) -> Rule | None:
+def read_rule(reply: Reply) -> Rule | None:
     """Decodes a rule. Returns None if it is not ours."""
-    family = answer.body[0]
-    table = answer.body[4]
-    action = answer.body[7]
-    found = attribute_map(answer.body, _HEADER.size)
-    if family not in (socket.AF_INET, socket.AF_INET6) or found.get(_NUMBERS["FRA_PROTOCOL"]) != bytes([PROTOCOL]):
+    family = reply.body[0]
+    table = reply.body[4]
+    action = reply.body[7]
+    fields = attribute_map(reply.body, _HEADER.size)
+    if family not in (socket.AF_INET, socket.AF_INET6) or fields.get(_NUMBERS["FRA_PROTOCOL"]) != bytes([PROTOCOL]):
         return None
 
     def number(name: str) -> int:
-        return int.from_bytes(found.get(_NUMBERS[name], b""), "little")
+        return int.from_bytes(fields.get(_NUMBERS[name], b""), "little")
 
     table = number("FRA_TABLE") or table
     return Rule(

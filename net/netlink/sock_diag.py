@@ -22,7 +22,7 @@ SYN_RECEIVED = 3
 UNCONNECTED = 7
 LISTEN = 10
 REQUEST = struct.Struct("=BBxxI48s")  # inet_diag_req_v2: family, protocol, states, and the socket's id
-MESSAGE_BYTES = 72  # of inet_diag_msg, which attributes follow
+MESSAGE_BYTES = 72  # the size of inet_diag_msg; attributes follow it
 IPV6_ONLY = 11  # the attribute INET_DIAG_SKV6ONLY
 _MESSAGE = struct.Struct("=BBxx48s12xI")  # the start of inet_diag_msg
 
@@ -44,7 +44,7 @@ class TcpSocket(NamedTuple):
 
 
 def list_sockets(netlink: Netlink, protocol: int, states: int) -> Iterator[Reply]:
-    """Yields an inet_diag_msg for each socket in one of the states, which are bits. Raises KernelError."""
+    """Yields an inet_diag_msg for each socket in any of the states, given as a bitmask. Raises KernelError."""
     for family in (socket.AF_INET, socket.AF_INET6):
         try:
             yield from netlink.dump(Request(BY_FAMILY, 0, REQUEST.pack(family, protocol, states, b""), "list sockets"))
@@ -61,6 +61,6 @@ def tcp_sockets(netlink: Netlink, states: int) -> list[TcpSocket]:
 def destroy_sockets(netlink: Netlink, sockets: Iterable[TcpSocket]) -> None:
     """Destroys sockets. Their owners get an error, and their peers a reset. Raises KernelError."""
     bodies = (REQUEST.pack(connection.family, socket.IPPROTO_TCP, 0, connection.identity) for connection in sockets)
-    for _, refusal in netlink.execute_all([Request(DESTROY, 0, body, "reset a connection") for body in bodies]):
-        if refusal.code not in (errno.ENOENT, errno.ESTALE):  # some have just ended by themselves
-            raise refusal
+    for _, error in netlink.execute_all([Request(DESTROY, 0, body, "reset a connection") for body in bodies]):
+        if error.code not in (errno.ENOENT, errno.ESTALE):  # some have just ended by themselves
+            raise error

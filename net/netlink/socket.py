@@ -119,7 +119,7 @@ def messages(data: bytes) -> Iterator[tuple[int, Reply, int]]:
 
 
 class Netlink:
-    """Wraps a netlink socket in the network namespace of the thread that makes it."""
+    """Wraps a netlink socket in the network namespace of the thread that creates it."""
 
     def __init__(self, protocol: int) -> None:
         try:

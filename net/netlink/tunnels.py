@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from net.netlink.pyroute2 import attributes, decode, encode, ifinfmsg, rtnl
 from net.netlink.socket import NLM_F_CREATE, NLM_F_EXCL, Reply, Request
 
-ANY = ("0.0.0.0", "::")  # noqa: S104  # by whether it is IPv6
+ANY = ("0.0.0.0", "::")  # noqa: S104  # indexed by "is IPv6"
 _UP = 1
 
 
@@ -44,27 +44,27 @@ def new_vxlan(name: str, vxlan_id: int, port: int, local: str, mac: str, mtu_byt
             ("IFLA_LINKINFO", attributes(("IFLA_INFO_KIND", "vxlan"), ("IFLA_INFO_DATA", device))),
         ],
     )
-    asked = f"make VXLAN device {name} (id {vxlan_id}, UDP port {port})"
-    return Request(rtnl.RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL, body, asked)
+    description = f"make VXLAN device {name} (id {vxlan_id}, UDP port {port})"
+    return Request(rtnl.RTM_NEWLINK, NLM_F_CREATE | NLM_F_EXCL, body, description)
 
 
 def set_vxlan_local(number: int, name: str, vxlan_id: int, local: str, *, ipv6: bool) -> Request:
     """Changes a running device's source address. Empty means any host address of the device's family."""
     pair = ("IFLA_VXLAN_LOCAL6" if ipv6 else "IFLA_VXLAN_LOCAL", local or ANY[ipv6])
     data = attributes(("IFLA_VXLAN_ID", vxlan_id), pair)
-    information = attributes(("IFLA_INFO_KIND", "vxlan"), ("IFLA_INFO_DATA", data))
-    body = encode(ifinfmsg, [("IFLA_LINKINFO", information)], index=number)
+    link_info = attributes(("IFLA_INFO_KIND", "vxlan"), ("IFLA_INFO_DATA", data))
+    body = encode(ifinfmsg, [("IFLA_LINKINFO", link_info)], index=number)
     return Request(rtnl.RTM_NEWLINK, 0, body, f"set the local address of {name} to {local or 'any'}")
 
 
-def read_link(answer: Reply) -> Link:
+def read_link(reply: Reply) -> Link:
     """Decodes a whole link, which takes 0.3 ms."""
-    message = decode(ifinfmsg, answer)
-    information = message.get_attr("IFLA_LINKINFO")
-    kind = (information.get_attr("IFLA_INFO_KIND") if information else None) or ""
-    data = information.get_attr("IFLA_INFO_DATA") if kind == "vxlan" else None
+    message = decode(ifinfmsg, reply)
+    link_info = message.get_attr("IFLA_LINKINFO")
+    kind = (link_info.get_attr("IFLA_INFO_KIND") if link_info else None) or ""
+    data = link_info.get_attr("IFLA_INFO_DATA") if kind == "vxlan" else None
 
-    def of_vxlan(name: str) -> Any:
+    def vxlan_attribute(name: str) -> Any:
         return data.get_attr(f"IFLA_VXLAN_{name}") if data else None
 
     return Link(
@@ -74,10 +74,10 @@ def read_link(answer: Reply) -> Link:
         mac=message.get_attr("IFLA_ADDRESS") or "",
         mtu_bytes=message.get_attr("IFLA_MTU") or 0,
         kind=kind,
-        vxlan_id=of_vxlan("ID") or 0,
-        vxlan_port=of_vxlan("PORT") or 0,
-        vxlan_local=of_vxlan("LOCAL") or of_vxlan("LOCAL6") or "",
-        vxlan_learning=bool(of_vxlan("LEARNING")),
+        vxlan_id=vxlan_attribute("ID") or 0,
+        vxlan_port=vxlan_attribute("PORT") or 0,
+        vxlan_local=vxlan_attribute("LOCAL") or vxlan_attribute("LOCAL6") or "",
+        vxlan_learning=bool(vxlan_attribute("LEARNING")),
         settings=_read_settings(message),
     )
 
@@ -85,7 +85,7 @@ def read_link(answer: Reply) -> Link:
 def _read_settings(message: Any) -> dict[int, int]:
     """Returns the IPv4 settings by number. pyroute2 lists them in kernel order, after the header field `dummy`."""
     specification = message.get_attr("IFLA_AF_SPEC")
-    found = specification.get_attr("AF_INET") if specification else None
-    if not found:
+    settings = specification.get_attr("AF_INET") if specification else None
+    if not settings:
         return {}
-    return {number: found[name] for number, (name, _) in enumerate(found.fields) if number and name in found}
+    return {number: settings[name] for number, (name, _) in enumerate(settings.fields) if number and name in settings}

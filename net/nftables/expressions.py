@@ -1,7 +1,7 @@
 """Encodes nftables expressions. A rule is a concatenation of them.
 
-Formats: the kernel's `include/uapi/linux/netfilter/nf_tables.h`. Numbers are in network order except
-what a register holds: marks, states and interface indexes are in the host's order there.
+Formats: the kernel's `include/uapi/linux/netfilter/nf_tables.h`. Numbers are in network byte order, except that
+registers hold marks, states and interface indexes in host byte order.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ RETURN = -5
 TYPE_LOCAL = 2
 _HASH_SEED = 0x66776C62
 _OBJECT_COUNTER = 1
-# In nftables' own numbers, which it turns into those of ICMP and of ICMPv6.
+# nftables' own codes, which it translates to those of ICMP or ICMPv6.
 PORT_UNREACHABLE = 1
 ADMINISTRATIVELY_PROHIBITED = 3
 
@@ -101,7 +101,7 @@ def destination_port(register: int) -> bytes:
 
 
 def from_ethernet() -> bytes:
-    """Matches what came in by Ethernet: `nft` shows what comes after it as `ether saddr`."""
+    """Matches packets from an Ethernet device. This lets `nft` show a following match as `ether saddr`."""
     return meta(META_IIFTYPE) + compare(struct.pack("=H", _ARPHRD_ETHER))
 
 
@@ -147,12 +147,12 @@ def set_connection_mark(register: int = FIRST) -> bytes:
 
 
 def connection_has(key: int, bits: int, *, no: bool = False) -> bytes:
-    """Matches where any of `bits` is set in the connection's state, status or mark; `no`: where none is."""
+    """Matches if any of `bits` is set in the connection's state, status or mark. With `no`, matches if none is."""
     return connection(key) + mask(host_word(bits)) + compare(bytes(4), unequal=not no)
 
 
 def is_reply(*, no: bool = False) -> bytes:
-    """Matches packets towards the end that began the connection; `no`: those from it."""
+    """Matches packets in the reply direction. With `no`, matches those in the original direction."""
     return connection(CT_DIRECTION) + compare(b"\0" if no else b"\1")
 
 
@@ -161,7 +161,7 @@ def is_udp() -> bytes:
 
 
 def lookup(set_name: str, register: int = FIRST, into: int | None = None, *, absent: bool = False) -> bytes:
-    """Matches what a set holds; with `into`, also loads the map's value (VERDICT: follows it)."""
+    """Matches if the register's value is in a set. With `into`, also loads the map's value or follows its VERDICT."""
     parts = [string(1, set_name), be32(2, register)]
     if into is not None:
         parts.append(be32(3, into))
@@ -171,7 +171,7 @@ def lookup(set_name: str, register: int = FIRST, into: int | None = None, *, abs
 
 
 def random_number(below: int, register: int, *, first: int = 0) -> bytes:
-    """Loads a random one of `below` numbers, from `first` on."""
+    """Loads a random number from `first` to `first + below - 1`."""
     return expression("numgen", be32(1, register), be32(2, below), be32(3, 1), be32(4, first))
 
 
@@ -218,7 +218,7 @@ def source_nat(address: bytes, *, family: int) -> bytes:
 
 
 def masquerade(*, random_port: bool = False) -> bytes:
-    """Keeps the source port if it is free, unless `random_port`."""
+    """Masquerades the source address. Keeps the source port if it is free, unless `random_port` is set."""
     return expression("masq", be32(1, _NAT_FULLY_RANDOM) if random_port else b"")
 
 
@@ -231,7 +231,7 @@ def reject_by_icmp(code: int) -> bytes:
 
 
 def fib_source_interface(register: int = FIRST) -> bytes:
-    """Loads the interface that leads back to the packet's source if it came in by it, else 0."""
+    """Loads the incoming interface if the route back to the packet's source uses it, and otherwise 0."""
     return expression("fib", be32(1, register), be32(2, 1), be32(3, 1 | 8))
 
 
@@ -240,7 +240,7 @@ def fib_destination_type(register: int = FIRST) -> bytes:
 
 
 def in_cidr(cidr: str, register: int = FIRST, *, outside: bool = False) -> bytes:
-    """Compares the address in a register with a CIDR; a prefix of whole bytes would do without a mask."""
+    """Compares the address in a register with a CIDR. Uses a mask even if the prefix consists of whole bytes."""
     address, length = cidr.split("/")
     packed = pack_address(address)
     size = 8 * len(packed)
@@ -263,7 +263,7 @@ def to_tcp_port(port: int) -> bytes:
 
 
 def tcp_begins(*, no: bool = False) -> bytes:
-    """Matches TCP segments with SYN; `no`: those without."""
+    """Matches TCP segments with the SYN flag. With `no`, matches those without it."""
     flags = payload(FIRST, TRANSPORT, 13, 1) + mask(b"\x02") + compare(b"\0", unequal=not no)
     return meta(META_L4PROTO) + compare(b"\x06") + flags
 
@@ -281,8 +281,10 @@ def limit(per_second: int, burst: int) -> bytes:
 
 def log(group: int, prefix: str, length: int) -> bytes:
     """Sends the first `length` bytes of a packet to an NFLOG group, without batching."""
-    at_once = attribute(4, struct.pack(">H", 1))
-    return expression("log", attribute(1, struct.pack(">H", group)), string(2, prefix), be32(3, length), at_once)
+    queue_threshold = attribute(4, struct.pack(">H", 1))
+    return expression(
+        "log", attribute(1, struct.pack(">H", group)), string(2, prefix), be32(3, length), queue_threshold
+    )
 
 
 def from_interface(name: str, *, unequal: bool = False) -> bytes:

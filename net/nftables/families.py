@@ -1,6 +1,6 @@
 """Abstracts over IPv4 and IPv6 in nftables expressions, so that each rule is written once. Pure.
 
-Sets that hold addresses of ours have a twin for IPv6 (`net/nftables/twins.py`), whose name ends in the family's suffix.
+Each set of cluster addresses has an IPv6 copy, its "twin" (`net/nftables/twins.py`), whose name ends in `_ipv6`.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ class Family:
     """Builds the expressions for one address family. Its blocks and pools are CIDRs of that family."""
 
     number: int
-    suffix: str  # of the names of its chains and sets
+    suffix: str  # appended to the names of its chains and sets
     prefix: bytes  # the cluster's IPv6 prefix; empty for IPv4
     source_offset: int  # in the header, in bytes (RFC 791, RFC 8200)
     address_bytes: int
     original_destination_key: int
     host_pool: str
     vip_pool: str
-    block: str  # of this host
+    block: str  # this host's address block
     loopback: str
     tunnel_address: bytes
     trusted: tuple[str, ...]
@@ -60,7 +60,7 @@ class Family:
         return self.only() + self.destination() + nft.lookup(name + self.suffix)
 
     def to_itself(self) -> bytes:
-        """Matches what a task of this host sends to its own address."""
+        """Matches packets that a task of this host sends to its own address."""
         return self.only() + self.source() + self.destination(self.after_address) + nft.lookup("hairpins" + self.suffix)
 
     def to(self, address: str) -> bytes:
@@ -81,7 +81,7 @@ class Family:
         return nft.of_original(nft.CT_SOURCE_IPV6 if self.is_ipv6 else nft.CT_SOURCE_IP)
 
     def original_destination(self) -> bytes:
-        """Loads the address that a connection asked for before it was redirected."""
+        """Loads a connection's destination address from before it was redirected."""
         return nft.of_original(self.original_destination_key)
 
     def redirect(self, port_register: int | None = None) -> bytes:
@@ -140,9 +140,11 @@ def families(config: NetworkConfig, local: Host) -> tuple[Family, ...]:
     return (ipv4, ipv6)
 
 
-def underlay_families(of_tasks: Sequence[Family]) -> tuple[Family, Family]:
+def underlay_families(task_families: Sequence[Family]) -> tuple[Family, Family]:
     """Returns both families, since hosts may have IPv6 even if tasks do not.
 
     Use them only to match host addresses: both carry the IPv4 pools.
     """
-    return of_tasks[0], replace(of_tasks[0], number=NFPROTO_IPV6, suffix="_ipv6", source_offset=8, address_bytes=16)
+    return task_families[0], replace(
+        task_families[0], number=NFPROTO_IPV6, suffix="_ipv6", source_offset=8, address_bytes=16
+    )

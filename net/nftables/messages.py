@@ -25,20 +25,20 @@ from net.netlink.socket import (
 from net.nftables.expressions import GOTO, value, verdict_data
 from net.nftables.ruleset import VERDICT_TYPE, Data, Hook, Rule, SetShape
 
-FAMILY: int = nft.NFPROTO_INET  # of the table: IPv4 and IPv6 in one
+FAMILY: int = nft.NFPROTO_INET  # the table's family, which covers IPv4 and IPv6
 
 _SUBSYSTEM = NFNL_SUBSYS_NFTABLES << 8
 _HEADER = struct.Struct(">BBH")
 _ELEMENTS_PER_MESSAGE = 400
 _TABLE_OWNER = 2  # NFT_TABLE_F_OWNER
-_COUNTER = 1  # among nftables' kinds of objects
+_COUNTER = 1  # NFT_OBJECT_COUNTER
 
 BEGIN = Request(0x10, 0, _HEADER.pack(0, 0, NFNL_SUBSYS_NFTABLES), "begin an nftables transaction")
 END = Request(0x11, 0, _HEADER.pack(0, 0, NFNL_SUBSYS_NFTABLES), "commit an nftables transaction")
 
 
-def _request(kind: int, flags: int, body: bytes, asked: str) -> Request:
-    return Request(_SUBSYSTEM | kind, flags, _HEADER.pack(FAMILY, 0, 0) + body, asked)
+def _request(kind: int, flags: int, body: bytes, description: str) -> Request:
+    return Request(_SUBSYSTEM | kind, flags, _HEADER.pack(FAMILY, 0, 0) + body, description)
 
 
 def new_owned_table(table: str) -> Request:
@@ -68,7 +68,7 @@ def new_rule(table: str, chain: str, rule: Rule) -> Request:
 
 
 def elements(table: str, name: str, items: Iterable[tuple[bytes, Data]], *, remove: bool) -> Iterator[Request]:
-    """Adds or removes elements of a set, in as many messages as they need."""
+    """Yields the requests that add or remove elements of a set."""
     kind, flags = (nft.NFT_MSG_DELSETELEM, 0) if remove else (nft.NFT_MSG_NEWSETELEM, NLM_F_CREATE)
     verb = "remove elements from" if remove else "add elements to"
     packed = [_element(key, None if remove else data) for key, data in items]
@@ -117,66 +117,66 @@ def list_counters(table: str) -> Request:
     return _request(nft.NFT_MSG_GETOBJ, 0, body, "list nftables counters")
 
 
-def read_counter(answer: Reply, table: str) -> tuple[str, int, int] | None:
+def read_counter(reply: Reply, table: str) -> tuple[str, int, int] | None:
     """Returns a counter's name, packets and bytes, or None if it belongs to another table."""
-    found = attribute_map(answer.body, 4)
-    if answer.body[0] != FAMILY or _string(found, 1) != table:
+    fields = attribute_map(reply.body, 4)
+    if reply.body[0] != FAMILY or _string(fields, 1) != table:
         return None
-    counts = attribute_map(found.get(4, b""))
+    counts = attribute_map(fields.get(4, b""))
     packets, octets = (int.from_bytes(counts.get(kind, b""), "big") for kind in (2, 1))
-    return _string(found, 2), packets, octets
+    return _string(fields, 2), packets, octets
 
 
 def get_generation() -> Request:
     return Request(_SUBSYSTEM | nft.NFT_MSG_GETGEN, 0, _HEADER.pack(0, 0, 0), "ask for the nftables generation")
 
 
-def read_generation(answer: Reply) -> int:
+def read_generation(reply: Reply) -> int:
     """Returns the generation, which changes with every transaction in this network namespace."""
-    return int.from_bytes(attribute_map(answer.body, 4).get(1, b""), "big")
+    return int.from_bytes(attribute_map(reply.body, 4).get(1, b""), "big")
 
 
-def read_chain(answer: Reply, table: str) -> tuple[str, Hook | None] | None:
+def read_chain(reply: Reply, table: str) -> tuple[str, Hook | None] | None:
     """Returns a chain's name and hook, or None if it belongs to another table."""
-    found = attribute_map(answer.body, 4)
-    if answer.body[0] != FAMILY or _string(found, 1) != table:
+    fields = attribute_map(reply.body, 4)
+    if reply.body[0] != FAMILY or _string(fields, 1) != table:
         return None
-    if 4 not in found:
-        return _string(found, 3), None
-    place = attribute_map(found[4])
-    number = int.from_bytes(place[1], "big")
-    priority = int.from_bytes(place[2], "big", signed=True)
-    return _string(found, 3), Hook(_string(found, 7), number, priority)
+    if 4 not in fields:
+        return _string(fields, 3), None
+    hook = attribute_map(fields[4])
+    number = int.from_bytes(hook[1], "big")
+    priority = int.from_bytes(hook[2], "big", signed=True)
+    return _string(fields, 3), Hook(_string(fields, 7), number, priority)
 
 
-def read_set(answer: Reply, table: str) -> tuple[str, SetShape] | None:
+def read_set(reply: Reply, table: str) -> tuple[str, SetShape] | None:
     """Returns a set's name and shape, or None if it belongs to another table. We create no anonymous sets."""
-    found = attribute_map(answer.body, 4)
-    if answer.body[0] != FAMILY or _string(found, 1) != table:
+    fields = attribute_map(reply.body, 4)
+    if reply.body[0] != FAMILY or _string(fields, 1) != table:
         return None
-    key_type, key_bytes, data_type, data_bytes = (int.from_bytes(found.get(kind, b""), "big") for kind in range(4, 8))
+    key_type, key_bytes, data_type, data_bytes = (int.from_bytes(fields.get(kind, b""), "big") for kind in range(4, 8))
     if data_type == VERDICT_TYPE:
-        return _string(found, 2), SetShape(key_type, key_bytes, goes_to_chains=True)
-    return _string(found, 2), SetShape(key_type, key_bytes, data_type, data_bytes)
+        return _string(fields, 2), SetShape(key_type, key_bytes, goes_to_chains=True)
+    return _string(fields, 2), SetShape(key_type, key_bytes, data_type, data_bytes)
 
 
-def read_rule(answer: Reply, table: str) -> tuple[str, str] | None:
+def read_rule(reply: Reply, table: str) -> tuple[str, str] | None:
     """Returns the chain and the tagged comment ("" without one) of a rule."""
-    found = attribute_map(answer.body, 4)
-    if answer.body[0] != FAMILY or _string(found, 1) != table:
+    fields = attribute_map(reply.body, 4)
+    if reply.body[0] != FAMILY or _string(fields, 1) != table:
         return None
-    user_data = found.get(7, b"")
+    user_data = fields.get(7, b"")
     comment = ""
     if len(user_data) > 2 and user_data[0] == 0:
         comment = user_data[2 : 2 + user_data[1]].rstrip(b"\0").decode(errors="replace")
-    return _string(found, 2), comment
+    return _string(fields, 2), comment
 
 
-def read_elements(answer: Reply) -> Iterator[tuple[bytes, Data]]:
-    for kind, listed in attributes(answer.body, 4):
+def read_elements(reply: Reply) -> Iterator[tuple[bytes, Data]]:
+    for kind, element_list in attributes(reply.body, 4):
         if kind != 3:
             continue
-        for _, element in attributes(listed):
+        for _, element in attributes(element_list):
             parts = attribute_map(element)
             key = attribute_map(parts.get(1, b"")).get(1, b"")
             yield key, _read_data(parts.get(2))
@@ -191,5 +191,5 @@ def _read_data(data: bytes | None) -> Data:
     return _string(attribute_map(parts.get(2, b"")), 2)
 
 
-def _string(found: dict[int, bytes], kind: int) -> str:
-    return found.get(kind, b"").rstrip(b"\0").decode(errors="replace")
+def _string(fields: dict[int, bytes], kind: int) -> str:
+    return fields.get(kind, b"").rstrip(b"\0").decode(errors="replace")

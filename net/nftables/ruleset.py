@@ -10,19 +10,19 @@ from typing import TypeAlias
 
 from net.netlink.pyroute2 import nft
 
-# What an element holds beside its key: nothing (a set), bytes (a map), a chain to go to (a verdict map).
+# An element's value: None in a set, bytes in a map, or the name of the chain to go to in a verdict map.
 Data: TypeAlias = bytes | str | None
 Elements: TypeAlias = Mapping[bytes, Data]
 
-# nftables' numbers of the fields that keys and data consist of.
-TYPE_INTEGER: int = nft.DATA_TYPE_INTEGER  # what numgen and jhash draw
+# nftables' type numbers for the fields of keys and data.
+TYPE_INTEGER: int = nft.DATA_TYPE_INTEGER  # the result type of numgen and jhash
 TYPE_ADDRESS: int = nft.DATA_TYPE_IPADDR
 TYPE_ADDRESS_IPV6: int = nft.DATA_TYPE_IP6ADDR
 TYPE_MAC: int = nft.DATA_TYPE_ETHERADDR
 TYPE_PROTOCOL: int = nft.DATA_TYPE_INET_PROTOCOL
 TYPE_PORT: int = nft.DATA_TYPE_INET_SERVICE
 TYPE_MARK: int = nft.DATA_TYPE_MARK
-VERDICT_TYPE = 0xFFFFFF00  # what a verdict map's elements hold (NFT_DATA_VERDICT)
+VERDICT_TYPE = 0xFFFFFF00  # the data type of a verdict map (NFT_DATA_VERDICT)
 _FIELD_BITS = 6
 
 
@@ -36,11 +36,11 @@ def concatenation(*types: int) -> int:
 
 def fields(number: int) -> tuple[int, ...]:
     """Splits a concatenated type number into the types of its fields."""
-    found: list[int] = []
+    types: list[int] = []
     while number:
-        found.insert(0, number & (1 << _FIELD_BITS) - 1)
+        types.insert(0, number & (1 << _FIELD_BITS) - 1)
         number >>= _FIELD_BITS
-    return tuple(found)
+    return tuple(types)
 
 
 @dataclass(frozen=True)
@@ -52,7 +52,7 @@ class SetShape:
     data_type: int = 0
     data_bytes: int = 0
     goes_to_chains: bool = False
-    has_twin: bool = field(default=False, compare=False)  # for IPv6: see twins.py
+    has_twin: bool = field(default=False, compare=False)  # whether it has an IPv6 copy (twins.py)
 
     @property
     def is_map(self) -> bool:
@@ -104,8 +104,8 @@ class ObservedRuleset:
     rules: Mapping[str, tuple[str, ...]]  # chain -> tagged comments
     elements: Mapping[str, Elements]  # set -> elements
     counters: frozenset[str] = frozenset()
-    shapes: Mapping[str, SetShape] = field(default_factory=dict)  # of sets, where they are known
-    hooks: Mapping[str, Hook | None] = field(default_factory=dict)  # of chains, where they are known
+    shapes: Mapping[str, SetShape] = field(default_factory=dict)  # set -> shape, if known
+    hooks: Mapping[str, Hook | None] = field(default_factory=dict)  # chain -> hook, if known
 
 
 @dataclass
@@ -119,8 +119,9 @@ class RulesetChange:
     removed_elements: dict[str, dict[bytes, Data]] = field(default_factory=dict)
     new_elements: dict[str, dict[bytes, Data]] = field(default_factory=dict)
     rewritten_chains: dict[str, Chain] = field(default_factory=dict)
-    emptied_chains: list[str] = field(default_factory=list)  # chains to remove, flushed before their sets go
-    removed_sets: list[str] = field(default_factory=list)  # before the chains that their elements go to
+    # Chains to remove, which are flushed before their sets are removed.
+    emptied_chains: list[str] = field(default_factory=list)
+    removed_sets: list[str] = field(default_factory=list)  # removed before the chains that their elements refer to
     removed_chains: list[str] = field(default_factory=list)
     removed_counters: list[str] = field(default_factory=list)
 
@@ -163,18 +164,18 @@ def repair(observed: ObservedRuleset, desired: Ruleset) -> RulesetChange:
     The kernel cannot change a set's shape or a chain's hook. If another fairwayd version or an administrator left a
     different one, the table is recreated in the same transaction.
     """
-    different = [
+    mismatches = [
         f"{kind} {name} is another one"
-        for kind, known, wanted in (
+        for kind, observed_values, wanted in (
             ("set", observed.shapes, desired.sets),
             ("chain", observed.hooks, {name: chain.hook for name, chain in desired.chains.items()}),
         )
         for name, value in wanted.items()
-        if known.get(name, value) != value
+        if observed_values.get(name, value) != value
     ]
-    if different:
+    if mismatches:
         change = repair(ObservedRuleset({}, {}), desired)
-        change.rebuild_reasons = different
+        change.rebuild_reasons = mismatches
         return change
     change = RulesetChange()
     for name, shape in desired.sets.items():

@@ -26,19 +26,19 @@ _HOST_ORDER = 1
 _NETWORK_ORDER = 2
 
 
-def _part(kind: int, data: bytes) -> bytes:
+def _encode_field(kind: int, data: bytes) -> bytes:
     return bytes([kind, len(data)]) + data
 
 
 def _number(kind: int, number: int) -> bytes:
-    return _part(kind, struct.pack("=I", number))
+    return _encode_field(kind, struct.pack("=I", number))
 
 
 def _expression(kind: int, *parts: bytes) -> bytes:
-    return _number(0, kind) + _part(1, b"".join(parts))
+    return _number(0, kind) + _encode_field(1, b"".join(parts))
 
 
-_OF_TYPE = {
+_EXPRESSION_BY_TYPE = {
     TYPE_ADDRESS: _expression(_PAYLOAD, _number(0, 12), _number(1, 12)),  # ip daddr
     TYPE_ADDRESS_IPV6: _expression(_PAYLOAD, _number(0, 13), _number(1, 9)),  # ip6 daddr
     TYPE_INTEGER: _expression(_NUMGEN, _number(0, 1), _number(1, 2), _number(2, 0)),  # numgen random mod 2
@@ -54,7 +54,7 @@ def set_note(shape: SetShape) -> bytes:
     if data:
         parts.append(_number(_DATA_BYTE_ORDER, _byte_order(data)))
     if TYPE_INTEGER in key:
-        parts += [_part(_KEY, _typeof(key)), _part(_DATA, _typeof(data))]
+        parts += [_encode_field(_KEY, _typeof(key)), _encode_field(_DATA, _typeof(data))]
     return b"".join(parts)
 
 
@@ -66,7 +66,8 @@ def _byte_order(types: tuple[int, ...]) -> int:
 
 def _typeof(types: tuple[int, ...]) -> bytes:
     if len(types) == 1:
-        return _OF_TYPE[types[0]]
+        return _EXPRESSION_BY_TYPE[types[0]]
     return _expression(
-        _CONCATENATION, *(_part(number, _OF_TYPE[field_type]) for number, field_type in enumerate(types))
+        _CONCATENATION,
+        *(_encode_field(number, _EXPRESSION_BY_TYPE[field_type]) for number, field_type in enumerate(types)),
     )

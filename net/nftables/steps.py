@@ -37,24 +37,26 @@ class Steps:
             self._change.removed_chains.append(name)
 
     def chain(self, name: str, chain: Chain) -> None:
-        present = self._ruleset.chains.get(name)
-        if present == chain:
+        """Creates or replaces a chain."""
+        current = self._ruleset.chains.get(name)
+        if current == chain:
             return
-        if present is None:
+        if current is None:
             self._change.new_chains[name] = chain
         self._change.rewritten_chains[name] = chain
         self._ruleset.chains[name] = chain
 
-    def whole_set(self, name: str, wanted: dict[bytes, Data], shape: SetShape) -> None:
+    def whole_set(self, name: str, elements: dict[bytes, Data], shape: SetShape) -> None:
+        """Replaces all elements of a set, and creates the set if needed."""
         if name not in self._ruleset.sets:
             self._change.new_sets[name] = shape
             self._ruleset.sets[name] = shape
-        removed, added = changed_elements(self._ruleset.elements.get(name, {}), wanted)
+        removed, added = changed_elements(self._ruleset.elements.get(name, {}), elements)
         if removed:
             self._change.removed_elements[name] = removed
         if added:
             self._change.new_elements[name] = added
-        self._ruleset.elements[name] = wanted
+        self._ruleset.elements[name] = elements
 
     def elements(self, removed: ElementsOfSets, added: ElementsOfSets) -> None:
         for (name, key), data in removed.items():
@@ -65,19 +67,20 @@ class Steps:
             self._change.new_elements.setdefault(name, {})[key] = data
 
     def keep_only(self, groups: set[str], network_sets: set[str]) -> None:
+        """Removes the group chains and network sets that are not listed, and creates missing network sets."""
         self.remove_chains([name for name in self._ruleset.chains if name.startswith("group_") and name not in groups])
         for name in self._with_twins("net_"):
             if name not in network_sets:
                 del self._ruleset.sets[name]
                 self._ruleset.elements.pop(name, None)
                 self._change.removed_sets.append(name)
-        # A new group's rules name sets that must exist before them, members or not.
+        # A new group's rules refer to sets, which must exist first even if they are empty.
         for name in network_sets:
             if name not in self._ruleset.sets:
                 self.whole_set(name, {}, ADDRESSES)
 
     def keep_policy_parts(self, chains: Collection[str], sets: set[str], counters: set[str]) -> None:
-        """Removes those chains, sets and counters of policies that are not among these; makes missing counters."""
+        """Removes the policy chains, sets and counters that are not listed, and creates missing counters."""
         self.remove_chains(
             [name for name in self._ruleset.chains if name.startswith(_POLICY_CHAINS) and name not in chains]
         )
@@ -91,9 +94,9 @@ class Steps:
         self._change.new_counters += sorted(counters - self._ruleset.counters)
         self._ruleset.counters = set(counters)
 
-    def fixed_set(self, name: str, wanted: dict[bytes, Data]) -> None:
+    def fixed_set(self, name: str, elements: dict[bytes, Data]) -> None:
         """Replaces all elements of a permanent set."""
-        self.whole_set(name, wanted, self._ruleset.sets[name])
+        self.whole_set(name, elements, self._ruleset.sets[name])
 
     def new_set(self, name: str) -> None:
         """Creates an empty address set unless one of that name exists."""
@@ -101,6 +104,7 @@ class Steps:
             self.whole_set(name, {}, ADDRESSES)
 
     def finish(self) -> RulesetChange:
+        """Updates the IPv6 copies of the sets, and returns the collected change."""
         self._remove_twins()
         if self._rebuild:
             self._make_twins()

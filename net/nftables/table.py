@@ -25,44 +25,44 @@ class Nftables:
 
     def generation(self) -> int:
         """Returns a number that changes with every transaction in this network namespace. Takes about 20 µs."""
-        answer = self._netlink.get(messages.get_generation())
-        return messages.read_generation(answer) if answer else 0
+        reply = self._netlink.get(messages.get_generation())
+        return messages.read_generation(reply) if reply else 0
 
     def observe(self) -> ObservedRuleset:
-        """Dumps the table: some 40 ms with 10,000 elements."""
+        """Dumps the table, which takes about 40 ms with 10,000 elements."""
         dump = self._netlink.dump
         rules: dict[str, list[str]] = {}
         hooks: dict[str, Hook | None] = {}
-        for answer in dump(messages.list_chains()):
-            chain = messages.read_chain(answer, self.table)
+        for reply in dump(messages.list_chains()):
+            chain = messages.read_chain(reply, self.table)
             if chain is not None:
                 rules[chain[0]] = []
                 hooks[chain[0]] = chain[1]
-        for answer in dump(messages.list_rules(self.table)):
-            found = messages.read_rule(answer, self.table)
-            if found is not None:
-                rules.setdefault(found[0], []).append(found[1])
+        for reply in dump(messages.list_rules(self.table)):
+            rule = messages.read_rule(reply, self.table)
+            if rule is not None:
+                rules.setdefault(rule[0], []).append(rule[1])
         elements: dict[str, dict[bytes, Data]] = {}
         shapes: dict[str, SetShape] = {}
-        for answer in dump(messages.list_sets(self.table)):
-            read = messages.read_set(answer, self.table)
-            if read is None:
+        for reply in dump(messages.list_sets(self.table)):
+            parsed_set = messages.read_set(reply, self.table)
+            if parsed_set is None:
                 continue
-            name, shapes[name] = read
-            held = elements.setdefault(name, {})
-            for part in dump(messages.list_elements(self.table, name)):
-                held.update(messages.read_elements(part))
+            name, shapes[name] = parsed_set
+            set_elements = elements.setdefault(name, {})
+            for element_reply in dump(messages.list_elements(self.table, name)):
+                set_elements.update(messages.read_elements(element_reply))
         counters = frozenset(self.counts())
         return ObservedRuleset(
-            {chain: tuple(found) for chain, found in rules.items()}, elements, counters, shapes, hooks
+            {chain: tuple(comments) for chain, comments in rules.items()}, elements, counters, shapes, hooks
         )
 
     def counts(self) -> dict[str, tuple[int, int]]:
         """Returns the packets and bytes of each counter."""
-        listed = (
+        counters = (
             messages.read_counter(reply, self.table) for reply in self._netlink.dump(messages.list_counters(self.table))
         )
-        return {found[0]: found[1:] for found in listed if found is not None}
+        return {counter[0]: counter[1:] for counter in counters if counter is not None}
 
     def apply(self, change: RulesetChange) -> None:
         """Applies a change in one transaction. If it raises KernelError, nothing has changed."""
@@ -75,7 +75,7 @@ class Nftables:
         self._netlink.transaction(messages.BEGIN, requests, None)
 
     def remove(self) -> None:
-        """Removes the whole table, where there is one."""
+        """Removes the whole table, if it exists."""
         requests = [tables.new_table(self.table), tables.delete_table(self.table)]
         self._netlink.transaction(messages.BEGIN, requests, messages.END)
 

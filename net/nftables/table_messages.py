@@ -15,8 +15,10 @@ _ACCEPT = 1
 _SET_USER_DATA = 13
 
 
-def _request(kind: int, flags: int, of: type[Any], pairs: list[tuple[str, Any]], asked: str) -> Request:
-    return Request(_SUBSYSTEM | kind, flags, encode(of, pairs, nfgen_family=nft.NFPROTO_INET), asked)
+def _request(
+    kind: int, flags: int, message_class: type[Any], pairs: list[tuple[str, Any]], description: str
+) -> Request:
+    return Request(_SUBSYSTEM | kind, flags, encode(message_class, pairs, nfgen_family=nft.NFPROTO_INET), description)
 
 
 @lru_cache(maxsize=8)
@@ -36,8 +38,8 @@ def new_chain(table: str, name: str, chain: Chain) -> Request:
     pairs: list[tuple[str, Any]] = [("NFTA_CHAIN_TABLE", table), ("NFTA_CHAIN_NAME", name)]
     if chain.hook is not None:
         hook = chain.hook
-        place = attributes(("NFTA_HOOK_HOOKNUM", hook.number), ("NFTA_HOOK_PRIORITY", hook.priority))
-        pairs += [("NFTA_CHAIN_HOOK", place), ("NFTA_CHAIN_TYPE", hook.kind), ("NFTA_CHAIN_POLICY", _ACCEPT)]
+        hook_attributes = attributes(("NFTA_HOOK_HOOKNUM", hook.number), ("NFTA_HOOK_PRIORITY", hook.priority))
+        pairs += [("NFTA_CHAIN_HOOK", hook_attributes), ("NFTA_CHAIN_TYPE", hook.kind), ("NFTA_CHAIN_POLICY", _ACCEPT)]
     return _request(nft.NFT_MSG_NEWCHAIN, NLM_F_CREATE, nft.nft_chain_msg, pairs, f"make nftables chain {name}")
 
 

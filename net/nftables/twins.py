@@ -11,18 +11,18 @@ from functools import lru_cache
 from net.nftables.ruleset import TYPE_ADDRESS, TYPE_ADDRESS_IPV6, Data, Elements, SetShape, concatenation, fields
 
 SUFFIX = "_ipv6"
-_FIELD_BYTES = 4  # every field of a set with a twin takes 4
+_FIELD_BYTES = 4  # the size of every field in a set that has a twin
 _PREFIX_BYTES = 12
 
 
 @lru_cache(maxsize=64)
 def twin_shape(shape: SetShape) -> SetShape:
-    key = _places(shape.key_type)
-    data = _places(shape.data_type)
+    key = _address_offsets(shape.key_type)
+    data = _address_offsets(shape.data_type)
     return SetShape(
-        _of_ipv6(shape.key_type),
+        _ipv6_type(shape.key_type),
         shape.key_bytes + _PREFIX_BYTES * len(key),
-        _of_ipv6(shape.data_type),
+        _ipv6_type(shape.data_type),
         shape.data_bytes + _PREFIX_BYTES * len(data),
         goes_to_chains=shape.goes_to_chains,
     )
@@ -30,29 +30,31 @@ def twin_shape(shape: SetShape) -> SetShape:
 
 def twin_elements(shape: SetShape, elements: Elements, prefix: bytes) -> dict[bytes, Data]:
     """Converts elements to IPv6. `shape` is that of the IPv4 set."""
-    key_places = _places(shape.key_type)
-    data_places = _places(shape.data_type)
+    key_offsets = _address_offsets(shape.key_type)
+    data_offsets = _address_offsets(shape.data_type)
     return {
-        _behind(prefix, key, key_places): _behind(prefix, data, data_places) if isinstance(data, bytes) else data
+        _insert_prefix(prefix, key, key_offsets): _insert_prefix(prefix, data, data_offsets)
+        if isinstance(data, bytes)
+        else data
         for key, data in elements.items()
     }
 
 
-def _behind(prefix: bytes, data: bytes, places: tuple[int, ...]) -> bytes:
-    if places == (0,):
+def _insert_prefix(prefix: bytes, data: bytes, offsets: tuple[int, ...]) -> bytes:
+    if offsets == (0,):
         return prefix + data
-    for place in reversed(places):
-        data = data[:place] + prefix + data[place:]
+    for offset in reversed(offsets):
+        data = data[:offset] + prefix + data[offset:]
     return data
 
 
 @lru_cache(maxsize=64)
-def _places(kind: int) -> tuple[int, ...]:
+def _address_offsets(kind: int) -> tuple[int, ...]:
     """Returns the byte offsets of the addresses in a key or value of this type."""
     return tuple(number * _FIELD_BYTES for number, field_type in enumerate(fields(kind)) if field_type == TYPE_ADDRESS)
 
 
-def _of_ipv6(kind: int) -> int:
+def _ipv6_type(kind: int) -> int:
     return concatenation(
         *(TYPE_ADDRESS_IPV6 if field_type == TYPE_ADDRESS else field_type for field_type in fields(kind))
     )

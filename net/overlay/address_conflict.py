@@ -22,11 +22,11 @@ def interface_of(address: str) -> tuple[str, str]:
     """Returns the name and MAC of the interface with this address, or two empty strings."""
     with Netlink(NETLINK_ROUTE) as netlink:
         for reply in netlink.dump(list_addresses()):
-            found = read_address(reply)
-            if found is not None and found.address == address:
-                answer = netlink.get(links.get_link_by_index(found.device))
-                if answer is not None:
-                    link = tunnels.read_link(answer)
+            entry = read_address(reply)
+            if entry is not None and entry.address == address:
+                link_reply = netlink.get(links.get_link_by_index(entry.device))
+                if link_reply is not None:
+                    link = tunnels.read_link(link_reply)
                     return link.name, link.mac
     return "", ""
 
@@ -41,18 +41,18 @@ def who_else_has(address: str) -> str:
 
 def who_answers(interface: str, address: str, seconds: float) -> str:
     """Probes for `address`, and returns the MAC of another machine that answers within `seconds`, or "". Blocks."""
-    until_s = time.monotonic() + seconds
+    deadline_s = time.monotonic() + seconds
     # An error can also mean that the link is not Ethernet, where nobody can answer.
     with contextlib.suppress(OSError), socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as link:
         link.bind((interface, 0))
-        own: bytes = link.getsockname()[4]
-        frame = probe(address, own)
+        own_mac: bytes = link.getsockname()[4]
+        frame = probe(address, own_mac)
         if ":" in address:
             accept_only(link, _ADVERTISEMENTS, _FRAME_BYTES_MAX)
         link.bind((interface, int.from_bytes(frame[12:14])))
         link.send(frame)
-        while (left_s := until_s - time.monotonic()) > 0:
-            link.settimeout(left_s)
-            if (mac := claimant(link.recv(_FRAME_BYTES_MAX), address)) not in (b"", own):
+        while (remaining_s := deadline_s - time.monotonic()) > 0:
+            link.settimeout(remaining_s)
+            if (mac := claimant(link.recv(_FRAME_BYTES_MAX), address)) not in (b"", own_mac):
                 return mac.hex(":")
     return ""

@@ -51,17 +51,17 @@ class OverlayDevice:
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.mtu_bytes = 0  # of tasks' interfaces; 0 before the first `apply`
-        self.ipv6_prefix = ""  # of tasks' IPv6 addresses; empty: they have none
+        self.mtu_bytes = 0  # the MTU of tasks' interfaces; 0 before the first `apply`
+        self.ipv6_prefix = ""  # the prefix of tasks' IPv6 addresses; empty: they have none
         self.ipv6_lacking = ""  # why tasks have no IPv6 although the cluster does
-        self.underlay_bytes = 0  # MTU of the interface below; 0 before the first `apply`
-        self.path_mtus: Mapping[str, int] = {}  # of the overlay by node id, where a path carries less
-        self.wireguard = 0  # number of the device that the overlay's packets go into; 0: none
+        self.underlay_bytes = 0  # the MTU of the underlay interface; 0 before the first `apply`
+        self.path_mtus: Mapping[str, int] = {}  # node id -> overlay MTU, for the paths on which it is reduced
+        self.wireguard = 0  # the index of the WireGuard device that carries the overlay; 0: none
         self._netlink = Netlink(NETLINK_ROUTE)
         self._device = 0
         self._missing_address = ""  # the underlay address, while no interface has it
         self._applied: Overlay | None = None
-        self._basis: object = None  # all that `_applied` was planned from, but the hosts
+        self._plan_inputs: object = None  # the inputs from which `_applied` was planned, except the hosts
         self._hosts = ChangeTracker[Host](HOST_KEY)
 
     def close(self) -> None:
@@ -72,16 +72,23 @@ class OverlayDevice:
 
         With `compare`, it starts from the kernel's state instead of the last applied one.
         """
-        found: list[str] = []
+        repairs: list[str] = []
         if compare or self._applied is None:
-            found += self._apply_device(desired)
-        desired = self._possible(desired)
-        basis = (desired.config, desired.local, last_group(desired), self._device, self.wireguard, dict(self.path_mtus))
+            repairs += self._apply_device(desired)
+        desired = self._supported_part(desired)
+        plan_inputs = (
+            desired.config,
+            desired.local,
+            last_group(desired),
+            self._device,
+            self.wireguard,
+            dict(self.path_mtus),
+        )
         hosts = self._hosts.advance(desired.hosts)
         # Treat the kernel's state as unknown until every step has succeeded.
         applied = None if compare else self._applied
         self._applied = None
-        if applied is not None and basis == self._basis:
+        if applied is not None and plan_inputs == self._plan_inputs:
             removed = [host for host, _ in hosts if host]
             added = [host for _, host in hosts if host]
             present, wanted = (
@@ -89,17 +96,18 @@ class OverlayDevice:
             )
             applied.exchange(present, wanted)
         else:
-            if desired.config.stretched:  # before anything is sent to another site: its tunnel may come later
+            # Add the guard route before anything is sent to another site, since the tunnel may come up later.
+            if desired.config.stretched:
                 self._netlink.execute(routes.new_route(guard_route(desired.local.address)))
             present = applied or self._observe()
             applied = wanted = overlay_of(desired, self._device, self.wireguard, self.path_mtus)
         requests, differences = _steps(wanted, present)
-        refused = [error for _, error in self._netlink.execute_all(requests) if not _harmless(error)]
-        if refused:
-            raise refused[0]
+        errors = [error for _, error in self._netlink.execute_all(requests) if not _is_already_removed(error)]
+        if errors:
+            raise errors[0]
         self._applied = applied
-        self._basis = basis
-        return found + differences
+        self._plan_inputs = plan_inputs
+        return repairs + differences
 
     def differences(self, desired: DesiredNetwork) -> list[str]:
         """Describes what `apply` with `compare` would repair. Changes nothing."""
@@ -110,11 +118,11 @@ class OverlayDevice:
         local = desired.local
         shape = (config.vxlan_id, config.vxlan_port, tunnel_source(desired), local.tunnel_mac)
         differences = tunnel_differences(link, *shape, _settings(), self.mtu_bytes or link.mtu_bytes)
-        found = of_kind(DEVICE, (f"device {self.name}: {text}" for part in differences for text in part))
+        device_differences = of_kind(DEVICE, (f"device {self.name}: {text}" for group in differences for text in group))
         requests, missing = _steps(
-            overlay_of(self._possible(desired), link.number, self.wireguard, self.path_mtus), self._observe()
+            overlay_of(self._supported_part(desired), link.number, self.wireguard, self.path_mtus), self._observe()
         )
-        return [*found, *missing] if requests else list(found)
+        return [*device_differences, *missing] if requests else list(device_differences)
 
     def remove(self) -> None:
         """Removes the device with its entries, and our routes and rules."""
@@ -125,10 +133,11 @@ class OverlayDevice:
         link = self._find(self.name)
         if link is not None:
             requests.append(links.delete_link(link.number, link.name))
-        requests += [routes.delete_route(route) for route in guards]  # last: other hosts may still be sending
+        # Remove the guards last, since other hosts may still be sending.
+        requests += [routes.delete_route(route) for route in guards]
         self._applied = None
         for _, error in self._netlink.execute_all(requests):
-            if not _harmless(error):
+            if not _is_already_removed(error):
                 raise error
         remove_guard_routes(self._netlink)
 
@@ -137,36 +146,36 @@ class OverlayDevice:
         local = desired.local
         self.underlay_bytes = self.underlay_mtu_bytes(desired)
         self.mtu_bytes = mtu_bytes(config.mtu_bytes, self.underlay_bytes - overhead_bytes(desired), local.address)
-        missing = ipv6_support.unsupported_reason(desired, self.mtu_bytes)
-        if missing and missing != self.ipv6_lacking:
-            log.warning("%s", missing)
-        self.ipv6_lacking = missing
-        self.ipv6_prefix = "" if missing else config.ipv6_prefix
+        no_ipv6_reason = ipv6_support.unsupported_reason(desired, self.mtu_bytes)
+        if no_ipv6_reason and no_ipv6_reason != self.ipv6_lacking:
+            log.warning("%s", no_ipv6_reason)
+        self.ipv6_lacking = no_ipv6_reason
+        self.ipv6_prefix = "" if no_ipv6_reason else config.ipv6_prefix
         settings = _settings()
         shape = (config.vxlan_id, config.vxlan_port, tunnel_source(desired), local.tunnel_mac)
-        found: list[str] = []
+        repairs: list[str] = []
         link = self._find(self.name)
         if link is not None:
             needs_recreation, _ = tunnel_differences(link, *shape, settings, self.mtu_bytes)
             if not needs_recreation and not self._change_source(link, desired):
                 needs_recreation = ["it is of another family"]
             if needs_recreation:
-                found += of_kind(DEVICE, (f"device {self.name}: {message}" for message in needs_recreation))
+                repairs += of_kind(DEVICE, (f"device {self.name}: {message}" for message in needs_recreation))
                 self._netlink.execute(links.delete_link(link.number, link.name))
                 link = None
         if link is None:
-            found.append(Difference(DEVICE, f"missing device {self.name}"))
+            repairs.append(Difference(DEVICE, f"missing device {self.name}"))
             # Other hosts may be sending already, and their packets would be forwarded in the clear.
-            for guard in pool_guards(self._possible(desired)):
+            for guard in pool_guards(self._supported_part(desired)):
                 self._netlink.execute(routes.new_route(guard))
-            self._make(desired)
+            self._create_device(desired)
             link = self._find(self.name)
             if link is None:
                 raise NetworkError(f"VXLAN device {self.name} vanished while it was made: is another daemon here?")
         _, fixable = tunnel_differences(link, *shape, settings, self.mtu_bytes)
-        # A loose filter is not reported, but set back: without a default route it drops the packets of outside clients.
+        # A loose rp_filter is reset without being reported. Without a default route, it drops outside clients' packets.
         if fixable or not settings.items() <= link.settings.items():
-            found += of_kind(DEVICE, (f"device {self.name}: {message}" for message in fixable))
+            repairs += of_kind(DEVICE, (f"device {self.name}: {message}" for message in fixable))
             if ipv6_support.is_on(link.name):
                 self._netlink.execute(links.without_ipv6_address(link.number, link.name))
             self._netlink.execute(
@@ -179,9 +188,9 @@ class OverlayDevice:
                 )
             )
         if self.ipv6_prefix and ipv6_support.turn_on(link.name):
-            found.append(Difference(DEVICE, f"device {self.name}: IPv6 was off"))
+            repairs.append(Difference(DEVICE, f"device {self.name}: IPv6 was off"))
         self._device = link.number
-        return found
+        return repairs
 
     def _change_source(self, link: Link, desired: DesiredNetwork) -> bool:
         """Sets the device's source address. Returns False if that would change its family, which is impossible."""
@@ -199,10 +208,10 @@ class OverlayDevice:
             return False
         return True
 
-    def _possible(self, desired: DesiredNetwork) -> DesiredNetwork:
+    def _supported_part(self, desired: DesiredNetwork) -> DesiredNetwork:
         return without_ipv6(desired) if self.ipv6_lacking else desired
 
-    def _make(self, desired: DesiredNetwork) -> None:
+    def _create_device(self, desired: DesiredNetwork) -> None:
         config = desired.config
         local = desired.local
         source = tunnel_source(desired) or tunnels.ANY[":" in local.address]
@@ -229,8 +238,8 @@ class OverlayDevice:
         address_families = (socket.AF_INET, socket.AF_INET6) if ipv6_support.is_there() else (socket.AF_INET,)
         for family in address_families:
             overlay.rules.update(rule for reply in dump(rules.list_rules(family)) if (rule := rules.read_rule(reply)))
-            for answer in dump(routes.list_routes(family)):
-                route = routes.read_route(answer)
+            for message in dump(routes.list_routes(family)):
+                route = routes.read_route(message)
                 if (
                     route is not None
                     and not _leads_to_task(route, device)
@@ -239,34 +248,34 @@ class OverlayDevice:
                     overlay.routes.add(route)
         if not device:
             return overlay
-        for answer in dump(addresses.list_addresses(device)):
-            address = addresses.read_address(answer)
+        for message in dump(addresses.list_addresses(device)):
+            address = addresses.read_address(message)
             if address is not None and address.device == device:
                 overlay.addresses.add(address)
-        for answer in dump(routes.list_neighbours(device)):
-            neighbour = routes.read_neighbour(answer)
+        for message in dump(routes.list_neighbours(device)):
+            neighbour = routes.read_neighbour(message)
             if neighbour is not None and neighbour.device == device:
                 overlay.neighbours.add(neighbour)
-        for answer in dump(routes.list_forwardings(device)):
-            forwarding = routes.read_forwarding(answer)
+        for message in dump(routes.list_forwardings(device)):
+            forwarding = routes.read_forwarding(message)
             if forwarding is not None and forwarding.device == device:
                 overlay.forwardings.add(forwarding)
         return overlay
 
     def _find(self, name: str) -> Link | None:
-        answer = self._netlink.get(links.get_link(name))
-        return tunnels.read_link(answer) if answer else None
+        reply = self._netlink.get(links.get_link(name))
+        return tunnels.read_link(reply) if reply else None
 
     def underlay_mtu_bytes(self, desired: DesiredNetwork) -> int:
         """Returns the MTU of the interface that has the host's address."""
         address = desired.local.address
-        if found := addresses.mtu_bytes_at(self._netlink, address):
+        if interface_mtu := addresses.mtu_bytes_at(self._netlink, address):
             self._missing_address = ""
-            return min(found, INTERNET_MTU_BYTES) if desired.config.stretched else found
+            return min(interface_mtu, INTERNET_MTU_BYTES) if desired.config.stretched else interface_mtu
         if address != self._missing_address:
             log.warning("no interface of this host has its underlay address %s now", address)
         self._missing_address = address
-        return self.underlay_bytes or _UNDERLAY_MTU_DEFAULT_BYTES  # it may come back as it was
+        return self.underlay_bytes or _UNDERLAY_MTU_DEFAULT_BYTES  # keep the last MTU, since the address may return
 
 
 def _settings() -> dict[int, int]:
@@ -297,7 +306,8 @@ def _leads_to_task(route: Route, device: int) -> bool:
 def _steps(wanted: Overlay, present: Overlay) -> tuple[list[Request], list[str]]:
     """Returns the requests and their descriptions: removals first, and addresses before the routes that use them.
 
-    The routes into WireGuard come before the FDB entries that need them, and go after those, or packets would be lost.
+    The routes into WireGuard are added before the FDB entries that need them, and removed after them. Otherwise packets
+    would be lost.
     """
     old_routes, new_routes = plan_replacements(wanted.routes, present.routes)
     old_neighbours, new_neighbours = plan_replacements(wanted.neighbours, present.neighbours)
@@ -312,19 +322,20 @@ def _steps(wanted: Overlay, present: Overlay) -> tuple[list[Request], list[str]]
     additions += [routes.new_forwarding(forwarding) for forwarding in new_forwardings]
     additions += [routes.new_route(route) for route in new_routes if not is_inner_route(route)]
     additions += [rules.new_rule(rule) for rule in sorted(wanted.rules - present.rules, reverse=True)]
-    late = [routes.delete_route(route) for route in old_routes if is_inner_route(route)]
-    late += [addresses.delete_address(address) for address in present.addresses - wanted.addresses]
-    requests = removals + additions + late
+    late_removals = [routes.delete_route(route) for route in old_routes if is_inner_route(route)]
+    late_removals += [addresses.delete_address(address) for address in present.addresses - wanted.addresses]
+    requests = removals + additions + late_removals
     return requests, [Difference(_kind_of(request), f"had to {request.description}") for request in requests]
 
 
 def _kind_of(request: Request) -> str:
-    if request.kind in (routes.NEWNEIGHBOUR, routes.DELNEIGHBOUR):  # of the bridge family: an FDB entry
+    # FDB entries use these messages too, with the bridge family.
+    if request.kind in (routes.NEWNEIGHBOUR, routes.DELNEIGHBOUR):
         return NEIGHBOUR if request.body[0] in (socket.AF_INET, socket.AF_INET6) else FORWARDING_ENTRY
     return _KINDS[request.kind]
 
 
-def _harmless(error: KernelError) -> bool:
+def _is_already_removed(error: KernelError) -> bool:
     """Returns whether the error only means that the object to remove is already gone."""
     return error.asked.startswith("remove") and error.code in (
         errno.ENOENT,

@@ -42,7 +42,7 @@ class FloatingAddresses:
 
     def __init__(self) -> None:
         self._held: dict[str, int] = {}  # address -> device
-        self._last_device: dict[str, int] = {}  # also of those that are not held any more
+        self._last_device: dict[str, int] = {}  # also covers addresses that have been released
 
     @property
     def held(self) -> frozenset[str]:
@@ -53,12 +53,12 @@ class FloatingAddresses:
 
         Returns the newly added addresses and error messages. Blocks for under a millisecond.
         """
-        taken: list[str] = []
+        added: list[str] = []
         problems: list[str] = []
         if not wanted and not self._held:
-            return taken, problems
+            return added, problems
         with Netlink(NETLINK_ROUTE) as netlink:
-            present = [found for answer in netlink.dump(list_addresses()) if (found := _read(answer)) is not None]
+            present = [entry for reply in netlink.dump(list_addresses()) if (entry := _read(reply)) is not None]
             for address in sorted(self._held.keys() - wanted.keys()):
                 self._release(netlink, address, problems)
             for address, seconds in sorted(wanted.items()):
@@ -76,18 +76,18 @@ class FloatingAddresses:
                 except KernelError as error:
                     problems.append(str(error))
                     continue
-                there = any((existing.device, existing.address) == (device, address) for existing in present)
-                if address not in self._held or not there:
-                    taken.append(address)
+                is_present = any((existing.device, existing.address) == (device, address) for existing in present)
+                if address not in self._held or not is_present:
+                    added.append(address)
                 self._held[address] = self._last_device[address] = device
-        return taken, problems
+        return added, problems
 
     def adopt(self, addresses: Collection[str]) -> None:
         """Takes over the given addresses if an earlier process left them on an interface. Raises NetworkError."""
         with Netlink(NETLINK_ROUTE) as netlink:
-            for found in filter(None, map(_read, netlink.dump(list_addresses()))):
-                if found.address in addresses and found.prefix_bits == 8 * len(pack_address(found.address)):
-                    self._held[found.address] = self._last_device[found.address] = found.device
+            for entry in filter(None, map(_read, netlink.dump(list_addresses()))):
+                if entry.address in addresses and entry.prefix_bits == 8 * len(pack_address(entry.address)):
+                    self._held[entry.address] = self._last_device[entry.address] = entry.device
 
     def rival(self, address: str, seconds: float) -> str:
         """Returns the MAC of another machine that answers for an address that is or was here, or "".
@@ -106,7 +106,7 @@ class FloatingAddresses:
         try:
             with socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as link:
                 link.bind((socket.if_indextoname(device), 0))
-                # Not from /sys, which may be of another network namespace than this process.
+                # Do not read the MAC from /sys, which may show another network namespace.
                 mac: bytes = link.getsockname()[4]
                 for frame in announcements(address, mac):
                     link.send(frame)
@@ -124,7 +124,7 @@ def _new_address(address: str, device: int, seconds: int) -> Request:
     packed = pack_address(address)
     body = _header(address, device, _IFA_F_NODAD if len(packed) == 16 else 0)
     body += attribute(_IFA_LOCAL, packed) + attribute(_IFA_ADDRESS, packed)
-    # Never preferred: the host's own connections keep its own address as their source (RFC 6724, rule 3).
+    # A preferred lifetime of 0 keeps the host from using it as the source of its own connections (RFC 6724, rule 3).
     body += attribute(_IFA_CACHEINFO, _CACHE_INFO.pack(0, seconds, 0, 0))
     return Request(
         rtnl.RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE, body, f"put floating address {address} on an interface"
@@ -141,10 +141,10 @@ def _header(address: str, device: int, flags: int) -> bytes:
     return _HEADER.pack(family, 32 if family == socket.AF_INET else 128, flags, 0, device)
 
 
-def _read(answer: Reply) -> InterfaceAddress | None:
-    family, prefix_bits, _, _, device = _HEADER.unpack_from(answer.body)
-    found = attribute_map(answer.body, _HEADER.size)
-    local = found.get(_IFA_LOCAL) or found.get(_IFA_ADDRESS)
+def _read(reply: Reply) -> InterfaceAddress | None:
+    family, prefix_bits, _, _, device = _HEADER.unpack_from(reply.body)
+    fields = attribute_map(reply.body, _HEADER.size)
+    local = fields.get(_IFA_LOCAL) or fields.get(_IFA_ADDRESS)
     if family not in (socket.AF_INET, socket.AF_INET6) or not local:
         return None
     return InterfaceAddress(device, unpack_address(local), prefix_bits)

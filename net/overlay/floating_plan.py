@@ -40,19 +40,17 @@ def device_for(address: str, present: Iterable[InterfaceAddress], underlay_addre
     """Returns the interface with the narrowest subnet that contains `address`, or else the underlay's, or None.
 
     A /32 or /128 does not count as a subnet.
-
-    A host's own /32 is no subnet.
     """
-    wanted = ipaddress.ip_address(address)
+    target = ipaddress.ip_address(address)
     best: tuple[int, int] | None = None
     underlay = None
     for existing in present:
         if existing.address == underlay_address:
             underlay = existing.device
-        if (":" in existing.address) != (wanted.version == 6) or existing.prefix_bits == wanted.max_prefixlen:
+        if (":" in existing.address) != (target.version == 6) or existing.prefix_bits == target.max_prefixlen:
             continue
         subnet = ipaddress.ip_network(f"{existing.address}/{existing.prefix_bits}", strict=False)
-        if wanted in subnet and (best is None or existing.prefix_bits > best[0]):
+        if target in subnet and (best is None or existing.prefix_bits > best[0]):
             best = (existing.prefix_bits, existing.device)
     return best[1] if best is not None else underlay
 
@@ -100,14 +98,14 @@ def _arp(kind: int, address: bytes, mac: bytes, sender: bytes = b"") -> bytes:
 
 def _advertisement(address: bytes, mac: bytes) -> bytes:
     option = bytes([_TARGET_LINK_LAYER_ADDRESS, 1]) + mac
-    rest = struct.pack(">I", _OVERRIDE) + address + option
-    return _icmpv6(_NEIGHBOUR_ADVERTISEMENT, rest, address, _ALL_NODES, mac)
+    body = struct.pack(">I", _OVERRIDE) + address + option
+    return _icmpv6(_NEIGHBOUR_ADVERTISEMENT, body, address, _ALL_NODES, mac)
 
 
-def _icmpv6(kind: int, rest: bytes, source: bytes, group: bytes, mac: bytes) -> bytes:
-    message = struct.pack(">BBH", kind, 0, 0) + rest
-    pseudo = source + group + struct.pack(">II", len(message), socket.IPPROTO_ICMPV6)
-    message = struct.pack(">BBH", kind, 0, checksum(pseudo + message)) + rest
-    # Hop limit 255: receivers take nothing from further away (RFC 4861, 7.1.2).
+def _icmpv6(kind: int, body: bytes, source: bytes, group: bytes, mac: bytes) -> bytes:
+    message = struct.pack(">BBH", kind, 0, 0) + body
+    pseudo_header = source + group + struct.pack(">II", len(message), socket.IPPROTO_ICMPV6)
+    message = struct.pack(">BBH", kind, 0, checksum(pseudo_header + message)) + body
+    # Receivers accept only a hop limit of 255, which proves that the sender is on the link (RFC 4861, 7.1.2).
     header = struct.pack(">IHBB", 6 << 28, len(message), socket.IPPROTO_ICMPV6, 255) + source + group
     return b"\x33\x33" + group[-4:] + mac + struct.pack(">H", _ETHERTYPE_IPV6) + header + message

@@ -15,31 +15,33 @@ from net.netlink.pyroute2 import rtnl
 from net.netlink.socket import NETLINK_ROUTE, Netlink
 
 ADDRESSES_MAX = 64
-REST_S = 0.5  # between two scans, since every starting task adds an address
+REST_S = 0.5  # the pause between two scans, since every starting task adds an address
 
 
 def host_addresses(interface_prefix: str) -> list[str]:
     """Returns up to ADDRESSES_MAX global addresses, sorted, except on Fairway's interfaces. Raises KernelError."""
     with Netlink(NETLINK_ROUTE) as netlink:
-        answers = netlink.dump(messages.list_addresses())
-    found = set()
-    for item in filter(None, map(messages.read_address, answers)):
+        replies = netlink.dump(messages.list_addresses())
+    addresses = set()
+    for item in filter(None, map(messages.read_address, replies)):
         address = ipaddress.ip_address(item.address)
         if item.scope != messages.SCOPE_GLOBAL or address.is_loopback or address.is_link_local:
             continue
         name = ""
-        with contextlib.suppress(OSError):  # just deleted
+        with contextlib.suppress(OSError):  # the interface was just deleted
             name = socket.if_indextoname(item.device)
         if name and not name.startswith((f"{interface_prefix}t", f"{interface_prefix}x", f"{interface_prefix}w")):
-            found.add(address)
-    return [str(address) for address in sorted(found, key=lambda address: (address.version, address))[:ADDRESSES_MAX]]
+            addresses.add(address)
+    return [
+        str(address) for address in sorted(addresses, key=lambda address: (address.version, address))[:ADDRESSES_MAX]
+    ]
 
 
-async def wait_addresses_changed(interface_prefix: str, known: Sequence[str]) -> None:
-    """Waits until `host_addresses` differs from `known`. Raises KernelError."""
+async def wait_addresses_changed(interface_prefix: str, previous: Sequence[str]) -> None:
+    """Waits until `host_addresses` differs from `previous`. Raises KernelError."""
     groups = rtnl.RTMGRP_IPV4_IFADDR | rtnl.RTMGRP_IPV6_IFADDR
     with contextlib.closing(Notifications(NETLINK_ROUTE, groups, "listen to changes of addresses")) as notifications:
-        while await trio.to_thread.run_sync(host_addresses, interface_prefix) == list(known):
+        while await trio.to_thread.run_sync(host_addresses, interface_prefix) == list(previous):
             await trio.sleep(REST_S)
             await notifications.wait()
             list(notifications.read())

@@ -22,17 +22,17 @@ log = logging.getLogger(__name__)
 
 _IPV4 = Path("/proc/sys/net/ipv4/ip_forward")
 _IPV6 = Path("/proc/sys/net/ipv6/conf/all/forwarding")
-_ADVERTISEMENTS = Path("/proc/sys/net/ipv6/conf")
+_IPV6_SETTINGS = Path("/proc/sys/net/ipv6/conf")
 _FORWARDING_KINDS = frozenset(["bridge", "wireguard", "tun", "vxlan", "ovpn", "openvswitch"])
 _SYSCTL_FOLDERS = (Path("/etc/sysctl.d"), Path("/run/sysctl.d"), Path("/etc"))  # sysctl.d(5), sysctl.conf(5)
-_SYSCTLS = {  # by whether they are IPv6's
+_SYSCTLS = {  # keyed by "is IPv6"
     False: re.compile(r"^\s*-?\s*net[./]ipv4[./](ip_forward|conf[./]all[./]forwarding)\s*=\s*1\s*$", re.MULTILINE),
     True: re.compile(r"^\s*-?\s*net[./]ipv6[./]conf[./]all[./]forwarding\s*=\s*1\s*$", re.MULTILINE),
 }
 _IPV6_ADDRESSES = Path("/proc/thread-self/net/if_inet6")  # address, index, prefix, scope, flags, interface
-_GLOBAL = "00"  # scope
-_LISTENS = "1"
-_LISTENS_WHERE_FORWARDING = "2"
+_GLOBAL = "00"  # the scope field of a global address
+_ACCEPT_RA = "1"
+_ACCEPT_RA_WHILE_FORWARDING = "2"
 
 
 class Forwarding:
@@ -43,49 +43,49 @@ class Forwarding:
 
     def turn_on(self, *, ipv6: bool) -> list[str]:
         """Enables forwarding, and returns the families that had it off ("IPv4", "IPv6"). Raises NetworkError."""
-        off = []
+        disabled = []
         if _read(_IPV4) != "1":
-            off.append("IPv4")
+            disabled.append("IPv4")
             self._set([_IPV4], "1")
         if ipv6 and is_there() and _read(_IPV6) != "1":
-            off.append("IPv6")
-            self._set(_accept_ra_files(), _LISTENS_WHERE_FORWARDING)
+            disabled.append("IPv6")
+            self._set(_accept_ra_files(), _ACCEPT_RA_WHILE_FORWARDING)
             self._set([_IPV6], "1")
-        return off
+        return disabled
 
     def restore(self) -> None:
         """Restores the original values. Leaves forwarding on if none are recorded or other programs now need it."""
-        before = self._saved_settings()
+        original = self._saved_settings()
         for ipv6, name in ((False, "IPv4"), (True, "IPv6")):
-            family = [path for path in before if path.startswith(str(_ADVERTISEMENTS)) == ipv6]
+            family = [path for path in original if path.startswith(str(_IPV6_SETTINGS)) == ipv6]
             if family and (reason := needed_by_others(ipv6=ipv6)):
                 log.info("%s forwarding stays on, as %s", name, reason)
-                before = {path: value for path, value in before.items() if path not in family}
-        for path in sorted(before, key=lambda path: path != str(_IPV6)):
-            # Interfaces come and go; turning IPv6 forwarding off leaves each one's `accept_ra` alone.
+                original = {path: value for path, value in original.items() if path not in family}
+        for path in sorted(original, key=lambda path: path != str(_IPV6)):
+            # The interface may be gone. Disabling IPv6 forwarding does not change the `accept_ra` of any interface.
             if Path(path).exists():
-                _write(Path(path), before[path])
+                _write(Path(path), original[path])
         self._state_file.unlink(missing_ok=True)
 
     def _set(self, paths: list[Path], value: str) -> None:
-        before = self._saved_settings()
-        new = {str(path): _read(path) for path in paths if str(path) not in before}
+        original = self._saved_settings()
+        new = {str(path): _read(path) for path in paths if str(path) not in original}
         if new:
-            self._remember({**before, **new})
+            self._save_settings({**original, **new})
         for path in paths:
             _write(path, value)
 
     def _saved_settings(self) -> dict[str, str]:
         try:
-            found = json.loads(self._state_file.read_text())["before"]
-            return {str(path): str(value) for path, value in found.items()}
+            settings = json.loads(self._state_file.read_text())["before"]
+            return {str(path): str(value) for path, value in settings.items()}
         except (FileNotFoundError, ValueError, KeyError, TypeError, AttributeError):
             return {}
 
-    def _remember(self, before: dict[str, str]) -> None:
+    def _save_settings(self, original: dict[str, str]) -> None:
         try:
             self._state_file.parent.mkdir(parents=True, exist_ok=True)
-            self._state_file.write_text(json.dumps({"before": before}) + "\n")
+            self._state_file.write_text(json.dumps({"before": original}) + "\n")
         except OSError as error:
             raise NetworkError(
                 f"write {self._state_file}: {error.strerror}; fairwayd keeps there what forwarding was before"
@@ -123,8 +123,8 @@ def _with_ipv6_address() -> set[str]:
 
 def _accept_ra_files() -> list[Path]:
     """Returns the `accept_ra` files that are set to 1, including the default for new interfaces."""
-    paths = _ADVERTISEMENTS.glob("*/accept_ra")
-    return [path for path in paths if path.parent.name != "all" and _read(path) == _LISTENS]
+    paths = _IPV6_SETTINGS.glob("*/accept_ra")
+    return [path for path in paths if path.parent.name != "all" and _read(path) == _ACCEPT_RA]
 
 
 def _read(path: Path) -> str:

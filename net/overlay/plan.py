@@ -35,8 +35,9 @@ RETURN_TABLE_FIRST = 0x46570000  # "FW": the table of host N is this plus N
 PREFERENCE_SKIP = 9000
 PREFERENCE_RETURN = 9001
 PREFERENCE_END = 9002
-# A marked packet passes the rules one by one, so all but the first hosts are in groups that it jumps to. These come
-# after the rules of the main and default tables: no jump takes an unmarked packet past the rules of another program.
+# A marked packet is matched against the rules one by one, so all but the first hosts are in groups that it jumps to.
+# The groups come after the rules of the main and default tables, so that no jump takes an unmarked packet past another
+# program's rules.
 GROUP_HOSTS = 128
 PREFERENCE_GROUPS = 40_000
 _PREFERENCE_UNKNOWN_HOST = PREFERENCE_GROUPS + 65_536 // GROUP_HOSTS
@@ -53,6 +54,7 @@ class Overlay:
     rules: set[Rule] = field(default_factory=set)
 
     def exchange(self, old: Overlay, new: Overlay) -> None:
+        """Replaces the objects of `old` with those of `new`."""
         for name, items in vars(self).items():
             items -= getattr(old, name)
             items |= getattr(new, name)
@@ -195,20 +197,20 @@ def tunnel_differences(
     if link.mtu_bytes != mtu:
         fixable.append(f"its MTU is {link.mtu_bytes}")
     for number, value in settings.items():
-        present = link.settings.get(number)
-        if present != value and (number, present) != (CONF_REVERSE_PATH_FILTER, LOOSE_FILTER):
-            fixable.append(f"{CONF_NAMES[number]} is {present}")
+        current = link.settings.get(number)
+        if current != value and (number, current) != (CONF_REVERSE_PATH_FILTER, LOOSE_FILTER):
+            fixable.append(f"{CONF_NAMES[number]} is {current}")
     return needs_recreation, fixable
 
 
-def may_change_local(present: str, wanted: str) -> bool:
+def may_change_local(current: str, wanted: str) -> bool:
     """Returns whether the addresses may share a family, which a device cannot change. An empty one may be either."""
-    return not present or not wanted or (":" in present) == (":" in wanted)
+    return not current or not wanted or (":" in current) == (":" in wanted)
 
 
 def plan_replacements(desired: set[K], observed: Iterable[K]) -> tuple[list[K], list[K]]:
     """Returns the items to remove and those to write. One replaced under the same key needs no removal."""
-    present = set(observed)
-    write = desired - present
+    current = set(observed)
+    write = desired - current
     keys = {item.key for item in write}
-    return [item for item in present - desired if item.key not in keys], list(write)
+    return [item for item in current - desired if item.key not in keys], list(write)

@@ -8,7 +8,7 @@ from net.netlink.routes import ROUTE_UNICAST, ROUTE_UNREACHABLE, TABLE_MAIN, Rou
 from net.overlay.wireguard_plan import wireguard_bytes
 from proto.rules.paths import SITE_POOL, SITE_POOL_IPV6, site_pool
 
-INTERNET_MTU_BYTES = 1500  # no path between sites carries more, whatever a host's interface does
+INTERNET_MTU_BYTES = 1500  # the largest MTU of a path between sites, whatever a host's interface supports
 # Daemons' TCP segments fit a path of 1280 bytes. Their session must work before the path has been measured.
 SEGMENT_BYTES_MAX = 1280 - 80 - 60
 

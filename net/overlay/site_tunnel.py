@@ -1,6 +1,6 @@
 """Manages the WireGuard device through which a host reaches other sites, with its routes.
 
-It lies below the overlay and apart from it: consensus and the session need it before the host knows anything else of
+It is a separate layer below the overlay. Consensus and the session need it before the host knows anything else about
 its network, and its key never changes.
 """
 
@@ -37,10 +37,10 @@ class SitePeer:
 @dataclass(frozen=True, slots=True, repr=False)
 class DesiredTunnel:
     private_key: bytes
-    address: str  # this host's, inside the tunnel
-    underlay_address: str  # of this host, on its interface
-    peers: Collection[SitePeer]  # `KeyedCollection` by PEER_KEY, so that one change among thousands costs little
-    complete: bool = True  # else the device keeps peers that are not listed, with their sessions and endpoints
+    address: str  # this host's address inside the tunnel
+    underlay_address: str  # this host's address on its interface
+    peers: Collection[SitePeer]  # a `KeyedCollection` by PEER_KEY makes one change among thousands cheap
+    complete: bool = True  # if False, the device keeps unlisted peers, with their sessions and endpoints
 
 
 class SiteTunnel:
@@ -51,7 +51,8 @@ class SiteTunnel:
         self._netlink = Netlink(NETLINK_ROUTE)
         self._links = WireGuardLinks(run_folder)
         self._peers = ChangeTracker[SitePeer](PEER_KEY)
-        self._left: tuple[DesiredTunnel, Implementation] | None = None  # without peers; None: nothing is known
+        # The last applied state, without peers; None: unknown.
+        self._applied: tuple[DesiredTunnel, Implementation] | None = None
 
     def close(self) -> None:
         self._netlink.close()
@@ -59,36 +60,40 @@ class SiteTunnel:
 
     def apply(self, desired: DesiredTunnel, *, compare: bool) -> None:
         """Configures the tunnel. With `compare`, starts from the device's state instead of the last applied one."""
-        previous = self._left
-        self._left = None
-        basis = replace(desired, peers=())
+        previous = self._applied
+        self._applied = None
+        settings = replace(desired, peers=())
         changes = self._peers.advance(desired.peers)
-        put = [after for _, after in changes if after]
+        updated = [after for _, after in changes if after]
         removed = {before.peer.public_key for before, _ in changes if before} - {
-            site_peer.peer.public_key for site_peer in put
+            site_peer.peer.public_key for site_peer in updated
         }
-        if previous is not None and previous[0] == basis and not compare:
+        if previous is not None and previous[0] == settings and not compare:
             implementation = previous[1]
         else:
             implementation, observed = self._repair(desired)
-            updated_ids = {site_peer.node_id for site_peer in put}
-            put += [
+            updated_ids = {site_peer.node_id for site_peer in updated}
+            updated += [
                 site_peer
                 for site_peer in desired.peers
-                if site_peer.node_id not in updated_ids and (previous is None or not _has(observed, site_peer.peer))
+                if site_peer.node_id not in updated_ids
+                and (previous is None or not _has_peer(observed, site_peer.peer))
             ]
             if desired.complete:
                 removed = observed.peers.keys() - {site_peer.peer.public_key for site_peer in desired.peers}
         if removed:
             implementation.set_peers(self._name, (), removed)
-        for seconds in sorted({site_peer.keepalive_seconds for site_peer in put}):
+        for seconds in sorted({site_peer.keepalive_seconds for site_peer in updated}):
             implementation.set_peers(
-                self._name, [site_peer.peer for site_peer in put if site_peer.keepalive_seconds == seconds], (), seconds
+                self._name,
+                [site_peer.peer for site_peer in updated if site_peer.keepalive_seconds == seconds],
+                (),
+                seconds,
             )
-        self._left = basis, implementation
+        self._applied = settings, implementation
 
     def remove(self) -> None:
-        self._left = None
+        self._applied = None
         try:
             self._links.remove(self._name)
         finally:
@@ -123,15 +128,18 @@ def remove_guard_routes(netlink: Netlink) -> None:
 
 
 def _require_free_port() -> None:
-    """Raises NetworkError if the port is taken. A device that is down accepts any port without binding it."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as trial:
+    """Checks that the port is free, and raises NetworkError if not.
+
+    A device that is down accepts any port without binding it.
+    """
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as test_socket:
         try:
-            trial.bind(("", SITE_PORT))
+            test_socket.bind(("", SITE_PORT))
         except OSError as error:
             raise NetworkError(f"another program has UDP port {SITE_PORT}, which WireGuard needs; stop it") from error
 
 
-def _has(observed: Observed, peer: Peer) -> bool:
+def _has_peer(observed: Observed, peer: Peer) -> bool:
     """Returns whether the device has the peer. Ignores the endpoint, which follows the peer's source address."""
-    there = observed.peers.get(peer.public_key)
-    return there is not None and there.inner == peer.allowed[0]
+    current = observed.peers.get(peer.public_key)
+    return current is not None and current.inner == peer.allowed[0]

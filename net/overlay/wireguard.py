@@ -40,8 +40,8 @@ class _AppliedState:
     public_key: bytes
     number: int
     implementation: Implementation
-    told: dict[bytes, Peer] = field(default_factory=dict)
-    greeted: list[Peer] = field(default_factory=list)  # whose keepalives are still to be turned off
+    told: dict[bytes, Peer] = field(default_factory=dict)  # the peers as this process last configured them
+    greeted: list[Peer] = field(default_factory=list)  # peers whose keepalives still have to be turned off
     awaited: set[bytes] = field(default_factory=set)  # keys of peers that should start the handshake
 
 
@@ -50,24 +50,24 @@ class WireGuard:
 
     def __init__(self, prefix: str, keys: WireGuardKeys, run_folder: Path) -> None:
         self.problem = ""
-        self.with_endpoints: Container[str] = ()  # node ids of the hosts that this one knows an endpoint on
+        self.with_endpoints: Container[str] = ()  # node ids of the hosts on which this one knows an endpoint
         self._prefix = prefix
         self._keys = keys
         self._links = WireGuardLinks(run_folder)
         self._known: dict[str, _AppliedState] = {}
-        self._looked_for_left = False
+        self._leftovers_removed = False
 
     def close(self) -> None:
         self._links.close()
 
     def public_keys(self) -> dict[int, bytes]:
         """Returns the keys of the devices that are ready to receive, by epoch. Thread-safe."""
-        return {known.epoch: known.public_key for known in self._known.copy().values()}
+        return {state.epoch: state.public_key for state in self._known.copy().values()}
 
     def number(self, epoch: int) -> int:
         """Returns the index of an epoch's device, or 0 if it is not ready."""
-        known = self._known.get(device_name(self._prefix, epoch)) if epoch else None
-        return known.number if known is not None and known.epoch == epoch else 0
+        state = self._known.get(device_name(self._prefix, epoch)) if epoch else None
+        return state.number if state is not None and state.epoch == epoch else 0
 
     def prepare(
         self, desired: DesiredNetwork, underlay_mtu_bytes: Callable[[], int], *, compare: bool
@@ -76,16 +76,16 @@ class WireGuard:
 
         With `compare`, it starts from the devices' state instead of the last applied one.
         """
-        found: list[Difference] = []
+        differences: list[Difference] = []
         problems = []
         for device in devices_of(desired, self._prefix, self.with_endpoints):
-            known = self._known.get(device.name)
+            state = self._known.get(device.name)
             try:
-                if compare or known is None or known.epoch != device.epoch:
+                if compare or state is None or state.epoch != device.epoch:
                     mtu_bytes = underlay_mtu_bytes() - overhead_bytes(desired)
-                    known, repairs = self._repair(device, mtu_bytes)
-                    found += [Difference(DEVICE, f"device {device.name}: {text}") for text in repairs]
-                self._tell(device, known, in_use=device.epoch == desired.config.encryption.sending)
+                    state, repairs = self._repair(device, mtu_bytes)
+                    differences += [Difference(DEVICE, f"device {device.name}: {text}") for text in repairs]
+                self._tell(device, state, in_use=device.epoch == desired.config.encryption.sending)
             except (NetworkError, OSError) as error:
                 self._known.pop(device.name, None)
                 problems.append(str(error))
@@ -93,16 +93,16 @@ class WireGuard:
         if problem and problem != self.problem:
             log.error("WireGuard, without which this host sends nothing to others: %s", problem)
         self.problem = problem
-        return found
+        return differences
 
     def retire(self, desired: DesiredNetwork) -> None:
         """Removes obsolete devices and their keys. Call it once nothing is sent through them."""
         epochs = desired.config.encryption.epochs
-        wanted = {device_name(self._prefix, epoch) for epoch in epochs}
-        for name in set(wireguard_interfaces(self._prefix)) - wanted:
-            if name in self._known or not self._looked_for_left:
+        wanted_names = {device_name(self._prefix, epoch) for epoch in epochs}
+        for name in set(wireguard_interfaces(self._prefix)) - wanted_names:
+            if name in self._known or not self._leftovers_removed:
                 self._remove(name)
-        self._looked_for_left = True
+        self._leftovers_removed = True
         self._keys.keep_only(epochs)
 
     def remove(self) -> None:
@@ -125,53 +125,53 @@ class WireGuard:
             self._known.pop(device.name, None)
             repairs.append(f"it did not have the key of epoch {device.epoch} and port {device.port}")
         repairs += self._links.mend(link, device.inner, mtu_bytes)
-        known = self._known.get(device.name)
-        if known is None or known.number != link.number:
+        state = self._known.get(device.name)
+        if state is None or state.number != link.number:
             implementation.came_up(device.name, device.port)
-            known = _AppliedState(device.epoch, self._keys.public(device.epoch), link.number, implementation)
-        elif observed.peers.keys() != known.told.keys():
+            state = _AppliedState(device.epoch, self._keys.public(device.epoch), link.number, implementation)
+        elif observed.peers.keys() != state.told.keys():
             repairs.append("its peers were changed")
-        known.told = {key: peer for key, peer in known.told.items() if key in observed.peers}
-        self._disable_keepalives(device.name, known)
-        self._drop(device, known, observed)
-        return known, repairs
+        state.told = {key: peer for key, peer in state.told.items() if key in observed.peers}
+        self._disable_keepalives(device.name, state)
+        self._remove_unknown_peers(device, state, observed)
+        return state, repairs
 
-    def _tell(self, device: Device, known: _AppliedState, *, in_use: bool) -> None:
+    def _tell(self, device: Device, state: _AppliedState, *, in_use: bool) -> None:
         """Updates the device's peers, and starts handshakes with new ones by enabling keepalives.
 
         Otherwise the first packets would wait for the handshake. Two simultaneous handshakes cancel each other, and
         WireGuard retries only after 5 s. So the host with the lower key starts at once, and the other when it begins to
         send with the new keys.
         """
-        change = peer_change(device.peers, known.told, known.told)
-        if change.put or change.removed or (in_use and known.awaited):
-            own = known.public_key
-            new = known.awaited | {peer.public_key for peer in change.put}
-            known.awaited = {key for key in new if key < own and not in_use}
-            now = new - known.awaited - device.distant
-            if quiet := [peer for peer in change.put if peer.public_key not in now]:
-                known.implementation.set_peers(device.name, quiet, ())
-            greeted = [peer for key, peer in device.peers.items() if key in now]
-            known.implementation.set_peers(device.name, greeted, change.removed, GREET_KEEPALIVE_SECONDS)
-            known.greeted += greeted
-            known.told = dict(device.peers)
-        self._known[device.name] = known
+        change = peer_change(device.peers, state.told, state.told)
+        if change.put or change.removed or (in_use and state.awaited):
+            own_key = state.public_key
+            new_keys = state.awaited | {peer.public_key for peer in change.put}
+            state.awaited = {key for key in new_keys if key < own_key and not in_use}
+            greet_now = new_keys - state.awaited - device.distant
+            if quiet_peers := [peer for peer in change.put if peer.public_key not in greet_now]:
+                state.implementation.set_peers(device.name, quiet_peers, ())
+            greeted = [peer for key, peer in device.peers.items() if key in greet_now]
+            state.implementation.set_peers(device.name, greeted, change.removed, GREET_KEEPALIVE_SECONDS)
+            state.greeted += greeted
+            state.told = dict(device.peers)
+        self._known[device.name] = state
 
     @staticmethod
-    def _drop(device: Device, known: _AppliedState, observed: Observed) -> None:
+    def _remove_unknown_peers(device: Device, state: _AppliedState, observed: Observed) -> None:
         """Removes unknown peers, left by an earlier epoch or added by another program."""
         unknown_keys = [key for key in observed.peers if key not in device.peers]
         if unknown_keys:
-            known.implementation.set_peers(device.name, (), unknown_keys)
-            known.told = {key: peer for key, peer in known.told.items() if key in device.peers}
+            state.implementation.set_peers(device.name, (), unknown_keys)
+            state.told = {key: peer for key, peer in state.told.items() if key in device.peers}
 
     @staticmethod
-    def _disable_keepalives(name: str, known: _AppliedState) -> None:
+    def _disable_keepalives(name: str, state: _AppliedState) -> None:
         """Disables the keepalives that triggered the first handshakes, so that idle hosts send nothing."""
-        remaining = [peer for peer in known.greeted if peer.public_key in known.told]
+        remaining = [peer for peer in state.greeted if peer.public_key in state.told]
         if remaining:
-            known.implementation.set_peers(name, remaining, ())
-        known.greeted = []
+            state.implementation.set_peers(name, remaining, ())
+        state.greeted = []
 
     def _remove(self, name: str) -> None:
         self._known.pop(name, None)

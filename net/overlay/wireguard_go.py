@@ -26,8 +26,8 @@ from net.processes import start_time
 # wireguard-go uses the kernel's default socket buffers, which a burst overflows.
 
 
-BUFFER_BYTES = 8 << 20  # some thousand packets: 10 ms at 5 Gbit/s
-# The same on every architecture, since kernels 5.3 and 5.6.
+BUFFER_BYTES = 8 << 20  # several thousand packets: 10 ms at 5 Gbit/s
+# These system call numbers are the same on every architecture. They exist since kernels 5.3 and 5.6.
 _PIDFD_OPEN = 434
 _PIDFD_GETFD = 438
 
@@ -39,7 +39,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 def enlarge_udp_buffers(pid: int, port: int) -> int:
     """Enlarges the buffers of the process's UDP sockets on `port`. Returns their number, or 0 if not permitted."""
     count = 0
-    for descriptor in _copies(pid):
+    for descriptor in _duplicate_sockets(pid):
         with socket.socket(fileno=descriptor) as copy:
             try:
                 if copy.type != socket.SOCK_DGRAM or copy.family not in (socket.AF_INET, socket.AF_INET6):
@@ -54,7 +54,7 @@ def enlarge_udp_buffers(pid: int, port: int) -> int:
     return count
 
 
-def _copies(pid: int) -> Iterator[int]:
+def _duplicate_sockets(pid: int) -> Iterator[int]:
     """Yields a duplicate descriptor for each of the process's sockets. The caller closes them."""
     process = _libc.syscall(_PIDFD_OPEN, pid, 0)
     if process < 0:
@@ -73,7 +73,7 @@ def _copies(pid: int) -> Iterator[int]:
 
 
 PROGRAM = "wireguard-go"
-SOCKETS = Path("/var/run/wireguard")  # fixed in wireguard-go
+SOCKETS = Path("/var/run/wireguard")  # hard-coded in wireguard-go
 START_SECONDS_MAX = 5.0
 END_SECONDS_MAX = 2.0
 ANSWER_SECONDS_MAX = 5.0
@@ -102,9 +102,9 @@ class UserSpace:
 
     def make(self, name: str) -> None:
         """Starts the device's process and waits until it answers. Raises NetworkError."""
-        missing = self.lacking()
-        if missing:
-            raise NetworkError(f"make WireGuard device {name}: {missing}")
+        reason = self.lacking()
+        if reason:
+            raise NetworkError(f"make WireGuard device {name}: {reason}")
         self.remove(name)
         process = subprocess.Popen(
             [PROGRAM, "--foreground", name],
@@ -119,7 +119,7 @@ class UserSpace:
         started = start_time(process.pid)
         with contextlib.suppress(OSError):  # without a record, it can still be found and stopped through its socket
             self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            self._record(name).write_text(json.dumps({"pid": process.pid, "started": started}) + "\n")
+            self._record_path(name).write_text(json.dumps({"pid": process.pid, "started": started}) + "\n")
         deadline = time.monotonic() + START_SECONDS_MAX
         while self.observe(name) is None:
             code = process.poll()
@@ -140,7 +140,7 @@ class UserSpace:
         with contextlib.suppress(KeyError):
             self._children[name].poll()  # reaps it if it has exited
         try:
-            return uapi.read_device(self._ask(name, uapi.GET))
+            return uapi.read_device(self._send_request(name, uapi.GET))
         except (OSError, ValueError):
             return None
 
@@ -162,42 +162,42 @@ class UserSpace:
         """Ends the device's process, and with it the device."""
         pid = self._recorded_pid(name)
         if pid is not None:
-            _end(pid, self._children.get(name))
+            _terminate(pid, self._children.get(name))
         self._children.pop(name, None)
         with contextlib.suppress(OSError):
             (SOCKETS / f"{name}.sock").unlink()  # this also stops a wireguard-go that we have no record of
         with contextlib.suppress(OSError):
-            self._record(name).unlink()
+            self._record_path(name).unlink()
 
     def _set(self, name: str, request: bytes) -> None:
         try:
-            answer = self._ask(name, request)
+            answer = self._send_request(name, request)
             code = uapi.read_errno(answer)
         except (OSError, ValueError) as error:
             raise NetworkError(f"configure WireGuard device {name}: {error}") from error
         if code:
             raise NetworkError(f"configure WireGuard device {name}: {PROGRAM} says {os.strerror(code)}")
 
-    def _ask(self, name: str, request: bytes) -> bytes:
+    def _send_request(self, name: str, request: bytes) -> bytes:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_CLOEXEC) as connection:
             connection.settimeout(ANSWER_SECONDS_MAX)
             connection.connect(str(SOCKETS / f"{name}.sock"))
             connection.sendall(request)
             answer = bytearray()
             while not answer.endswith(b"\n\n") and len(answer) < _ANSWER_BYTES_MAX:
-                part = connection.recv(1 << 16)
-                if not part:
+                chunk = connection.recv(1 << 16)
+                if not chunk:
                     break
-                answer += part
+                answer += chunk
             return bytes(answer)
 
-    def _record(self, name: str) -> Path:
+    def _record_path(self, name: str) -> Path:
         return self._folder / f"{name}.json"
 
     def _recorded_pid(self, name: str) -> int | None:
         """Returns the pid recorded for a device, if that process is still running."""
         try:
-            record = json.loads(self._record(name).read_text())
+            record = json.loads(self._record_path(name).read_text())
             pid = int(record["pid"])
             started = int(record["started"])
         except (OSError, ValueError, KeyError, TypeError):
@@ -205,11 +205,11 @@ class UserSpace:
         return pid if started and start_time(pid) == started else None
 
 
-def _end(pid: int, child: subprocess.Popen[bytes] | None) -> None:
+def _terminate(pid: int, child: subprocess.Popen[bytes] | None) -> None:
     started = start_time(pid)
-    for number in (signal.SIGTERM, signal.SIGKILL):
+    for signal_number in (signal.SIGTERM, signal.SIGKILL):
         with contextlib.suppress(ProcessLookupError):
-            os.kill(pid, number)
+            os.kill(pid, signal_number)
         deadline = time.monotonic() + END_SECONDS_MAX
         while time.monotonic() < deadline:
             if child is not None and child.pid == pid:

@@ -1,6 +1,7 @@
 """Configures the kernel's WireGuard over generic netlink.
 
-Formats: the kernel's `include/uapi/linux/{genetlink,wireguard}.h`. Packed by hand: a host has a thousand peers.
+Formats: the kernel's `include/uapi/linux/{genetlink,wireguard}.h`. Messages are packed without pyroute2, since a host
+may have a thousand peers.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from net.netlink.socket import (
 from net.overlay.wireguard_plan import Observed, Peer
 
 PROTOCOL_GENERIC = 16
-PEERS_A_MESSAGE_MAX = 200  # of at most 140 bytes each: one attribute holds 64 KiB
+PEERS_A_MESSAGE_MAX = 200  # each takes at most 140 bytes, and one attribute holds 64 KiB
 
 _HEADER = struct.Struct("=BBxx")  # genlmsghdr
 _LINK_HEADER_BYTES = 16
@@ -72,9 +73,9 @@ def find_family() -> Request:
     return Request(_ID_CONTROL, 0, _HEADER.pack(_GET_FAMILY, 1) + string(_FAMILY_NAME, _FAMILY), "look for WireGuard")
 
 
-def read_family(answer: Reply) -> int:
+def read_family(reply: Reply) -> int:
     """Returns WireGuard's generic netlink family id."""
-    number: int = struct.unpack("=H", attribute_map(answer.body, _HEADER.size)[_FAMILY_ID])[0]
+    number: int = struct.unpack("=H", attribute_map(reply.body, _HEADER.size)[_FAMILY_ID])[0]
     return number
 
 
@@ -103,21 +104,21 @@ def get_device(family: int, name: str) -> Request:
     return Request(family, 0, _head(_GET_DEVICE, name), f"read WireGuard device {name}")
 
 
-def read_device(answers: Sequence[Reply]) -> Observed:
+def read_device(replies: Sequence[Reply]) -> Observed:
     """Decodes a device. A long list of peers spans several messages, and one peer may span two."""
     private_key = b""
     port = 0
     peers: dict[bytes, Peer] = {}
-    for answer in answers:
-        found = attribute_map(answer.body, _HEADER.size)
-        private_key = found.get(_PRIVATE_KEY, private_key)
-        if _LISTEN_PORT in found:
-            port = struct.unpack("=H", found[_LISTEN_PORT])[0]
-        for _, data in attributes(found.get(_PEERS, b"")):
+    for reply in replies:
+        fields = attribute_map(reply.body, _HEADER.size)
+        private_key = fields.get(_PRIVATE_KEY, private_key)
+        if _LISTEN_PORT in fields:
+            port = struct.unpack("=H", fields[_LISTEN_PORT])[0]
+        for _, data in attributes(fields.get(_PEERS, b"")):
             peer = _read_peer(attribute_map(data))
-            known = peers.get(peer.public_key)
-            if known is not None:
-                peer = known._replace(inner=known.inner or peer.inner)
+            earlier = peers.get(peer.public_key)
+            if earlier is not None:
+                peer = earlier._replace(inner=earlier.inner or peer.inner)
             peers[peer.public_key] = peer
     return Observed(private_key if any(private_key) else b"", port, peers)
 
@@ -138,7 +139,7 @@ class InKernel:
             self._generic.close()
 
     def make(self, name: str) -> None:
-        """Raises KernelError with EOPNOTSUPP where this kernel has no WireGuard."""
+        """Creates the device. Raises KernelError with EOPNOTSUPP if this kernel has no WireGuard."""
         self._route.execute(new_link(name))
 
     def observe(self, name: str) -> Observed | None:
@@ -154,15 +155,15 @@ class InKernel:
 
     def set_peers(self, name: str, put: Iterable[Peer], removed: Iterable[bytes], keepalive_seconds: int = 0) -> None:
         """Updates the peers, like `UserSpace.set_peers`."""
-        self._ask_all(set_peers(self._family_number(), name, put, removed, keepalive_seconds))
+        self._execute_all(set_peers(self._family_number(), name, put, removed, keepalive_seconds))
 
     def came_up(self, name: str, port: int) -> None:
         """Does nothing, since a kernel device needs no further setup."""
 
     def remove(self, name: str) -> None:
-        answer = self._route.get(links.get_link(name))
-        if answer is not None:
-            self._route.execute(links.delete_link(links.read_link(answer).number, name))
+        reply = self._route.get(links.get_link(name))
+        if reply is not None:
+            self._route.execute(links.delete_link(links.read_link(reply).number, name))
 
     def _family_number(self) -> int:
         self._open()
@@ -171,14 +172,15 @@ class InKernel:
     def _open(self) -> Netlink:
         if self._generic is None:
             generic = Netlink(PROTOCOL_GENERIC)
-            answer = generic.get(find_family())
-            if answer is None:
+            reply = generic.get(find_family())
+            if reply is None:
                 generic.close()
                 raise KernelError("look for WireGuard", errno.EOPNOTSUPP)
-            self._generic, self._family = generic, read_family(answer)
+            self._family = read_family(reply)
+            self._generic = generic
         return self._generic
 
-    def _ask_all(self, requests: Sequence[Request]) -> None:
+    def _execute_all(self, requests: Sequence[Request]) -> None:
         for _, error in self._open().execute_all(requests):
             raise NetworkError(str(error)) from error
 
@@ -217,18 +219,18 @@ def _socket_address(address: str, port: int) -> bytes:
     return struct.pack("=H", socket.AF_INET) + struct.pack(">H4s8x", port, socket.inet_aton(address))
 
 
-def _read_peer(found: dict[int, bytes]) -> Peer:
+def _read_peer(peer_fields: dict[int, bytes]) -> Peer:
     endpoint = ""
     port = 0
     inner = ""
-    data = found.get(_PEER_ENDPOINT, b"")
+    data = peer_fields.get(_PEER_ENDPOINT, b"")
     if len(data) >= 8:
         family = struct.unpack_from("=H", data)[0]
         port = struct.unpack_from(">H", data, 2)[0]
-        part = data[8:24] if family == socket.AF_INET6 else data[4:8]
-        endpoint = socket.inet_ntop(family, part)
-    for _, allowed in attributes(found.get(_PEER_ALLOWED_IPS, b"")):
+        packed_address = data[8:24] if family == socket.AF_INET6 else data[4:8]
+        endpoint = socket.inet_ntop(family, packed_address)
+    for _, allowed in attributes(peer_fields.get(_PEER_ALLOWED_IPS, b"")):
         fields = attribute_map(allowed)
         inner = socket.inet_ntop(struct.unpack("=H", fields[_ALLOWED_FAMILY])[0], fields[_ALLOWED_ADDRESS])
         break
-    return Peer(found[_PEER_PUBLIC_KEY], endpoint, port, inner)
+    return Peer(peer_fields[_PEER_PUBLIC_KEY], endpoint, port, inner)

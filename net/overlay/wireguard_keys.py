@@ -26,7 +26,7 @@ class WireGuardKeys:
         if epoch not in self._private:
             path = self._path(epoch)
             try:
-                self._private[epoch] = _read(path) or _make(path)
+                self._private[epoch] = _read(path) or _generate(path)
             except OSError as error:
                 raise NetworkError(f"keep a WireGuard key in {path}: {error.strerror}") from error
         return self._private[epoch]
@@ -35,7 +35,7 @@ class WireGuardKeys:
         return public_key(self.private(epoch))
 
     def keep_only(self, epochs: Collection[int]) -> None:
-        """Forgets and deletes the keys of all other epochs: what was encrypted with them is safe from now on."""
+        """Deletes the keys of all other epochs, so that traffic encrypted with them can no longer be decrypted."""
         for epoch in self._private.keys() - set(epochs):
             del self._private[epoch]
         with contextlib.suppress(OSError):
@@ -60,7 +60,7 @@ def _read(path: Path) -> bytes | None:
     return data if len(data) == KEY_BYTES else None
 
 
-def _make(path: Path) -> bytes:
+def _generate(path: Path) -> bytes:
     """Generates a key and stores it durably, since a restart must not change a key that peers already know."""
     key = X25519PrivateKey.generate().private_bytes_raw()
     durable.make_folder(path.parent, 0o700)

@@ -24,7 +24,7 @@ from net.overlay.wireguard_plan import (
 class Implementation(Protocol):
     """Abstracts over the kernel's WireGuard or wireguard-go. Every method but `observe` raises NetworkError."""
 
-    kind: str  # of the link
+    kind: str  # the link kind that the kernel reports
 
     def make(self, name: str) -> None: ...
     def observe(self, name: str) -> Observed | None: ...
@@ -64,8 +64,8 @@ class WireGuardLinks:
         repairs = []
         present = {
             address
-            for answer in self._netlink.dump(addresses.list_addresses(link.number))
-            if (address := addresses.read_address(answer)) is not None and address.device == link.number
+            for reply in self._netlink.dump(addresses.list_addresses(link.number))
+            if (address := addresses.read_address(reply)) is not None and address.device == link.number
         }
         settings = {links.CONF_REVERSE_PATH_FILTER: _reverse_path_filter()}
         present_filter = link.settings.get(links.CONF_REVERSE_PATH_FILTER)
@@ -86,10 +86,10 @@ class WireGuardLinks:
         return repairs
 
     def _observe(self, name: str) -> tuple[Link | None, Observed | None, Implementation | None]:
-        answer = self._netlink.get(links.get_link(name))
-        if answer is None:
+        reply = self._netlink.get(links.get_link(name))
+        if reply is None:
             return None, None, None
-        link = tunnels.read_link(answer)
+        link = tunnels.read_link(reply)
         by_kind: dict[str, Implementation] = {
             implementation.kind: implementation for implementation in (self._in_kernel, self._user_space)
         }
@@ -107,17 +107,17 @@ class WireGuardLinks:
                 raise
         else:
             return self._in_kernel
-        missing = self._user_space.lacking()
-        if missing:
-            raise NetworkError(f"this kernel has no WireGuard, and {missing}")
+        reason = self._user_space.lacking()
+        if reason:
+            raise NetworkError(f"this kernel has no WireGuard, and {reason}")
         self._user_space.make(name)
         return self._user_space
 
     def remove(self, name: str) -> None:
         self._user_space.remove(name)
-        answer = self._netlink.get(links.get_link(name))
-        if answer is not None and tunnels.read_link(answer).kind in (self._in_kernel.kind, self._user_space.kind):
-            for _, error in self._netlink.execute_all([links.delete_link(tunnels.read_link(answer).number, name)]):
+        reply = self._netlink.get(links.get_link(name))
+        if reply is not None and tunnels.read_link(reply).kind in (self._in_kernel.kind, self._user_space.kind):
+            for _, error in self._netlink.execute_all([links.delete_link(tunnels.read_link(reply).number, name)]):
                 if error.code != errno.ENODEV:
                     raise error
 

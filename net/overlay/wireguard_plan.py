@@ -18,7 +18,7 @@ from net.model import DesiredNetwork, Encryption, Host
 from net.netlink.routes import ROUTE_UNICAST, ROUTE_UNREACHABLE, TABLE_MAIN, Route
 from proto.rules.paths import INNER_POOL, INNER_POOL_IPV6
 
-# Benchmarks' addresses (RFC 2544), which no network routes, and a ULA (RFC 4193): never seen outside of the devices.
+# A benchmarking range (RFC 2544), which no network routes, and a ULA (RFC 4193). Both appear only inside the devices.
 INNER_HALVES = ("198.18.0.0/17", "198.18.128.0/17")
 INNER_HALVES_IPV6 = ("fdfa:6972:7761:7900::/113", "fdfa:6972:7761:7900::8000/113")
 
@@ -32,9 +32,9 @@ class Peer(NamedTuple):
     """Describes another host's device of one epoch."""
 
     public_key: bytes
-    endpoint: str  # underlay address; empty: it dials in
+    endpoint: str  # its underlay address; empty if the peer connects to us
     port: int  # UDP
-    inner: str  # the only address, or CIDR, that it may send from, and what is sent to it
+    inner: str  # the only address or CIDR that it may send from; traffic to it is sent to this peer
 
     @property
     def allowed(self) -> tuple[str, int]:
@@ -60,7 +60,7 @@ class Device:
     port: int
     inner: str
     peers: dict[bytes, Peer] = field(default_factory=dict)
-    distant: set[bytes] = field(default_factory=set)  # keys of peers that shake hands only when there is a packet
+    distant: set[bytes] = field(default_factory=set)  # keys of peers whose handshake waits for the first packet
 
 
 class PeerChange(NamedTuple):
@@ -83,7 +83,7 @@ def inner_address(host: Host) -> str:
     return _inner_address(host.ordinal, ipv6=":" in host.address)
 
 
-@cache  # one for each ordinal
+@cache  # one entry per ordinal
 def _inner_address(ordinal: int, *, ipv6: bool) -> str:
     return str(ip_address((INNER_POOL_IPV6 if ipv6 else INNER_POOL).partition("/")[0]) + ordinal)
 
@@ -100,7 +100,7 @@ def wireguard_bytes(address: str) -> int:
 
 
 def remote_address(desired: DesiredNetwork, host: Host) -> str:
-    """Returns where the VXLAN device sends the frames of a host: never to its underlay address while hosts encrypt."""
+    """Returns the address to which the VXLAN device sends a host's frames. With encryption, that is its inner one."""
     return inner_address(host) if desired.config.encryption.sending else host.address
 
 
@@ -130,8 +130,8 @@ def _device(desired: DesiredNetwork, epoch: int, prefix: str, with_endpoints: Co
     for host in desired.hosts:
         if host.node_id == desired.local.node_id:
             continue
-        for of_epoch, key in host.keys:
-            if of_epoch == epoch:
+        for key_epoch, key in host.keys:
+            if key_epoch == epoch:
                 device.peers[key] = Peer(key, host.address, port, inner_address(host))
                 if not greets_all and host.node_id not in with_endpoints:
                     device.distant.add(key)
@@ -160,16 +160,18 @@ def routes_of(desired: DesiredNetwork, device: int) -> set[Route]:
     return routes
 
 
-def peer_change(wanted: Mapping[bytes, Peer], present: Mapping[bytes, Peer], told: Mapping[bytes, Peer]) -> PeerChange:
+def peer_change(
+    wanted: Mapping[bytes, Peer], present: Mapping[bytes, Peer], configured: Mapping[bytes, Peer]
+) -> PeerChange:
     """Returns the peer updates that a device needs.
 
-    Endpoints are compared with `told`, which this process last configured. The device's own may legitimately differ,
-    since they follow each peer's source address.
+    Endpoints are compared with `configured`, the peers as this process last set them. The device's own endpoints may
+    differ, since they follow each peer's source address.
     """
 
-    def as_wanted(key: bytes, peer: Peer) -> bool:
-        there = present.get(key)
-        return there is not None and there.inner == peer.inner and told.get(key) == peer
+    def is_up_to_date(key: bytes, peer: Peer) -> bool:
+        current = present.get(key)
+        return current is not None and current.inner == peer.inner and configured.get(key) == peer
 
-    put = [peer for key, peer in wanted.items() if not as_wanted(key, peer)]
+    put = [peer for key, peer in wanted.items() if not is_up_to_date(key, peer)]
     return PeerChange(put, [key for key in present if key not in wanted])

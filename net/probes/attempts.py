@@ -20,7 +20,7 @@ from proto.doctor_pb2 import ConnectResult, NameAnswer
 CONNECT_SECONDS_MAX = 1.5
 NAME_SECONDS_MAX = 1.5
 NAME_ATTEMPTS = 2
-UDP_SECONDS = 0.3  # within which a refusal (ICMP) would have come back
+UDP_SECONDS = 0.3  # a refusal (ICMP) would arrive within this time
 _CODES = {0: "NOERROR", 1: "FORMERR", 2: "SERVFAIL", 3: "NXDOMAIN", 4: "NOTIMP", 5: "REFUSED"}
 _ERROR_MESSAGES = {
     errno.ECONNREFUSED: "refused",
@@ -36,39 +36,39 @@ async def connect(namespace: Path | None, protocol: str, address: str, port: int
     """Tries to connect from a namespace, or from the host if it is None. Closes the connection at once."""
     result = ConnectResult(address=address, port=port)
     kind = plain_socket.SOCK_DGRAM if protocol == "udp" else plain_socket.SOCK_STREAM
-    began = trio.current_time()
+    started_at = trio.current_time()
     try:
         with await _open(namespace, address, kind) as socket:
-            with trio.move_on_after(CONNECT_SECONDS_MAX) as waiting:
+            with trio.move_on_after(CONNECT_SECONDS_MAX) as scope:
                 await socket.connect((address, port))
                 if protocol == "udp":
                     await _wait_for_refusal(socket)
-            result.connected = not waiting.cancelled_caught
-            result.error = "no answer" if waiting.cancelled_caught else ""
+            result.connected = not scope.cancelled_caught
+            result.error = "no answer" if scope.cancelled_caught else ""
     except OSError as error:
         result.error = _ERROR_MESSAGES.get(error.errno or 0) or os.strerror(error.errno or errno.EIO).lower()
-    result.seconds = trio.current_time() - began
+    result.seconds = trio.current_time() - started_at
     return result
 
 
 async def resolve(namespace: Path | None, name: str) -> NameAnswer:
-    """Asks this host's name server for IPv4 addresses, as the task does; `code` is empty where nothing answered."""
-    found = NameAnswer(server=GATEWAY_ADDRESS)
+    """Queries this host's name server for IPv4 addresses, as a task would. `code` is empty if there is no answer."""
+    result = NameAnswer(server=GATEWAY_ADDRESS)
     for _ in range(NAME_ATTEMPTS):
         identifier = int.from_bytes(os.urandom(2), "big")
-        asked = message.write_query(identifier, name, message.TYPE_A)
+        query = message.write_query(identifier, name, message.TYPE_A)
         try:
             with await _open(namespace, GATEWAY_ADDRESS, plain_socket.SOCK_DGRAM) as socket:
                 with trio.move_on_after(NAME_SECONDS_MAX / NAME_ATTEMPTS):
                     await socket.connect((GATEWAY_ADDRESS, 53))
-                    await socket.send(asked)
+                    await socket.send(query)
                     data = await socket.recv(message.MESSAGE_BYTES_MAX)
-                    found.code = _CODES.get(data[3] & 15, str(data[3] & 15))
-                    found.addresses.extend(_addresses(data))
-                    return found
+                    result.code = _CODES.get(data[3] & 15, str(data[3] & 15))
+                    result.addresses.extend(_addresses(data))
+                    return result
         except (OSError, IndexError, message.MalformedMessage):
             continue
-    return found
+    return result
 
 
 async def _wait_for_refusal(socket: trio.socket.SocketType) -> None:
@@ -93,18 +93,18 @@ def _addresses(data: bytes) -> list[str]:
     """Returns the IPv4 addresses in the answer section. Raises MalformedMessage."""
     _, _, questions, answers, _, _ = struct.unpack_from(">HHHHHH", data)
     offset = 12
-    found = []
+    addresses = []
     for _ in range(questions):
         offset = message.read_name(data, offset)[1] + 4
     for _ in range(answers):
         offset, kind, _, _ = message.skip_record(data, offset)
         if kind == message.TYPE_A:
-            found.append(plain_socket.inet_ntoa(data[offset - 4 : offset]))
-    return found
+            addresses.append(plain_socket.inet_ntoa(data[offset - 4 : offset]))
+    return addresses
 
 
 async def answers(server: str, seconds_max: float) -> bool:
-    """Returns whether a name server answers anything at all to a question for the root's name servers."""
+    """Returns whether a name server gives any response to a query for the root's name servers."""
     identifier = int.from_bytes(os.urandom(2), "big")
     for _ in range(NAME_ATTEMPTS):
         with trio.move_on_after(seconds_max / NAME_ATTEMPTS):

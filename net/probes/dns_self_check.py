@@ -11,7 +11,7 @@ FAILURES_UNTIL_RESTART = 2
 
 
 class DnsSelfCheck:
-    """Asks for the cluster's own zone."""
+    """Checks the name server by querying the cluster's own zone."""
 
     def __init__(self) -> None:
         self._failures = 0

@@ -1,15 +1,15 @@
 """Encodes and decodes the datagrams with which hosts probe each other's paths. Pure.
 
-A request is a header of 24 bytes, filled up with zeros to the size that is to be tried; the answer is the same
-header alone with another kind. So an answer is never longer than what asked for it, and it says of the way there
-only whether that size gets through: each host tries its own direction.
+A request is a 24-byte header, padded with zeros to the size under test. The answer is just that header with another
+kind, so it is never longer than its request. It shows only that the size gets through in the request's direction;
+each host tests its own direction.
 
     0   4   magic "FWP1"
     4   1   kind: 1 request, 2 answer, 3 note
     5   3   zero
-    8  16   nonce, random: whoever cannot see the request cannot make its answer
+    8  16   random nonce, so that nobody can forge the answer without seeing the request
 
-A note, and the answer to it, have a few bytes of the daemon's own after the header.
+A note is a short message between daemons. It and its answer carry a few bytes of payload after the header.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ REQUEST = 1
 ANSWER = 2
 NOTE = 3
 FRAME_BYTES_MIN = 24
-FRAME_BYTES_MAX = 65_507  # RFC 768: what a datagram over IPv4 holds
+FRAME_BYTES_MAX = 65_507  # the largest UDP payload over IPv4 (RFC 768)
 NONCE_BYTES = 16
-NOTE_BYTES_MAX = 256  # with the header
+NOTE_BYTES_MAX = 256  # including the header
 
 _MAGIC = b"FWP1"
 _HEADER = struct.Struct(f">4sB3x{NONCE_BYTES}s")

@@ -34,7 +34,7 @@ log = logging.getLogger(__name__)
 
 # Takes (address, bytes, timeout) and sends an unfragmentable packet. Returns the round trip in seconds, or None.
 Probe = Callable[[str, int, float], Awaitable[float | None]]
-# (desired, MTU of the overlay, MTU of the underlay's interface); None before the first is applied.
+# Returns (desired network, overlay MTU, underlay interface MTU), or None before the first network is applied.
 Sizes = Callable[[], tuple[DesiredNetwork, int, int] | None]
 
 
@@ -53,16 +53,22 @@ class PathMtu:
         """Probes until cancelled."""
         number = 0
         due = 0.0
-        seen: object = None
+        last_paths: object = None
         while True:
             await ticker.sleep(ROUND_SECONDS)
             if (sizes := self._sizes()) is None:
                 continue
             desired = sizes[0]
             paths = (desired.config, desired.hosts, *sizes[1:])
-            all_in_one = len(desired.hosts) - 1 <= HOSTS_A_ROUND_MAX
-            if paths != seen or self.reduced or self._unanswered or not all_in_one or trio.current_time() >= due:
-                seen = paths
+            fits_one_round = len(desired.hosts) - 1 <= HOSTS_A_ROUND_MAX
+            if (
+                paths != last_paths
+                or self.reduced
+                or self._unanswered
+                or not fits_one_round
+                or trio.current_time() >= due
+            ):
+                last_paths = paths
                 due = ticker.next_tick(ticker.IDLE_INTERVAL_S)
                 self._unanswered = False
                 await self.round(number, *sizes)
@@ -71,83 +77,84 @@ class PathMtu:
     async def round(self, number: int, desired: DesiredNetwork, overlay_bytes: int, underlay_bytes: int) -> None:
         """Probes a sample of the paths concurrently, and updates the routes."""
         others = ring(desired.local, desired.hosts)
-        known = {host.node_id for host in others}
-        for node_id in self.reduced.keys() - known:
+        node_ids = {host.node_id for host in others}
+        for node_id in self.reduced.keys() - node_ids:
             del self.reduced[node_id]
         largest = largest_bytes(desired, overlay_bytes, underlay_bytes)
         async with trio.open_nursery() as nursery:
             for host in sample(others, number, self.reduced):
                 nursery.start_soon(self._probe_host, host, largest)
-        wanted = {node_id: route_mtu_bytes(desired, path.packet_bytes) for node_id, path in self.reduced.items()}
-        if wanted != self._applied:
-            await self._apply(wanted)
-            self._applied = wanted
+        route_mtus = {node_id: route_mtu_bytes(desired, path.packet_bytes) for node_id, path in self.reduced.items()}
+        if route_mtus != self._applied:
+            await self._apply(route_mtus)
+            self._applied = route_mtus
 
     async def _probe_host(self, host: Host, largest: int) -> None:
         before = self.reduced.get(host.node_id)
-        if await self._answers(host, largest, copies=1) is not None:
-            self._note(host, None)
+        if await self._round_trip(host, largest, copies=1) is not None:
+            self._record(host, None)
             return
         self._unanswered = True
         now = trio.current_time()
         if before is not None and before.packet_bytes < largest:
             searched_recently = now - before.searched_at_seconds < SEARCH_AGAIN_SECONDS
-            if searched_recently and await self._answers(host, before.packet_bytes) is not None:
+            if searched_recently and await self._round_trip(host, before.packet_bytes) is not None:
                 return
-        least = least_bytes(host)
-        rtt_seconds = await self._answers(host, least)
+        smallest = least_bytes(host)
+        rtt_seconds = await self._round_trip(host, smallest)
         if rtt_seconds is None:
-            return  # nothing gets through: the path is down, which says nothing of its MTU
-        if await self._answers(host, largest) is not None:
-            self._note(host, None)
+            return  # the path is down, which says nothing about its MTU
+        if await self._round_trip(host, largest) is not None:
+            self._record(host, None)
             return
         seconds = search_probe_seconds(rtt_seconds)
-        self._note(host, ReducedPath(await self._search(host, least, largest, seconds), now))
+        self._record(host, ReducedPath(await self._search(host, smallest, largest, seconds), now))
 
-    async def _search(self, host: Host, through: int, swallowed: int, seconds: float) -> int:
-        while tried := sections(through, swallowed):
+    async def _search(self, host: Host, passing: int, failing: int, seconds: float) -> int:
+        """Returns the largest size that gets through, given one size that passes and a larger one that fails."""
+        while candidates := sections(passing, failing):
             answered: set[int] = set()
             async with trio.open_nursery() as nursery:
-                for size in tried:
-                    nursery.start_soon(self._try, host, size, seconds, answered)
-            through, swallowed = narrow_range(tried, answered, through, swallowed)
-        return through
+                for size in candidates:
+                    nursery.start_soon(self._try_size, host, size, seconds, answered)
+            passing, failing = narrow_range(candidates, answered, passing, failing)
+        return passing
 
-    async def _try(self, host: Host, size: int, seconds: float, answered: set[int]) -> None:
-        if await self._answers(host, size, seconds) is not None:
+    async def _try_size(self, host: Host, size: int, seconds: float, answered: set[int]) -> None:
+        if await self._round_trip(host, size, seconds) is not None:
             answered.add(size)
 
-    async def _answers(
+    async def _round_trip(
         self, host: Host, packet_bytes: int, seconds: float = PROBE_SECONDS_MAX, copies: int = COPIES
     ) -> float | None:
         """Returns the first answer's round-trip time, or None. Sends several copies to tell loss from a size limit."""
-        found: list[float] = []
-        if host.in_other_site:  # the probe travels inside of the tunnel between sites
+        round_trips: list[float] = []
+        if host.in_other_site:  # the probe travels inside the tunnel between sites
             packet_bytes -= wireguard_bytes(host.address)
 
-        async def one() -> None:
-            answer = await self._probe(host.address, packet_bytes, seconds)
-            if answer is not None:
-                found.append(answer)
+        async def send_copy() -> None:
+            rtt_seconds = await self._probe(host.address, packet_bytes, seconds)
+            if rtt_seconds is not None:
+                round_trips.append(rtt_seconds)
                 nursery.cancel_scope.cancel()
 
         async with trio.open_nursery() as nursery:
             for _ in range(copies):
-                nursery.start_soon(one)
-        return found[0] if found else None
+                nursery.start_soon(send_copy)
+        return round_trips[0] if round_trips else None
 
-    def _note(self, host: Host, found: ReducedPath | None) -> None:
+    def _record(self, host: Host, path: ReducedPath | None) -> None:
         before = self.reduced.get(host.node_id)
-        if found is None:
+        if path is None:
             if before is not None:
                 del self.reduced[host.node_id]
                 log.warning("the path to %s carries packets of full size again", host.name)
             return
-        self.reduced[host.node_id] = found
-        if before is None or before.packet_bytes != found.packet_bytes:
+        self.reduced[host.node_id] = path
+        if before is None or before.packet_bytes != path.packet_bytes:
             log.warning(
                 "the path to %s at %s swallows packets of more than %d bytes; packets to its tasks are kept smaller",
                 host.name,
                 host.address,
-                found.packet_bytes,
+                path.packet_bytes,
             )

@@ -19,12 +19,12 @@ HOSTS_A_ROUND_MAX = 8
 REDUCED_A_ROUND_MAX = 8
 SEARCH_AGAIN_SECONDS = 30.0
 COPIES = 3  # probes of a size that must be lost before it counts as too large
-SECTIONS = 8  # a search of three steps finds a size among 512
+SECTIONS = 8  # each search step divides the range by this, so three steps cover 512 sizes
 PROBE_SECONDS_MAX = 0.5
 SEARCH_PROBE_SECONDS_MIN = 0.1
 SEARCH_PROBE_ROUND_TRIPS = 10
 
-# What every path carries (RFC 791: 576 for a host to take; RFC 8200: 1280).
+# The sizes that every path must carry (RFC 791: 576; RFC 8200: 1280).
 PACKET_BYTES_MIN = 576
 PACKET_BYTES_IPV6_MIN = 1280
 _WIREGUARD_BLOCK_BYTES = 16  # packets are padded to a multiple of this
@@ -42,12 +42,12 @@ def sample(others: Sequence[Host], round_number: int, reduced: Collection[str]) 
     """Returns the hosts to probe in a round: the next in the rotation, and those with node ids in `reduced`."""
     count = min(HOSTS_A_ROUND_MAX, len(others))
     chosen = [others[(round_number * count + index) % len(others)] for index in range(count)] if count else []
-    known = {host.node_id for host in chosen}
-    again = [host for host in others if host.node_id in reduced and host.node_id not in known]
-    if len(again) > REDUCED_A_ROUND_MAX:
+    chosen_ids = {host.node_id for host in chosen}
+    reduced_hosts = [host for host in others if host.node_id in reduced and host.node_id not in chosen_ids]
+    if len(reduced_hosts) > REDUCED_A_ROUND_MAX:
         first = round_number * REDUCED_A_ROUND_MAX
-        again = [again[(first + index) % len(again)] for index in range(REDUCED_A_ROUND_MAX)]
-    return chosen + again
+        reduced_hosts = [reduced_hosts[(first + index) % len(reduced_hosts)] for index in range(REDUCED_A_ROUND_MAX)]
+    return chosen + reduced_hosts
 
 
 def largest_bytes(desired: DesiredNetwork, overlay_mtu_bytes: int, underlay_mtu_bytes: int) -> int:
@@ -64,29 +64,31 @@ def search_probe_seconds(rtt_seconds: float) -> float:
     return min(PROBE_SECONDS_MAX, max(SEARCH_PROBE_SECONDS_MIN, SEARCH_PROBE_ROUND_TRIPS * rtt_seconds))
 
 
-def sections(through_bytes: int, swallowed_bytes: int) -> list[int]:
+def sections(passing_bytes: int, failing_bytes: int) -> list[int]:
     """Returns ascending sizes to try between one that passes and one that fails, or [] if the limit is found."""
-    width = swallowed_bytes - through_bytes
+    width = failing_bytes - passing_bytes
     if width <= 1:
         return []
-    return sorted({through_bytes + max(1, width * part // SECTIONS) for part in range(1, SECTIONS)} - {swallowed_bytes})
+    return sorted(
+        {passing_bytes + max(1, width * section // SECTIONS) for section in range(1, SECTIONS)} - {failing_bytes}
+    )
 
 
 def narrow_range(
-    tried: Sequence[int], answered: Collection[int], through_bytes: int, swallowed_bytes: int
+    tried: Sequence[int], answered: Collection[int], passing_bytes: int, failing_bytes: int
 ) -> tuple[int, int]:
     """Returns the largest size that passed, and the smallest larger one that failed."""
-    through = max([through_bytes, *answered])
-    return through, min([swallowed_bytes, *(size for size in tried if size > through)])
+    largest_passing = max([passing_bytes, *answered])
+    return largest_passing, min([failing_bytes, *(size for size in tried if size > largest_passing)])
 
 
 def route_mtu_bytes(desired: DesiredNetwork, packet_bytes: int) -> int:
     """Returns the MTU of the overlay's routes to a host whose path MTU is `packet_bytes`."""
     encryption = overhead_bytes(desired)
-    inside = packet_bytes - encryption
+    inner_bytes = packet_bytes - encryption
     if encryption:
-        inside -= inside % _WIREGUARD_BLOCK_BYTES
-    return inside - (_overhead_bytes(desired) - encryption)
+        inner_bytes -= inner_bytes % _WIREGUARD_BLOCK_BYTES
+    return inner_bytes - (_overhead_bytes(desired) - encryption)
 
 
 def _overhead_bytes(desired: DesiredNetwork) -> int:

@@ -36,7 +36,7 @@ Probe = Callable[[str, int], Awaitable[float | None]]
 
 PROBES = 3
 SMALL_BYTES = 64
-ASKED_MAX = 16  # addresses, hosts and connections of one request
+ASKED_MAX = 16  # the limit on each of a request's addresses, hosts and connections
 RECENT_DRIFT_SECONDS = 60.0
 _STATISTICS_64 = 23
 _NEIGHBOUR_HEADER = struct.Struct("=BBHiHBB")
@@ -66,26 +66,28 @@ class PathObserver:
 
     async def observe(self, desired: DesiredNetwork, request: ObservePathRequest) -> PathObservation:
         """Gathers the requested observations. Unavailable ones are omitted or replaced by an explanation."""
-        found = PathObservation()
-        differences = await self._compare(request, found)
+        observation = PathObservation()
+        differences = await self._compare(request, observation)
         namespace: Path | None = None
         if request.task_id:
             address = next((task.address for task in desired.tasks if task.task_id == request.task_id), "")
-            found.task.CopyFrom(await self._task(request, address))
-            if found.task.namespace_there:
+            observation.task.CopyFrom(await self._task(request, address))
+            if observation.task.namespace_there:
                 namespace = task_end.namespace_of(self._run_folder, request.task_id)
-        source = found.task.address if request.task_id else ""
-        await trio.to_thread.run_sync(self._look_up, desired, request, source, differences, found)
+        source = observation.task.address if request.task_id else ""
+        await trio.to_thread.run_sync(self._look_up, desired, request, source, differences, observation)
         async with trio.open_nursery() as nursery:
             if request.name and (namespace is not None or not request.task_id):
-                nursery.start_soon(self._resolve, namespace, request.name, desired.config.dns_domain, found)
-            nursery.start_soon(self._probe_peers, desired, found)
+                nursery.start_soon(self._resolve, namespace, request.name, desired.config.dns_domain, observation)
+            nursery.start_soon(self._probe_peers, desired, observation)
             for target in request.connects[:ASKED_MAX]:
                 if namespace is not None or not request.task_id:
-                    nursery.start_soon(self._connect, namespace, request.protocol, target.address, target.port, found)
-        asked = [target.address for target in request.connects]
-        found.connects.sort(key=lambda attempt: asked.index(attempt.address))
-        return found
+                    nursery.start_soon(
+                        self._connect, namespace, request.protocol, target.address, target.port, observation
+                    )
+        target_addresses = [target.address for target in request.connects]
+        observation.connects.sort(key=lambda attempt: target_addresses.index(attempt.address))
+        return observation
 
     async def _task(self, request: ObservePathRequest, address: str) -> TaskEnd:
         if not address:
@@ -94,19 +96,21 @@ class PathObserver:
             task_end.look_at, self._run_folder, self._prefix, request.task_id, address, request.protocol or "tcp"
         )
 
-    async def _compare(self, request: ObservePathRequest, found: PathObservation) -> Collection[str]:
+    async def _compare(self, request: ObservePathRequest, observation: PathObservation) -> Collection[str]:
         try:
             descriptions, change = await self._differences()
         except NetworkError as error:
-            found.differences.append(str(error))
+            observation.differences.append(str(error))
             return ()
-        found.differences.extend([*descriptions, *change.describe()])
-        found.broken_rules.extend(change.broken())
+        observation.differences.extend([*descriptions, *change.describe()])
+        observation.broken_rules.extend(change.broken())
         for vip in request.vips:
-            found.vip_differences.extend(describe_vip_changes(vip, change))
+            observation.vip_differences.extend(describe_vip_changes(vip, change))
         since = time.time() - RECENT_DRIFT_SECONDS
-        found.recent_drift.extend(
-            f"{time.time() - at:.0f} s ago: {drift}" for at, drift in self._counters.recent_drift if at > since
+        observation.recent_drift.extend(
+            f"{time.time() - drift_time:.0f} s ago: {drift}"
+            for drift_time, drift in self._counters.recent_drift
+            if drift_time > since
         )
         return descriptions
 
@@ -116,18 +120,18 @@ class PathObserver:
         request: ObservePathRequest,
         source: str,
         differences: Collection[str],
-        found: PathObservation,
+        observation: PathObservation,
     ) -> None:
-        found.forwarding = _number("/proc/sys/net/ipv4/ip_forward") == 1
-        found.conntrack_full = conntrack_full()
-        found.other_filters.extend(other_filters())
-        device = found.task.interface if request.task_id else ""
+        observation.forwarding = _read_int("/proc/sys/net/ipv4/ip_forward") == 1
+        observation.conntrack_full = conntrack_full()
+        observation.other_filters.extend(other_filters())
+        device = observation.task.interface if request.task_id else ""
         with Netlink(NETLINK_ROUTE) as netlink:
-            found.tunnel.CopyFrom(_tunnel(netlink, tunnel_interface(self._prefix), desired.local.address))
+            observation.tunnel.CopyFrom(_tunnel(netlink, tunnel_interface(self._prefix), desired.local.address))
             for address in request.addresses[:ASKED_MAX]:
-                came_by = (source, device) if source and _family(source) == _family(address) else ("", "")
-                decision = look_up(netlink, address, *came_by)
-                found.routes.append(
+                origin = (source, device) if source and _family(source) == _family(address) else ("", "")
+                decision = look_up(netlink, address, *origin)
+                observation.routes.append(
                     RouteLookup(
                         address=address,
                         device=decision.device,
@@ -139,26 +143,28 @@ class PathObserver:
             hosts = {host.node_id: host for host in desired.hosts}
             for node_id in request.node_ids[:ASKED_MAX]:
                 if node_id in hosts and node_id != desired.local.node_id:
-                    found.peers.append(_peer(netlink, tunnel_interface(self._prefix), hosts[node_id], differences))
+                    observation.peers.append(
+                        _peer(netlink, tunnel_interface(self._prefix), hosts[node_id], differences)
+                    )
 
-    async def _resolve(self, namespace: Path | None, name: str, domain: str, found: PathObservation) -> None:
+    async def _resolve(self, namespace: Path | None, name: str, domain: str, observation: PathObservation) -> None:
         """Resolves the name as given, and then below the cluster's domain, which is in the tasks' search list."""
         answer = await path_attempts.resolve(namespace, name)
         if not answer.addresses and "." in name and domain and not name.endswith(domain):
-            below = await path_attempts.resolve(namespace, f"{name}.{domain}")
-            answer = below if below.addresses else answer
-        found.name.CopyFrom(answer)
+            qualified_answer = await path_attempts.resolve(namespace, f"{name}.{domain}")
+            answer = qualified_answer if qualified_answer.addresses else answer
+        observation.name.CopyFrom(answer)
 
     async def _connect(
-        self, namespace: Path | None, protocol: str, address: str, port: int, found: PathObservation
+        self, namespace: Path | None, protocol: str, address: str, port: int, observation: PathObservation
     ) -> None:
-        found.connects.append(await path_attempts.connect(namespace, protocol or "tcp", address, port))
+        observation.connects.append(await path_attempts.connect(namespace, protocol or "tcp", address, port))
 
-    async def _probe_peers(self, desired: DesiredNetwork, found: PathObservation) -> None:
+    async def _probe_peers(self, desired: DesiredNetwork, observation: PathObservation) -> None:
         hosts = {host.node_id: host for host in desired.hosts}
-        large_bytes = found.tunnel.mtu_bytes
+        large_bytes = observation.tunnel.mtu_bytes
         async with trio.open_nursery() as nursery:
-            for peer in found.peers:
+            for peer in observation.peers:
                 host = hosts[peer.node_id]
                 for result, address, size_bytes in (
                     (peer.underlay, host.address, SMALL_BYTES),
@@ -171,9 +177,9 @@ class PathObserver:
 
 
 async def send_probes(probe: Probe, address: str, result: ProbeResult) -> None:
-    """Sends PROBES probes of `result.size_bytes` and notes the answers."""
+    """Sends PROBES probes of `result.size_bytes`, and records the answers in `result`."""
 
-    async def once() -> None:
+    async def send_one() -> None:
         seconds = await probe(address, result.size_bytes)
         if seconds is not None:
             result.answered += 1
@@ -182,7 +188,7 @@ async def send_probes(probe: Probe, address: str, result: ProbeResult) -> None:
     async with trio.open_nursery() as nursery:
         for _ in range(PROBES):
             result.sent += 1
-            nursery.start_soon(once)
+            nursery.start_soon(send_one)
 
 
 def payload_bytes(address: str, packet_bytes: int) -> int:
@@ -205,7 +211,7 @@ def describe_vip_changes(vip: str, change: RulesetChange) -> list[str]:
 
 def connection_count() -> tuple[int, int]:
     """Returns the size and capacity of the conntrack table, or 0 where unavailable."""
-    return _number(_CONNTRACK / "nf_conntrack_count"), _number(_CONNTRACK / "nf_conntrack_max")
+    return _read_int(_CONNTRACK / "nf_conntrack_count"), _read_int(_CONNTRACK / "nf_conntrack_max")
 
 
 def conntrack_full() -> bool:
@@ -215,25 +221,26 @@ def conntrack_full() -> bool:
 
 
 def _tunnel(netlink: Netlink, name: str, underlay_address: str) -> TunnelObservation:
-    found = TunnelObservation(device=name)
+    observation = TunnelObservation(device=name)
     body = struct.pack("=BBHiII", 0, 0, 0, 0, 0, 0) + string(3, name)
-    answer = netlink.get(Request(links.GETLINK, 0, body, f"look up link {name}"))
-    if answer is not None:
-        link = attribute_map(answer.body, 16)
-        found.there, found.up = True, bool(struct.unpack_from("=I", answer.body, 8)[0] & links.UP)
-        found.mtu_bytes = struct.unpack("=I", link[4])[0]
+    reply = netlink.get(Request(links.GETLINK, 0, body, f"look up link {name}"))
+    if reply is not None:
+        link = attribute_map(reply.body, 16)
+        observation.there = True
+        observation.up = bool(struct.unpack_from("=I", reply.body, 8)[0] & links.UP)
+        observation.mtu_bytes = struct.unpack("=I", link[4])[0]
         if _STATISTICS_64 in link:
-            found.received_packets, found.sent_packets = struct.unpack_from("=QQ", link[_STATISTICS_64])
-    return found
+            observation.received_packets, observation.sent_packets = struct.unpack_from("=QQ", link[_STATISTICS_64])
+    return observation
 
 
 def _peer(netlink: Netlink, tunnel: str, host: Host, differences: Collection[str]) -> PeerObservation:
-    found = PeerObservation(node_id=host.node_id)
-    answer = netlink.get(links.get_link(tunnel))
-    if answer is None:
-        found.error = f"the device {tunnel} is missing"
-        return found
-    number = links.read_link(answer).number
+    observation = PeerObservation(node_id=host.node_id)
+    link_reply = netlink.get(links.get_link(tunnel))
+    if link_reply is None:
+        observation.error = f"the device {tunnel} is missing"
+        return observation
+    number = links.read_link(link_reply).number
     neighbours = (routes.read_neighbour(reply) for reply in netlink.dump(routes.list_neighbours(number)))
     macs = {
         neighbour.address: neighbour.mac
@@ -241,7 +248,7 @@ def _peer(netlink: Netlink, tunnel: str, host: Host, differences: Collection[str
         if neighbour is not None and neighbour.device == number
     }
     entries = (routes.read_forwarding(reply) for reply in netlink.dump(routes.list_forwardings(number)))
-    places = {entry.mac: entry.address for entry in entries if entry is not None and entry.device == number}
+    host_by_mac = {entry.mac: entry.address for entry in entries if entry is not None and entry.device == number}
     # The correct values also depend on encryption and families, so reuse the comparison's result.
     wrong = {
         (difference.kind, word)
@@ -249,31 +256,33 @@ def _peer(netlink: Netlink, tunnel: str, host: Host, differences: Collection[str
         if isinstance(difference, Difference)
         for word in difference.split()
     }
-    found.neighbour = macs.get(host.tunnel_address, "")
-    found.neighbour_right = bool(found.neighbour) and (NEIGHBOUR, host.tunnel_address) not in wrong
-    found.forwarding = places.get(host.tunnel_mac, "")
-    found.forwarding_right = bool(found.forwarding) and (FORWARDING_ENTRY, host.tunnel_mac) not in wrong
+    observation.neighbour = macs.get(host.tunnel_address, "")
+    observation.neighbour_right = bool(observation.neighbour) and (NEIGHBOUR, host.tunnel_address) not in wrong
+    observation.forwarding = host_by_mac.get(host.tunnel_mac, "")
+    observation.forwarding_right = bool(observation.forwarding) and (FORWARDING_ENTRY, host.tunnel_mac) not in wrong
     decision = look_up(netlink, host.tunnel_address)
-    found.route_right = decision.device == tunnel
-    found.overlay_large.size_bytes = decision.mtu_bytes
-    found.route = decision.error or f"by {decision.device}" + (f" via {decision.gateway}" if decision.gateway else "")
-    found.underlay_neighbour = underlay_neighbour(netlink, host.address)
-    return found
+    observation.route_right = decision.device == tunnel
+    observation.overlay_large.size_bytes = decision.mtu_bytes
+    observation.route = decision.error or f"by {decision.device}" + (
+        f" via {decision.gateway}" if decision.gateway else ""
+    )
+    observation.underlay_neighbour = underlay_neighbour(netlink, host.address)
+    return observation
 
 
 def underlay_neighbour(netlink: Netlink, address: str) -> str:
     """Describes an underlay address's neighbour entry if it is static or has failed. Otherwise returns ""."""
     device = look_up(netlink, address).device
-    answer = netlink.get(links.get_link(device)) if device else None
-    if answer is None:
+    link_reply = netlink.get(links.get_link(device)) if device else None
+    if link_reply is None:
         return ""
-    for reply in netlink.dump(routes.list_neighbours(links.read_link(answer).number)):
+    for reply in netlink.dump(routes.list_neighbours(links.read_link(link_reply).number)):
         _, _, _, _, state, _, _ = _NEIGHBOUR_HEADER.unpack_from(reply.body)
-        found = attribute_map(reply.body, _NEIGHBOUR_HEADER.size)
-        if found.get(1) != pack_address(address):
+        fields = attribute_map(reply.body, _NEIGHBOUR_HEADER.size)
+        if fields.get(1) != pack_address(address):
             continue
         if state & _PERMANENT:
-            return f"the entry of {address} in {device}'s neighbour table was set by hand, to {found[2].hex(':')}"
+            return f"the entry of {address} in {device}'s neighbour table was set by hand, to {fields[2].hex(':')}"
         if state & _FAILED:
             return f"nobody on {device} answers for {address} (its neighbour entry has failed)"
     return ""
@@ -283,7 +292,7 @@ def _family(address: str) -> int:
     return 6 if ":" in address else 4
 
 
-def _number(path: str | Path) -> int:
+def _read_int(path: str | Path) -> int:
     try:
         return int(Path(path).read_text())
     except (OSError, ValueError):

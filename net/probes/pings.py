@@ -1,4 +1,4 @@
-"""Sees where this host's traffic goes, and pings other hosts through the overlay (RFC 792).
+"""Samples the destinations of this host's traffic, and pings other hosts through the overlay (RFC 792).
 
 A kernel answers a ping by itself, so a host whose daemon restarts or is busy does not look silent.
 """
@@ -38,7 +38,7 @@ class Pings:
         await self._samples.wait()
 
     def destinations(self) -> set[str]:
-        """Returns a sample of the addresses on other hosts that were sent to since the last call."""
+        """Returns a sample of the addresses on other hosts that this host has sent to since the last call."""
         return {packet.target for packet in self._samples.read()}
 
     def send(self, address: str, now_s: float) -> None:

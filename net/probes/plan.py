@@ -1,8 +1,8 @@
 """Decides which hosts are probed when, and what the answers mean. Pure.
 
-Every host probes a rotating sample of the others, so that the cost does not grow with the cluster: in the ring of
+Every host probes a rotating sample of the others, so that the cost does not grow with the cluster. In the ring of
 ordinals, period P takes the next `count` hosts after those of period P-1. So each host is also probed by `count` others
-a period, and after (hosts / count) periods every pair was looked at. Paths that fail are looked at every period.
+per period, and every pair has been probed after (hosts / count) periods. Failing paths are probed in every period.
 """
 
 from __future__ import annotations
@@ -13,17 +13,17 @@ from itertools import groupby
 
 from net.model import Host
 
-SMALL_PACKET_BYTES = 96  # the least is 72 where hosts reach each other by IPv6
+SMALL_PACKET_BYTES = 96  # the minimum is 72 if hosts reach each other by IPv6
 
 PERIOD_SECONDS = 5.0
 PEERS_PER_PERIOD_MAX = 8
 SUSPECTS_PER_PERIOD_MAX = 8
-ROUNDS_UNTIL_FAILED = 2  # each of several attempts: a lost packet or two is no failure
+ROUNDS_UNTIL_FAILED = 2  # a round has several attempts, so a lost packet or two is not a failure
 OUTCOMES_KEPT = 40
 OUTCOMES_UNTIL_LOSSY = 20
 LOSS_FRACTION_MIN = 0.2
 LOSS_FRACTION_MENDED = 0.05
-BURSTS_UNTIL_LOSSY = 3  # of lost probes; a restart of the other daemon is one
+BURSTS_UNTIL_LOSSY = 3  # bursts of lost probes; a restart of the other daemon causes one
 ATTEMPTS_SUSPICIOUS = 8
 
 
@@ -31,9 +31,9 @@ ATTEMPTS_SUSPICIOUS = 8
 class PathState:
     """Summarizes the probe results of one path."""
 
-    lost_rounds: int = 0  # in a row
+    lost_rounds: int = 0  # consecutive rounds without an answer
     failing: bool = False
-    outcomes: tuple[bool, ...] = ()  # of the newest attempts, oldest first: whether each was answered
+    outcomes: tuple[bool, ...] = ()  # whether each of the latest attempts was answered, oldest first
     lossy: bool = False  # answers, but not always
 
     def after(self, *answered: bool) -> PathState:
@@ -44,10 +44,12 @@ class PathState:
         while failing and outcomes and not outcomes[-1]:  # an outage says nothing about the path once it works again
             outcomes = outcomes[:-1]
         outcomes = outcomes[-OUTCOMES_KEPT:]
-        lost = outcomes.count(False) / max(len(outcomes), 1)
+        loss_fraction = outcomes.count(False) / max(len(outcomes), 1)
         bursts = sum(not arrived for arrived, _ in groupby(outcomes))
-        enough = len(outcomes) >= OUTCOMES_UNTIL_LOSSY and bursts >= BURSTS_UNTIL_LOSSY
-        lossy = (enough and lost >= LOSS_FRACTION_MIN) or (self.lossy and lost > LOSS_FRACTION_MENDED)
+        has_enough_data = len(outcomes) >= OUTCOMES_UNTIL_LOSSY and bursts >= BURSTS_UNTIL_LOSSY
+        lossy = (has_enough_data and loss_fraction >= LOSS_FRACTION_MIN) or (
+            self.lossy and loss_fraction > LOSS_FRACTION_MENDED
+        )
         return PathState(rounds, failing, outcomes, lossy)
 
     @property
@@ -70,9 +72,11 @@ def sample(others: Sequence[Host], period: int, suspects: Collection[str]) -> li
         return []
     start = period * count
     chosen = [others[(start + index) % len(others)] for index in range(count)]
-    known = {host.node_id for host in chosen}
-    again = [host for host in others if host.node_id in suspects and host.node_id not in known]
-    if len(again) > SUSPECTS_PER_PERIOD_MAX:  # they take turns as well
+    chosen_ids = {host.node_id for host in chosen}
+    suspect_hosts = [host for host in others if host.node_id in suspects and host.node_id not in chosen_ids]
+    if len(suspect_hosts) > SUSPECTS_PER_PERIOD_MAX:  # suspects rotate too
         first = period * SUSPECTS_PER_PERIOD_MAX
-        again = [again[(first + index) % len(again)] for index in range(SUSPECTS_PER_PERIOD_MAX)]
-    return chosen + again
+        suspect_hosts = [
+            suspect_hosts[(first + index) % len(suspect_hosts)] for index in range(SUSPECTS_PER_PERIOD_MAX)
+        ]
+    return chosen + suspect_hosts

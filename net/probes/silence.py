@@ -1,7 +1,8 @@
 """Decides which hosts are silent, from their answers to pings, and which endpoints to avoid because of that. Pure.
 
-Three rules limit the harm of a wrong suspicion. A host that has never answered is not suspected, since its firewall
-may drop pings. One that was suspected is spared for a while, longer each time. And a service always keeps a backend.
+Three rules limit the harm of a wrong suspicion. A host that has never answered is not suspected, since its firewall may
+drop pings. After a suspicion ends, the host gets a grace period, which is longer each time. And a service always keeps
+a backend.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
 PING_INTERVAL_S = 0.05
-PINGS_MIN = 4  # that a host must leave unanswered
+PINGS_MIN = 4  # unanswered pings before a host is suspected
 TIMEOUT_S_MIN = 0.19
 TIMEOUT_S_MAX = 2.0
 TIMEOUT_ROUND_TRIPS = 3
@@ -28,7 +29,7 @@ RECURRING_S_MAX = 10.0  # the grace period doubles if another suspicion ends thi
 @dataclass(slots=True)
 class _AwaitedHost:
     since_s: float
-    due_s: float  # of the next ping
+    due_s: float  # when the next ping is due
     pings: int = 0
 
 
@@ -38,33 +39,33 @@ class Silence:
     def __init__(self) -> None:
         self.silent: set[str] = set()
         self._awaited: dict[str, _AwaitedHost] = {}
-        self._round_trip_s: dict[str, float] = {}  # of the hosts that are known to answer
-        self._spared: dict[str, tuple[float, float]] = {}  # until when, and for how long
+        self._round_trip_s: dict[str, float] = {}  # only for hosts that are known to answer
+        self._grace_periods: dict[str, tuple[float, float]] = {}  # address -> (end, length) of its grace period
 
     @property
     def due_s(self) -> float:
-        """Returns when `step` has something to do."""
+        """Returns the time at which `step` must next be called."""
         return min((awaited.due_s for awaited in self._awaited.values()), default=math.inf)
 
     def used(self, address: str, now_s: float) -> None:
-        """Notes that a packet was sent to the host, which now has to show that it is there."""
+        """Records that a packet was sent to the host, which must now answer a ping."""
         if address not in self._awaited and len(self._awaited) < AWAITED_HOSTS_MAX:
             self._awaited[address] = _AwaitedHost(now_s, now_s)
 
     def answered(self, address: str, sent_s: float, now_s: float) -> None:
-        """Notes the answer to a ping that was sent at `sent_s`."""
+        """Records the answer to a ping that was sent at `sent_s`."""
         if (awaited := self._awaited.get(address)) is not None and awaited.since_s <= sent_s <= now_s:
-            before_s = self._round_trip_s.get(address, 0.0)
+            previous_s = self._round_trip_s.get(address, 0.0)
             self.forget(address, now_s)
-            was_read_soon = awaited.pings < FAST_PINGS_MAX
-            self._round_trip_s[address] = max(now_s - sent_s, before_s / 2) if was_read_soon else before_s
+            is_prompt = awaited.pings < FAST_PINGS_MAX
+            self._round_trip_s[address] = max(now_s - sent_s, previous_s / 2) if is_prompt else previous_s
 
     def forget(self, address: str, now_s: float) -> None:
         """Ends a suspicion. The host is not suspected again until it has answered a ping."""
         if address in self.silent:
-            until_s, for_s = self._spared.get(address, (-math.inf, 0.0))
-            for_s = min(2 * for_s, SPARED_S_MAX) if now_s < until_s + RECURRING_S_MAX else SPARED_S_MIN
-            self._spared[address] = now_s + for_s, for_s
+            until_s, length_s = self._grace_periods.get(address, (-math.inf, 0.0))
+            length_s = min(2 * length_s, SPARED_S_MAX) if now_s < until_s + RECURRING_S_MAX else SPARED_S_MIN
+            self._grace_periods[address] = now_s + length_s, length_s
         self._awaited.pop(address, None)
         self._round_trip_s.pop(address, None)
         self.silent.discard(address)
@@ -72,7 +73,7 @@ class Silence:
     def remove(self, address: str) -> None:
         """Drops all that is known of a host."""
         self.forget(address, 0.0)
-        self._spared.pop(address, None)
+        self._grace_periods.pop(address, None)
 
     def step(self, now_s: float) -> list[str]:
         """Updates `silent`, and returns the hosts to ping now. Pass in all answers first."""
@@ -81,7 +82,7 @@ class Silence:
             if awaited.pings >= PINGS_MIN and now_s - awaited.since_s >= self._timeout_s(address):
                 if address not in self._round_trip_s:
                     del self._awaited[address]
-                elif now_s >= self._spared.get(address, (now_s, 0.0))[0]:
+                elif now_s >= self._grace_periods.get(address, (now_s, 0.0))[0]:
                     self.silent.add(address)
             awaited.pings += 1
             awaited.due_s = now_s + (PING_INTERVAL_S if awaited.pings < FAST_PINGS_MAX else SLOW_PING_INTERVAL_S)

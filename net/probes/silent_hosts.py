@@ -39,17 +39,17 @@ class SilentHosts:
         self._has_endpoints = has_endpoints
         self._silence = Silence()
         self._changed = Signal()
-        self._listed: Collection[Host] = ()
+        self._last_hosts: Collection[Host] = ()
         self._by_address: dict[str, Host] = {}  # by tunnel address
         self._blocks: list[tuple[bytes, str]] = []  # the same addresses, packed and sorted
 
     async def follow(self, changed: Callable[[], None]) -> None:
         """Calls `changed` after each change of `node_ids`, until cancelled."""
-        known = self.node_ids
+        last_ids = self.node_ids
         while True:
-            while self.node_ids == known:
+            while self.node_ids == last_ids:
                 await self._changed.next.wait()
-            known = self.node_ids
+            last_ids = self.node_ids
             changed()
 
     async def run(self) -> None:
@@ -85,10 +85,10 @@ class SilentHosts:
         self._publish()
 
     def _follow_hosts(self) -> None:
-        if (hosts := self._hosts()) is self._listed:
+        if (hosts := self._hosts()) is self._last_hosts:
             return
         before = self._by_address
-        self._listed = hosts
+        self._last_hosts = hosts
         self._by_address = {host.tunnel_address: host for host in hosts}
         self._blocks = sorted((pack_address(address), address) for address in self._by_address)
         for address, host in before.items():
@@ -96,12 +96,14 @@ class SilentHosts:
                 self._silence.remove(address)
 
     async def _clear_by_probes(self) -> None:
-        """Ends the suspicion of a host that has no tasks left, and of one whose daemon answers: its firewall has
-        begun to drop pings."""
+        """Ends the suspicion of a host that has no tasks left, or whose daemon answers a probe.
 
-        async def ask(host: Host) -> None:
-            is_over = not self._has_endpoints(host.node_id) or await self._probe(host.tunnel_address) is not None
-            if is_over and host.tunnel_address in self._silence.silent:
+        If the daemon answers, the host's firewall has begun to drop pings.
+        """
+
+        async def recheck(host: Host) -> None:
+            is_cleared = not self._has_endpoints(host.node_id) or await self._probe(host.tunnel_address) is not None
+            if is_cleared and host.tunnel_address in self._silence.silent:
                 self._silence.forget(host.tunnel_address, trio.current_time())
                 self._publish()
 
@@ -111,7 +113,7 @@ class SilentHosts:
             await trio.sleep(SLOW_PING_INTERVAL_S)
             async with trio.open_nursery() as nursery:
                 for address in sorted(self._silence.silent):
-                    nursery.start_soon(ask, self._by_address[address])
+                    nursery.start_soon(recheck, self._by_address[address])
 
     def _forget_all(self) -> None:
         self._silence = Silence()
@@ -124,7 +126,7 @@ class SilentHosts:
         for node_id in sorted(silent.keys() - self.node_ids):
             self._counters.silent_host_count += 1
             log.warning("%s does not answer pings; new connections avoid its tasks where others exist", silent[node_id])
-        if back := sorted(host.name for host in self._listed if host.node_id in self.node_ids - silent.keys()):
-            log.info("new connections no longer avoid %s", ", ".join(back))
+        if recovered := sorted(host.name for host in self._last_hosts if host.node_id in self.node_ids - silent.keys()):
+            log.info("new connections no longer avoid %s", ", ".join(recovered))
         self.node_ids = frozenset(silent)
         self._changed.set()

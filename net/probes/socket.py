@@ -32,12 +32,12 @@ PROBES_OPEN_MAX = 256
 ANSWERS_PER_SECOND_MAX = 2_000
 _WIREGUARD_PORTS = (Encryption().port, Encryption().port + 1)  # the defaults lie in the ephemeral port range
 _ADDRESSES_KEPT_MAX = 256
-_NOTE_COST = 0.25  # in answers: a leader gets one from every host
-_DATAGRAMS_A_WAKE_MAX = 64
-_REQUESTS_A_WAKE_MAX = 512
-# Waking up costs several times as much as an answer, so at a high rate requests are gathered.
-_GATHERING_PER_SECOND_MIN = 30
-_GATHERING_SECONDS = 0.08
+_NOTE_COST = 0.25  # a note costs this fraction of an answer, since a leader gets one from every host
+_DATAGRAMS_PER_WAKE_MAX = 64
+_REQUESTS_PER_WAKE_MAX = 512
+# Waking up costs several times as much as an answer, so at a high rate requests are batched.
+_BATCHING_PER_SECOND_MIN = 30
+_BATCHING_SECONDS = 0.08
 _RECEIVE_BUFFER_BYTES = 4 << 20  # one heartbeat from each of 5,000 hosts
 _RETRY_SECONDS_FIRST = 0.5
 _RETRY_SECONDS_MAX = 30.0
@@ -48,8 +48,8 @@ _IPV6_RECVPKTINFO = 49
 _IPV6_PKTINFO = 50
 _IP_MTU_DISCOVER = 10
 _IPV6_MTU_DISCOVER = 23
-_DISCOVER_DONT = 0  # never DF
-_DISCOVER_PROBE = 3  # always DF, whatever the kernel knows of the path
+_DISCOVER_DONT = 0  # never set Don't Fragment
+_DISCOVER_PROBE = 3  # always set Don't Fragment, whatever path MTU the kernel knows
 _IPV6_DONTFRAG = 62
 _SO_RCVBUFFORCE = 33
 _INFO_4 = struct.Struct("=I4s4s")
@@ -75,7 +75,7 @@ OnNote = Callable[[bytes], bytes | None]
 
 
 @dataclass(slots=True)
-class _Open:
+class _PendingProbe:
     """Tracks a probe that waits for its answer."""
 
     address: str
@@ -95,25 +95,25 @@ class ProbeSocket:
         self, may_ask: Callable[[], Collection[str]], port: int = PROBE_PORT, on_note: OnNote | None = None
     ) -> None:
         self.answered_count = 0
-        self.refused_count = 0  # strangers' requests, and those over the limit
+        self.refused_count = 0  # requests from unknown addresses or over the rate limit
         self._on_note: OnNote = on_note or (lambda _: None)
         self._note_count = 0
         self._may_ask = may_ask
         self._port = port
-        self._open: dict[bytes, _Open] = {}
-        self._askers: dict[tuple[int, bool], plain_socket.socket] = {}
-        self._room = trio.Semaphore(PROBES_OPEN_MAX)
-        self._allowed = float(ANSWERS_PER_SECOND_MAX)
-        self._allowed_at_s = time.monotonic()
+        self._pending: dict[bytes, _PendingProbe] = {}
+        self._senders: dict[tuple[int, bool], plain_socket.socket] = {}
+        self._probe_slots = trio.Semaphore(PROBES_OPEN_MAX)
+        self._tokens = float(ANSWERS_PER_SECOND_MAX)
+        self._refilled_at_s = time.monotonic()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Answers probes and receives replies until cancelled. `probe` works only while this runs."""
         async with contextlib.AsyncExitStack() as stack, trio.open_nursery() as nursery:
             for family in _families():
                 for dont_fragment in (False, True):
-                    asker = stack.enter_context(_asker(family, dont_fragment))
-                    self._askers[family, dont_fragment] = asker
-                    nursery.start_soon(self._hear, asker)
+                    sender = stack.enter_context(_asker(family, dont_fragment))
+                    self._senders[family, dont_fragment] = sender
+                    nursery.start_soon(self._receive_answers, sender)
                 await nursery.start(self._respond, family)
             task_status.started()
 
@@ -130,49 +130,53 @@ class ProbeSocket:
         `dont_fragment`, routers do not fragment the packet, and one above the interface's MTU is not sent.
         """
         nonce = os.urandom(frames.NONCE_BYTES)
-        async with self._room:
-            asked = await self._ask(address, nonce, frames.request(nonce, size_bytes), dont_fragment, timeout_seconds)
-        return asked.rtt_seconds
+        async with self._probe_slots:
+            result = await self._exchange(
+                address, nonce, frames.request(nonce, size_bytes), dont_fragment, timeout_seconds
+            )
+        return result.rtt_seconds
 
     async def tell(self, address: str, content: bytes, timeout_seconds: float) -> bytes | None:
         """Sends a note, and returns the reply of that host's `on_note` or None. Neither is authenticated."""
         nonce = os.urandom(frames.NONCE_BYTES)
         try:
-            return (await self._ask(address, nonce, frames.note(nonce, content), False, timeout_seconds)).content
+            return (await self._exchange(address, nonce, frames.note(nonce, content), False, timeout_seconds)).content
         except (OSError, ValueError):
             return None
 
-    async def _ask(self, address: str, nonce: bytes, data: bytes, dont_fragment: bool, timeout_seconds: float) -> _Open:
-        waiting = _Open(_canonical_address(address), time.monotonic())
-        asker = self._askers.get((plain_socket.AF_INET6 if ":" in address else plain_socket.AF_INET, dont_fragment))
-        if asker is None:
-            return waiting
-        self._open[nonce] = waiting
+    async def _exchange(
+        self, address: str, nonce: bytes, data: bytes, dont_fragment: bool, timeout_seconds: float
+    ) -> _PendingProbe:
+        pending = _PendingProbe(_canonical_address(address), time.monotonic())
+        sender = self._senders.get((plain_socket.AF_INET6 if ":" in address else plain_socket.AF_INET, dont_fragment))
+        if sender is None:
+            return pending
+        self._pending[nonce] = pending
         try:
-            asker.sendto(data, (address, self._port))
+            sender.sendto(data, (address, self._port))
             with trio.move_on_after(timeout_seconds):
-                await waiting.answered.wait()
+                await pending.answered.wait()
         except OSError as error:
             if error.errno not in _UNREACHABLE:
                 raise
         finally:
-            del self._open[nonce]
-        return waiting
+            del self._pending[nonce]
+        return pending
 
-    async def _hear(self, asker: plain_socket.socket) -> None:
+    async def _receive_answers(self, sender: plain_socket.socket) -> None:
         while True:
-            await trio.lowlevel.wait_readable(asker)
-            for _ in range(_DATAGRAMS_A_WAKE_MAX):
+            await trio.lowlevel.wait_readable(sender)
+            for _ in range(_DATAGRAMS_PER_WAKE_MAX):
                 try:
-                    data, source = asker.recvfrom(frames.NOTE_BYTES_MAX)
+                    data, source = sender.recvfrom(frames.NOTE_BYTES_MAX)
                 except OSError:
                     break  # nothing is left, or an ICMP error for an earlier probe, which will time out
                 frame = frames.read(data)
-                waiting = self._open.get(frame.nonce) if frame is not None and frame.kind == frames.ANSWER else None
-                if waiting is not None and source[1] == self._port and _canonical_address(source[0]) == waiting.address:
-                    waiting.rtt_seconds = time.monotonic() - waiting.sent_s
-                    waiting.content = data[frames.FRAME_BYTES_MIN :]
-                    waiting.answered.set()
+                pending = self._pending.get(frame.nonce) if frame is not None and frame.kind == frames.ANSWER else None
+                if pending is not None and source[1] == self._port and _canonical_address(source[0]) == pending.address:
+                    pending.rtt_seconds = time.monotonic() - pending.sent_s
+                    pending.content = data[frames.FRAME_BYTES_MIN :]
+                    pending.answered.set()
 
     async def _respond(self, family: int, task_status: trio.TaskStatus[None]) -> None:
         backoff = Backoff(_RETRY_SECONDS_FIRST, _RETRY_SECONDS_MAX)
@@ -195,22 +199,22 @@ class ProbeSocket:
     async def _answer_all(self, responder: plain_socket.socket) -> None:
         since_s = time.monotonic()
         since_count = self._note_count
-        gathering = False
+        batching = False
         while True:
-            if gathering:
-                await trio.sleep(_GATHERING_SECONDS)
+            if batching:
+                await trio.sleep(_BATCHING_SECONDS)
             else:
                 await trio.lowlevel.wait_readable(responder)
             self._answer_waiting(responder)
-            if (passed_s := time.monotonic() - since_s) >= 1:
-                gathering = self._note_count - since_count >= _GATHERING_PER_SECOND_MIN * passed_s
-                since_s = since_s + passed_s
+            if (elapsed_s := time.monotonic() - since_s) >= 1:
+                batching = self._note_count - since_count >= _BATCHING_PER_SECOND_MIN * elapsed_s
+                since_s = since_s + elapsed_s
                 since_count = self._note_count
 
     def _answer_waiting(self, responder: plain_socket.socket) -> None:
         """Answers a bounded number of pending requests without yielding to other tasks."""
-        known = self._may_ask()
-        for _ in range(_REQUESTS_A_WAKE_MAX):
+        allowed_addresses = self._may_ask()
+        for _ in range(_REQUESTS_PER_WAKE_MAX):
             try:
                 data, ancillary, _, source = responder.recvmsg(frames.NOTE_BYTES_MAX, plain_socket.CMSG_SPACE(20))
             except BlockingIOError:
@@ -219,9 +223,9 @@ class ProbeSocket:
             if frame is None or frame.kind == frames.ANSWER:
                 continue
             is_note = frame.kind == frames.NOTE
-            if (source[0] not in known and _canonical_address(source[0]) not in known) or not self._allow(
-                _NOTE_COST if is_note else 1
-            ):
+            if (
+                source[0] not in allowed_addresses and _canonical_address(source[0]) not in allowed_addresses
+            ) or not self._allow(_NOTE_COST if is_note else 1):
                 self.refused_count += 1
                 continue
             self._note_count += is_note
@@ -236,12 +240,12 @@ class ProbeSocket:
     def _allow(self, cost: float) -> bool:
         """Takes `cost` from a token bucket that holds one second's worth. Returns False if too little is left."""
         now_s = time.monotonic()
-        earned = (now_s - self._allowed_at_s) * ANSWERS_PER_SECOND_MAX
-        self._allowed = min(self._allowed + earned, float(ANSWERS_PER_SECOND_MAX))
-        self._allowed_at_s = now_s
-        if self._allowed < cost:
+        earned = (now_s - self._refilled_at_s) * ANSWERS_PER_SECOND_MAX
+        self._tokens = min(self._tokens + earned, float(ANSWERS_PER_SECOND_MAX))
+        self._refilled_at_s = now_s
+        if self._tokens < cost:
             return False
-        self._allowed -= cost
+        self._tokens -= cost
         return True
 
 
@@ -253,20 +257,20 @@ def _families() -> list[int]:
 
 
 def _asker(family: int, dont_fragment: bool) -> plain_socket.socket:
-    asker = plain_socket.socket(family, plain_socket.SOCK_DGRAM | plain_socket.SOCK_NONBLOCK)
-    asker.setsockopt(plain_socket.SOL_SOCKET, _SO_RCVBUFFORCE, _RECEIVE_BUFFER_BYTES)
+    sender = plain_socket.socket(family, plain_socket.SOCK_DGRAM | plain_socket.SOCK_NONBLOCK)
+    sender.setsockopt(plain_socket.SOL_SOCKET, _SO_RCVBUFFORCE, _RECEIVE_BUFFER_BYTES)
     discover = _DISCOVER_PROBE if dont_fragment else _DISCOVER_DONT
     if family == plain_socket.AF_INET:
-        asker.setsockopt(plain_socket.IPPROTO_IP, _IP_MTU_DISCOVER, discover)
+        sender.setsockopt(plain_socket.IPPROTO_IP, _IP_MTU_DISCOVER, discover)
     else:
-        asker.setsockopt(plain_socket.IPPROTO_IPV6, plain_socket.IPV6_V6ONLY, 1)
-        asker.setsockopt(plain_socket.IPPROTO_IPV6, _IPV6_MTU_DISCOVER, discover)
-        asker.setsockopt(plain_socket.IPPROTO_IPV6, _IPV6_DONTFRAG, int(dont_fragment))
-    asker.bind(("", 0))
-    if asker.getsockname()[1] in _WIREGUARD_PORTS:
-        with asker:  # held meanwhile, so the next one gets another port
+        sender.setsockopt(plain_socket.IPPROTO_IPV6, plain_socket.IPV6_V6ONLY, 1)
+        sender.setsockopt(plain_socket.IPPROTO_IPV6, _IPV6_MTU_DISCOVER, discover)
+        sender.setsockopt(plain_socket.IPPROTO_IPV6, _IPV6_DONTFRAG, int(dont_fragment))
+    sender.bind(("", 0))
+    if sender.getsockname()[1] in _WIREGUARD_PORTS:
+        with sender:  # keep this port bound, so that the next socket gets another
             return _asker(family, dont_fragment)
-    return asker
+    return sender
 
 
 def _responder(family: int, port: int) -> plain_socket.socket:
@@ -287,15 +291,15 @@ def _responder(family: int, port: int) -> plain_socket.socket:
 
 
 def _answer_from(ancillary: list[tuple[int, int, bytes]]) -> list[tuple[int, int, bytes]]:
-    """Returns the control message that makes the answer leave from the address that was asked (ip(7), ipv6(7))."""
+    """Returns the control message that sends the answer from the probed address (ip(7), ipv6(7))."""
     for level, kind, data in ancillary:
         if (level, kind) == (plain_socket.IPPROTO_IP, _IP_PKTINFO):
-            _, _, asked = _INFO_4.unpack(data[: _INFO_4.size])
-            return [(level, kind, _INFO_4.pack(0, asked, bytes(4)))]
+            _, _, probed_address = _INFO_4.unpack(data[: _INFO_4.size])
+            return [(level, kind, _INFO_4.pack(0, probed_address, bytes(4)))]
         if (level, kind) == (plain_socket.IPPROTO_IPV6, _IPV6_PKTINFO):
-            asked, interface = _INFO_6.unpack(data[: _INFO_6.size])
-            link_local = ipaddress.IPv6Address(asked).is_link_local
-            return [(level, kind, _INFO_6.pack(asked, interface if link_local else 0))]
+            probed_address, interface = _INFO_6.unpack(data[: _INFO_6.size])
+            link_local = ipaddress.IPv6Address(probed_address).is_link_local
+            return [(level, kind, _INFO_6.pack(probed_address, interface if link_local else 0))]
     return []
 
 

@@ -20,13 +20,13 @@ from spec.http.files import text_in
 from spec.http.htpasswd import SHA1, read_users
 
 AUTH_MS_MAX = 5_000
-# These limits are per file, so that none starves another.
+# These limits apply per users file, so that no file starves another.
 CHECKER_CONNECTIONS_MAX = 256
 CHECKER_WAITING_MAX = 10_000
 
 FILES_KEPT_MAX = 256
 _OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
-_ABOUT_THE_REQUEST = {
+_ORIGINAL_REQUEST_HEADERS = {
     "x-forwarded-method": "%REQ(:method)%",
     "x-forwarded-host": "%REQ(:authority)%",
     "x-forwarded-uri": "%REQ(:path)%",
@@ -41,8 +41,8 @@ _ABOUT_THE_REQUEST = {
 # request gets its Content-Type only as it is sent upstream, and never that of gRPC.
 _CONTENT_TYPE = "x-fairway-content-type"
 # The filter reuses the request's method, accepts only 200, and keeps only the last of a repeated header.
-_ASK_WITH_GET = 'headers:replace(":method", "GET")'
-_QUESTION = """\
+_USE_GET_SCRIPT = 'headers:replace(":method", "GET")'
+_AUTH_REQUEST_SCRIPT = """\
 function envoy_on_request(it)
   local headers = it:headers()
   local kind = headers:get("{name}") or ""
@@ -63,7 +63,8 @@ function envoy_on_response(it)
   for name, joined in pairs(repeated) do headers:replace(name, joined) end
 end
 """
-# In any other form, such as "a.test:1@b.test", the login service and the routes may see different host names.
+# Valid host headers. With any other form, such as "a.test:1@b.test", the login service and the routes may see different
+# host names.
 _HOST = r"(?:[\w.-]+|\[[0-9A-Fa-f:.]+\])(?::[0-9]*)?"
 # Envoy matches one spelling of "Bearer", anywhere in the header. A service must not see a token that Envoy skipped.
 _ONE_BEARER = """\
@@ -84,8 +85,8 @@ _NO_KEYS = '{"keys":[{"kty":"OKP","crv":"Ed25519","x":"47DEQpj8HBSa-_TImW-5JCeuQ
 def authentication(parts: Parts, entry: Entry) -> Iterator[Json]:
     """Yields a route's authentication filters. Raises Lacking."""
     route = entry.route
-    if entry.label != MESH_LABEL and (vouched := parts.vouched.removed_on(entry.service, route)):
-        yield _header_removal_filter(vouched)
+    if entry.label != MESH_LABEL and (identity_headers := parts.vouched.removed_on(entry.service, route)):
+        yield _header_removal_filter(identity_headers)
     if route.HasField("basic_auth"):
         yield _basic(parts, entry.service.tenant, route.basic_auth)
     if route.HasField("jwt_auth"):
@@ -99,8 +100,8 @@ def _header_removal_filter(names: Sequence[str]) -> Json:
     steps = [
         {"remove_on_match": {"key_matcher": _name(name)}} if header_prefix(name) else {"remove": name} for name in names
     ]
-    both = {"request_mutations": steps, "request_trailers_mutations": steps}
-    return http_filter("header_mutation.v3.HeaderMutation", mutations=both)
+    mutations = {"request_mutations": steps, "request_trailers_mutations": steps}
+    return http_filter("header_mutation.v3.HeaderMutation", mutations=mutations)
 
 
 def _plain_hosts_only() -> Json:
@@ -137,13 +138,13 @@ def _basic(parts: Parts, tenant: str, file: FileMount) -> Json:
             realm=checker.REALM,
         )
     parts.users[name] = users
-    about = {checker.TENANT: tenant, checker.FILE: name, checker.CLIENT: syntax.CLIENT_ADDRESS}
+    auth_headers = {checker.TENANT: tenant, checker.FILE: name, checker.CLIENT: syntax.CLIENT_ADDRESS}
     cluster = _checker(parts, f"passwords>{tenant}/{file.name}")
-    asked = syntax.http_service(cluster, 1000 * (checker.WAIT_S_MAX + checker.CHECK_S_MAX), about)
-    passed = {"allowed_upstream_headers": _names([checker.USER])}
+    auth_service = syntax.http_service(cluster, 1000 * (checker.WAIT_S_MAX + checker.CHECK_S_MAX), auth_headers)
+    response_options = {"allowed_upstream_headers": _names([checker.USER])}
     return http_filter(
         "ext_authz.v3.ExtAuthz",
-        http_service=asked | {"path_override": "/", "authorization_response": passed},
+        http_service=auth_service | {"path_override": "/", "authorization_response": response_options},
         allowed_headers=_names(["authorization"]),
         status_on_error={"code": 503},
     )
@@ -154,7 +155,7 @@ def _checker(parts: Parts, name: str) -> str:
     options = typed(
         _OPTIONS,
         explicit_http_config={"http_protocol_options": {}},
-        common_http_protocol_options={"idle_timeout": "1s"},  # a checker that was replaced ends after that
+        common_http_protocol_options={"idle_timeout": "1s"},  # lets a replaced checker exit after this time
     )
     limits = {"max_connections": CHECKER_CONNECTIONS_MAX, "max_pending_requests": CHECKER_WAITING_MAX}
     parts.clusters[name] = typed(
@@ -169,29 +170,34 @@ def _checker(parts: Parts, name: str) -> str:
 
 
 def _external(parts: Parts, service: Frontend, auth: http.ExternalAuth) -> Json:
-    cluster = _for_questions(parts, cluster_of(parts, parts.sibling(service, auth.service), auth.port), auth.method)
-    asked = syntax.http_service(cluster, AUTH_MS_MAX, _ABOUT_THE_REQUEST | {_CONTENT_TYPE: "%REQ(content-type)%"})
-    passed = truthy_fields(
+    cluster = _auth_cluster(parts, cluster_of(parts, parts.sibling(service, auth.service), auth.port), auth.method)
+    auth_service = syntax.http_service(
+        cluster, AUTH_MS_MAX, _ORIGINAL_REQUEST_HEADERS | {_CONTENT_TYPE: "%REQ(content-type)%"}
+    )
+    response_options = truthy_fields(
         allowed_upstream_headers=_names(auth.headers), allowed_client_headers_on_success=_names(["set-cookie"])
     )
     return http_filter(
         "ext_authz.v3.ExtAuthz",
-        http_service=asked | truthy_fields(path_override=auth.path, authorization_response=passed),
+        http_service=auth_service | truthy_fields(path_override=auth.path, authorization_response=response_options),
         allowed_headers={"patterns": [syntax.pattern(".+")]},
         disallowed_headers=_names(["connection", "upgrade", "expect", "transfer-encoding", "content-type"]),
         status_on_error={"code": 503},
     )
 
 
-def _for_questions(parts: Parts, cluster: str, method: str) -> str:
+def _auth_cluster(parts: Parts, cluster: str, method: str) -> str:
     """Adds a copy of the cluster for auth requests, since routes to the service must get unchanged responses."""
     name = f"{cluster}/auth{method}"
-    plain = parts.clusters[cluster]
-    question = _QUESTION.format(name=_CONTENT_TYPE, more=method and _ASK_WITH_GET)
-    script = http_filter("lua.v3.Lua", default_source_code={"inline_string": question + _ANY_2XX})
+    base_cluster = parts.clusters[cluster]
+    request_script = _AUTH_REQUEST_SCRIPT.format(name=_CONTENT_TYPE, more=method and _USE_GET_SCRIPT)
+    script = http_filter("lua.v3.Lua", default_source_code={"inline_string": request_script + _ANY_2XX})
     filters = [script, http_filter("upstream_codec.v3.UpstreamCodec")]
-    options = plain["typed_extension_protocol_options"][f"envoy.{_OPTIONS}"] | {"http_filters": filters}
-    parts.clusters[name] = plain | {"name": name, "typed_extension_protocol_options": {f"envoy.{_OPTIONS}": options}}
+    options = base_cluster["typed_extension_protocol_options"][f"envoy.{_OPTIONS}"] | {"http_filters": filters}
+    parts.clusters[name] = base_cluster | {
+        "name": name,
+        "typed_extension_protocol_options": {f"envoy.{_OPTIONS}": options},
+    }
     return name
 
 

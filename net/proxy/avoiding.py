@@ -1,4 +1,4 @@
-"""Takes the tasks of silent hosts out of the proxy's balancing, as far as a wrong suspicion would do no harm. Pure."""
+"""Removes the tasks of silent hosts from the proxy's load balancing, where a false suspicion is harmless. Pure."""
 
 from __future__ import annotations
 
@@ -18,19 +18,23 @@ def avoid_silent_hosts(desired: DesiredProxy, silent_node_ids: Collection[str]) 
         return desired
     endpoints = dict(desired.endpoints)
     abortable = set[str]()
-    doubtful_apps = {(service.tenant, service.app) for service in desired.services if not _retries_connects(service)}
+    apps_without_retries = {
+        (service.tenant, service.app) for service in desired.services if not _retries_connects(service)
+    }
     for service in desired.services:
-        own = endpoints.get(service.service_id, ())
-        if not service.http.sticky_cookie and (left_out := _left_out(service, own, silent_node_ids)):
+        service_endpoints = endpoints.get(service.service_id, ())
+        if not service.http.sticky_cookie and (
+            avoided := _avoided_addresses(service, service_endpoints, silent_node_ids)
+        ):
             endpoints[service.service_id] = [
-                _unready(endpoint) if endpoint.address in left_out else endpoint for endpoint in own
+                _unready(endpoint) if endpoint.address in avoided else endpoint for endpoint in service_endpoints
             ]
-            if (service.tenant, service.app) not in doubtful_apps:
-                abortable |= left_out
+            if (service.tenant, service.app) not in apps_without_retries:
+                abortable |= avoided
     return replace(desired, endpoints=endpoints, abortable=frozenset(abortable))
 
 
-def _left_out(service: Frontend, endpoints: Sequence[Endpoint], silent_node_ids: Collection[str]) -> set[str]:
+def _avoided_addresses(service: Frontend, endpoints: Sequence[Endpoint], silent_node_ids: Collection[str]) -> set[str]:
     """Returns the addresses to avoid. Each version of a canary keeps a task, or the other would get all requests."""
     versions = (
         [endpoint for endpoint in endpoints if is_canary(service, endpoint) == is_new] for is_new in (False, True)
@@ -39,8 +43,10 @@ def _left_out(service: Frontend, endpoints: Sequence[Endpoint], silent_node_ids:
 
 
 def _retries_connects(service: Frontend) -> bool:
-    """Returns whether every request that fails to connect is sure to be retried. Routes also lead to other services
-    of their app."""
+    """Returns whether every request that fails to connect is sure to be retried.
+
+    Callers must check all services of an app, since a service's routes can lead to the others.
+    """
     http = service.http
     if http.retry_budget_millionths or http.HasField("mesh") or service.HasField("export"):
         return False

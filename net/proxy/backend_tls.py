@@ -29,9 +29,9 @@ def transport_to(parts: Parts, target: Frontend, tls: BackendTls, alpn: Sequence
     name = tls.server_name or target.service
     context = truthy_fields(alpn_protocols=list(alpn), tls_params=_PARAMETERS)
     if not tls.unverified:
-        own = [{"inline_string": authorities_in(pem)} for pem in parts.files(tls.ca)]
+        custom_cas = [{"inline_string": authorities_in(pem)} for pem in parts.files(tls.ca)]
         context["validation_context"] = {
-            "trusted_ca": own[0] if own else {"filename": certifi.where()},
+            "trusted_ca": custom_cas[0] if custom_cas else {"filename": certifi.where()},
             "match_typed_subject_alt_names": [{"san_type": "DNS", "matcher": {"exact": name}}],
         }
     return extension("transport_sockets.tls.v3.UpstreamTlsContext", sni=name, common_tls_context=context)

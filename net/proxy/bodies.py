@@ -9,10 +9,9 @@ from proto import http_pb2 as http
 from spec.http.files import text_in
 
 HTML = "text/html; charset=utf-8"
-LIMITER: Json = http_filter("composite.v3.Composite") | {
-    "disabled": True
-}  # a route's own chain cannot choose by headers
-_OF_THE_BODY = (
+# Body limits are applied by this filter of the listener, since a route's own filter chain cannot choose by headers.
+LIMITER: Json = http_filter("composite.v3.Composite") | {"disabled": True}
+_BODY_HEADERS = (
     *("content-encoding", "content-language", "content-disposition", "content-location", "content-security-policy"),
     *("content-md5", "content-digest", "repr-digest", "digest", "etag", "last-modified", "trailer"),
 )
@@ -41,8 +40,9 @@ function envoy_on_response(handle)
   if page ~= "" and not handle:trailers() then handle:body(true):setBytes(page) end
 end
 """
-# A message is a flag, four bytes of length, and its content. Lua cannot end a request that has begun, and a server may
-# take a message that is cut short for the end of the stream. So it gets one that it cannot read, and nothing more.
+# A gRPC message is a flag, four bytes of length, and its content. Lua cannot abort a request that has begun, and a
+# server may mistake a truncated message for the end of the stream. So the server gets an unreadable message instead,
+# and nothing more.
 _MESSAGE_LIMIT = r"""
 function envoy_on_request(handle)
   local limit, held, left, over = handle:filterContext():get("bytes"), "", 0, false
@@ -83,8 +83,8 @@ end
 
 
 def error_pages(parts: Parts, route: http.Route) -> Json:
-    own = {name.lower() for name in (*route.response_headers.set, *route.response_headers.add)}
-    context: Json = {"type": HTML, "remove": [name for name in _OF_THE_BODY if name not in own]}
+    configured_headers = {name.lower() for name in (*route.response_headers.set, *route.response_headers.add)}
+    context: Json = {"type": HTML, "remove": [name for name in _BODY_HEADERS if name not in configured_headers]}
     for number, page in reversed(list(enumerate(route.error_pages))):
         context[f"page {number}"] = text_in(*parts.files(page.page))
         context |= dict.fromkeys(map(str, page.statuses), f"page {number}")
@@ -105,7 +105,9 @@ def body_limit(size_bytes: int, to_grpc: bool) -> Json:
     if to_grpc:
         message_limit = syntax.script("messages", _MESSAGE_LIMIT, {"bytes": size_bytes})
         cases.insert(0, (_header("content-type", r"application/grpc([+;].*)?"), message_limit))
-    matchers = [{"predicate": case, "on_match": {"action": _execute_action(then)}} for case, then in cases]
+    matchers = [
+        {"predicate": case, "on_match": {"action": _execute_action(limit_filter)}} for case, limit_filter in cases
+    ]
     matcher = {"matcher_list": {"matchers": matchers}}
     return {LIMITER["name"]: typed("extensions.filters.http.composite.v3.CompositePerRoute", matcher=matcher)}
 
@@ -115,5 +117,5 @@ def _header(name: str, regex: str) -> Json:
     return {"single_predicate": {"input": source, "value_match": {"safe_regex": {"google_re2": {}, "regex": regex}}}}
 
 
-def _execute_action(chosen: Json) -> Json:
-    return http_filter("composite.v3.ExecuteFilterAction", typed_config=chosen)
+def _execute_action(filter_config: Json) -> Json:
+    return http_filter("composite.v3.ExecuteFilterAction", typed_config=filter_config)

@@ -4,9 +4,9 @@
 TENANT = "x-tenant"
 FILE = "x-file"
 CLIENT = "x-client"
-USER = "x-forwarded-user"  # of the answer
+USER = "x-forwarded-user"  # the response header with the user's name
 REALM = "Login"
 SOCKET = "passwords"  # in the proxy's folder
 FILE_PREFIX = "users-"  # in the proxy's folder
-WAIT_S_MAX = 10  # in the queue
-CHECK_S_MAX = 20  # for hashing
+WAIT_S_MAX = 10  # the longest wait in the queue
+CHECK_S_MAX = 20  # the longest time for hashing

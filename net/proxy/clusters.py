@@ -17,22 +17,22 @@ from proto.objects_pb2 import Endpoint, Frontend
 from spec.http.backends import BackendProtocol, backend_protocol
 from spec.rollout import MILLION
 
-IDLE_MS = 1_000  # shorter than servers keep connections: a request on one that they close at that moment would fail
+IDLE_MS = 1_000  # shorter than servers' idle timeouts, since a request on a connection that they are closing would fail
 MESH_IDLE_MS = 300_000
 EJECT_MS = 10_000
 REQUESTS_MAX = 10_000
-BUFFER_BYTES_MAX = 64 << 10  # of a connection to a task
-RETRIES_ALWAYS = 32  # at once, whatever the budget
+BUFFER_BYTES_MAX = 64 << 10  # per connection to a task
+RETRIES_ALWAYS = 32  # concurrent retries that are allowed whatever the budget
 # Metadata keys of endpoints, and of requests that choose one.
 CANARY = "canary"
 ADDRESS = "address"
 
 TCP_BUFFER_BYTES_MAX = 256 << 10
-# Finds a peer that is gone, and keeps a silent connection in the tables of NAT gateways. In seconds.
+# Detects a dead peer, and keeps an idle connection in the tables of NAT gateways. Times are in seconds.
 KEEPALIVE = {"keepalive_time": 60, "keepalive_interval": 15, "keepalive_probes": 8}
 # TCP_LINGER2: no TIME_WAIT after the last answer, or 500 requests a second to one task would use up the ports.
 _FORGET_AT_CLOSE = {"level": 6, "name": 8, "int_value": -1}
-# Where other regions can stand in, all tasks or gateways may be ejected; only then are they all tried again.
+# If other regions can take over, all tasks or gateways may be ejected. Only then are they all tried again.
 EJECTION_SETTINGS: Json = {
     "common_lb_config": {"healthy_panic_threshold": {"value": 1}},
     "outlier_detection": {
@@ -62,24 +62,28 @@ def cluster_of(
     http = target.http
     port = port or target.http.port
     if not port:
-        raise Lacking  # a rollback took it away
+        raise Lacking  # a rollback removed the port
     name = f"{full_name(caller) if caller is not None else INGRESS}>{full_name(target)}/{port}"
     meshed = port == mesh_port(target)
-    spoken = backend_protocol(http, way)
-    if not meshed and spoken != backend_protocol(http):
-        tls = spoken.tls.SerializeToString(deterministic=True) if spoken.tls is not None else b""
-        name += f"/h{1 + spoken.http2}-{hashlib.sha256(tls).hexdigest()[:16]}"
+    protocol = backend_protocol(http, way)
+    if not meshed and protocol != backend_protocol(http):
+        tls = protocol.tls.SerializeToString(deterministic=True) if protocol.tls is not None else b""
+        name += f"/h{1 + protocol.http2}-{hashlib.sha256(tls).hexdigest()[:16]}"
 
-    def plan(own: Parts) -> Json:
+    def plan(cluster_parts: Parts) -> Json:
         secured = meshed or target.service_id == WEB_PAGE  # tokens and cookies cross the network
         subsets = {"fallback_policy": "ANY_ENDPOINT", "subset_selectors": [{"keys": [CANARY]}]}
         config = {
-            **(_through_mesh(own, name, target, caller) if secured else _direct(own, name, target, spoken)),
-            **_balanced_cluster(own, name, target, MESH_IN_PORT if meshed else port),
+            **(
+                _through_mesh(cluster_parts, name, target, caller)
+                if secured
+                else _direct(cluster_parts, name, target, protocol)
+            ),
+            **_balanced_cluster(cluster_parts, name, target, MESH_IN_PORT if meshed else port),
             **truthy_fields(lb_subset_config=http.canary_header and subsets),
         }
-        if not secured and not spoken.http2:
-            _add_single_use(own, config)
+        if not secured and not protocol.http2:
+            _add_single_use(cluster_parts, config)
         return config
 
     parts.shared_cluster(name, plan)
@@ -94,10 +98,12 @@ def single_use_name(cluster: str) -> str:
 def _add_single_use(parts: Parts, config: Json) -> None:
     name = single_use_name(config["name"])
     options = config["typed_extension_protocol_options"][f"envoy.{HTTP_OPTIONS}"]
-    once = options["common_http_protocol_options"] | {"max_requests_per_connection": 1}
+    single_use = options["common_http_protocol_options"] | {"max_requests_per_connection": 1}
     parts.clusters[name] = config | {
         "name": name,
-        "typed_extension_protocol_options": {f"envoy.{HTTP_OPTIONS}": options | {"common_http_protocol_options": once}},
+        "typed_extension_protocol_options": {
+            f"envoy.{HTTP_OPTIONS}": options | {"common_http_protocol_options": single_use}
+        },
         "upstream_bind_config": {"socket_options": [_FORGET_AT_CLOSE]},
     }
 
@@ -120,17 +126,21 @@ def _balanced_cluster(parts: Parts, name: str, target: Frontend, port: int) -> J
     config = {"lb_policy": Http.Balance.Name(target.http.balance).removeprefix("BALANCE_")}
     if not target.export.failover:
         return config | {"load_assignment": assignment, "outlier_detection": outliers}
-    eager = EJECTION_SETTINGS["outlier_detection"] | {"max_ejection_time": outliers["base_ejection_time"]}
-    own = {key: outliers[key] for key in ("consecutive_5xx", "enforcing_consecutive_5xx", "base_ejection_time")}
+    ejection = EJECTION_SETTINGS["outlier_detection"] | {"max_ejection_time": outliers["base_ejection_time"]}
+    service_settings = {
+        key: outliers[key] for key in ("consecutive_5xx", "enforcing_consecutive_5xx", "base_ejection_time")
+    }
     return (
-        config | EJECTION_SETTINGS | {"load_assignment": assignment | STRICT_PRIORITY, "outlier_detection": eager | own}
+        config
+        | EJECTION_SETTINGS
+        | {"load_assignment": assignment | STRICT_PRIORITY, "outlier_detection": ejection | service_settings}
     )
 
 
-def _direct(parts: Parts, name: str, target: Frontend, spoken: BackendProtocol) -> Json:
-    config = plain_cluster(parts, name, target.http, http2=spoken.http2)
-    if spoken.tls is not None:
-        config["transport_socket"] = transport_to(parts, target, spoken.tls, ["h2" if spoken.http2 else "http/1.1"])
+def _direct(parts: Parts, name: str, target: Frontend, protocol: BackendProtocol) -> Json:
+    config = plain_cluster(parts, name, target.http, http2=protocol.http2)
+    if protocol.tls is not None:
+        config["transport_socket"] = transport_to(parts, target, protocol.tls, ["h2" if protocol.http2 else "http/1.1"])
     return config
 
 
@@ -157,9 +167,11 @@ def add_tunnel_cluster(parts: Parts, cluster: str) -> str:
     It uses HTTP/2, which supports half-close. Tunnels share no connection, so a stalled one blocks no other.
     """
     name = f"{cluster}/tunnel"
-    alone = {"http2_protocol_options": {"max_concurrent_streams": 1}}
+    single_stream = {"http2_protocol_options": {"max_concurrent_streams": 1}}
     config = parts.clusters[cluster]
-    options = config["typed_extension_protocol_options"][f"envoy.{HTTP_OPTIONS}"] | {"explicit_http_config": alone}
+    options = config["typed_extension_protocol_options"][f"envoy.{HTTP_OPTIONS}"] | {
+        "explicit_http_config": single_stream
+    }
     parts.clusters[name] = config | {
         "name": name,
         "typed_extension_protocol_options": {f"envoy.{HTTP_OPTIONS}": options},
@@ -246,9 +258,9 @@ def _assignment(parts: Parts, name: str, target: Frontend, port: int) -> Json:
     )
     groups: dict[bool, list[Json]] = {}
     for task, weight in zip(ready, weights(target, ready), strict=True):
-        own_port = (task.http_port or port) if port == target.http.port else port
+        task_port = (task.http_port or port) if port == target.http.port else port
         endpoint: Json = {
-            "endpoint": {"address": socket_address(task.address, own_port)},
+            "endpoint": {"address": socket_address(task.address, task_port)},
             "load_balancing_weight": weight,
         }
         if target.http.canary_header:
@@ -256,8 +268,10 @@ def _assignment(parts: Parts, name: str, target: Frontend, port: int) -> Json:
                 "filter_metadata": {"envoy.lb": {CANARY: "always" if is_canary(target, task) else "never"}}
             }
         groups.setdefault(target.http.zone_first and task.zone != parts.desired.zone, []).append(endpoint)
-    ranked = [{"priority": rank, "lb_endpoints": groups[far]} for rank, far in enumerate(sorted(groups))]
-    if not ranked and target.HasField("export"):  # without a group, Envoy's count of tasks stays what it was
+    ranked = [
+        {"priority": rank, "lb_endpoints": groups[is_remote_zone]} for rank, is_remote_zone in enumerate(sorted(groups))
+    ]
+    if not ranked and target.HasField("export"):  # without a group, Envoy would keep its old count of tasks
         ranked = [{"lb_endpoints": []}]
     return {"cluster_name": name, "endpoints": ranked}
 
@@ -268,11 +282,16 @@ def is_canary(target: Frontend, endpoint: Endpoint) -> bool:
 
 def weights(target: Frontend, ready: Sequence[Endpoint]) -> list[int]:
     """Returns the endpoints' weights. A canary's new tasks together get its share, however many they are."""
-    wanted = target.canary.share_millionths
-    new = sum(is_canary(target, endpoint) for endpoint in ready)
-    if not wanted or new in (0, len(ready)):
+    canary_share = target.canary.share_millionths
+    canary_count = sum(is_canary(target, endpoint) for endpoint in ready)
+    if not canary_share or canary_count in (0, len(ready)):
         return [endpoint.weight or 1 for endpoint in ready]
     return [
-        max(1, wanted // new if is_canary(target, endpoint) else (MILLION - wanted) // (len(ready) - new))
+        max(
+            1,
+            canary_share // canary_count
+            if is_canary(target, endpoint)
+            else (MILLION - canary_share) // (len(ready) - canary_count),
+        )
         for endpoint in ready
     ]

@@ -1,7 +1,8 @@
 """Builds the listener on CROSSING_PORT, for calls of local tasks that may go to another region. Pure.
 
-net/firewall/regions.py leads them here. As in the mesh, the source address says who calls, and the choice of a chain is
-kept apart from the chains, so that tasks can come and go without closing any.
+Such calls are "crossings" (`Crossing` in model.py), and net/firewall/regions.py redirects them here. As in the mesh,
+the source address identifies the caller. The matcher that selects a filter chain is separate from the chains, so that
+tasks can come and go without closing any.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ def plan_crossings(parts: Parts) -> tuple[list[Json], list[Json]]:
     """Returns the listeners and their route configurations."""
     chains = []
     hosts = []
-    chosen: dict[str, dict[str, dict[str, Json]]] = {}  # by the address that is called, its port, and the caller's
+    actions: dict[str, dict[str, dict[str, Json]]] = {}  # destination address -> port -> source address -> action
     for crossing in parts.desired.crossings:
         name = host_name_for(crossing.caller.service_id, crossing.vip, str(crossing.port))
         with contextlib.suppress(Lacking):
@@ -39,23 +40,29 @@ def plan_crossings(parts: Parts) -> tuple[list[Json], list[Json]]:
             else:
                 chains.append({"name": name, **passing_on(_stream_cluster(parts, crossing), ATTEMPTS_MAX)})
             for address in parts.both_families(crossing.vip):
-                sources = chosen.setdefault(address, {}).setdefault(str(crossing.port), {})
+                sources = actions.setdefault(address, {}).setdefault(str(crossing.port), {})
                 sources.update(dict.fromkeys(parts.both_families(*crossing.sources), select_chain_action(name)))
     if not chains:
         return [], []
     by_address = {
-        address: _next("DestinationPortInput", {port: _next("SourceIPInput", taken) for port, taken in ports.items()})
-        for address, ports in chosen.items()
+        address: _nested_matcher(
+            "DestinationPortInput",
+            {port: _nested_matcher("SourceIPInput", by_source) for port, by_source in ports.items()},
+        )
+        for address, ports in actions.items()
     }
-    more: Json = {"filter_chain_matcher": chosen_by("DestinationIPInput", by_address), "tcp_keepalive": KEEPALIVE}
+    extra_fields: Json = {
+        "filter_chain_matcher": chosen_by("DestinationIPInput", by_address),
+        "tcp_keepalive": KEEPALIVE,
+    }
     addresses = parts.both_families(parts.desired.tunnel_address)
     new_listener = listener(
-        CROSSINGS, addresses, CROSSING_PORT, chains, listener_filters=[ORIGINAL_DESTINATION], **more
+        CROSSINGS, addresses, CROSSING_PORT, chains, listener_filters=[ORIGINAL_DESTINATION], **extra_fields
     )
     return [new_listener], [routes.route_configuration(CROSSINGS, hosts, vhost_header=syntax.TARGET)] if hosts else []
 
 
-def _next(kind: str, cases: Json) -> Json:
+def _nested_matcher(kind: str, cases: Json) -> Json:
     return {"matcher": chosen_by(kind, cases)}
 
 

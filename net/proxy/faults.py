@@ -37,7 +37,7 @@ _HARMLESS = ClosedRoute(Frontend(), Route(), "harmless")
 
 
 class _Input(NamedTuple):
-    source: object  # a part gets another chance when this changes
+    source: object  # a failed part is retried when this changes
     route: Route | None = None
     closed: bool = False
 
@@ -52,7 +52,7 @@ class ProxyPlanner:
         self._settings = settings
         self._refusal = refusal
         self._hosts = PlannedHosts()
-        self._boundary = PartFaultBoundary[_Input](PLANNER, _stand_ins)
+        self._boundary = PartFaultBoundary[_Input](PLANNER, _fallbacks)
 
     @property
     def faults(self) -> Mapping[str, str]:
@@ -60,9 +60,9 @@ class ProxyPlanner:
 
     def plan(self, desired: DesiredProxy, retry: bool = False) -> Configuration:
         """Returns the configuration. Validates only after an error, on `retry`, or if a faulty object changed."""
-        known = dict(self.faults)
+        previous_faults = dict(self.faults)
         usable = self._usable(desired)
-        if retry or self.faults != known:
+        if retry or self.faults != previous_faults:
             with contextlib.suppress(Inconclusive, Rejected):
                 self.find_faults(desired)
                 usable = self._usable(desired)
@@ -87,10 +87,10 @@ class ProxyPlanner:
     def _attempt(
         self, desired: DesiredProxy, refusal: Callable[[Configuration], str], chosen: Mapping[Part, _Input]
     ) -> None:
-        tried = _reduce_to_chosen(desired, chosen)
-        if not chosen:  # without any route there would be no listener to show what is wrong with the host itself
-            tried = replace(tried, closed_routes=[_HARMLESS], serves_ingress=True)
-        if reason := refusal(plan(tried, self._settings, self._hosts)):
+        candidate = _reduce_to_chosen(desired, chosen)
+        if not chosen:  # without any route, there would be no listener to reveal a fault of the host itself
+            candidate = replace(candidate, closed_routes=[_HARMLESS], serves_ingress=True)
+        if reason := refusal(plan(candidate, self._settings, self._hosts)):
             raise Rejected(f"Envoy refuses it: {reason}")
 
 
@@ -104,31 +104,31 @@ def _parts(desired: DesiredProxy) -> dict[Part, _Input]:
     parts |= {Part(service.service_id, _MESH): app for service, app in services if service.http.HasField("mesh")}
     for service, app in services:
         parts |= {
-            _of_route(service, index): app._replace(route=route) for index, route in enumerate(service.http.routes)
+            _route_part(service, index): app._replace(route=route) for index, route in enumerate(service.http.routes)
         }
-    parts |= {_of_offer(offer): _Input(offer.target) for offer in desired.offers}
-    parts |= {_of_crossing(crossing): _Input(crossing.caller) for crossing in desired.crossings}
+    parts |= {_offer_part(offer): _Input(offer.target) for offer in desired.offers}
+    parts |= {_crossing_part(crossing): _Input(crossing.caller) for crossing in desired.crossings}
     parts |= {Part(fault.service_id, _EXPERIMENTS): _Input(desired.faults) for fault in desired.faults}
     return parts | {
         Part(certificate.meta.id): _Input(certificate) for _, certificate in sorted(desired.certificates.items())
     }
 
 
-def _of_route(service: Frontend, index: int) -> Part:
+def _route_part(service: Frontend, index: int) -> Part:
     return Part(service.service_id, f"route {route_name(service.http.routes[index], index)}")
 
 
-def _of_offer(offer: Offer) -> Part:
+def _offer_part(offer: Offer) -> Part:
     return Part(offer.target.service_id, f"export to region {offer.peer.name}")
 
 
-def _of_crossing(crossing: Crossing) -> Part:
+def _crossing_part(crossing: Crossing) -> Part:
     if isinstance(crossing.target, Remote):
         return Part(crossing.caller.service_id, f"calls to region {crossing.target.peer.name}")
     return Part(crossing.target.service_id, "failover")
 
 
-def _stand_ins(part: _Input) -> Iterator[_Input]:
+def _fallbacks(part: _Input) -> Iterator[_Input]:
     """Yields versions of a route that refuse requests. Each omits more of what could cause the fault."""
     if part.route is None:
         return
@@ -159,7 +159,7 @@ def _reduce_to_chosen(desired: DesiredProxy, chosen: Mapping[Part, _Input]) -> D
         included = Part(service.service_id) in chosen
         routes = []
         for index, route in enumerate(service.http.routes):
-            part = chosen.get(_of_route(service, index))
+            part = chosen.get(_route_part(service, index))
             if part is None or part.route is None:
                 continue
             if part.closed or not included:
@@ -168,7 +168,7 @@ def _reduce_to_chosen(desired: DesiredProxy, chosen: Mapping[Part, _Input]) -> D
                 routes.append((route_name(route, index), route))
         if included:
             services.append(_with_only_routes(service, routes, Part(service.service_id, _MESH) in chosen))
-    left_out = {service.service_id for service in desired.services if Part(service.service_id) not in chosen}
+    omitted_ids = {service.service_id for service in desired.services if Part(service.service_id) not in chosen}
     certificates = {
         host: certificate for host, certificate in desired.certificates.items() if Part(certificate.meta.id) in chosen
     }
@@ -178,12 +178,14 @@ def _reduce_to_chosen(desired: DesiredProxy, chosen: Mapping[Part, _Input]) -> D
         closed_routes=closed,
         allowed_calls=frozenset(call for call in desired.allowed_calls if Part(call[1], _MESH) in chosen),
         offers=[
-            offer for offer in desired.offers if _of_offer(offer) in chosen and offer.target.service_id not in left_out
+            offer
+            for offer in desired.offers
+            if _offer_part(offer) in chosen and offer.target.service_id not in omitted_ids
         ],
         crossings=[
             crossing
             for crossing in desired.crossings
-            if _of_crossing(crossing) in chosen and crossing.caller.service_id not in left_out
+            if _crossing_part(crossing) in chosen and crossing.caller.service_id not in omitted_ids
         ],
         faults=[fault for fault in desired.faults if Part(fault.service_id, _EXPERIMENTS) in chosen],
         certificates=certificates,

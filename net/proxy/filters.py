@@ -47,9 +47,9 @@ def filters_of(parts: Parts, entry: Entry, targets: Sequence[Frontend], choice: 
     parts.files(*files_of_route(route))
     filters = [
         *delay_filters(parts, route),
-        *_on_responses(parts, route),
+        *_response_filters(parts, route),
         *_guards(parts, entry),
-        *_on_requests(parts, entry, [] if choice else targets),
+        *_request_filters(parts, entry, [] if choice else targets),
         *filter(None, [choice]),
     ]
     filters += rewrite_filters(route.rewrite)
@@ -58,9 +58,9 @@ def filters_of(parts: Parts, entry: Entry, targets: Sequence[Frontend], choice: 
         filters.insert(0, drop_lookalikes(route, parts.vouched.removed_on(entry.service, route)))
         configs |= KEEP_UNDERSCORES
     if route.body_bytes_max:
-        ways = zip(targets, route.backends or [route], strict=True)
+        backends = zip(targets, route.backends or [route], strict=True)
         configs |= body_limit(
-            route.body_bytes_max, all(backend_protocol(target.http, way).http2 for target, way in ways)
+            route.body_bytes_max, all(backend_protocol(target.http, backend).http2 for target, backend in backends)
         )
     return per_route(filters, **configs)
 
@@ -78,7 +78,7 @@ def rbac_filter(policies: Sequence[Json]) -> Json:
     )
 
 
-def _on_responses(parts: Parts, route: http.Route) -> Iterator[Json]:
+def _response_filters(parts: Parts, route: http.Route) -> Iterator[Json]:
     if route.access_log:
         yield http_filter(
             "set_metadata.v3.Config", metadata=[{"metadata_namespace": syntax.LOGGED, "value": {"on": True}}]
@@ -123,7 +123,7 @@ def _cors(cors: http.Cors) -> Json:
     return typed(kind, allow_origin_string_match=origins, forward_not_matching_preflights=False, **allowed)
 
 
-def _on_requests(parts: Parts, entry: Entry, targets: Sequence[Frontend]) -> Iterator[Json]:
+def _request_filters(parts: Parts, entry: Entry, targets: Sequence[Frontend]) -> Iterator[Json]:
     route = entry.route
     for fault in parts.desired.faults:
         if fault.service_id == entry.service.service_id:
@@ -166,12 +166,12 @@ def _on_requests(parts: Parts, entry: Entry, targets: Sequence[Frontend]) -> Ite
 
 def _fault(fault: http.Fault) -> Json:
     """Returns a fault injection filter. Envoy checks the end time itself, so it expires even without a daemon."""
-    part = {"percentage": share(fault.share_millionths)}
+    percentage = {"percentage": share(fault.share_millionths)}
     effects = truthy_fields(
-        delay=fault.delay_ms and {"fixed_delay": seconds(fault.delay_ms), **part},
-        abort=fault.abort_status and {"http_status": fault.abort_status, **part},
+        delay=fault.delay_ms and {"fixed_delay": seconds(fault.delay_ms), **percentage},
+        abort=fault.abort_status and {"http_status": fault.abort_status, **percentage},
         response_rate_limit=fault.bytes_per_second
-        and {"fixed_limit": {"limit_kbps": fault.bytes_per_second >> 10}, **part},
+        and {"fixed_limit": {"limit_kbps": fault.bytes_per_second >> 10}, **percentage},
     )
     until = {"name": syntax.NOW, "range_match": {"start": 0, "end": str(ends_unix_ms(fault))}}
     return http_filter("fault.v3.HTTPFault", headers=[until], **effects)

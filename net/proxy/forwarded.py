@@ -28,9 +28,8 @@ def _removal_mutation(name: Json) -> Json:
 
 
 def _filter_removing(name: Json) -> Json:
-    return syntax.header_mutation_filter(
-        _removal_mutation(name), RESTORE_REFERER
-    )  # a filter of its own would slow every request
+    # The Referer is restored here too, since a separate filter would slow every request.
+    return syntax.header_mutation_filter(_removal_mutation(name), RESTORE_REFERER)
 
 
 # CGI and WSGI read X_User as X-User, which a route's authentication may set.
@@ -38,38 +37,46 @@ DROP_UNDERSCORES = _filter_removing({"contains": "_"}) | {"name": "underscores"}
 KEEP_UNDERSCORES = {DROP_UNDERSCORES["name"]: typed("config.route.v3.FilterConfig", disabled=True)}
 
 
-def drop_lookalikes(route: Route, vouched: Iterable[str]) -> Json:
+def drop_lookalikes(route: Route, identity_headers: Iterable[str]) -> Json:
     """Returns a narrower replacement for DROP_UNDERSCORES.
 
     It removes headers that a server could mistake for one that the proxy sets, removes or rate-limits by. A name may
     end in *.
     """
-    names = {"x-forwarded-*", "x-real-ip", *vouched, route.rate_limit.by.partition(":")[2]}
+    names = {"x-forwarded-*", "x-real-ip", *identity_headers, route.rate_limit.by.partition(":")[2]}
     if route.HasField("external_auth"):
         names.add("x-original-*")
     for changes in (route.request_headers, *(backend.request_headers for backend in route.backends)):
         names.update(changes.set, changes.remove)
-    found = []
+    patterns = []
     for name in sorted({name.lower() for name in names if "_" not in name}):
-        words = [re.escape(word).replace(r"\*", ".*") for word in name.split("-")]
-        found += [f"{'-'.join(words[:cut])}_{'[-_]'.join(words[cut:])}" for cut in range(1, len(words))]
-        found += [f"{'-'.join(words)}_.*"] if name.endswith("*") else []
-    return _filter_removing(syntax.pattern("|".join(found)))
+        segments = [re.escape(segment).replace(r"\*", ".*") for segment in name.split("-")]
+        patterns += [
+            f"{'-'.join(segments[:index])}_{'[-_]'.join(segments[index:])}" for index in range(1, len(segments))
+        ]
+        patterns += [f"{'-'.join(segments)}_.*"] if name.endswith("*") else []
+    return _filter_removing(syntax.pattern("|".join(patterns)))
 
 
 def peers(settings: ProxySettings) -> list[tuple[Json, Json]]:
     """Returns the filter chain match and the `ingress_chain` options for each kind of peer."""
-    unmarked = [{"remove": syntax.SOURCE}]
+    remove_source = [{"remove": syntax.SOURCE}]
     direct: Json = {"use_remote_address": True, "skip_xff_append": True}
-    stranger = direct | {"early": [*unmarked, {"remove": "forwarded"}, _removal_mutation({"prefix": "x-forwarded-"})]}
-    believed = [*unmarked, _DROP_PORT]
-    counted = direct | {"xff_num_trusted_hops": settings.trusted_hops, "early": believed}
+    untrusted = direct | {
+        "early": [*remove_source, {"remove": "forwarded"}, _removal_mutation({"prefix": "x-forwarded-"})]
+    }
+    trusted_mutations = [*remove_source, _DROP_PORT]
+    by_hop_count = direct | {"xff_num_trusted_hops": settings.trusted_hops, "early": trusted_mutations}
     if not settings.trusted_proxies:
-        own = [*believed, {"remove": "forwarded"}, {"remove": "x-forwarded-host"}]
-        return [({}, counted | {"early": own} if settings.trusted_hops else stranger)]
+        mutations = [*trusted_mutations, {"remove": "forwarded"}, {"remove": "x-forwarded-host"}]
+        return [({}, by_hop_count | {"early": mutations} if settings.trusted_hops else untrusted)]
     ranges = [syntax.cidr(cidr) for cidr in dict.fromkeys(str(ip_network(cidr)) for cidr in settings.trusted_proxies)]
     by_range = extension(
         "http.original_ip_detection.xff.v3.XffConfig", xff_trusted_cidrs={"cidrs": ranges}, skip_xff_append=True
     )
-    trusted = counted if settings.trusted_hops else {"original_ip_detection_extensions": [by_range], "early": believed}
-    return [({}, stranger), ({"source_prefix_ranges": ranges}, trusted)]
+    trusted = (
+        by_hop_count
+        if settings.trusted_hops
+        else {"original_ip_detection_extensions": [by_range], "early": trusted_mutations}
+    )
+    return [({}, untrusted), ({"source_prefix_ranges": ranges}, trusted)]

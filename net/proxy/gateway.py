@@ -1,7 +1,7 @@
 """Builds the GATEWAY_PORT listener for other regions. Calls go only to local tasks, so none can loop. Pure.
 
 There is a filter chain for each peer, exported port and kind of caller. It trusts only that peer's CAs, and only for
-that peer's names. Envoy closes the connections of a chain that goes, and of no other.
+that peer's names. When a chain is removed, Envoy closes its connections and no others.
 """
 
 from __future__ import annotations
@@ -27,7 +27,10 @@ from proto.http_pb2 import Route
 from proto.objects_pb2 import Frontend
 
 GATEWAY = "gateway"
-_NAMING_CALLER: Json = {"forward_client_cert_details": "SANITIZE_SET", "set_current_client_cert_details": {"uri": True}}
+_FORWARD_CALLER_IDENTITY: Json = {
+    "forward_client_cert_details": "SANITIZE_SET",
+    "set_current_client_cert_details": {"uri": True},
+}
 
 
 def plan_gateway(parts: Parts) -> tuple[list[Json], list[Json]]:
@@ -36,65 +39,67 @@ def plan_gateway(parts: Parts) -> tuple[list[Json], list[Json]]:
     hosts: dict[str, Json] = {}
     for offer in parts.desired.offers:
         with contextlib.suppress(Lacking):
-            served = _plain_chains(parts, offer.target, offer.port, hosts)
+            plain_chains = _plain_chains(parts, offer.target, offer.port, hosts)
             for name, callers in _by_server_name(offer).items():
                 identities = syntax.pattern("|".join(_identities(offer, selector) for selector in callers))
                 context = parts.mutual_tls_across(INGRESS, offer.peer, identities)
-                chains += [_with_tls(chain, name, context, alpn) for alpn, chain in served]
+                chains += [_with_tls(chain, name, context, alpn) for alpn, chain in plain_chains]
     if not chains:
         return [], []
-    more: Json = {"listener_filters_timeout": HANDSHAKE_TIME_MAX, "tcp_keepalive": KEEPALIVE}
+    extra_fields: Json = {"listener_filters_timeout": HANDSHAKE_TIME_MAX, "tcp_keepalive": KEEPALIVE}
     new_listener = listener(
-        GATEWAY, parts.settings.addresses, GATEWAY_PORT, chains, listener_filters=[TLS_INSPECTOR], **more
+        GATEWAY, parts.settings.addresses, GATEWAY_PORT, chains, listener_filters=[TLS_INSPECTOR], **extra_fields
     )
     return [new_listener], [routes.route_configuration(GATEWAY, list(hosts.values()), vhost_header=syntax.TARGET)]
 
 
 def _by_server_name(offer: Offer) -> dict[str, list[Selector]]:
     """Groups callers by server name. Envoy picks the longest match; only a tenant-wide name can hide a caller."""
-    found: dict[str, list[Selector]] = {}
+    by_name: dict[str, list[Selector]] = {}
     for selector in offer.callers:
-        steps = [selector.tenant, *filter(None, [selector.app, selector.service] if selector.app else [])]
-        found.setdefault(server_name(offer.peer.cluster_id, offer.target, offer.port, steps), []).append(selector)
-    return found
+        name_parts = [selector.tenant, *filter(None, [selector.app, selector.service] if selector.app else [])]
+        by_name.setdefault(server_name(offer.peer.cluster_id, offer.target, offer.port, name_parts), []).append(
+            selector
+        )
+    return by_name
 
 
 def _identities(offer: Offer, callers: Selector) -> str:
     domain = spiffe_id(offer.peer.cluster_id, None).removesuffix(INGRESS)
-    steps = (re.escape(name) or "[^/]+" for name in (callers.app, callers.service))
-    return f"{re.escape(domain + callers.tenant)}/{'/'.join(steps)}(?:{ROUTES_SUFFIX})?"
+    name_patterns = (re.escape(name) or "[^/]+" for name in (callers.app, callers.service))
+    return f"{re.escape(domain + callers.tenant)}/{'/'.join(name_patterns)}(?:{ROUTES_SUFFIX})?"
 
 
 def _plain_chains(parts: Parts, target: Frontend, port: int, hosts: dict[str, Json]) -> list[tuple[list[str], Json]]:
     """Returns a port's filter chains without TLS, each with its ALPN protocols. Adds its routes to `hosts`."""
     host = host_name_for(target.service_id, str(port))
     streams = takes_streams(target, port)
-    found: list[tuple[list[str], Json]] = []
+    chains: list[tuple[list[str], Json]] = []
     if port == target.http.port:
-        handled = routes.route_handling(parts, Entry(target, Route(), REGIONS_LABEL))
-        hosts[host] = {"domains": [host], "routes": with_streamed(parts, {"match": routes.EVERY_PATH, **handled})}
+        handling = routes.route_handling(parts, Entry(target, Route(), REGIONS_LABEL))
+        hosts[host] = {"domains": [host], "routes": with_streamed(parts, {"match": routes.EVERY_PATH, **handling})}
     if not streams:
         tasks = cluster_of(parts, target)
     elif port == mesh_port(target):
         tasks = add_tunnel_cluster(parts, cluster_of(parts, target))
-        found.append(([], passing_on(tasks, ATTEMPTS_MAX, **THROUGH_TUNNEL)))
+        chains.append(([], passing_on(tasks, ATTEMPTS_MAX, **THROUGH_TUNNEL)))
     else:
         tasks = f"tcp>{full_name(target)}/{port}"
         parts.clusters[tasks] = tcp_cluster(parts, tasks, target, port)
-        found.append(([], passing_on(tasks, ATTEMPTS_MAX)))
+        chains.append(([], passing_on(tasks, ATTEMPTS_MAX)))
     health = http_filter(
         "health_check.v3.HealthCheck",
         pass_through_mode=False,
         headers=[header_is(":authority", [HEALTH_HOST])],
         cluster_min_healthy_percentages={tasks: {"value": 1}},
     )
-    requests = passing_chain(parts, GATEWAY, host, [health], **_NAMING_CALLER)
+    requests = passing_chain(parts, GATEWAY, host, [health], **_FORWARD_CALLER_IDENTITY)
     requests["filters"][0]["typed_config"]["http2_protocol_options"]["allow_connect"] = True  # upgrades
-    return [*found, ([HTTP2] if streams else [], requests)]
+    return [*chains, ([HTTP2] if streams else [], requests)]
 
 
 def _with_tls(chain: Json, name: str, context: Json, alpn: Sequence[str]) -> Json:
-    fresh = {"disable_stateless_session_resumption": True, "disable_stateful_session_resumption": True}
-    tls = tls_for(name, context | {"alpn_protocols": [HTTP2]}, require_client_certificate=True, **fresh)
+    no_resumption = {"disable_stateless_session_resumption": True, "disable_stateful_session_resumption": True}
+    tls = tls_for(name, context | {"alpn_protocols": [HTTP2]}, require_client_certificate=True, **no_resumption)
     tls["filter_chain_match"] |= syntax.truthy_fields(application_protocols=list(alpn))
     return chain | tls

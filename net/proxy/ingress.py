@@ -29,11 +29,15 @@ _TO_HTTPS = {"redirect": {"https_redirect": True, "response_code": "PERMANENT_RE
 
 
 def ingress_routes(parts: Parts, table: Table, planned: PlannedHosts) -> Json:
-    alike: dict[tuple[bool, tuple[str, ...]], list[str]] = {}  # host names with the same routes share their limits
+    hosts_by_routes: dict[
+        tuple[bool, tuple[str, ...]], list[str]
+    ] = {}  # host names with the same routes share their limits
     for host, entries in table.items():
-        alike.setdefault((bool(certified_as(table, host)), tuple(entry.name for entry in entries)), []).append(host)
+        hosts_by_routes.setdefault(
+            (bool(certified_as(table, host)), tuple(entry.name for entry in entries)), []
+        ).append(host)
     hosts = []
-    for (secure, _), names in alike.items():
+    for (secure, _), names in hosts_by_routes.items():
         plan = partial(_virtual_host, names=names, entries=table[names[0]], secure=secure)
         hosts.append(planned.get(parts, (secure, *names), table[names[0]], plan))
     if withheld := withheld_names(table, parts.desired.domains):
@@ -48,7 +52,7 @@ def ingress_routes(parts: Parts, table: Table, planned: PlannedHosts) -> Json:
 
 
 def _virtual_host(parts: Parts, names: Sequence[str], entries: Sequence[Entry], secure: bool) -> Json:
-    listed = [
+    host_routes = [
         {
             "match": {"path": ACME_PATH + certificate.key_authorization.partition(".")[0]},
             **answer(200, certificate.key_authorization),
@@ -57,19 +61,19 @@ def _virtual_host(parts: Parts, names: Sequence[str], entries: Sequence[Entry], 
         if certificate.key_authorization and certificate.challenge == http.CHALLENGE_KIND_HTTP
     ]
     if tcp := tcp_of(entries):
-        listed.append(MISDIRECTED)
+        host_routes.append(MISDIRECTED)
         if not (entries := entries[1:]):
-            listed.append({"name": tcp.name, "match": routes.EVERY_PATH, **_TO_HTTPS})
-    listed += doubted_paths(parts, [entry.route for entry in entries])
+            host_routes.append({"name": tcp.name, "match": routes.EVERY_PATH, **_TO_HTTPS})
+    host_routes += doubted_paths(parts, [entry.route for entry in entries])
     for entry in entries:
         if entry.closed:
-            listed.append({"name": entry.name, "match": routes.match(entry.route), **_CLOSED})
+            host_routes.append({"name": entry.name, "match": routes.match(entry.route), **_CLOSED})
             continue
         if secure and not entry.route.allow_http:
             plain = routes.match(entry.route, header_is("x-forwarded-proto", ["http"]))
-            listed.append({"name": entry.name, "match": plain, **_TO_HTTPS})
-        listed += with_streamed(parts, {"match": routes.match(entry.route), **routes.route_handling(parts, entry)})
-    result: Json = {"domains": names, "routes": listed}
+            host_routes.append({"name": entry.name, "match": plain, **_TO_HTTPS})
+        host_routes += with_streamed(parts, {"match": routes.match(entry.route), **routes.route_handling(parts, entry)})
+    result: Json = {"domains": names, "routes": host_routes}
     if secure and not parts.settings.proxy_protocol:
         result["response_headers_to_add"] = [header("alt-svc", f'h3=":{HTTPS_PORT}"; ma=86400')]
     return result
@@ -97,16 +101,23 @@ def ingress_listeners(parts: Parts, table: Table) -> list[Json]:
         parts, table, served, lambda host, tls: parts.certificate(host, *_certificate(parts, host, tls))
     )
     secure += [_challenge(parts, host, pem) for host, pem in sorted(parts.desired.challenges.items())]
-    first = [extension("filters.listener.proxy_protocol.v3.ProxyProtocol")] if settings.proxy_protocol else []
+    listener_filters = (
+        [extension("filters.listener.proxy_protocol.v3.ProxyProtocol")] if settings.proxy_protocol else []
+    )
     timeout = f"{settings.header_timeout_s}s"
     secure = [
         chain | {"transport_socket_connect_timeout": timeout} if "transport_socket" in chain else chain
         for chain in secure
     ]
-    result = [listener("http", settings.addresses, HTTP_PORT, plain, listener_filters=first), normalizer(parts)]
+    result = [
+        listener("http", settings.addresses, HTTP_PORT, plain, listener_filters=listener_filters),
+        normalizer(parts),
+    ]
     if secure:
         result.append(
-            listener("https", settings.addresses, HTTPS_PORT, secure, listener_filters=[*first, TLS_INSPECTOR])
+            listener(
+                "https", settings.addresses, HTTPS_PORT, secure, listener_filters=[*listener_filters, TLS_INSPECTOR]
+            )
         )
         result[-1] |= {"tcp_keepalive": KEEPALIVE, "listener_filters_timeout": timeout}
     if quic and not settings.proxy_protocol:
@@ -116,8 +127,12 @@ def ingress_listeners(parts: Parts, table: Table) -> list[Json]:
     return result
 
 
-def _merge_chain(chain: Json, ending: Json) -> Json:
-    return chain | ending | {"filter_chain_match": chain.get("filter_chain_match", {}) | ending["filter_chain_match"]}
+def _merge_chain(chain: Json, tls_fields: Json) -> Json:
+    return (
+        chain
+        | tls_fields
+        | {"filter_chain_match": chain.get("filter_chain_match", {}) | tls_fields["filter_chain_match"]}
+    )
 
 
 def _certificate(parts: Parts, host: str, tls: http.RouteTls) -> list[bytes]:
@@ -133,7 +148,7 @@ def _quic_for(host: str, context: Json) -> Json:
     transport = extension(
         "transport_sockets.quic.v3.QuicDownstreamTransport",
         downstream_tls_context={"common_tls_context": context},
-        enable_early_data=False,  # it can be replayed
+        enable_early_data=False,  # early data can be replayed
     )
     return {"filter_chain_match": {"server_names": [host]}, "transport_socket": transport}
 

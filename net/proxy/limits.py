@@ -20,14 +20,14 @@ from spec.http.routes import match_of
 
 COUNTERS = "counters"
 COUNT_MS_MAX = 500  # after that, a request passes a cluster-wide limit uncounted
-OWN_COUNT_MS_MAX = 30_000  # of this host's proxy; after that, a request is refused
-HEADER_KIB_MAX = 8192  # Envoy's own; the request has passed the limit of its listener
+OWN_COUNT_MS_MAX = 30_000  # for this host's own counter; after that, a request is refused
+HEADER_KIB_MAX = 8192  # Envoy's maximum; the request has already passed its listener's limit
 INTERNAL_LISTENERS = extension("bootstrap.internal_listener.v3.InternalListener")
 # Set if Envoy has internal listeners. A draining 0.5 proxy reads the same files, and must not query them.
 CAN_COUNT = "fairway.can_count"
 _EVERY_PATH = {"prefix": "/"}
-_OF_A_REFUSAL = {"allowed_client_headers": {"patterns": [{"exact": "content-type"}]}}
-_PASSES = {"match": _EVERY_PATH, **syntax.answer(200)}
+_REFUSAL_HEADERS = {"allowed_client_headers": {"patterns": [{"exact": "content-type"}]}}
+_ALLOW_ROUTE = {"match": _EVERY_PATH, **syntax.answer(200)}
 # Requests that time out before connecting tell Envoy nothing about a host, so it needs active checks.
 _HEALTH_CHECK = {
     "http_health_check": {
@@ -52,12 +52,12 @@ def limit_filter(parts: Parts, entry: Entry) -> Json:
     name = limit.by.partition(":")[2]
     headers = {syntax.LIMIT_KEY: f"%REQ({name}):1024%" if name else syntax.CLIENT_ADDRESS}
     if limit.cluster_wide:
-        asked = syntax.http_service(_counters(parts), COUNT_MS_MAX, {syntax.LIMIT: entry.name, **headers})
+        counter_service = syntax.http_service(_counters(parts), COUNT_MS_MAX, {syntax.LIMIT: entry.name, **headers})
     else:
-        asked = syntax.http_service(_own_counter(parts, entry), OWN_COUNT_MS_MAX, headers)
+        counter_service = syntax.http_service(_own_counter(parts, entry), OWN_COUNT_MS_MAX, headers)
     return http_filter(
         "ext_authz.v3.ExtAuthz",
-        http_service=asked | {"path_override": "/", "authorization_response": _OF_A_REFUSAL},
+        http_service=counter_service | {"path_override": "/", "authorization_response": _REFUSAL_HEADERS},
         failure_mode_allow=limit.cluster_wide,
         status_on_error={"code": "ServiceUnavailable"},
         **truthy_fields(
@@ -72,7 +72,7 @@ def counted_for_all(parts: Parts, entries: Iterable[Entry]) -> list[Json]:
         {"domains": [name], "routes": [{"match": _EVERY_PATH, "route": {"cluster": _own_counter(parts, entry)}}]}
         for name, entry in {entry.name: entry for entry in entries if entry.route.rate_limit.cluster_wide}.items()
     ]
-    return hosts and [*hosts, {"domains": ["*"], "routes": [_PASSES]}]  # another host may hear of a limit first
+    return hosts and [*hosts, {"domains": ["*"], "routes": [_ALLOW_ROUTE]}]  # another host may learn of a limit first
 
 
 def limit_listeners(parts: Parts, entries: Iterable[Entry]) -> list[Json]:
@@ -86,15 +86,15 @@ def _name_of(entry: Entry) -> str:
     """Returns a stable name for a limit. It ignores the route's index, which depends on the routes before it."""
     route = entry.route
     match = [sorted(value) if isinstance(value, frozenset) else value for value in match_of(route)]
-    place = entry.label if not entry.label.isdigit() else (sorted(route.hosts), match)
-    identity = (entry.service.service_id, place, route.rate_limit.SerializeToString(deterministic=True))
+    location = entry.label if not entry.label.isdigit() else (sorted(route.hosts), match)
+    identity = (entry.service.service_id, location, route.rate_limit.SerializeToString(deterministic=True))
     return f"limit-{hashlib.sha256(repr(identity).encode()).hexdigest()[:24]}"
 
 
 def _own_counter(parts: Parts, entry: Entry) -> str:
     name = _name_of(entry)
-    inside = {"endpoint": {"address": {"envoy_internal_address": {"server_listener_name": name}}}}
-    parts.clusters[name] = own_http2(parts, name, [{"lb_endpoints": [inside]}])
+    endpoint = {"endpoint": {"address": {"envoy_internal_address": {"server_listener_name": name}}}}
+    parts.clusters[name] = own_http2(parts, name, [{"lb_endpoints": [endpoint]}])
     return name
 
 
@@ -107,7 +107,7 @@ def _counters(parts: Parts) -> str:
     parts.clusters[COUNTERS] = own_http2(parts, COUNTERS, hosts) | {
         "health_checks": [_HEALTH_CHECK],
         "close_connections_on_host_health_failure": True,
-        "common_lb_config": {"healthy_panic_threshold": {"value": 0}},  # without a counter, nobody waits for one
+        "common_lb_config": {"healthy_panic_threshold": {"value": 0}},  # if no counter is healthy, requests do not wait
     }
     return COUNTERS
 
@@ -117,7 +117,7 @@ def _listener(name: str, limit: RateLimit, clients_max: int) -> Json:
         "filters.network.http_connection_manager.v3.HttpConnectionManager",
         stat_prefix="limit",
         codec_type="HTTP2",
-        route_config={"virtual_hosts": [{"name": "limit", "domains": ["*"], "routes": [_PASSES]}]},
+        route_config={"virtual_hosts": [{"name": "limit", "domains": ["*"], "routes": [_ALLOW_ROUTE]}]},
         http_filters=[_bucket(limit, clients_max), http_filter("router.v3.Router", dynamic_stats=False)],
         generate_request_id=False,
         server_header_transformation="PASS_THROUGH",

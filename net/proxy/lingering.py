@@ -1,7 +1,7 @@
 """Lets a client finish its upload before a refusal closes its HTTP/1 connection. Pure.
 
 Closing resets the connection, and a client that reads only after it has written would never see the status. Envoy
-discards the body while an answer is held back. Lua has no timer, so it asks a listener that takes its time.
+discards the body while a response is held back. Lua has no timer, so the script calls a listener that delays its reply.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from proto.http_pb2 import Route
 PAUSE = "pause"
 SOCKET = "sockets/pause"
 PAUSE_MS = 500
-SMALL_BYTES_MAX = 16 << 10  # such a body has been written before the answer arrives
-# Matches the requests whose body may be larger, and spares the others the script.
+SMALL_BYTES_MAX = 16 << 10  # a client has finished writing such a body before the response arrives
+# Matches the requests whose body may be larger, so that the others skip the script.
 MAY_LINGER = {"name": syntax.BODY, "string_match": syntax.pattern(rf"{STREAMED}(\d{{{LENGTH_DIGITS_MAX}}})?")}
-_REFUSING = ("basic_auth", "jwt_auth", "external_auth", "rate_limit")  # a client that is told so can try again
+_REFUSING = ("basic_auth", "jwt_auth", "external_auth", "rate_limit")  # a client can retry after these refusals
 _SCRIPT = f"""
 function envoy_on_request(handle)
   local headers, info = handle:headers(), handle:streamInfo()

@@ -19,7 +19,7 @@ from net.proxy.syntax import Json, extension, http_filter, socket_address, typed
 IDLE_TIME_MAX = "3600s"
 HANDSHAKE_TIME_MAX = "15s"
 NEVER = "0s"
-BUFFER_BYTES_MAX = 256 << 10  # of a connection
+BUFFER_BYTES_MAX = 256 << 10  # per connection
 # The kernel spreads connections by hash, which leaves threads idle if a CDN or the mesh opens only a few.
 EVEN_THREADS: Json = {"connection_balance_config": {"exact_balance": {}}}
 TLS_INSPECTOR = extension("filters.listener.tls_inspector.v3.TlsInspector")
@@ -44,7 +44,7 @@ _ACCESS_LOG = extension("access_loggers.stream.v3.StdoutAccessLog", log_format={
         }
     }
 }
-# The statistics of a route count only what it passes on.
+# A route's statistics count only the requests that it forwards, so Envoy's own responses are counted separately.
 _TAGS = [{"name": "status", "value_format": "%RESPONSE_CODE%"}, {"name": "route", "value_format": "%ROUTE_NAME%"}]
 _LOCAL_REPLY_EXPRESSION = "response.code_details != 'via_upstream' && response.code > 0"
 _LOCAL_REPLY_COUNTER = extension(
@@ -55,7 +55,7 @@ _LOCAL_REPLY_COUNTER = extension(
 _IS_LOCAL_REPLY = {
     "extension_filter": extension("access_loggers.filters.cel.v3.ExpressionFilter", expression=_LOCAL_REPLY_EXPRESSION)
 }
-# Spares most requests the expression, which is slow.
+# A cheap precondition, so that most requests skip the slow expression.
 _MAY_BE_LOCAL_REPLY = [
     {"status_code_filter": {"comparison": {"op": "GE", "value": {"default_value": 300}}}},
     {"header_filter": {"header": {"name": syntax.EXTERNAL_ADDRESS, "present_match": True}}},
@@ -66,7 +66,12 @@ _IS_LOCAL_REPLY_TO_DIRECT_CLIENT = {
 
 
 def listener(
-    name: str, addresses: Sequence[str], port: int, chains: Sequence[Json], protocol: str = "TCP", **more: object
+    name: str,
+    addresses: Sequence[str],
+    port: int,
+    chains: Sequence[Json],
+    protocol: str = "TCP",
+    **extra_fields: object,
 ) -> Json:
     first, *others = (socket_address(address, port, protocol) for address in addresses)
     return typed(
@@ -75,15 +80,15 @@ def listener(
         address=first,
         additional_addresses=[{"address": address} for address in others],
         filter_chains=chains,
-        freebind=True,  # the address may come later, or float
+        freebind=True,  # the address may be added later, or be a floating one
         per_connection_buffer_limit_bytes=BUFFER_BYTES_MAX,
         **(EVEN_THREADS if protocol == "TCP" else {}),
-        **more,
+        **extra_fields,
     )
 
 
 def http_chain(
-    parts: Parts, table: str, first: Sequence[Json] = (), early: Sequence[Json] = (), **more: object
+    parts: Parts, table: str, first: Sequence[Json] = (), early: Sequence[Json] = (), **extra_fields: object
 ) -> Json:
     """Returns a filter chain that serves the routes in the file `table`, with no timeout of its own.
 
@@ -99,16 +104,20 @@ def http_chain(
             settings.mesh_header_bytes_max, settings.http2_streams_max, BUFFER_BYTES_MAX * 4, NEVER
         ),
         "stream_idle_timeout": NEVER,
-        "delayed_close_timeout": NEVER,  # it would drop the end of an answer that the client is slow to read
+        "delayed_close_timeout": NEVER,  # a timeout would drop the end of a response that is read slowly
         "access_log": [_ACCESS_LOG],
     }
-    return {"filters": [extension("filters.network.http_connection_manager.v3.HttpConnectionManager", **fields | more)]}
+    return {
+        "filters": [
+            extension("filters.network.http_connection_manager.v3.HttpConnectionManager", **fields | extra_fields)
+        ]
+    }
 
 
-def ingress_chain(parts: Parts, **more: Any) -> Json:
+def ingress_chain(parts: Parts, **extra_fields: Any) -> Json:
     """Returns an HTTP filter chain with the limits for clients from outside."""
     settings = parts.settings
-    is_local_reply = _IS_LOCAL_REPLY_TO_DIRECT_CLIENT if more.get("use_remote_address") else _IS_LOCAL_REPLY
+    is_local_reply = _IS_LOCAL_REPLY_TO_DIRECT_CLIENT if extra_fields.get("use_remote_address") else _IS_LOCAL_REPLY
     return http_chain(
         parts,
         INGRESS,
@@ -123,16 +132,16 @@ def ingress_chain(parts: Parts, **more: Any) -> Json:
         stream_idle_timeout=IDLE_TIME_MAX,
         request_headers_timeout=f"{settings.header_timeout_s}s",
         access_log=[_ACCESS_LOG, _LOCAL_REPLY_COUNTER | {"filter": is_local_reply}],
-        **more,
+        **extra_fields,
     )
 
 
-def tls_for(server_name: str, context: Json, **more: object) -> Json:
+def tls_for(server_name: str, context: Json, **extra_fields: object) -> Json:
     """Returns the filter chain fields that terminate TLS."""
     return {
         "filter_chain_match": {"server_names": [server_name]},
         "transport_socket": extension(
-            "transport_sockets.tls.v3.DownstreamTlsContext", common_tls_context=context, **more
+            "transport_sockets.tls.v3.DownstreamTlsContext", common_tls_context=context, **extra_fields
         ),
         "transport_socket_connect_timeout": HANDSHAKE_TIME_MAX,
     }

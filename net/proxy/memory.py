@@ -9,13 +9,13 @@ from net.proxy.syntax import Json, extension, typed
 
 HOST_SHARE = 4  # by default a quarter of the host's memory
 BYTES_MIN = 256 << 20
-DRAIN_S = 600  # for connections of the previous process, and of a removed host name
-RELEASE_EVERY = "10s"  # then up to 100 MiB of free memory go back to the kernel
+DRAIN_S = 600  # how long connections of the previous process, or of a removed host name, may stay open
+RELEASE_EVERY = "10s"  # how often up to 100 MiB of free memory is returned to the kernel
 # Fractions of the limit. Above the first, Envoy increasingly sheds load. Above the second, it refuses requests.
 SHEDDING = 0.8
 FULL = 0.95
 SILENCE_WHEN_FULL = "5s"
-HELD_PER_BYTE = 5  # Envoy's memory for a replaced listener, by the size of its JSON; measured with 60 host names
+HELD_PER_BYTE = 5  # bytes that Envoy retains per byte of a replaced listener's JSON; measured with 60 host names
 _HEAP = "envoy.resource_monitors.fixed_heap"
 # Otherwise the allocator's caches count too, and a proxy that was full once may refuse requests for good.
 RUNTIME = {"envoy.reloadable_features.fixed_heap_use_allocated": True}
@@ -33,30 +33,32 @@ def bounded_to(bytes_max: int, connections_max: int) -> Json:
         max_active_downstream_connections=connections_max,
     ) | {"name": "envoy.resource_monitors.global_downstream_max_connections"}
     heap = extension("resource_monitors.fixed_heap.v3.FixedHeapConfig", max_heap_size_bytes=bytes_max)
-    rising = [{"name": _HEAP, "scaled": {"scaling_threshold": SHEDDING, "saturation_threshold": FULL}}]
+    scaled_trigger = [{"name": _HEAP, "scaled": {"scaling_threshold": SHEDDING, "saturation_threshold": FULL}}]
     timers = [
         {"timer": f"HTTP_DOWNSTREAM_{kind}_IDLE", "min_timeout": SILENCE_WHEN_FULL} for kind in ("CONNECTION", "STREAM")
     ]
-    sooner = typed("config.overload.v3.ScaleTimersOverloadActionConfig", timer_scale_factors=timers)
+    shorter_timeouts = typed("config.overload.v3.ScaleTimersOverloadActionConfig", timer_scale_factors=timers)
     release = typed("config.overload.v3.ShrinkHeapConfig", timer_interval=RELEASE_EVERY)
     actions: dict[str, Json] = {
-        "reset_high_memory_stream": {"triggers": rising},
-        "reduce_timeouts": {"triggers": rising, "typed_config": sooner},
-        "shrink_heap": {"triggers": _from(0), "typed_config": release},
-        "stop_accepting_requests": {"triggers": _from(FULL)},
+        "reset_high_memory_stream": {"triggers": scaled_trigger},
+        "reduce_timeouts": {"triggers": scaled_trigger, "typed_config": shorter_timeouts},
+        "shrink_heap": {"triggers": _threshold_trigger(0), "typed_config": release},
+        "stop_accepting_requests": {"triggers": _threshold_trigger(FULL)},
     }
     return {
         "overload_manager": {
             "refresh_interval": "0.25s",
             "resource_monitors": [connections, heap],
             "actions": [{"name": f"envoy.overload_actions.{name}", **action} for name, action in actions.items()],
-            "loadshed_points": [{"name": "envoy.load_shed_points.tcp_listener_accept", "triggers": _from(1)}],
+            "loadshed_points": [
+                {"name": "envoy.load_shed_points.tcp_listener_accept", "triggers": _threshold_trigger(1)}
+            ],
             "buffer_factory_config": {"minimum_account_to_track_power_of_two": 20},  # streams that hold 1 MiB
         },
     }
 
 
-def _from(share: float) -> list[Json]:
+def _threshold_trigger(share: float) -> list[Json]:
     return [{"name": _HEAP, "threshold": {"value": share}}]
 
 
@@ -76,6 +78,6 @@ class ListenerBudget:
         replaced = [listener for listener in before if listener not in after]
         if replaced and self._spent_until_s > now_s + DRAIN_S:
             return False
-        held_bytes = HELD_PER_BYTE * sum(len(json.dumps(listener)) for listener in replaced)
-        self._spent_until_s = max(self._spent_until_s, now_s) + held_bytes / self._bytes_per_s
+        retained_bytes = HELD_PER_BYTE * sum(len(json.dumps(listener)) for listener in replaced)
+        self._spent_until_s = max(self._spent_until_s, now_s) + retained_bytes / self._bytes_per_s
         return True

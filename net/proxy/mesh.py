@@ -1,7 +1,8 @@
 """Builds the listeners for mesh calls, on the caller's host (out) and on the callee's (in). Pure.
 
-net/firewall/mesh.py leads both here and keeps the address that was asked for. A task cannot forge its source address,
-so that says who calls. The caller's proxy chooses a task and connects to its address, at MESH_IN_PORT.
+net/firewall/mesh.py redirects both kinds of call here, and keeps the original destination. A task cannot forge its
+source address, so that identifies the caller. The caller's proxy chooses a task and connects to its address, at
+MESH_IN_PORT.
 """
 
 from __future__ import annotations
@@ -32,13 +33,13 @@ from spec.http.service import targets_of
 OUT = "mesh-out"
 IN = "mesh-in"
 ORIGINAL_DESTINATION = extension("filters.listener.original_dst.v3.OriginalDst")
-_PROBED: Json = {"tcp_keepalive": KEEPALIVE}  # no timeout ends the connections of a peer that is gone
+_WITH_KEEPALIVE: Json = {"tcp_keepalive": KEEPALIVE}  # without keepalives, connections of a dead peer would never end
 _DENIED = {"match": routes.EVERY_PATH, **answer(403, "no network or policy allows this call\n")}
-_NOTED = {
+_SAVED_HEADERS = {
     syntax.SOURCE: "%DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT%",
     syntax.TARGET: "%DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT%",
-    syntax.DEADLINE: f"%REQ({syntax.EXPECTED_TIMEOUT})%",  # Envoy removes its own headers from what comes in
-    syntax.SCHEME: "%REQ(x-forwarded-proto)%",  # and adds this one
+    syntax.DEADLINE: f"%REQ({syntax.EXPECTED_TIMEOUT})%",  # Envoy removes its own headers from incoming requests
+    syntax.SCHEME: "%REQ(x-forwarded-proto)%",  # Envoy adds x-forwarded-proto itself
 }
 
 
@@ -54,24 +55,24 @@ def plan_mesh(parts: Parts) -> tuple[list[Json], list[Json]]:
         return [], []
     addresses = parts.both_families(parts.desired.tunnel_address)
     tunnels, choice = outgoing_tunnels(parts, local, members)
-    more: Json = {
+    extra_fields: Json = {
         "default_filter_chain": passing_chain(parts, OUT),
         "listener_filters": [ORIGINAL_DESTINATION],
         **choice,
-        **_PROBED,
+        **_WITH_KEEPALIVE,
     }
-    listeners = [listener(OUT, addresses, MESH_OUT_PORT, tunnels, **more)]
+    listeners = [listener(OUT, addresses, MESH_OUT_PORT, tunnels, **extra_fields)]
     outgoing = [host for target in members if mesh_port(target) for host in _outgoing_hosts(parts, local, target)]
     tables = [_table(OUT, outgoing)]
     chain = passing_chain(
         parts, IN, forward_client_cert_details="SANITIZE_SET", set_current_client_cert_details={"uri": True}
     )
-    anybody = {"prefix": spiffe_id(parts.desired.cluster_id, None).removesuffix(INGRESS)}
+    any_member = {"prefix": spiffe_id(parts.desired.cluster_id, None).removesuffix(INGRESS)}
     chains = []
     incoming = []
     for target in filter(mesh_port, local):
         with contextlib.suppress(Lacking):
-            context = parts.mutual_tls(target, anybody)
+            context = parts.mutual_tls(target, any_member)
             chains.append(chain | tls_for(target.service_id, context, require_client_certificate=True))
             incoming.append(_incoming_host(parts, members, target))
     if chains:
@@ -82,19 +83,22 @@ def plan_mesh(parts: Parts) -> tuple[list[Json], list[Json]]:
                 MESH_IN_PORT,
                 chains,
                 listener_filters=[ORIGINAL_DESTINATION, TLS_INSPECTOR],
-                **_PROBED,
+                **_WITH_KEEPALIVE,
             )
         )
         tables.append(_table(IN, incoming))
     return listeners, tables
 
 
-def passing_chain(parts: Parts, table: str, host: str = "", first: Sequence[Json] = (), **more: object) -> Json:
+def passing_chain(parts: Parts, table: str, host: str = "", first: Sequence[Json] = (), **extra_fields: object) -> Json:
     """Returns a chain for calls between services. All use the virtual host `host`, by default the called address."""
-    noted = {syntax.EXPECTED_TIMEOUT: f"%REQ({syntax.DEADLINE})%", "x-forwarded-proto": f"%REQ({syntax.SCHEME})%"}
-    restore = syntax.header_mutation_filter(*syntax.header_replacements(noted), RESTORE_REFERER)
-    early = syntax.header_replacements(_NOTED | ({syntax.TARGET: host} if host else {}))
-    return http_chain(parts, table, [*first, restore], early, **more)
+    saved_headers = {
+        syntax.EXPECTED_TIMEOUT: f"%REQ({syntax.DEADLINE})%",
+        "x-forwarded-proto": f"%REQ({syntax.SCHEME})%",
+    }
+    restore = syntax.header_mutation_filter(*syntax.header_replacements(saved_headers), RESTORE_REFERER)
+    early = syntax.header_replacements(_SAVED_HEADERS | ({syntax.TARGET: host} if host else {}))
+    return http_chain(parts, table, [*first, restore], early, **extra_fields)
 
 
 def host_name_for(*parts: str) -> str:
@@ -144,24 +148,24 @@ def _incoming_host(parts: Parts, members: Sequence[Frontend], target: Frontend) 
     if _is_routed_to(parts, target) or target.http.port in target.export.ports:  # gateways call as the ingress
         allowed.append((MeshRule(), [None]))
     guard = rbac_filter([_policy(parts, rule, callers) for rule, callers in allowed if callers])
-    # The caller's proxy has the timeouts.
+    # The caller's proxy enforces the timeouts.
     forward = {"cluster": local_task(parts, target), "timeout": "0s", "idle_timeout": "0s"}
     route = {"match": routes.EVERY_PATH, "route": forward, **per_route([guard])}
     tunnel = route | {"match": {"connect_matcher": {}}, "route": forward | ENDS_TUNNEL}
-    listed = with_streamed(parts, route)
+    member_routes = with_streamed(parts, route)
     if not target.http.http2:
         upload = {"match": routes.EVERY_PATH | {"headers": [MAY_LINGER]}, **per_route([pause_filter(parts), guard])}
-        listed = with_streamed(parts, route | upload) + listed
+        member_routes = with_streamed(parts, route | upload) + member_routes
     return {
         "domains": parts.desired.members[target.service_id],
-        "routes": [*listed, tunnel] if mesh.transparent else listed,
+        "routes": [*member_routes, tunnel] if mesh.transparent else member_routes,
     }
 
 
 def _is_named(rule: MeshRule, caller: Frontend, target: Frontend) -> bool:
     for name in rule.callers:
-        steps = name.split("/")
-        tenant, app, service = [target.tenant, target.app][: 3 - len(steps)] + steps
+        name_parts = name.split("/")
+        tenant, app, service = [target.tenant, target.app][: 3 - len(name_parts)] + name_parts
         if (tenant, app) == (caller.tenant, caller.app) and service in ("*", caller.service):
             return True
     return False
@@ -178,17 +182,19 @@ def _is_routed_to(parts: Parts, target: Frontend) -> bool:
 
 
 def _policy(parts: Parts, rule: MeshRule, callers: Sequence[Frontend | None]) -> Json:
-    demands: list[Json] = [{"any": True}]
+    conditions: list[Json] = [{"any": True}]
     if rule.methods:
-        demands.append({"header": header_is(":method", rule.methods)})
+        conditions.append({"header": header_is(":method", rule.methods)})
     if rule.paths and "/" not in rule.paths:
-        below = [{"url_path": {"path": syntax.pattern(f"{re.escape(path.rstrip('/'))}(/.*)?")}} for path in rule.paths]
-        demands += [
-            {"or_rules": {"rules": below}},
+        path_rules = [
+            {"url_path": {"path": syntax.pattern(f"{re.escape(path.rstrip('/'))}(/.*)?")}} for path in rule.paths
+        ]
+        conditions += [
+            {"or_rules": {"rules": path_rules}},
             {"not_rule": {"header": {"name": ":path", "string_match": syntax.pattern(LEAVING)}}},
         ]
     names = [spiffe_id(parts.desired.cluster_id, caller) for caller in callers]
     return {
-        "permissions": [{"and_rules": {"rules": demands}}],
+        "permissions": [{"and_rules": {"rules": conditions}}],
         "principals": [{"authenticated": {"principal_name": {"exact": name}}} for name in names],
     }

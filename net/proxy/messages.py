@@ -8,20 +8,20 @@ from net.proxy import syntax
 from net.proxy.model import ProxySettings
 from net.proxy.syntax import Json, extension, header, http_filter, share, with_headers
 
-NO_HOST = "no-host.fairway"  # of a request in HTTP/1.0 that names none; no route can have this name
-FIELD_BYTES_MIN = 4  # so the size of headers limits their number
+NO_HOST = "no-host.fairway"  # the host of an HTTP/1.0 request without one; no route can have this name
+FIELD_BYTES_MIN = 4  # the smallest header field; turns a size limit into a limit on their number
 _CASE = extension("http.header_formatters.preserve_case.v3.PreserveCaseFormatterConfig", forward_reason_phrase=True)
 _HTTP1 = {"header_key_format": {"stateful_formatter": _CASE}, "enable_trailers": True}
-# A slow client makes Envoy hold one stream's window. That of the connection is wide, since all clients share it.
+# A slow client makes Envoy buffer one stream's window. The connection's window is large, since all clients share it.
 _WINDOWS = {"initial_stream_window_size": 1 << 20, "initial_connection_window_size": 1 << 30}
 TO_SERVERS: Json = {
     "http_protocol_options": _HTTP1 | {"allow_chunked_length": True},
     "http2_protocol_options": _WINDOWS,
 }
 # After these upgrades, further requests would pass unchecked. Clients only offer them, and work without them.
-_MORE_HTTP = [{"prefix": protocol, "ignore_case": True} for protocol in ("TLS/", "HTTP/", "h2")]
-# Envoy upgrades only to protocols that it has a name for, so all have this one until their filters are chosen.
-# With a chunked body, which would be lost, the name is one that it refuses.
+_IGNORED_UPGRADES = [{"prefix": protocol, "ignore_case": True} for protocol in ("TLS/", "HTTP/", "h2")]
+# Envoy upgrades only to protocols that it is configured for, so every upgrade is renamed to this until its filters are
+# chosen. A chunked body would be lost, so such a request gets a name that Envoy refuses.
 _ANY_PROTOCOL = "any"
 NOTE_UPGRADE = [
     *syntax.header_replacements({syntax.UPGRADE: "%REQ(upgrade)%"}),
@@ -29,13 +29,15 @@ NOTE_UPGRADE = [
 ]
 # Envoy removes a Referer that it finds malformed, as with a fragment or a space, after the early changes.
 NOTE_REFERER = syntax.header_replacements({syntax.REFERER: "%REQ(referer)%"})
-RESTORE_REFERER = {"append": header("referer", f"%REQ({syntax.REFERER})%", "ADD_IF_ABSENT")}  # in the first filter
-# A number: 1, the first digits of the body's length, and a duration if the request has ended with its headers, which in
-# HTTP/2 no header tells. So it is 1 alone where a body of unknown length follows.
+# Applied in the first filter.
+RESTORE_REFERER = {"append": header("referer", f"%REQ({syntax.REFERER})%", "ADD_IF_ABSENT")}
+# The BODY header holds a number made of three parts: "1", the first digits of the body's length, and a duration if the
+# request ended with its headers (no HTTP/2 header shows that). So it is just "1" if a body of unknown length follows.
 STREAMED = "1"
 LENGTH_DIGITS_MAX = 5
 NOTE_BODY = {"append": header(syntax.BODY, f"{STREAMED}%REQ(content-length):{LENGTH_DIGITS_MAX}%%REQUEST_DURATION%")}
-# Envoy holds back all that follows the headers until the server has switched, so one that waits for a body would hang.
+# Envoy holds back everything after the headers until the server has switched protocols, so a server that waits for a
+# body would hang.
 _NO_BODY = http_filter(
     "fault.v3.HTTPFault",
     abort={"http_status": 400, "percentage": share(0)},
@@ -65,7 +67,7 @@ def from_clients(header_bytes_max: int, streams_max: int, window_bytes: int, idl
             "accept_http_10": True,
             "default_host_for_http_10": NO_HOST,
             "allow_custom_methods": True,
-            "ignore_http_11_upgrade": _MORE_HTTP,
+            "ignore_http_11_upgrade": _IGNORED_UPGRADES,
         },
         "http2_protocol_options": {
             "max_concurrent_streams": streams_max,
@@ -78,10 +80,10 @@ def from_clients(header_bytes_max: int, streams_max: int, window_bytes: int, idl
 def with_upgrades(filters: Sequence[Json], early: Sequence[Json]) -> Json:
     """Returns the connection manager's filter and upgrade fields. `early` changes headers before routing."""
     restore = with_headers({"upgrade": f"%REQ({syntax.UPGRADE})%"}) | {"name": "upgrade"}
-    noted = [*early, *NOTE_UPGRADE, *NOTE_REFERER, NOTE_BODY]
-    note = extension("http.early_header_mutation.header_mutation.v3.HeaderMutation", mutations=noted)
+    mutations = [*early, *NOTE_UPGRADE, *NOTE_REFERER, NOTE_BODY]
+    early_mutation = extension("http.early_header_mutation.header_mutation.v3.HeaderMutation", mutations=mutations)
     return {
-        "early_header_mutation_extensions": [note],
+        "early_header_mutation_extensions": [early_mutation],
         "http_filters": filters,
         "upgrade_configs": [{"upgrade_type": _ANY_PROTOCOL, "filters": [restore, _NO_BODY, *filters]}],
     }

@@ -15,10 +15,10 @@ from proto.http_pb2 import Certificate, Fault, ProxySecret, Route
 from proto.objects_pb2 import Endpoint, Frontend
 from spec.app import DEFAULT_TENANT
 
-INGRESS = "ingress"  # in place of a service, as a caller in the mesh
+INGRESS = "ingress"  # identifies the ingress as a caller in the mesh, in place of a service
 # A route that fails over calls under its service's name, with a key that the mesh does not accept.
-ROUTES_OF = "routes/"  # before the service's id in a SecretName
-ROUTES_SUFFIX = "/routes"  # after the service's SPIFFE ID
+ROUTES_OF = "routes/"  # the prefix of the service's id in a SecretName
+ROUTES_SUFFIX = "/routes"  # appended to the service's SPIFFE ID
 
 
 class SecretName(NamedTuple):
@@ -37,7 +37,7 @@ class SecretName(NamedTuple):
 class ProxySettings:
     """Holds the host's proxy settings. See daemon/node/config/sections.py."""
 
-    folder: Path  # in memory: the configuration holds keys
+    folder: Path  # on a memory file system, since the configuration holds keys
     log_folder: Path
     user_id: int
     program: str = ""
@@ -104,7 +104,7 @@ class ClosedRoute(NamedTuple):
     label: str
 
 
-# By the ids of caller ("": routes) and target, and the port: where calls go without local tasks, the nearest first.
+# (caller id or "" for routes, target id, port) -> the regions that take calls if no local task can, nearest first.
 Fallbacks = dict[tuple[str, str, int], list[Remote]]
 
 
@@ -126,8 +126,8 @@ class DesiredProxy:
     # Tunnel addresses of the hosts that count for cluster-wide limits, the preferred first.
     counters: Sequence[str] = ()
     members: Mapping[str, Sequence[str]] = field(default_factory=dict)  # service id -> its tasks here, if in the mesh
-    allowed_calls: frozenset[tuple[str, str]] = frozenset()  # ids of caller and target, by networks and policies
-    domains: Mapping[str, tuple[str, str]] = field(default_factory=dict)  # granted -> tenant, and app or ""
+    allowed_calls: frozenset[tuple[str, str]] = frozenset()  # (caller id, target id), as networks and policies allow
+    domains: Mapping[str, tuple[str, str]] = field(default_factory=dict)  # granted domain -> (tenant, app or "")
     key_sets: Mapping[tuple[str, str], str] = field(default_factory=dict)  # tenant and name -> JSON Web Key Set
     fallbacks: Fallbacks = field(default_factory=dict)
     crossings: Sequence[Crossing] = ()

@@ -16,7 +16,7 @@ from proto.http_pb2 import ProxySecret
 from proto.objects_pb2 import FileMount, Frontend
 from spec.http.pem import chain_and_key
 
-# Each file that Envoy watches takes one of a user's 128 inotify instances, so the many files of keys are polled.
+# Each file that Envoy watches takes one of a user's 128 inotify instances, so the many key files are polled.
 KEYS_POLLED_EVERY = "2s"
 _SECRET = "extensions.transport_sockets.tls.v3.Secret"  # noqa: S105 - a type
 
@@ -36,6 +36,8 @@ class Piece(NamedTuple):
 
 
 class Parts:
+    """Collects the clusters, keys and users files that one Envoy configuration needs, while it is planned."""
+
     def __init__(self, desired: DesiredProxy, settings: ProxySettings) -> None:
         self.desired = desired
         self.settings = settings
@@ -44,26 +46,27 @@ class Parts:
         self.users: dict[str, str] = {}  # files for the password checker, by name
         self.vouched = VouchedHeaders(desired.services, desired.closed_routes)
         self._services = {(service.tenant, service.app, service.service): service for service in desired.services}
-        self._asked: dict[SecretName, bytes | None] = {}
+        self._requested_secrets: dict[SecretName, bytes | None] = {}
         self._shared: dict[str, Piece] = {}
 
     def apart(self, plan: Callable[[Parts], Json]) -> Piece:
         """Runs `plan` with empty clusters, keys and users. `take` merges the result."""
-        own = copy.copy(self)
-        own.clusters = {}
-        own.keys = {}
-        own.users = {}
-        own._asked = {}
+        scratch = copy.copy(self)
+        scratch.clusters = {}
+        scratch.keys = {}
+        scratch.users = {}
+        scratch._requested_secrets = {}
         try:
-            return Piece(plan(own), own.clusters, own.keys, own.users, own._asked)
+            return Piece(plan(scratch), scratch.clusters, scratch.keys, scratch.users, scratch._requested_secrets)
         finally:
-            self._asked |= own._asked  # including missing secrets
+            self._requested_secrets |= scratch._requested_secrets  # including missing secrets
 
     def take(self, piece: Piece) -> Json:
+        """Merges a piece's clusters, keys, users and secrets, and returns its result."""
         self.clusters |= piece.clusters
         self.keys |= piece.keys
         self.users |= piece.users
-        self._asked |= piece.secrets
+        self._requested_secrets |= piece.secrets
         return piece.made
 
     def still_holds(self, piece: Piece) -> bool:
@@ -78,15 +81,15 @@ class Parts:
 
     def sibling(self, service: Frontend, name: str) -> Frontend:
         """Returns the named service of the same app. Raises Lacking."""
-        found = self._services.get((service.tenant, service.app, name))
-        if found is None:
+        frontend = self._services.get((service.tenant, service.app, name))
+        if frontend is None:
             raise Lacking
-        return found
+        return frontend
 
     def secrets(self, *names: SecretName) -> list[bytes]:
         """Returns the secrets. Requests all of them before raising Lacking, so that they are fetched together."""
-        self._asked |= {name: self.desired.secret(name) for name in names}
-        contents = [content for name in names if (content := self._asked[name]) is not None]
+        self._requested_secrets |= {name: self.desired.secret(name) for name in names}
+        contents = [content for name in names if (content := self._requested_secrets[name]) is not None]
         if len(contents) < len(names):
             raise Lacking
         return contents
@@ -94,8 +97,9 @@ class Parts:
     def files(self, *files: FileMount) -> list[bytes]:
         return self.secrets(*(SecretName(ProxySecret.KIND_FILE, file.file_id) for file in files if file.name))
 
-    def source(self, name: str, **more: str) -> Json:
-        return {"path_config_source": {"path": str(self.settings.folder / f"{name}.json"), **more}}
+    def source(self, name: str, **extra_fields: str) -> Json:
+        """Returns the config source from which Envoy reads the file `name`.json."""
+        return {"path_config_source": {"path": str(self.settings.folder / f"{name}.json"), **extra_fields}}
 
     def certificate(self, owner: str, *contents: bytes) -> Json:
         """Adds a certificate, and returns the TLS context fields that refer to it. Renewal does not change them."""
@@ -107,19 +111,24 @@ class Parts:
         source = self.source(name, poll_interval=KEYS_POLLED_EVERY)
         return {"tls_certificate_sds_secret_configs": [{"name": name, "sds_config": source}]}
 
-    def mutual_tls(self, own: Frontend | None, peer: Json) -> Json:
+    def mutual_tls(self, service: Frontend | None, peer: Json) -> Json:
         """Returns the mutual TLS context of a service or (None) the ingress. `peer` matches the other SPIFFE ID."""
-        checked = {"trusted_ca": {"inline_string": self.desired.ca_pem}, **_peer_name_match(peer)}
-        return self._identity(own.service_id if own is not None else INGRESS) | {"validation_context": checked}
+        validation = {"trusted_ca": {"inline_string": self.desired.ca_pem}, **_peer_name_match(peer)}
+        return self._identity(service.service_id if service is not None else INGRESS) | {
+            "validation_context": validation
+        }
 
     def mutual_tls_across(self, identity: str, region: PeerRegion, peer: Json) -> Json:
         """Works like `mutual_tls`, but trusts only the region's CAs. Replacing them does not change the result."""
-        own = self._identity(identity)
+        context = self._identity(identity)
         name = f"ca-{hashlib.sha256(region.cluster_id.encode()).hexdigest()[:24]}"
         self.keys[name] = typed(_SECRET, name=name, validation_context={"trusted_ca": {"inline_string": region.ca_pem}})
         source = {"name": name, "sds_config": self.source(name, poll_interval=KEYS_POLLED_EVERY)}
-        checked = {"default_validation_context": _peer_name_match(peer), "validation_context_sds_secret_config": source}
-        return own | {"combined_validation_context": checked}
+        validation = {
+            "default_validation_context": _peer_name_match(peer),
+            "validation_context_sds_secret_config": source,
+        }
+        return context | {"combined_validation_context": validation}
 
     def _identity(self, identity: str) -> Json:
         return {
@@ -128,6 +137,7 @@ class Parts:
         }
 
     def both_families(self, *addresses: str) -> list[str]:
+        """Returns the IPv4 addresses followed by their IPv6 forms, if the cluster has IPv6."""
         prefix = self.desired.ipv6_prefix
         return [*addresses, *(ipv6_of(prefix, address) for address in addresses if prefix)]
 

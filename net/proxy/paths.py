@@ -26,18 +26,17 @@ _OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
 
 def doubted_paths(parts: Parts, routes: Sequence[Route]) -> list[Json]:
     """Returns the routes that normalize or refuse ambiguous paths. They must precede the host name's `routes`."""
-    again = [
+    normalizing = [
         {
             "match": _match(spelling, second_pass=False),
             "route": {"cluster": _cluster(parts), "timeout": "0s", "idle_timeout": "0s"},
             "request_headers_to_add": [header(syntax.SOURCE, syntax.CLIENT_ADDRESS)],
-            **per_route(
-                [syntax.header_mutation_filter(messages.RESTORE_REFERER)], **KEEP_UNDERSCORES
-            ),  # the route decides on them
+            # Headers with underscores are kept, since the route of the second pass decides on them.
+            **per_route([syntax.header_mutation_filter(messages.RESTORE_REFERER)], **KEEP_UNDERSCORES),
         }
         for spelling in spellings_to_normalize(routes)
     ]
-    return again + [
+    return normalizing + [
         {"match": _match(spelling, second_pass=True), **answer(400, REFUSAL)} for spelling in refused_spellings(routes)
     ]
 

@@ -108,15 +108,16 @@ def rewrite_filters(change: http.UrlChange) -> Iterator[Json]:
     if not change.pattern:
         return
     path, _, query = change.replacement.partition("?")
-    marked = _text(change.pattern, path) + " " + _text(change.pattern, query, around="\t") + " "
+    marked = _text(change.pattern, path) + " " + _text(change.pattern, query, delimiter="\t") + " "
     yield with_headers({_PATH: f"%PATH(NQ:PATH):{URL_BYTES_MAX}%"})
     yield _replacement_filter([(_PATH, change.pattern, marked)])
     yield _script(_REWRITE)
 
 
-def _text(pattern: str, replacement: str, around: str = "") -> str:
+def _text(pattern: str, replacement: str, delimiter: str = "") -> str:
+    """Returns the replacement in RE2's syntax, with `delimiter` on both sides of each group reference."""
     parts = pieces(pattern, replacement)
-    return "".join(part if isinstance(part, str) else f"{around}\\{part}{around}" for part in parts)
+    return "".join(piece if isinstance(piece, str) else f"{delimiter}\\{piece}{delimiter}" for piece in parts)
 
 
 def _replacement_filter(steps: Sequence[tuple[str, str, str]]) -> Json:

@@ -1,7 +1,7 @@
 """Builds Envoy's clusters for the gateways of other regions, and those that fail over to them. Pure.
 
-The server name of a connection says who calls which export, so that a gateway has a filter chain for each caller that
-it lets in (gateway.py). The name proves nothing: the chain checks the certificate.
+A connection's TLS server name encodes who calls which export, so that a gateway can have a filter chain for each caller
+that it admits (gateway.py). The name proves nothing: the chain checks the certificate.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ from net.proxy.syntax import extension, socket_address, typed
 from proto.http_pb2 import Http
 from proto.objects_pb2 import Frontend
 
-HEALTH_HOST = "health.fairway.invalid"  # of requests that a gateway answers itself
-GATEWAYS_MAX = 4  # of one region, for one host
-ATTEMPTS_MAX = 6  # of a call that may fail over
+HEALTH_HOST = "health.fairway.invalid"  # the host name of health checks, which a gateway answers itself
+GATEWAYS_MAX = 4  # how many of a region's gateways one host uses
+ATTEMPTS_MAX = 6  # for a call that may fail over
 HTTP2 = "h2"
 _WAN_S = 1  # added to the time to connect, which includes the handshake
-# A region that goes dark is given up within 6.5 s, and at once where its gateway says that no task is left.
+# An unresponsive region is given up within 6.5 s, and at once if its gateway reports that no task is left.
 _CHECKS = {
     "interval": "2s",
     "no_traffic_interval": "2s",
@@ -45,7 +45,7 @@ _CHECKS = {
     "tls_options": {"alpn_protocols": [HTTP2]},
     "http_health_check": {"host": HEALTH_HOST, "path": "/", "codec_client_type": "HTTP2"},
 }
-_PINGED = {"allow_connect": True, "connection_keepalive": {"interval": "3s", "timeout": "4s"}}
+_WITH_PINGS = {"allow_connect": True, "connection_keepalive": {"interval": "3s", "timeout": "4s"}}
 
 
 def server_name(caller_cluster_id: str, target: Frontend | Import, port: int, caller: Sequence[str]) -> str:
@@ -76,9 +76,9 @@ def remote_cluster(
     cluster = plain_cluster(parts, name, Http(http2=True), MESH_IDLE_MS)
     if requests:
         options = cluster["typed_extension_protocol_options"][f"envoy.{HTTP_OPTIONS}"]
-        options["explicit_http_config"] = {"http2_protocol_options": TO_SERVERS["http2_protocol_options"] | _PINGED}
+        options["explicit_http_config"] = {"http2_protocol_options": TO_SERVERS["http2_protocol_options"] | _WITH_PINGS}
     else:
-        cluster["close_connections_on_host_health_failure"] = checked  # their clients would wait for minutes
+        cluster["close_connections_on_host_health_failure"] = checked  # otherwise clients would wait for minutes
     gateways = [{"endpoint": {"address": socket_address(*gateway)}} for gateway in _gateways(parts, remote)]
     parts.clusters[name] = cluster | {
         "transport_socket": tls,
@@ -94,10 +94,12 @@ def remote_cluster(
 
 def _gateways(parts: Parts, remote: Remote) -> list[tuple[str, int]]:
     """Picks this host's gateways by rendezvous hashing, so that adding or removing one changes little."""
-    own = parts.desired.tunnel_address
-    known = {(gateway.address, gateway.port) for gateway in remote.peer.gateways}
+    local_address = parts.desired.tunnel_address
+    gateways = {(gateway.address, gateway.port) for gateway in remote.peer.gateways}
     return sorted(
-        sorted(known, key=lambda gateway: hashlib.sha256(f"{own} {gateway}".encode()).digest())[:GATEWAYS_MAX]
+        sorted(gateways, key=lambda gateway: hashlib.sha256(f"{local_address} {gateway}".encode()).digest())[
+            :GATEWAYS_MAX
+        ]
     )
 
 
@@ -117,9 +119,9 @@ def failing_over(
     name = name or f"{local}/failover"
     remotes = []
     for remote in parts.desired.fallbacks[_key(target, port, caller)]:
-        offered = next(port for port in remote.target.ports if port.number == remote.port)
+        imported_port = next(port for port in remote.target.ports if port.number == remote.port)
         with contextlib.suppress(Lacking):  # local calls do not wait for a key
-            if offered.takes_requests or not requests:
+            if imported_port.takes_requests or not requests:
                 remotes.append(
                     remote_cluster(
                         parts, caller or target, remote, requests=requests, routes=caller is None, checked=True

@@ -22,7 +22,7 @@ from net.proxy.table import route_table
 CLUSTERS = "clusters"
 LISTENERS = "listeners"
 ADMIN_SOCKET = "sockets/admin"
-HANG_TIME_MAX = "120s"  # of a thread; then Envoy ends, and the daemon starts it again
+HANG_TIME_MAX = "120s"  # if a thread hangs this long, Envoy exits and the daemon restarts it
 LATENCY_BOUNDS_MS = (1, 2, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 30_000, 3_600_000)
 # RE2 takes linear time; the default of 100 refuses a list of a dozen addresses.
 _FLAGS = {"re2.max_program_size.error_level": 32_768, CAN_COUNT: 100, **memory.RUNTIME}
@@ -38,7 +38,7 @@ class Configuration:
     clusters: dict[str, Json]
     keys: dict[str, Json]
     users: dict[str, str]
-    regions: Configuration | None = None  # of the second Envoy; see ProxySettings.of_regions
+    regions: Configuration | None = None  # the second Envoy's resources; see ProxySettings.of_regions
 
 
 def plan(desired: DesiredProxy, settings: ProxySettings, planned: PlannedHosts | None = None) -> Configuration:
@@ -51,12 +51,12 @@ def plan(desired: DesiredProxy, settings: ProxySettings, planned: PlannedHosts |
     if table and desired.serves_ingress:
         listeners += ingress_listeners(parts, table)
         tables.append(ingress_routes(parts, table, planned))
-    entries = [*(entry for listed in table.values() for entry in listed), *map(calls_of, desired.services)]
+    entries = [*(entry for host_entries in table.values() for entry in host_entries), *map(calls_of, desired.services)]
     limited = [entry for entry in entries if entry.route.HasField("rate_limit") and not entry.closed]
-    if desired.tunnel_address in desired.counters and (counted := counted_for_all(parts, limited)):
+    if desired.tunnel_address in desired.counters and (counter_hosts := counted_for_all(parts, limited)):
         listeners.append(listener(COUNTERS, [desired.tunnel_address], COUNTER_PORT, [http_chain(parts, COUNTERS)]))
-        counting = routes.route_configuration(COUNTERS, counted, vhost_header=syntax.LIMIT)
-        tables.append(counting | {"request_headers_to_remove": []})  # a limit reads its key from one of them
+        counter_table = routes.route_configuration(COUNTERS, counter_hosts, vhost_header=syntax.LIMIT)
+        tables.append(counter_table | {"request_headers_to_remove": []})  # a limit reads its key from one of them
     listeners += pause_listeners(parts)
     listeners = limit_listeners(parts, limited) + listeners
     return Configuration(listeners, tables, parts.clusters, parts.keys, parts.users, _of_regions(desired, settings))
@@ -65,19 +65,22 @@ def plan(desired: DesiredProxy, settings: ProxySettings, planned: PlannedHosts |
 def _of_regions(desired: DesiredProxy, settings: ProxySettings) -> Configuration | None:
     if not desired.crossings and not desired.offers:
         return None
-    # A gateway calls as routes do, and must never fail over.
-    of_tasks = {key: remotes for key, remotes in desired.fallbacks.items() if key[0]}
-    parts = Parts(replace(desired, fallbacks=of_tasks), settings.of_regions())
-    listeners, tables = (one + other for one, other in zip(plan_crossings(parts), plan_gateway(parts), strict=True))
+    # A gateway calls with the same identity as routes, and must never fail over.
+    task_fallbacks = {key: remotes for key, remotes in desired.fallbacks.items() if key[0]}
+    parts = Parts(replace(desired, fallbacks=task_fallbacks), settings.of_regions())
+    listeners, tables = (
+        of_crossings + of_gateway
+        for of_crossings, of_gateway in zip(plan_crossings(parts), plan_gateway(parts), strict=True)
+    )
     return Configuration(listeners, tables, parts.clusters, parts.keys, {}) if listeners else None
 
 
 def bootstrap(settings: ProxySettings) -> Json:
     parts = Parts(DesiredProxy((), lambda _: None), settings)
-    kept = [{"prefix": "vhost.all.route."}, {"prefix": "server."}, {"suffix": ".version_text"}]
-    kept.append({"prefix": f"{syntax.ANSWERED}."})
-    if settings.for_regions:  # a gateway's answer to health checks is made from these
-        kept += [{"suffix": f".membership_{name}"} for name in ("total", "healthy", "degraded")]
+    stat_patterns = [{"prefix": "vhost.all.route."}, {"prefix": "server."}, {"suffix": ".version_text"}]
+    stat_patterns.append({"prefix": f"{syntax.ANSWERED}."})
+    if settings.for_regions:  # a gateway answers health checks from these statistics
+        stat_patterns += [{"suffix": f".membership_{name}"} for name in ("total", "healthy", "degraded")]
     return {
         "node": {"id": "fairway", "cluster": "fairway"},
         "admin": {
@@ -91,7 +94,7 @@ def bootstrap(settings: ProxySettings) -> Json:
         **memory.bounded_to(settings.memory_bytes_max, settings.connections_max),
         "stats_config": {
             "use_all_default_tags": False,
-            "stats_matcher": {"inclusion_list": {"patterns": kept}},
+            "stats_matcher": {"inclusion_list": {"patterns": stat_patterns}},
             "histogram_bucket_settings": [{"match": {"prefix": "vhost."}, "buckets": LATENCY_BOUNDS_MS}],
         },
     }

@@ -1,4 +1,4 @@
-"""Keeps the virtual hosts of one plan for the next, so that a change costs only what it touches."""
+"""Caches the virtual hosts of one plan for the next, so that only those affected by a change are planned again."""
 
 from __future__ import annotations
 
@@ -23,38 +23,38 @@ class PlannedHosts:
     """
 
     def __init__(self) -> None:
-        self._around: object = None
+        self._shared_inputs: object = None
         self._apps: dict[tuple[str, str], bytes] = {}
-        self._before: dict[Hashable, Piece] = {}
-        self._now: dict[Hashable, Piece] = {}
+        self._previous: dict[Hashable, Piece] = {}
+        self._current: dict[Hashable, Piece] = {}
 
     def begin(self, parts: Parts) -> None:
         """Starts a new plan, and clears the cache if the shared inputs have changed."""
         desired = parts.desired
-        own = ("services", "endpoints", "abortable", "secret", "crossings", "offers", "closed_routes")
+        excluded = ("services", "endpoints", "abortable", "secret", "crossings", "offers", "closed_routes")
         shared_inputs = [
             parts.settings,
-            *(getattr(desired, field.name) for field in dataclasses.fields(desired) if field.name not in own),
+            *(getattr(desired, field.name) for field in dataclasses.fields(desired) if field.name not in excluded),
         ]
-        self._before = self._now
-        self._now = {}
-        if shared_inputs != self._around:
-            self._around = copy.deepcopy(shared_inputs)
-            self._before = {}
+        self._previous = self._current
+        self._current = {}
+        if shared_inputs != self._shared_inputs:
+            self._shared_inputs = copy.deepcopy(shared_inputs)
+            self._previous = {}
         apps: dict[tuple[str, str], list[object]] = defaultdict(list)
         for service in desired.services:
             tasks = [endpoint.SerializeToString() for endpoint in desired.endpoints.get(service.service_id, ())]
-            vouched = parts.vouched.removed_on(service, Route())
-            apps[service.tenant, service.app].append((_without_routes(service), tasks, vouched))
+            identity_headers = parts.vouched.removed_on(service, Route())
+            apps[service.tenant, service.app].append((_without_routes(service), tasks, identity_headers))
         self._apps = {app: hashlib.sha256(repr(inputs).encode()).digest() for app, inputs in apps.items()}
 
-    def get(self, parts: Parts, about: Hashable, entries: Sequence[Entry], plan: Callable[[Parts], Json]) -> Json:
-        """Returns the cached or new result of `plan`, which must not be modified. `about` is its other input."""
-        key = about, *map(self._identity, entries)
-        piece = self._before.get(key)
+    def get(self, parts: Parts, extra_key: Hashable, entries: Sequence[Entry], plan: Callable[[Parts], Json]) -> Json:
+        """Returns the cached or new result of `plan`, which must not be modified. `extra_key` is its other input."""
+        key = extra_key, *map(self._identity, entries)
+        piece = self._previous.get(key)
         if piece is None or not parts.still_holds(piece):
             piece = parts.apart(plan)
-        self._now[key] = piece
+        self._current[key] = piece
         return parts.take(piece)
 
     def _identity(self, entry: Entry) -> Hashable:
@@ -64,8 +64,8 @@ class PlannedHosts:
 
 
 def _without_routes(service: Frontend) -> bytes:
-    rest = Frontend()
-    rest.CopyFrom(service)
-    if rest.HasField("http"):
-        rest.http.ClearField("routes")
-    return rest.SerializeToString(deterministic=True)
+    stripped = Frontend()
+    stripped.CopyFrom(service)
+    if stripped.HasField("http"):
+        stripped.http.ClearField("routes")
+    return stripped.SerializeToString(deterministic=True)

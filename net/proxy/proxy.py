@@ -1,4 +1,4 @@
-"""Brings a configuration into effect: replaces the files that differ, in an order that fails no request. Blocking."""
+"""Applies a configuration by replacing the files that differ, in an order that fails no request. Blocking."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ from proto.process.fault_boundary import Inconclusive
 
 TAKEN_S_MAX = 5.0
 POLL_S = 0.005
-OFFER_AGAIN_S = 15.0  # until rejected listeners are retried, since their port may be free by then
+OFFER_AGAIN_S = 15.0  # how long until rejected listeners are retried, since their port may be free by then
 # Aborts are paced so that their retries stay within the budget of their clusters.
 ABORTS_AT_ONCE_MAX = 8
 BETWEEN_ABORTS_S = 0.02
 
-ABORTS_MAX = 200  # any others wait for their timeout
+ABORTS_MAX = 200  # further connections wait for their timeout
 _VERSIONS = "/stats?format=json&type=TextReadouts"
 
 
@@ -59,35 +59,35 @@ class Proxy:
         self._budget = ListenerBudget(settings.memory_bytes_max)
         self._written_s: dict[str, float] = {}
         self._offered_s = time.monotonic()
-        self._taken_clusters: dict[str, Json] = {}
+        self._loaded_clusters: dict[str, Json] = {}
         self._clusters_refused = False
         self.regions = Proxy(settings.of_regions()) if settings.of_regions().folder.exists() else None
 
     def is_missing(self) -> bool:
         """Returns whether a process that it needs has ended."""
-        own = bool(self._files) and (not self.envoy.runs() or self.passwords.is_missing())
-        return own or (self.regions is not None and self.regions.is_missing())
+        is_down = bool(self._files) and (not self.envoy.runs() or self.passwords.is_missing())
+        return is_down or (self.regions is not None and self.regions.is_missing())
 
     def counting(self) -> Envoy | None:
         """Returns the Envoy that serves routes and the mesh, if there is one."""
         return self.envoy if self._files else None
 
     def stop(self) -> None:
-        """Ends its own processes, and removes what they read."""
+        """Stops its processes, and removes their files."""
         self.envoy.stop()
         self.passwords.keep_only({})
-        self._forget_all_but(set())
+        self._remove_files_except(set())
 
-    def apply(self, wanted: Configuration) -> None:
+    def apply(self, configuration: Configuration) -> None:
         """Applies a configuration, and waits until Envoy has loaded it.
 
         Raises NetworkError or OSError. Envoy then keeps its previous version of the failed part.
         """
         try:
-            self._apply_regions(wanted.regions)
+            self._apply_regions(configuration.regions)
         finally:
-            if wanted.listeners:
-                self._apply(wanted)
+            if configuration.listeners:
+                self._apply(configuration)
             elif self._files:
                 self.stop()
 
@@ -97,70 +97,76 @@ class Proxy:
             connecting = (
                 connection for connection in tcp_sockets(netlink, 1 << SYN_SENT) if str(connection.peer) in addresses
             )
-            own = [connection for connection in connecting if connection.user_id == self._settings.user_id][:ABORTS_MAX]
-            for first in range(0, len(own), ABORTS_AT_ONCE_MAX):
+            proxy_sockets = [connection for connection in connecting if connection.user_id == self._settings.user_id][
+                :ABORTS_MAX
+            ]
+            for first in range(0, len(proxy_sockets), ABORTS_AT_ONCE_MAX):
                 time.sleep(BETWEEN_ABORTS_S if first else 0)
-                destroy_sockets(netlink, own[first : first + ABORTS_AT_ONCE_MAX])
+                destroy_sockets(netlink, proxy_sockets[first : first + ABORTS_AT_ONCE_MAX])
 
-    def refusal(self, wanted: Configuration) -> str:
+    def refusal(self, configuration: Configuration) -> str:
         """Returns why Envoy would refuse it, or "". Raises Inconclusive."""
         try:
-            return refusal_of(wanted, self._settings)
+            return refusal_of(configuration, self._settings)
         except (NetworkError, OSError, subprocess.SubprocessError) as error:
             raise Inconclusive(f"Envoy cannot check the proxy's configuration: {error}") from error
 
-    def _apply_regions(self, wanted: Configuration | None) -> None:
+    def _apply_regions(self, configuration: Configuration | None) -> None:
         settings = self._settings.of_regions()
-        if wanted is not None:
+        if configuration is not None:
             settings.folder.mkdir(exist_ok=True)
             settings.folder.chmod(0o755)
             self.regions = self.regions or Proxy(settings)
-            self.regions.apply(wanted)
+            self.regions.apply(configuration)
         elif self.regions is not None:
             self.regions.stop()
             self.regions = None
             shutil.rmtree(settings.folder)
 
-    def _apply(self, wanted: Configuration) -> None:
-        tables = [table["name"] for table in wanted.tables]
-        self.passwords.offer(wanted.users)
-        for name, key in wanted.keys.items():
+    def _apply(self, configuration: Configuration) -> None:
+        tables = [table["name"] for table in configuration.tables]
+        self.passwords.offer(configuration.users)
+        for name, key in configuration.keys.items():
             self._put(name, [key])
-        # No route may ever name a cluster that is not there.
+        # A route must never name a missing cluster, so the old clusters stay until the new routes are loaded.
         before = {cluster["name"]: cluster for cluster in self._files.get(CLUSTERS, {}).get("resources", ())}
-        if self._clusters_refused:  # a bad one must not stay in the file
-            before = self._taken_clusters
-        if self._put_clusters(before | wanted.clusters) and self.envoy.runs():
-            with contextlib.suppress(NetworkError):  # it is asked again below
+        if self._clusters_refused:  # a rejected cluster must not stay in the file
+            before = self._loaded_clusters
+        if self._put_clusters(before | configuration.clusters) and self.envoy.runs():
+            with contextlib.suppress(NetworkError):  # checked again below
                 self._not_taken([CLUSTERS])
-        self._add_internal_listeners(wanted.listeners)
-        for table in wanted.tables:
+        self._add_internal_listeners(configuration.listeners)
+        for table in configuration.tables:
             self._put(table["name"], [table])
-        self._put_listeners(wanted.listeners)
+        self._put_listeners(configuration.listeners)
         self.envoy.ensure()
         refused = self._not_taken([CLUSTERS, LISTENERS, *tables])
         self._clusters_refused = CLUSTERS in refused
         if not self._clusters_refused:
-            self._taken_clusters = before | wanted.clusters if refused else wanted.clusters
+            self._loaded_clusters = before | configuration.clusters if refused else configuration.clusters
         if refused:
             raise self._not_accepted(refused)
-        self._put_clusters(wanted.clusters)
-        self._forget_all_but({CLUSTERS, LISTENERS, *tables, *wanted.keys})
-        self.passwords.keep_only(wanted.users)
+        self._put_clusters(configuration.clusters)
+        self._remove_files_except({CLUSTERS, LISTENERS, *tables, *configuration.keys})
+        self.passwords.keep_only(configuration.users)
 
-    def _forget_all_but(self, names: set[str]) -> None:
+    def _remove_files_except(self, names: set[str]) -> None:
         for name in self._files.keys() - names:
             (self._settings.folder / f"{name}.json").unlink(missing_ok=True)
             del self._files[name]
             self._written_s.pop(name, None)
 
-    def _add_internal_listeners(self, wanted: list[Json]) -> None:
+    def _add_internal_listeners(self, listeners: list[Json]) -> None:
         """Loads new internal listeners first, since no route may query one that does not exist."""
         before = self._files.get(LISTENERS, {}).get("resources", [])
-        known = {listener["name"] for listener in before}
-        new = [listener for listener in wanted if "internal_listener" in listener and listener["name"] not in known]
+        existing_names = {listener["name"] for listener in before}
+        new = [
+            listener
+            for listener in listeners
+            if "internal_listener" in listener and listener["name"] not in existing_names
+        ]
         if new and self.envoy.runs():
-            with contextlib.suppress(NetworkError):  # it is asked again
+            with contextlib.suppress(NetworkError):  # checked again later
                 self.envoy.ensure()  # an Envoy started by 0.5 does not support them
                 self._put(LISTENERS, new + before)
                 self._not_taken([LISTENERS])
@@ -177,10 +183,10 @@ class Proxy:
         return NotAccepted(message, f"the proxy cannot listen; another program may use port {ports}; {log}")
 
     def _put_listeners(self, listeners: list[Json]) -> None:
-        known = self._files.get(LISTENERS, {}).get("resources", ())
-        if not self.envoy.runs() or self._settings.for_regions:  # that Envoy keeps no old listeners
+        current = self._files.get(LISTENERS, {}).get("resources", ())
+        if not self.envoy.runs() or self._settings.for_regions:  # the regions' Envoy keeps no old listeners
             self._budget = ListenerBudget(self._settings.memory_bytes_max)
-        elif not self._budget.spend(known, listeners, time.monotonic()):
+        elif not self._budget.spend(current, listeners, time.monotonic()):
             raise Postponed("host names with TLS change so often that some wait; raise proxy.memory_bytes_max")
         self._put(LISTENERS, listeners)
 
@@ -189,12 +195,12 @@ class Proxy:
 
     def _put(self, name: str, resources: list[Json]) -> bool:
         """Writes a resource file. Returns False if it already had this content."""
-        known = self._files.get(name, {})
-        if known.get("resources") == resources:
+        current = self._files.get(name, {})
+        if current.get("resources") == resources:
             return False
         text = json.dumps(resources, separators=(",", ":"))
         version = hashlib.sha256(text.encode()).hexdigest()[:24]
-        if differs := known.get("version_info") != version:
+        if differs := current.get("version_info") != version:
             write(self._settings, f"{name}.json", f'{{"version_info":"{version}","resources":{text}}}')
             self._written_s[name] = time.monotonic()
         self._files[name] = {"version_info": version, "resources": resources}
@@ -203,8 +209,8 @@ class Proxy:
     def _not_taken(self, names: Iterable[str]) -> list[str]:
         """Returns the files that Envoy has not loaded. Waits only for new ones, so a rejected one blocks no others."""
         while True:
-            taken = {stat.get("value") for stat in self.envoy.ask(_VERSIONS)["stats"]}
-            names = [name for name in names if self._files[name]["version_info"] not in taken]
+            loaded_versions = {stat.get("value") for stat in self.envoy.ask(_VERSIONS)["stats"]}
+            names = [name for name in names if self._files[name]["version_info"] not in loaded_versions]
             if all(time.monotonic() > self._written_s.get(name, 0) + TAKEN_S_MAX for name in names):
                 return names
             time.sleep(POLL_S)

@@ -21,7 +21,8 @@ from spec.http.service import HASHING
 
 EVERY_PATH = {"prefix": "/"}
 NOT_READY = answer(503, "this route is not ready yet\n")
-# A retry policy cannot limit one of its conditions to some methods. The router adds this header to it, and removes it.
+# Retries GET and HEAD after a reset. A retry policy cannot limit one of its conditions to some methods, so this header
+# adds the condition per request. The router then removes the header.
 RETRY_READS = header("x-envoy-retry-on", "%CEL(request.method in ['GET', 'HEAD'] ? 'reset' : '')%")
 _NOT_SENT = "connect-failure,refused-stream,reset-before-request"
 _IDEMPOTENT = ("GET", "HEAD", "OPTIONS", "PUT", "DELETE")
@@ -34,23 +35,22 @@ _REDIRECTS = {
 }
 
 
-def route_configuration(name: str, hosts: Sequence[Json], **more: object) -> Json:
+def route_configuration(name: str, hosts: Sequence[Json], **extra_fields: object) -> Json:
     return typed(
         "config.route.v3.RouteConfiguration",
         name=name,
-        virtual_hosts=[
-            {"name": "all", **host} for host in hosts
-        ],  # one name, so that a route has one set of statistics
+        # All virtual hosts have the same name, so that a route has one set of statistics.
+        virtual_hosts=[{"name": "all", **host} for host in hosts],
         request_headers_to_remove=[*syntax.OWN_HEADERS, syntax.EXTERNAL_ADDRESS],
         response_headers_to_remove=["x-envoy-upstream-service-time"],
         most_specific_header_mutations_wins=True,
         max_direct_response_body_size_bytes=PAGE_BYTES_MAX,
-        **more,
+        **extra_fields,
     )
 
 
-def match(route: http.Route, *also: Json) -> Json:
-    """Returns the route's match. `also` adds header conditions."""
+def match(route: http.Route, *extra_headers: Json) -> Json:
+    """Returns the route's match. `extra_headers` adds header conditions."""
     path: Json = EVERY_PATH
     if route.exact_path:
         path = {"path": route.exact_path}
@@ -58,7 +58,10 @@ def match(route: http.Route, *also: Json) -> Json:
         path = syntax.pattern(route.path_pattern)
     elif prefix := route.path.rstrip("/"):
         path = {"path_separated_prefix": prefix}
-    headers = [*also, *(header_is(messages.matched_as(name), [value]) for name, value in sorted(route.headers.items()))]
+    headers = [
+        *extra_headers,
+        *(header_is(messages.matched_as(name), [value]) for name, value in sorted(route.headers.items())),
+    ]
     if route.methods:
         headers.append(header_is(":method", route.methods))
     query = [header_is(name, [value]) for name, value in sorted(route.query.items())]
@@ -68,7 +71,7 @@ def match(route: http.Route, *also: Json) -> Json:
 def route_handling(parts: Parts, entry: Entry, caller: Frontend | None = None) -> Json:
     """Returns a route without its match. `caller` is None for the ingress."""
     route = entry.route
-    by = full_name(caller) if caller is not None else INGRESS
+    caller_name = full_name(caller) if caller is not None else INGRESS
     try:
         targets = [parts.sibling(entry.service, backend.service) for backend in route.backends] or [entry.service]
         fields = _changes("request", route.request_headers) | _changes("response", route.response_headers)
@@ -88,7 +91,7 @@ def route_handling(parts: Parts, entry: Entry, caller: Frontend | None = None) -
             fields["request_body_buffer_limit"] = parts.settings.retry_body_bytes_max
     except Lacking:
         fields = NOT_READY
-    return {"name": entry.name, "stat_prefix": f"{full_name(entry.service)}|{entry.label}|{by}", **fields}
+    return {"name": entry.name, "stat_prefix": f"{full_name(entry.service)}|{entry.label}|{caller_name}", **fields}
 
 
 def _changes(side: str, changes: http.HeaderChanges) -> Json:
@@ -118,10 +121,10 @@ def _new_path(route: http.Route, change: http.UrlChange) -> Json:
 
 
 def _redirect(route: http.Route) -> Json:
-    to = route.redirect
-    port = 0 if (to.scheme, to.port) in (("http", 80), ("https", 443)) else to.port
-    place = truthy_fields(scheme_redirect=to.scheme, host_redirect=to.host, port_redirect=port)
-    return {"response_code": _REDIRECTS[to.status or 302], **place, **_new_path(route, to)}
+    redirect = route.redirect
+    port = 0 if (redirect.scheme, redirect.port) in (("http", 80), ("https", 443)) else redirect.port
+    target = truthy_fields(scheme_redirect=redirect.scheme, host_redirect=redirect.host, port_redirect=port)
+    return {"response_code": _REDIRECTS[redirect.status or 302], **target, **_new_path(route, redirect)}
 
 
 def _forward(parts: Parts, entry: Entry, targets: Sequence[Frontend], caller: Frontend | None) -> Json:
@@ -170,19 +173,19 @@ def _hash_policy(by: str) -> Json:
 
 def retries_of(route: http.Route, attempts: int) -> Json:
     """Returns the retry policy. `attempts` limits the tries to reach a task if the route configures no retries."""
-    elsewhere = {
+    other_host = {
         "retry_host_predicate": [extension("retry.host.previous_hosts.v3.PreviousHostsPredicate")],
         "host_selection_retry_max_attempts": 3,
     }
     if not route.HasField("retries"):
-        return {"retry_on": _NOT_SENT, "num_retries": attempts - 1, **elsewhere}
+        return {"retry_on": _NOT_SENT, "num_retries": attempts - 1, **other_host}
     retries = route.retries
     return {
         "retry_on": f"{_NOT_SENT},reset,unavailable,retriable-status-codes",
         "num_retries": retries.attempts,
         "retriable_status_codes": list(retries.statuses or (502, 503, 504)),
         "retriable_request_headers": [header_is(":method", retries.methods or _IDEMPOTENT)],
-        **elsewhere,
+        **other_host,
         **truthy_fields(
             per_try_timeout=retries.timeout_ms and seconds(retries.timeout_ms),
             retry_back_off=retries.back_off_ms and {"base_interval": seconds(retries.back_off_ms)},

@@ -16,9 +16,9 @@ SOURCE, TARGET, DEADLINE, NOW, LIMIT, LIMIT_KEY, UPGRADE, SCHEME, REFERER, BODY 
     for name in ("source", "target", "deadline", "now", "limit", "limit-key", "upgrade", "scheme", "referer", "body")
 )
 EXPECTED_TIMEOUT = "x-envoy-expected-rq-timeout-ms"
-EXTERNAL_ADDRESS = "x-envoy-external-address"  # Envoy adds it, and routes remove it from what they pass on
-ANSWERED = "answered"  # prefix of the counters of what the ingress answers itself
-LOGGED = "fairway.logged"  # metadata of requests for the access log
+EXTERNAL_ADDRESS = "x-envoy-external-address"  # Envoy adds it, and routes remove it before forwarding
+ANSWERED = "answered"  # the prefix of the counters for responses that the ingress generates itself
+LOGGED = "fairway.logged"  # the metadata namespace that marks requests for the access log
 
 
 def truthy_fields(**fields: Any) -> Json:
@@ -112,9 +112,12 @@ def pipe(path: Path) -> Json:
     return {"pipe": {"path": str(path), "mode": 0o600}}
 
 
-def own_cluster(name: str, path: Path, **more: Any) -> Json:
+def own_cluster(name: str, path: Path, **extra_fields: Any) -> Json:
     """Returns a cluster that leads to a listener of the proxy itself."""
     endpoints = [{"lb_endpoints": [{"endpoint": {"address": pipe(path)}}]}]
     return typed(
-        "config.cluster.v3.Cluster", name=name, load_assignment={"cluster_name": name, "endpoints": endpoints}, **more
+        "config.cluster.v3.Cluster",
+        name=name,
+        load_assignment={"cluster_name": name, "endpoints": endpoints},
+        **extra_fields,
     )

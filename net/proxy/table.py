@@ -16,7 +16,7 @@ from spec.http.matching import names_covering
 from spec.http.routes import precedence
 from spec.http.service import hosts_of, route_name
 
-MESH_LABEL = "(mesh)"  # of the entry for calls from other services
+MESH_LABEL = "(mesh)"  # labels the entry for calls from other services
 REGIONS_LABEL = "(regions)"  # for calls that come from another region, or may go to one
 
 
@@ -24,7 +24,7 @@ REGIONS_LABEL = "(regions)"  # for calls that come from another region, or may g
 class Entry:
     service: Frontend
     route: Route
-    label: str  # within the service
+    label: str  # identifies the route within its service
     closed: bool = False  # see ClosedRoute
 
     @property
@@ -34,7 +34,7 @@ class Entry:
 
 def route_table(services: Iterable[Frontend], closed: Iterable[ClosedRoute] = ()) -> dict[str, list[Entry]]:
     table: dict[str, list[Entry]] = {}
-    for closed_route in closed:  # first among those of equal rank
+    for closed_route in closed:  # closed routes come first among those of equal precedence
         for host in hosts_of(closed_route.route):
             table.setdefault(host, []).append(Entry(*closed_route, closed=True))
     routed = (service for service in services if service.http.routes)
@@ -62,19 +62,19 @@ def certified_as(table: Mapping[str, Sequence[Entry]], host: str) -> str:
     if tcp_of(table[host]):
         return ""
     names = (host,) if host.startswith("*") else (host, f"*.{host.partition('.')[2]}")
-    own = {entry.service.tenant for entry in table[host]}
+    tenants = {entry.service.tenant for entry in table[host]}
     secured = (name for name in names if tls_of(table.get(name, ())) is not None)
-    return next((name for name in secured if table[name][0].service.tenant in own), "")
+    return next((name for name in secured if table[name][0].service.tenant in tenants), "")
 
 
 def withheld_names(table: Mapping[str, Sequence[Entry]], domains: Mapping[str, tuple[str, str]]) -> list[str]:
     """Returns granted names without routes that another owner's wildcard or catch-all route would serve."""
-    found = []
+    names = []
     for domain, (tenant, app) in sorted(domains.items()):
         for name in (domain, f"*.{domain}"):
             entries = next((table[candidate] for candidate in names_covering(name) if candidate in table), ())
             if name not in table and any(
                 entry.service.tenant != tenant or app not in ("", entry.service.app) for entry in entries
             ):
-                found.append(name)
-    return found
+                names.append(name)
+    return names

@@ -1,7 +1,7 @@
 """Builds TCP routes, which send connections on the HTTPS port to a service by their server name. Pure.
 
-Envoy drains a chain that changes. So a chain names its clusters after the host name, and all that can change with
-the service, or with the route's place in the file, is in those clusters.
+Envoy drains a filter chain that changes. So a chain names its clusters after the host name, and those clusters hold
+everything that can change with the service or with the route's position in the file.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ MISDIRECTED = {
     **answer(421, "this host name needs a connection of its own\n"),
 }
 Table = Mapping[str, Sequence[Entry]]
-Certify = Callable[[str, RouteTls], Json]  # the TLS context of a host name; raises Lacking
-_ROUTE = "fairway.route"  # metadata of a cluster
-_LINE = {
+Certify = Callable[[str, RouteTls], Json]  # returns the TLS context of a host name; raises Lacking
+_ROUTE = "fairway.route"  # the cluster metadata that holds the route's name
+_LOG_FORMAT = {
     "time": "%START_TIME%",
     "route": f"%CLUSTER_METADATA({_ROUTE}:name)%",
     "client": syntax.CLIENT_ADDRESS,
@@ -42,7 +42,7 @@ _LINE = {
     "task": "%UPSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%",
     "reason": "%RESPONSE_FLAGS_LONG%",
 }
-_ACCESS_LOG = extension("access_loggers.stream.v3.StdoutAccessLog", log_format={"json_format": _LINE})
+_ACCESS_LOG = extension("access_loggers.stream.v3.StdoutAccessLog", log_format={"json_format": _LOG_FORMAT})
 
 
 def tcp_chains(parts: Parts, table: Table, served: Collection[str], certify: Certify) -> list[Json]:
@@ -63,17 +63,18 @@ def _withheld(parts: Parts, table: Table, routed: Mapping[str, Entry], served: C
     owners |= {
         host: {(entry.service.tenant, entry.service.app) for entry in entries} for host, entries in table.items()
     }
-    found = []
+    names = []
     for name in sorted(owners.keys() - routed.keys() - set(served)):
         nearest = next(
             (candidate for candidate in names_covering(name) if candidate in routed or candidate in served), ""
         )
-        above = routed[nearest].service if nearest in routed else None
-        if above is not None and (
-            owners[name] - {(above.tenant, above.app), (above.tenant, "")} or tls_of(table.get(name, ())) is not None
+        covering_service = routed[nearest].service if nearest in routed else None
+        if covering_service is not None and (
+            owners[name] - {(covering_service.tenant, covering_service.app), (covering_service.tenant, "")}
+            or tls_of(table.get(name, ())) is not None
         ):
-            found.append(name)
-    return found
+            names.append(name)
+    return names
 
 
 def _closing_chain(name: str) -> Json:
@@ -85,7 +86,8 @@ def _chain(parts: Parts, host: str, entry: Entry, certify: Certify) -> Json:
     chain = _closing_chain(host)
     if not passes_through(route):
         chain = tls_for(host, certify(host, route.tls) | truthy_fields(alpn_protocols=list(route.tcp.alpn)))
-    # Not a filter: that would decide at the client's first byte, after a service that speaks first has been heard.
+    # `allow_from` is not checked by a filter, which would decide only at the client's first byte. By then, a service
+    # that speaks first would already have sent data.
     chain["filter_chain_match"] |= truthy_fields(source_prefix_ranges=_ranges(route.allow_from))
     proxy = extension(
         "filters.network.tcp_proxy.v3.TcpProxy",
@@ -107,16 +109,16 @@ def _ranges(allowed: Sequence[str]) -> list[Json]:
 def _clusters(parts: Parts, entry: Entry) -> list[Json]:
     route = entry.route
     weighted = []
-    ways: list[tuple[Frontend, Way, int]] = [
+    destinations: list[tuple[Frontend, Way, int]] = [
         (parts.sibling(entry.service, backend.service), backend, backend.weight)
         for backend in route.backends
         if backend.weight
     ]
-    for number, (target, way, weight) in enumerate(ways or [(entry.service, route, 1)]):
-        port = way.port or target.http.port
+    for number, (target, backend_spec, weight) in enumerate(destinations or [(entry.service, route, 1)]):
+        port = backend_spec.port or target.http.port
         if port in (0, mesh_port(target)):
-            raise Lacking  # after a rollback
-        tls = tcp_tls(target.http, route, way)
+            raise Lacking  # a rollback changed the port
+        tls = tcp_tls(target.http, route, backend_spec)
         transport = extension("transport_sockets.raw_buffer.v3.RawBuffer")
         if tls is not None:
             transport = transport_to(parts, target, tls, route.tcp.alpn)
@@ -127,11 +129,11 @@ def _clusters(parts: Parts, entry: Entry) -> list[Json]:
                 transport_socket=transport,
             )
         name = f"tcp>{min(route.hosts)}/{number}"
-        named = {"metadata": {"filter_metadata": {_ROUTE: {"name": entry.name}}}}
-        may_leave = tls is None and not route.tcp.proxy_protocol and fails_over(parts, target, port, None)
-        local = f"{name}/local" if may_leave else name
-        parts.clusters[local] = tcp_cluster(parts, local, target, port) | {"transport_socket": transport} | named
-        if may_leave:
-            parts.clusters[failing_over(parts, local, target, port, None, requests=False, name=name)] |= named
+        metadata = {"metadata": {"filter_metadata": {_ROUTE: {"name": entry.name}}}}
+        may_fail_over = tls is None and not route.tcp.proxy_protocol and fails_over(parts, target, port, None)
+        local = f"{name}/local" if may_fail_over else name
+        parts.clusters[local] = tcp_cluster(parts, local, target, port) | {"transport_socket": transport} | metadata
+        if may_fail_over:
+            parts.clusters[failing_over(parts, local, target, port, None, requests=False, name=name)] |= metadata
         weighted.append({"name": name, "weight": weight})
     return weighted

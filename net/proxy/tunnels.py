@@ -1,6 +1,7 @@
 """Tunnels each connection to a transparent mesh member through a CONNECT between the proxies. Pure.
 
-Which chain a connection takes is kept apart from the chains, so that tasks can come and go without closing any.
+The matcher that selects a connection's filter chain is separate from the chains, so that tasks can come and go without
+closing any.
 """
 
 from __future__ import annotations
@@ -14,14 +15,15 @@ from net.proxy.syntax import Json, extension, typed
 from net.proxy.tcp import CONNECT_ATTEMPTS_MAX
 from proto.objects_pb2 import Frontend
 
-ENDS_TUNNEL = {"upgrade_configs": [{"upgrade_type": "CONNECT", "connect_config": {}}]}  # of the callee's route
-THROUGH_TUNNEL = {"tunneling_config": {"hostname": "task:1"}}  # the other proxy goes by the address of the connection
+ENDS_TUNNEL = {"upgrade_configs": [{"upgrade_type": "CONNECT", "connect_config": {}}]}  # for the callee's route
+# The other proxy uses the connection's address, not this name.
+THROUGH_TUNNEL = {"tunneling_config": {"hostname": "task:1"}}
 
 
 def outgoing_tunnels(parts: Parts, local: Sequence[Frontend], members: Sequence[Frontend]) -> tuple[list[Json], Json]:
     """Returns the filter chains, and the fields of their listener that choose among them."""
     chains: list[Json] = []
-    chosen: dict[str, dict[str, Json]] = {}  # by the address that is called, and that of the caller
+    actions: dict[str, dict[str, Json]] = {}  # destination address -> source address -> action
     for target in members:
         if not target.http.mesh.transparent:
             continue
@@ -32,10 +34,14 @@ def outgoing_tunnels(parts: Parts, local: Sequence[Frontend], members: Sequence[
             with contextlib.suppress(Lacking):
                 for address, chain in _chains(parts, target, caller).items():
                     chains.append(chain)
-                    taken = dict.fromkeys(sources, select_chain_action(chain["name"]))
+                    by_source = dict.fromkeys(sources, select_chain_action(chain["name"]))
                     for destination in parts.both_families(address):
-                        chosen.setdefault(destination, {}).update(taken)
-    by_target = {address: {"matcher": chosen_by("SourceIPInput", taken)} for address, taken in chosen.items() if taken}
+                        actions.setdefault(destination, {}).update(by_source)
+    by_target = {
+        address: {"matcher": chosen_by("SourceIPInput", by_source)}
+        for address, by_source in actions.items()
+        if by_source
+    }
     return (chains, {"filter_chain_matcher": chosen_by("DestinationIPInput", by_target)}) if by_target else ([], {})
 
 
@@ -45,18 +51,18 @@ def _chains(parts: Parts, target: Frontend, caller: Frontend) -> dict[str, Json]
         add_tunnel_cluster(parts, cluster)
         for cluster in (cluster_of(parts, target, 0, caller), addressed_task(parts, target, caller))
     )
-    found = {target.vip: _chain(any_task, any_task)} if target.vip else {}
+    chains = {target.vip: _chain(any_task, any_task)} if target.vip else {}
     for endpoint in parts.desired.endpoints.get(target.service_id, ()):
         task = {"filter_metadata": {"envoy.lb": {ADDRESS: endpoint.address}}}
-        found[endpoint.address] = _chain(f"{one_task}/{endpoint.address}", one_task, metadata_match=task)
-    return found
+        chains[endpoint.address] = _chain(f"{one_task}/{endpoint.address}", one_task, metadata_match=task)
+    return chains
 
 
-def _chain(name: str, cluster: str, **more: object) -> Json:
-    return {"name": name, **passing_on(cluster, CONNECT_ATTEMPTS_MAX, **THROUGH_TUNNEL, **more)}
+def _chain(name: str, cluster: str, **extra_fields: object) -> Json:
+    return {"name": name, **passing_on(cluster, CONNECT_ATTEMPTS_MAX, **THROUGH_TUNNEL, **extra_fields)}
 
 
-def passing_on(cluster: str, attempts: int, **more: object) -> Json:
+def passing_on(cluster: str, attempts: int, **extra_fields: object) -> Json:
     """Returns a filter chain that proxies plain TCP."""
     proxy = extension(
         "filters.network.tcp_proxy.v3.TcpProxy",
@@ -65,7 +71,7 @@ def passing_on(cluster: str, attempts: int, **more: object) -> Json:
         idle_timeout="0s",
         max_connect_attempts=attempts,
         hash_policy=[{"source_ip": {}}],
-        **more,
+        **extra_fields,
     )
     return {"filters": [proxy]}
 
@@ -77,5 +83,6 @@ def select_chain_action(chain: str) -> Json:
 
 
 def chosen_by(kind: str, cases: Json) -> Json:
+    """Returns a matcher that looks up a connection property, the network input `kind`, in `cases`."""
     source = {"name": kind, "typed_config": typed(f"extensions.matching.common_inputs.network.v3.{kind}")}
     return {"matcher_tree": {"input": source, "exact_match_map": {"map": cases}}}

@@ -26,13 +26,13 @@ def refusal(desired: DesiredProxy, settings: ProxySettings) -> str:
     return refusal_of(plan(desired, settings), settings)
 
 
-def refusal_of(wanted: Configuration, settings: ProxySettings) -> str:
+def refusal_of(configuration: Configuration, settings: ProxySettings) -> str:
     """Works like `refusal` for a configuration that is already planned."""
-    for bootstrap in static_bootstraps(wanted):
-        with os.fdopen(os.memfd_create("routes"), "w") as file:  # it holds secrets
+    for bootstrap in static_bootstraps(configuration):
+        with os.fdopen(os.memfd_create("routes"), "w") as file:  # in memory, since it holds secrets
             file.write(json.dumps(bootstrap))
             file.flush()
-            done = subprocess.run(
+            result = subprocess.run(
                 [
                     *unprivileged(settings),
                     program_of(settings.program),
@@ -45,36 +45,37 @@ def refusal_of(wanted: Configuration, settings: ProxySettings) -> str:
                 timeout=VALIDATE_S_MAX,
                 check=False,
             )
-        if done.returncode not in (0, 1) and done.returncode not in _CRASHES:
-            raise subprocess.SubprocessError(f"it ended with status {done.returncode}")
-        if done.returncode:
-            return _reason(done.stderr.decode(errors="replace"))
+        if result.returncode not in (0, 1) and result.returncode not in _CRASHES:
+            raise subprocess.SubprocessError(f"it ended with status {result.returncode}")
+        if result.returncode:
+            return _reason(result.stderr.decode(errors="replace"))
     return ""
 
 
-def static_bootstraps(wanted: Configuration) -> list[Json]:
+def static_bootstraps(configuration: Configuration) -> list[Json]:
     """Returns a file for `envoy --mode validate` for each Envoy that the configuration needs.
 
-    Envoy validates only what is in its bootstrap file, so all that a host gives it in other files is put there. Route
-    tables get a listener of their own: in the real listeners each would be repeated for every host name."""
-    others = static_bootstraps(wanted.regions) if wanted.regions is not None else []
-    if not wanted.listeners:
+    Envoy validates only its bootstrap file, so everything that a host gives it in other files is put there. Route
+    tables get their own listener, since in the real listeners each would be repeated for every host name.
+    """
+    others = static_bootstraps(configuration.regions) if configuration.regions is not None else []
+    if not configuration.listeners:
         return others
     chains = [
         {"filter_chain_match": {"server_names": [table["name"]]}, "filters": [_manager(table)]}
-        for table in wanted.tables
+        for table in configuration.tables
     ]
     listeners = [
-        *(_without_files(_without_repeats(resource)) for resource in wanted.listeners),
+        *(_without_files(_without_repeats(resource)) for resource in configuration.listeners),
         *([listener("all", ["127.0.0.1"], 1, chains)] if chains else []),
     ]
     static = {
         "listeners": [_untyped(resource) for resource in listeners],
-        "clusters": [_untyped(_without_files(cluster)) for cluster in wanted.clusters.values()],
-        "secrets": [_untyped(key) for key in wanted.keys.values()],
+        "clusters": [_untyped(_without_files(cluster)) for cluster in configuration.clusters.values()],
+        "secrets": [_untyped(key) for key in configuration.keys.values()],
     }
-    own = {"static_resources": static, "layered_runtime": RUNTIME, "bootstrap_extensions": [INTERNAL_LISTENERS]}
-    return [own, *others]
+    bootstrap = {"static_resources": static, "layered_runtime": RUNTIME, "bootstrap_extensions": [INTERNAL_LISTENERS]}
+    return [bootstrap, *others]
 
 
 def _without_repeats(resource: Json) -> Json:

@@ -18,16 +18,16 @@ from spec.http.routes import forwards
 class VouchedHeaders:
     def __init__(self, services: Iterable[Frontend], closed: Iterable[ClosedRoute] = ()) -> None:
         """Indexes the headers by service. Closed routes count too, since their services still trust those headers."""
-        self._of_service: dict[tuple[str, str, str], set[str]] = defaultdict(set)
+        self._by_service: dict[tuple[str, str, str], set[str]] = defaultdict(set)
         routes = [(service, route) for service in services for route in service.http.routes]
         for service, route in (*routes, *((closed_route.service, closed_route.route) for closed_route in closed)):
             if names := vouched_by(route):
                 for receiver in _receivers(service, route):
-                    self._of_service[receiver] |= names
+                    self._by_service[receiver] |= names
 
     def removed_on(self, service: Frontend, route: Route) -> list[str]:
         """Returns the headers to remove from client requests on one of the service's routes."""
-        others = (self._of_service.get(receiver, ()) for receiver in _receivers(service, route))
+        others = (self._by_service.get(receiver, ()) for receiver in _receivers(service, route))
         return sorted(vouched_by(route).union(*others))
 
 

@@ -11,7 +11,7 @@ from spec.app import DEFAULT_TENANT
 from spec.http.routes import CLUSTER_ISSUER, DAY_MS
 from spec.http.service import WEB_PAGE_APP
 
-WEB_PAGE = "web-page"  # in place of a service's id
+WEB_PAGE = "web-page"  # used in place of a service id
 HSTS_S = 30 * 86_400
 
 
@@ -21,7 +21,7 @@ def page_frontends(cluster: objects.Cluster | None) -> list[objects.Frontend]:
         return []
     page = cluster.web_page
     route = Route(hosts=[page.host], tls=RouteTls(issuer=page.issuer), allow_from=page.allow_from)
-    route.idle_timeout_ms = DAY_MS  # a followed log may be silent for long
+    route.idle_timeout_ms = DAY_MS  # a followed log may be silent for a long time
     route.access_log = True
     if page.issuer != CLUSTER_ISSUER:  # with HSTS, a browser that lacks the CA would allow no exception
         route.response_headers.set["strict-transport-security"] = f"max-age={HSTS_S}"

@@ -1,4 +1,4 @@
-"""Opens TCP connections that begin in another network namespace, as a program in it would make them."""
+"""Opens TCP connections from inside another network namespace."""
 
 from __future__ import annotations
 
@@ -46,13 +46,11 @@ async def dial(namespace: Path, addresses: Sequence[str], port: int) -> trio.Soc
     raise NetworkError("; ".join(reasons))
 
 
-# A connection from within the task's own network namespace bypasses policies, balancers and other hosts.
-
-
 async def connect_within(process_id: int, address: str, port: int) -> trio.SocketStream:
     """Connects to a port from within a process's network namespace. Raises OSError.
 
-    A socket stays in the namespace in which it was made; the thread that entered it does nothing else and has ended.
+    Such a connection bypasses policies, load balancing and other hosts. As in `dial`, a short-lived thread enters the
+    namespace only to create the socket.
     """
     path = Path(f"/proc/{process_id}/ns/net")
     connection = trio.socket.from_stdlib_socket(await trio.to_thread.run_sync(within_namespace, path, _open))
@@ -65,6 +63,6 @@ async def connect_within(process_id: int, address: str, port: int) -> trio.Socke
 
 
 def _open() -> socket.socket:
-    opened = socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_CLOEXEC)
-    opened.setblocking(False)
-    return opened
+    new_socket = socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_CLOEXEC)
+    new_socket.setblocking(False)
+    return new_socket

@@ -1,4 +1,4 @@
-"""Reaches into the network namespace of a task's process."""
+"""Inspects and connects to sockets in the network namespace of a task's process."""
 
 from __future__ import annotations
 

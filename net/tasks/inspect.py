@@ -15,7 +15,7 @@ from net.tasks.route_lookup import look_up
 from proto.doctor_pb2 import TaskEnd
 
 _FOLDER = "netns"
-_SOMEWHERE = "192.0.2.1"  # a documentation address (RFC 5737), which takes the default route
+_OUTSIDE_ADDRESS = "192.0.2.1"  # a documentation address (RFC 5737), which takes the default route
 
 
 def namespace_of(run_folder: Path, task_id: str) -> Path:
@@ -30,19 +30,19 @@ def look_at(run_folder: Path, prefix: str, task_id: str, address: str, protocol:
     end.namespace_there = is_namespace(path)
     try:
         with Netlink(NETLINK_ROUTE) as netlink:
-            _look_at_host_end(netlink, end)
+            _inspect_host_end(netlink, end)
         if end.namespace_there:
-            within_namespace(path, lambda: _look_inside(end, protocol))
+            within_namespace(path, lambda: _inspect_task_end(end, protocol))
     except (NetworkError, OSError) as error:
         end.error = str(error)
     return end
 
 
-def _look_at_host_end(netlink: Netlink, end: TaskEnd) -> None:
-    answer = netlink.get(links.get_link(end.interface))
-    if answer is None:
+def _inspect_host_end(netlink: Netlink, end: TaskEnd) -> None:
+    link_reply = netlink.get(links.get_link(end.interface))
+    if link_reply is None:
         return
-    link = links.read_link(answer)
+    link = links.read_link(link_reply)
     end.interface_there = True
     end.interface_up = link.up
     end.route_to_task = look_up(netlink, end.address).device == end.interface
@@ -52,15 +52,15 @@ def _look_at_host_end(netlink: Netlink, end: TaskEnd) -> None:
             end.neighbour_right = neighbour.mac == task_mac(end.address)
 
 
-def _look_inside(end: TaskEnd, protocol: str) -> None:
+def _inspect_task_end(end: TaskEnd, protocol: str) -> None:
     with Netlink(NETLINK_ROUTE) as netlink:
-        answer = netlink.get(links.get_link("eth0"))
-        if answer is not None:
-            link = links.read_link(answer)
+        link_reply = netlink.get(links.get_link("eth0"))
+        if link_reply is not None:
+            link = links.read_link(link_reply)
             end.inside_up = link.up
             for reply in netlink.dump(list_addresses()):
                 address = read_address(reply)
                 if address is not None and address.device == link.number:
                     end.addresses_inside.append(address.address)
-            end.default_route_inside = look_up(netlink, _SOMEWHERE).device == "eth0"
+            end.default_route_inside = look_up(netlink, _OUTSIDE_ADDRESS).device == "eth0"
     end.listeners.extend(listeners(protocol))

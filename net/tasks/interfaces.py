@@ -1,9 +1,9 @@
 """Creates each task's network namespace and veth pair, in a few netlink round trips.
 
-A task has its address as a /32, one permanent neighbour (the link-local gateway) and a default route to it;
-the host has a route to the /32 and a permanent neighbour: neither side ever asks by ARP. Its IPv6 address, a /128, has
-the same; no router advertisement or duplicate address detection is waited for. That address is deprecated at first, so
-that clients try IPv4 before IPv6: most servers from Compose files listen on 0.0.0.0.
+A task has its address as a /32, one permanent neighbour (the link-local gateway) and a default route to it. The host
+has a route to the /32 and a permanent neighbour, so neither side ever uses ARP. The IPv6 address, a /128, is set up the
+same way, without waiting for a router advertisement or duplicate address detection. It is deprecated at first, so that
+clients try IPv4 before IPv6: most servers from Compose files listen on 0.0.0.0.
 """
 
 from __future__ import annotations
@@ -73,43 +73,43 @@ class TaskInterfaces:
         return self._folder / task_id
 
     def create(
-        self, task_id: str, address: str, around: SharedSettings, make: Callable[[Path], None] | None = None
+        self, task_id: str, address: str, settings: SharedSettings, make: Callable[[Path], None] | None = None
     ) -> Path:
         """Creates the missing parts of a task's network. Raises NetworkError, and then removes a new namespace."""
         path = self.path(task_id)
         self._folder.mkdir(parents=True, exist_ok=True)
         name = task_interface(self._prefix, task_id)
-        fresh = not is_namespace(path)
+        is_new = not is_namespace(path)
         # The host's end comes up last, so if it is up, only the host's own entries can be missing.
-        if not fresh and self._is_up(name):
-            if not self._has_routes(name, address, around.ipv6_prefix):
-                self._set_up_host(name, task_id, address, around)
+        if not is_new and self._is_up(name):
+            if not self._has_routes(name, address, settings.ipv6_prefix):
+                self._set_up_host(name, task_id, address, settings)
             return path
         try:
-            if fresh:
+            if is_new:
                 self._remove_link(name)
-            if fresh and make is None:
+            if is_new and make is None:
                 inside = make_namespace(path, self._enter)
             else:
-                if fresh and make is not None:
+                if is_new and make is not None:
                     make(path)
                 inside = within_namespace(path, self._enter)
             with inside:
-                self._connect(path, name, address, around.mtu_bytes)
-                self._set_up_inside(inside, address, around.ipv6_prefix)
-            self._set_up_host(name, task_id, address, around)
+                self._connect(path, name, address, settings.mtu_bytes)
+                self._set_up_inside(inside, address, settings.ipv6_prefix)
+            self._set_up_host(name, task_id, address, settings)
         except BaseException:
-            if fresh:
+            if is_new:
                 self._discard(task_id)
             raise
         return path
 
-    def prefer_ipv6(self, task_id: str, address: str, around: SharedSettings) -> None:
+    def prefer_ipv6(self, task_id: str, address: str, settings: SharedSettings) -> None:
         """Ends the deprecation of a task's IPv6 address, if it has one. Raises NetworkError, OSError."""
         with within_namespace(self.path(task_id), lambda: Netlink(NETLINK_ROUTE)) as inside:
-            if around.ipv6_prefix and (answer := inside.get(links.get_link("eth0"))) is not None:
-                ipv6 = ipv6_of(around.ipv6_prefix, address)
-                inside.execute(new_address(Address(ipv6, SCOPE_GLOBAL, links.read_link(answer).number)))
+            if settings.ipv6_prefix and (reply := inside.get(links.get_link("eth0"))) is not None:
+                ipv6 = ipv6_of(settings.ipv6_prefix, address)
+                inside.execute(new_address(Address(ipv6, SCOPE_GLOBAL, links.read_link(reply).number)))
 
     def delete(self, task_id: str) -> None:
         """Removes a task's network. Idempotent."""
@@ -121,25 +121,25 @@ class TaskInterfaces:
         """Returns the address of every task network on this host by task id, or "" if its interface is gone."""
         by_device = {route.device: route.destination.split("/")[0] for route in self._task_routes(socket.AF_INET)}
         numbers = {link.name: link.number for link in self._links()}
-        found = {}
+        by_task = {}
         for path in self._files():
             if is_namespace(path):
                 number = numbers.get(task_interface(self._prefix, path.name), 0)
-                found[path.name] = by_device.get(number, "")
-        return found
+                by_task[path.name] = by_device.get(number, "")
+        return by_task
 
-    def mend(self, tasks: Sequence[LocalTask], around: SharedSettings) -> list[str]:
+    def mend(self, tasks: Sequence[LocalTask], settings: SharedSettings) -> list[str]:
         """Recreates lost interfaces and routes of existing namespaces, and describes the repairs."""
         present = self.addresses()
-        prefix = around.ipv6_prefix
+        prefix = settings.ipv6_prefix
         routed = {route.destination for route in self._task_routes(socket.AF_INET6)} if prefix else set()
         lost = []
         for task in tasks:
-            known = present.get(task.task_id)
-            routeless = prefix and f"{ipv6_of(prefix, task.address)}/128" not in routed
-            if known is not None and (known != task.address or routeless):
+            current_address = present.get(task.task_id)
+            lacks_ipv6_route = prefix and f"{ipv6_of(prefix, task.address)}/128" not in routed
+            if current_address is not None and (current_address != task.address or lacks_ipv6_route):
                 lost.append(task)
-                self.create(task.task_id, task.address, around)
+                self.create(task.task_id, task.address, settings)
         if not self._upgraded:
             self._upgrade({task_id: address for task_id, address in present.items() if address})
         return list(of_kind(INTERFACE, (f"lost interface of task {task.task_id}" for task in lost)))
@@ -149,9 +149,9 @@ class TaskInterfaces:
         for task_id, address in addresses.items():
             try:
                 with within_namespace(self.path(task_id), lambda: Netlink(NETLINK_ROUTE)) as inside:
-                    answer = inside.get(links.get_link("eth0"))
-                    if answer is not None and (link := links.read_link(answer)).up:
-                        _ask_all(inside, _route_docker_names(link.number, address))
+                    reply = inside.get(links.get_link("eth0"))
+                    if reply is not None and (link := links.read_link(reply)).up:
+                        _execute_all(inside, _route_docker_names(link.number, address))
             except (NetworkError, OSError) as error:
                 log.warning("task %s gets no name server at %s: %s", task_id, DOCKER_DNS_ADDRESS, error)
         self._upgraded = True
@@ -180,24 +180,24 @@ class TaskInterfaces:
             return []
 
     def _links(self) -> list[LinkBrief]:
-        return [links.read_link(answer) for answer in self._netlink.dump(links.list_links())]
+        return [links.read_link(reply) for reply in self._netlink.dump(links.list_links())]
 
     def _task_routes(self, family: socket.AddressFamily) -> list[Route]:
-        listed = filter(routes.is_to_one_address, self._netlink.dump(routes.list_routes(family)))
-        return [route for route in map(routes.read_route, listed) if route is not None and route.table == TABLE_MAIN]
+        replies = filter(routes.is_to_one_address, self._netlink.dump(routes.list_routes(family)))
+        return [route for route in map(routes.read_route, replies) if route is not None and route.table == TABLE_MAIN]
 
     def _is_up(self, name: str) -> bool:
-        answer = self._netlink.get(links.get_link(name))
-        return answer is not None and links.read_link(answer).up
+        reply = self._netlink.get(links.get_link(name))
+        return reply is not None and links.read_link(reply).up
 
     def _has_routes(self, name: str, address: str, ipv6_prefix: str) -> bool:
         number = socket.if_nametoindex(name)
-        wanted = [(socket.AF_INET, f"{address}/32")]
+        destinations = [(socket.AF_INET, f"{address}/32")]
         if ipv6_prefix:
-            wanted.append((socket.AF_INET6, f"{ipv6_of(ipv6_prefix, address)}/128"))
+            destinations.append((socket.AF_INET6, f"{ipv6_of(ipv6_prefix, address)}/128"))
         return all(
             any(route.device == number and route.destination == destination for route in self._task_routes(family))
-            for family, destination in wanted
+            for family, destination in destinations
         )
 
     def _enter(self) -> Netlink:
@@ -223,10 +223,10 @@ class TaskInterfaces:
             os.close(descriptor)
 
     def _set_up_inside(self, inside: Netlink, address: str, ipv6_prefix: str) -> None:
-        answer = inside.get(links.get_link("eth0"))
-        if answer is None:
+        reply = inside.get(links.get_link("eth0"))
+        if reply is None:
             raise NetworkError(f"the task's end of the interface for {address} vanished while it was set up")
-        number = links.read_link(answer).number
+        number = links.read_link(reply).number
         requests = [
             links.set_link(1, "lo"),
             links.set_link(number, "eth0"),
@@ -241,11 +241,11 @@ class TaskInterfaces:
                 routes.new_neighbour(Neighbour(number, GATEWAY_ADDRESS_IPV6, GATEWAY_MAC)),
                 routes.new_route(Route(TABLE_MAIN, _DEFAULT_IPV6, ROUTE_UNICAST, GATEWAY_ADDRESS_IPV6, number, "")),
             ]
-        _ask_all(inside, requests)
+        _execute_all(inside, requests)
 
-    def _set_up_host(self, name: str, task_id: str, address: str, around: SharedSettings) -> None:
+    def _set_up_host(self, name: str, task_id: str, address: str, settings: SharedSettings) -> None:
         number = socket.if_nametoindex(name)
-        settings = {
+        link_settings = {
             links.CONF_FORWARDING: 1,
             links.CONF_SEND_REDIRECTS: 0,
             # The ruleset checks sources, whatever this host's rp_filter is.
@@ -253,11 +253,11 @@ class TaskInterfaces:
             links.CONF_ROUTE_LOCALNET: 1,
         }
         mac = task_mac(address)
-        source = around.source
-        prefix = around.ipv6_prefix
+        source = settings.source
+        prefix = settings.ipv6_prefix
         requests = [links.without_ipv6_address(number, name)] if ipv6_support.is_on(name) else []
         requests += [
-            links.set_link(number, name, alias=task_id, settings=settings),
+            links.set_link(number, name, alias=task_id, settings=link_settings),
             routes.new_neighbour(Neighbour(number, address, mac)),
             routes.new_route(Route(TABLE_MAIN, f"{address}/32", ROUTE_UNICAST, "", number, source)),
         ]
@@ -271,14 +271,14 @@ class TaskInterfaces:
                 routes.new_neighbour(Neighbour(number, ipv6, mac)),
                 routes.new_route(Route(TABLE_MAIN, f"{ipv6}/128", ROUTE_UNICAST, "", number, ipv6_source)),
             ]
-        _ask_all(self._netlink, requests)
+        _execute_all(self._netlink, requests)
 
     def _remove_link(self, name: str) -> None:
-        answer = self._netlink.get(links.get_link(name))
-        if answer is None:
+        reply = self._netlink.get(links.get_link(name))
+        if reply is None:
             return
         try:
-            self._netlink.execute(links.delete_link(links.read_link(answer).number, name))
+            self._netlink.execute(links.delete_link(links.read_link(reply).number, name))
         except KernelError as error:
             if error.code != errno.ENODEV:
                 raise
@@ -301,6 +301,6 @@ def _route_docker_names(device: int, address: str) -> list[Request]:
     return [links.set_link(device, "eth0", settings={links.CONF_ROUTE_LOCALNET: 1}), routes.new_route(route)]
 
 
-def _ask_all(netlink: Netlink, requests: Sequence[Request]) -> None:
+def _execute_all(netlink: Netlink, requests: Sequence[Request]) -> None:
     for _, error in netlink.execute_all(requests):
         raise error

@@ -27,14 +27,14 @@ class Listener(NamedTuple):
     protocol: str  # "tcp" or "udp"
     address: str  # "0.0.0.0" and "::" are every address of their family
     port: int
-    inode: int = 0  # of the socket; 0: the kernel's own
+    inode: int = 0  # the socket's inode; 0 if it belongs to the kernel
     takes_ipv4: bool = False  # an IPv6 socket that also accepts IPv4
 
 
 def listening(protocol: str) -> set[Listener]:
     """Returns the listening "tcp" or "udp" sockets in the calling thread's namespace. Raises KernelError."""
     with Netlink(NETLINK_SOCK_DIAG) as netlink:
-        return {_read(protocol, answer) for answer in list_sockets(netlink, *_PROTOCOLS[protocol])}
+        return {_read(protocol, reply) for reply in list_sockets(netlink, *_PROTOCOLS[protocol])}
 
 
 def socket_counts() -> list[bytes]:
@@ -59,9 +59,9 @@ def endpoint_text(listener: Listener) -> str:
     return f"{address}:{listener.port}"
 
 
-def _read(protocol: str, answer: Reply) -> Listener:
-    body = answer.body
-    family = answer.body[0]
+def _read(protocol: str, reply: Reply) -> Listener:
+    body = reply.body
+    family = reply.body[0]
     port: int = struct.unpack_from(">H", body, _PORT_OFFSET)[0]
     inode: int = struct.unpack_from("=I", body, _INODE_OFFSET)[0]
     length = 4 if family == socket.AF_INET else 16

@@ -21,15 +21,15 @@ T = TypeVar("T")
 
 
 class TaskNetworks:
-    """Runs work on `TaskInterfaces` in worker threads; each running piece has a netlink socket of its own."""
+    """Runs work on `TaskInterfaces` in worker threads. Each running call has its own netlink socket."""
 
     def __init__(self, run_folder: Path, prefix: str) -> None:
         self._run_folder = run_folder
         self._prefix = prefix
-        self._seats = trio.Semaphore(AT_ONCE_MAX, max_value=AT_ONCE_MAX)
+        self._permits = trio.Semaphore(AT_ONCE_MAX, max_value=AT_ONCE_MAX)
         self._idle: list[TaskInterfaces] = []
-        self._gathering = trio.Lock()
-        self._busy: dict[str, trio.Lock] = {}
+        self._all_permits_lock = trio.Lock()
+        self._task_locks: dict[str, trio.Lock] = {}
         self._admitted: Collection[str] = ()
         self._admission = Signal()
 
@@ -50,27 +50,27 @@ class TaskNetworks:
 
     async def with_one(self, task_id: str, work: Callable[[TaskInterfaces], T]) -> T:
         """Runs work that concerns one task, and propagates its errors."""
-        async with self._alone_with(task_id), self._seats:
+        async with self._lock_task(task_id), self._permits:
             return await self._run(work)
 
     async def with_all(self, work: Callable[[TaskInterfaces], T]) -> T:
         """Runs work that concerns all tasks, while nothing else runs."""
         # Without the lock, two callers that each hold some permits would deadlock.
-        async with self._gathering, AsyncExitStack() as seats:
+        async with self._all_permits_lock, AsyncExitStack() as permits:
             for _ in range(AT_ONCE_MAX):
-                await seats.enter_async_context(self._seats)
+                await permits.enter_async_context(self._permits)
             return await self._run(work)
 
     @asynccontextmanager
-    async def _alone_with(self, task_id: str) -> AsyncIterator[None]:
-        lock = self._busy.setdefault(task_id, trio.Lock())
+    async def _lock_task(self, task_id: str) -> AsyncIterator[None]:
+        lock = self._task_locks.setdefault(task_id, trio.Lock())
         try:
             async with lock:
                 yield
         finally:
             statistics = lock.statistics()
             if not statistics.locked and not statistics.tasks_waiting:
-                self._busy.pop(task_id, None)
+                self._task_locks.pop(task_id, None)
 
     async def _run(self, work: Callable[[TaskInterfaces], T]) -> T:
         interfaces = self._idle.pop() if self._idle else TaskInterfaces(self._run_folder, self._prefix)

@@ -1,4 +1,4 @@
-"""Cuts a task off from the network by a table in its own namespace, which lasts as long as a file descriptor."""
+"""Cuts a task off from the network with an nftables table in its namespace, which lasts until a descriptor closes."""
 
 from __future__ import annotations
 

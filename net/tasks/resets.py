@@ -15,16 +15,20 @@ from net.netlink.socket import Netlink
 
 
 def reset_clients(process_id: int, spared: Collection[str]) -> int:
-    """Resets the connections to ports that the namespace listens on, except those from the loopback and from the
-    `spared` addresses. Returns their number. Blocks; raises NetworkError."""
+    """Resets the connections to the namespace's listening ports, and returns their number.
+
+    Skips those from the loopback and from the `spared` addresses. Blocks, and raises NetworkError.
+    """
     try:
         netlink = within_namespace(Path(f"/proc/{process_id}/ns/net"), lambda: Netlink(NETLINK_SOCK_DIAG))
     except OSError as error:
         raise NetworkError(f"enter the network namespace of process {process_id}: {error.strerror}") from error
     with netlink:
-        found = tcp_sockets(netlink, 1 << ESTABLISHED | 1 << LISTEN)
-        ports = {connection.port for connection in found if connection.state == LISTEN}
-        accepted = (connection for connection in found if connection.state == ESTABLISHED and connection.port in ports)
+        sockets = tcp_sockets(netlink, 1 << ESTABLISHED | 1 << LISTEN)
+        ports = {connection.port for connection in sockets if connection.state == LISTEN}
+        accepted = (
+            connection for connection in sockets if connection.state == ESTABLISHED and connection.port in ports
+        )
         clients = [
             connection
             for connection in accepted

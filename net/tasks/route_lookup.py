@@ -42,7 +42,7 @@ class Decision:
     address: str
     device: str = ""
     gateway: str = ""
-    mtu_bytes: int = 0  # of the route; 0: the device's
+    mtu_bytes: int = 0  # the route's MTU; 0: the device's
     local: bool = False
     error: str = ""
 
@@ -61,25 +61,25 @@ def look_up(netlink: Netlink, address: str, source: str = "", in_device: str = "
         except OSError:
             return Decision(address, error=f"the interface {in_device}, by which it would come in, is missing")
     try:
-        answer = netlink.get(Request(GETROUTE, 0, body, f"look up the route to {address}"))
+        reply = netlink.get(Request(GETROUTE, 0, body, f"look up the route to {address}"))
     except KernelError as error:
         return Decision(address, error=_ERROR_MESSAGES.get(error.code) or os.strerror(error.code))
-    if answer is None:
+    if reply is None:
         return Decision(address, error=_ERROR_MESSAGES[errno.ENETUNREACH])
-    return _read(address, family, answer.body)
+    return _read(address, family, reply.body)
 
 
 def _read(address: str, family: int, body: bytes) -> Decision:
     kind = _HEADER.unpack_from(body)[7]
     if kind in _KINDS:
         return Decision(address, error=f"a route says that it is {_KINDS[kind]}")
-    found = attribute_map(body, _HEADER.size)
-    number = struct.unpack("=I", found[_OUT_DEVICE])[0] if _OUT_DEVICE in found else 0
+    fields = attribute_map(body, _HEADER.size)
+    number = struct.unpack("=I", fields[_OUT_DEVICE])[0] if _OUT_DEVICE in fields else 0
     try:
         device = socket.if_indextoname(number) if number else ""
     except OSError:
         device = f"interface {number}"
-    gateway = socket.inet_ntop(family, found[_GATEWAY]) if _GATEWAY in found else ""
-    metrics = attribute_map(found.get(_METRICS, b""))
+    gateway = socket.inet_ntop(family, fields[_GATEWAY]) if _GATEWAY in fields else ""
+    metrics = attribute_map(fields.get(_METRICS, b""))
     mtu = struct.unpack("=I", metrics[_METRIC_MTU])[0] if _METRIC_MTU in metrics else 0
     return Decision(address, device, gateway, mtu, local=kind == 2)

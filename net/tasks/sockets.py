@@ -1,8 +1,8 @@
 """Asks the kernel for the listening and connected sockets in a task's namespace, without sending packets.
 
-Messages of the sock_diag family: Linux, include/uapi/linux/inet_diag.h (struct inet_diag_req_v2, inet_diag_msg);
-sock_diag(7). Asking for listeners alone walks a small table; /proc/PID/net/tcp walks the host's whole one, which takes
-milliseconds each time.
+Formats: sock_diag(7) and the kernel's `include/uapi/linux/inet_diag.h` (struct inet_diag_req_v2, inet_diag_msg).
+Querying only listeners walks a small table. /proc/PID/net/tcp walks the host's whole table, which takes milliseconds
+each time.
 """
 
 from __future__ import annotations
@@ -36,17 +36,18 @@ REQUEST_DUMP = 0x001 | 0x300
 ANSWER_S_MAX = 1.0
 _RECEIVE_BYTES = 1 << 16
 _HEADER = struct.Struct("=IHHII")
-_PORT_OFFSET = _HEADER.size + 4  # behind family, state, timer and retransmits; big-endian; then the other end's port
+# The big-endian local port, after family, state, timer and retransmits; the peer's port follows.
+_PORT_OFFSET = _HEADER.size + 4
 _QUEUE_OFFSET = _HEADER.size + 56  # idiag_rqueue
-_CLIENT_PORTS = range(32768, 61000)  # the default of a new namespace
+_CLIENT_PORTS = range(32768, 61000)  # the default ephemeral ports of a new namespace
 _MAPPED = b"\0" * 10 + b"\xff\xff"  # the prefix of IPv4-mapped IPv6 addresses
 
 
 class TaskSockets:
     """Queries the sockets of one network namespace. Use it as a context manager, or call `close`."""
 
-    def __init__(self, diagnosis: socket.socket) -> None:
-        self._diagnosis = diagnosis
+    def __init__(self, diag_socket: socket.socket) -> None:
+        self._diag_socket = diag_socket
         self._sequence = 0
 
     @classmethod
@@ -71,7 +72,7 @@ class TaskSockets:
 
     def close(self) -> None:
         """Closes the socket. Idempotent."""
-        self._diagnosis.close()
+        self._diag_socket.close()
 
     def listening(self) -> set[int]:
         """Returns the listening TCP ports of both families. Takes about 0.1 ms."""
@@ -83,12 +84,12 @@ class TaskSockets:
 
     def ip_versions(self) -> dict[str, set[int]]:
         """Returns the IP versions that each non-loopback port, such as "80/tcp", accepts."""
-        found = {"tcp": self._sockets(1 << LISTEN)}
+        by_protocol = {"tcp": self._sockets(1 << LISTEN)}
         with contextlib.suppress(NetworkError):  # the kernel lacks udp_diag
             bound = self._sockets(1 << UNCONNECTED, socket.IPPROTO_UDP)
-            found["udp"] = [info for info in bound if info[0] not in _CLIENT_PORTS]
+            by_protocol["udp"] = [info for info in bound if info[0] not in _CLIENT_PORTS]
         ports: dict[str, set[int]] = {}
-        for protocol, sockets in found.items():
+        for protocol, sockets in by_protocol.items():
             for port, address, _, attributes in sockets:
                 if not _is_loopback(address):
                     ipv6_only = attribute_map(attributes).get(IPV6_ONLY) == b"\1"  # also if it is bound to one address
@@ -118,18 +119,18 @@ class TaskSockets:
 
     def _sockets(self, states: int, protocol: int = socket.IPPROTO_TCP) -> list[tuple[int, bytes, int, bytes]]:
         """Returns the local port and address, the receive queue and the attributes of sockets in these states."""
-        found: list[tuple[int, bytes, int, bytes]] = []
+        results: list[tuple[int, bytes, int, bytes]] = []
         for family in (socket.AF_INET, socket.AF_INET6):
             self._sequence += 1
             header = _HEADER.pack(_HEADER.size + REQUEST.size, BY_FAMILY, REQUEST_DUMP, self._sequence, 0)
-            self._diagnosis.send(header + REQUEST.pack(family, protocol, states, b""))
-            while not self._take(found):
+            self._diag_socket.send(header + REQUEST.pack(family, protocol, states, b""))
+            while not self._read_datagram(results):
                 pass
-        return found
+        return results
 
-    def _take(self, found: list[tuple[int, bytes, int, bytes]]) -> bool:
-        """Reads one datagram of a reply into `found`, and returns whether it was the last."""
-        data = self._diagnosis.recv(_RECEIVE_BYTES)
+    def _read_datagram(self, results: list[tuple[int, bytes, int, bytes]]) -> bool:
+        """Reads one datagram of a reply into `results`, and returns whether it was the last."""
+        data = self._diag_socket.recv(_RECEIVE_BYTES)
         offset = 0
         while offset < len(data):
             length, kind, _, sequence, _ = _HEADER.unpack_from(data, offset)
@@ -142,7 +143,7 @@ class TaskSockets:
                 address = data[ports + 4 : ports + (8 if data[offset + _HEADER.size] == socket.AF_INET else 20)]
                 (queue,) = struct.unpack_from("=I", data, offset + _QUEUE_OFFSET)
                 attributes = data[offset + _HEADER.size + MESSAGE_BYTES : offset + length]
-                found.append((struct.unpack_from(">H", data, ports)[0], address, queue, attributes))
+                results.append((struct.unpack_from(">H", data, ports)[0], address, queue, attributes))
             offset += length + 3 & ~3
         return False
 
@@ -153,6 +154,6 @@ def _is_loopback(address: bytes) -> bool:
 
 
 def _open() -> socket.socket:
-    diagnosis = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, NETLINK_SOCK_DIAG)
-    diagnosis.settimeout(ANSWER_S_MAX)
-    return diagnosis
+    diag_socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, NETLINK_SOCK_DIAG)
+    diag_socket.settimeout(ANSWER_S_MAX)
+    return diag_socket

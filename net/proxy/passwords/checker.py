@@ -17,13 +17,13 @@ from net.proxy.checker_protocol import WAIT_S_MAX
 from spec.http.htpasswd import SHA1, sha1_of
 
 REMEMBERED_S = 300.0
-WRONG_REMEMBERED_MAX = 1024  # of a file
+WRONG_REMEMBERED_MAX = 1024  # per users file
 PASSWORD_BYTES_MAX = 1024  # SHA-crypt takes quadratic time in the length
 CHECKS_AT_ONCE_MAX = 4  # each file is also limited to one
 TENANT_CHECKS_AT_ONCE_MAX = 2
-FILE_WAITING_MAX = 128  # different logins
-CLIENT_WAITING_MAX = 32  # different logins
-Compare = Callable[[bytes, str], Awaitable[bool]]  # password and hash; raises OSError
+FILE_WAITING_MAX = 128  # distinct logins that wait per file
+CLIENT_WAITING_MAX = 32  # distinct logins that wait per client
+Compare = Callable[[bytes, str], Awaitable[bool]]  # takes a password and a hash; raises OSError
 
 
 @dataclass
@@ -38,10 +38,10 @@ class UsersFile:
     def __init__(self, tenant: str, hashes: Mapping[str, str]) -> None:
         self.tenant = tenant
         self.hashes = {user.encode(): hashed for user, hashed in hashes.items()}
-        # An unknown user takes as long as a known one.
+        # The hash to check for an unknown user, so that it takes as long as for a known one.
         self.decoy = next((hashed for hashed in hashes.values() if not hashed.startswith(SHA1)), SHA1)
-        self.right: dict[bytes, tuple[bytes, float]] = {}  # user -> login, and until when
-        self.wrong: dict[bytes, float] = {}  # login -> until when; the oldest first
+        self.right: dict[bytes, tuple[bytes, float]] = {}  # user -> (digest of the correct login, expiry time)
+        self.wrong: dict[bytes, float] = {}  # digest of a wrong login -> expiry time; oldest first
         self.checks: dict[bytes, _Check] = {}  # by login
         self.waiting: Counter[str] = Counter()  # by client
 
@@ -50,15 +50,15 @@ class Checker:
     def __init__(self, compare: Compare) -> None:
         self._compare = compare
         self._key = secrets.token_bytes(32)
-        self._turns: WeakValueDictionary[object, trio.Semaphore] = WeakValueDictionary()
+        self._queues: WeakValueDictionary[object, trio.Semaphore] = WeakValueDictionary()
 
     async def decide(self, file: UsersFile, client: str, user: bytes, password: bytes) -> HTTPStatus:
         if len(password) > PASSWORD_BYTES_MAX:
             return HTTPStatus.UNAUTHORIZED
         login = hmac.digest(self._key, user + b":" + password, "sha256")
         now_s = trio.current_time()
-        known, until_s = file.right.get(user, (b"", 0.0))
-        if hmac.compare_digest(known, login) and now_s < until_s:
+        cached_login, expires_s = file.right.get(user, (b"", 0.0))
+        if hmac.compare_digest(cached_login, login) and now_s < expires_s:
             return HTTPStatus.OK
         if hmac.compare_digest(file.hashes.get(user, ""), sha1_of(password)):
             return HTTPStatus.OK
@@ -88,23 +88,23 @@ class Checker:
     async def _check(self, file: UsersFile, client: str, user: bytes, password: bytes) -> HTTPStatus:
         hashed = file.hashes.get(user, SHA1)
         is_decoy = hashed.startswith(SHA1)
-        with trio.move_on_after(WAIT_S_MAX) as waiting:
+        with trio.move_on_after(WAIT_S_MAX) as scope:
             async with (
                 self._queue_slot((file, client), 1),
                 self._queue_slot(file, 1),
                 self._queue_slot(file.tenant, TENANT_CHECKS_AT_ONCE_MAX),
                 self._queue_slot(None, CHECKS_AT_ONCE_MAX),
             ):
-                waiting.deadline = float("inf")
+                scope.deadline = float("inf")
                 try:
-                    fits = await self._compare(password, file.decoy if is_decoy else hashed)
+                    matches = await self._compare(password, file.decoy if is_decoy else hashed)
                 except OSError:
                     return HTTPStatus.SERVICE_UNAVAILABLE
-                return HTTPStatus.OK if fits and not is_decoy else HTTPStatus.UNAUTHORIZED
+                return HTTPStatus.OK if matches and not is_decoy else HTTPStatus.UNAUTHORIZED
         return HTTPStatus.TOO_MANY_REQUESTS
 
     @contextlib.asynccontextmanager
-    async def _queue_slot(self, among: object, at_once: int) -> AsyncIterator[None]:
+    async def _queue_slot(self, queue_key: object, capacity: int) -> AsyncIterator[None]:
         """Waits in a FIFO queue. Each queue lets only a few into the next, so a long one delays no others."""
-        async with self._turns.setdefault(among, trio.Semaphore(at_once)):
+        async with self._queues.setdefault(queue_key, trio.Semaphore(capacity)):
             yield

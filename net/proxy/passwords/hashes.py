@@ -29,5 +29,5 @@ def matches(password: bytes, hashed: str) -> bool:
         return bool(_HANDLERS[scheme].verify(password, hashed))
     # Some programs set the unused bits at the end of the salt, which the library refuses.
     salt = hashed[: _SALT_END - 1] + _BCRYPT_DIGITS[_BCRYPT_DIGITS.index(hashed[_SALT_END - 1]) & 0b110000]
-    made = bcrypt.hashpw(password[:BCRYPT_BYTES_MAX], salt.encode())
-    return hmac.compare_digest(made[_SALT_END:], hashed[_SALT_END:].encode())
+    computed = bcrypt.hashpw(password[:BCRYPT_BYTES_MAX], salt.encode())
+    return hmac.compare_digest(computed[_SALT_END:], hashed[_SALT_END:].encode())

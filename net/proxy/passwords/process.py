@@ -66,20 +66,20 @@ class PasswordChecker:
             self._processes = []
 
     def _runs(self) -> bool:
-        return any(start_time(pid) == since != 0 for pid, since in self._processes[-1:])
+        return any(start_time(pid) == started != 0 for pid, started in self._processes[-1:])
 
     def _start(self) -> None:
         """Starts a checker. The previous one keeps serving until the new one has the socket."""
         settings = self._settings
-        fresh = self._settings.folder / f".{SOCKET}"
-        before = [(pid, since) for pid, since in self._processes if start_time(pid) == since != 0]
+        new_socket = self._settings.folder / f".{SOCKET}"
+        old_processes = [(pid, started) for pid, started in self._processes if start_time(pid) == started != 0]
         settings.log_folder.mkdir(mode=0o750, parents=True, exist_ok=True)
         (settings.log_folder / OWN_LOG).touch(mode=0o600)
-        fresh.unlink(missing_ok=True)
+        new_socket.unlink(missing_ok=True)
         with socket.socket(socket.AF_UNIX) as listening, (settings.log_folder / OWN_LOG).open("a") as log:
-            listening.bind(str(fresh))
-            fresh.chmod(0o600)
-            os.chown(fresh, settings.user_id, settings.user_id)
+            listening.bind(str(new_socket))
+            new_socket.chmod(0o600)
+            os.chown(new_socket, settings.user_id, settings.user_id)
             listening.listen(socket.SOMAXCONN)
             command = [
                 *("setsid", "--fork", "setpriv", "--no-new-privs", "--inh-caps=-all"),
@@ -99,18 +99,19 @@ class PasswordChecker:
                 assert launcher.stdin is not None and launcher.stdout is not None
                 if not _is_readable(launcher.stdout.fileno(), START_S_MAX) or not (line := launcher.stdout.readline()):
                     return
-                self._started_as, self._processes = self._build, [*before, (int(line), start_time(int(line)))]
+                self._processes = [*old_processes, (int(line), start_time(int(line)))]
+                self._started_as = self._build
                 write(settings, _RECORD, json.dumps([self._started_as, self._processes]))
-                fresh.replace(settings.folder / SOCKET)
+                new_socket.replace(settings.folder / SOCKET)
                 launcher.stdin.write(b"\n")
-        self._signal(before, signal.SIGTERM, 0)
+        self._signal(old_processes, signal.SIGTERM, 0)
 
     @staticmethod
-    def _signal(processes: list[tuple[int, int]], number: int, wait_s: float) -> None:
-        for pid, since in processes:
+    def _signal(processes: list[tuple[int, int]], signal_number: int, wait_s: float) -> None:
+        for pid, started in processes:
             with contextlib.suppress(ProcessLookupError), os.fdopen(os.pidfd_open(pid), "rb", 0) as handle:
-                if start_time(pid) == since != 0:
-                    signal.pidfd_send_signal(handle.fileno(), number)
+                if start_time(pid) == started != 0:
+                    signal.pidfd_send_signal(handle.fileno(), signal_number)
                     _is_readable(handle.fileno(), wait_s)
 
 

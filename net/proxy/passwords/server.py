@@ -24,7 +24,7 @@ from net.proxy.passwords import hashes
 from net.proxy.passwords.checker import Checker, UsersFile
 
 REQUEST_BYTES_MAX = 256 << 10
-NICENESS = 5  # of hashing, so that Envoy comes first
+NICENESS = 5  # for hashing, so that Envoy has priority
 # Exit statuses.
 _MATCHES = 10
 _DIFFERS = 11
@@ -38,7 +38,7 @@ class Server:
         self._folder = folder
         self._checker = Checker(_compare_in_child)
         self._files: dict[str, UsersFile] = {}
-        self._ending = False
+        self._stopping = False
 
     async def run(self, listening: socket.socket) -> None:
         """Serves until SIGTERM, and then finishes the pending requests. Envoy closes idle connections."""
@@ -49,33 +49,35 @@ class Server:
                     partial(trio.serve_listeners, self._serve, [listener], handler_nursery=connections)
                 )
                 await anext(signals)
-                self._ending = True
+                self._stopping = True
                 accepting.cancel_scope.cancel()
 
     async def _serve(self, stream: trio.SocketStream) -> None:
         http = h11.Connection(h11.SERVER, REQUEST_BYTES_MAX)
-        asked: dict[bytes, bytes] = {}
+        request_headers: dict[bytes, bytes] = {}
         with contextlib.suppress(h11.ProtocolError, trio.BrokenResourceError):
             while not isinstance(event := http.next_event(), h11.ConnectionClosed):
                 if event is h11.NEED_DATA:
                     http.receive_data(await stream.receive_some())
                 elif isinstance(event, h11.Request):
-                    asked = dict(event.headers)
+                    request_headers = dict(event.headers)
                 elif isinstance(event, h11.EndOfMessage):
-                    status, headers = await self._answer(asked)
-                    headers += [(b"content-length", b"0"), *([(b"connection", b"close")] if self._ending else [])]
+                    status, headers = await self._answer(request_headers)
+                    headers += [(b"content-length", b"0"), *([(b"connection", b"close")] if self._stopping else [])]
                     await stream.send_all(http.send(h11.Response(status_code=status, headers=headers)))
                     http.send(h11.EndOfMessage())
-                    http.start_next_cycle()  # raises where the connection is over
+                    http.start_next_cycle()  # raises if the connection cannot be reused
 
-    async def _answer(self, asked: dict[bytes, bytes]) -> tuple[int, Headers]:
-        tenant, name, address = (asked.get(name.encode(), b"").decode("latin-1") for name in (TENANT, FILE, CLIENT))
+    async def _answer(self, request_headers: dict[bytes, bytes]) -> tuple[int, Headers]:
+        tenant, name, address = (
+            request_headers.get(name.encode(), b"").decode("latin-1") for name in (TENANT, FILE, CLIENT)
+        )
         try:
             file = self._file(tenant, name)
         except (OSError, ValueError):
             return HTTPStatus.SERVICE_UNAVAILABLE, []
         status = HTTPStatus.UNAUTHORIZED
-        (user, colon, password) = _login(asked).partition(b":")
+        (user, colon, password) = _login(request_headers).partition(b":")
         if colon:
             status = await self._checker.decide(file, _client(address), user, password)
         if status == HTTPStatus.OK:
@@ -95,9 +97,9 @@ class Server:
         return self._files[name]
 
 
-def _login(asked: dict[bytes, bytes]) -> bytes:
+def _login(request_headers: dict[bytes, bytes]) -> bytes:
     """Returns the request's USER:PASSWORD, or b"" if it has none."""
-    scheme, _, encoded = asked.get(b"authorization", b"").partition(b" ")
+    scheme, _, encoded = request_headers.get(b"authorization", b"").partition(b" ")
     try:
         return base64.b64decode(encoded.strip(), validate=True) if scheme.lower() == b"basic" else b""
     except ValueError:
@@ -124,8 +126,8 @@ async def _compare_in_child(password: bytes, hashed: str) -> bool:
         finally:
             os._exit(status)
     try:
-        with os.fdopen(os.pidfd_open(pid), "rb", 0) as ended:
-            await trio.lowlevel.wait_readable(ended)
+        with os.fdopen(os.pidfd_open(pid), "rb", 0) as pidfd:
+            await trio.lowlevel.wait_readable(pidfd)
     finally:
         os.kill(pid, signal.SIGKILL)  # the pid cannot be reused until it is reaped
         status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])  # noqa: ASYNC222 - it has ended
@@ -136,7 +138,7 @@ async def _compare_in_child(password: bytes, hashed: str) -> bool:
 
 
 def main(folder: str, user_id: str, descriptor: str) -> None:
-    """Prints its process id when it is ready, and serves once the daemon has noted that and sent a line."""
+    """Prints its process id when it is ready, and serves once the daemon has recorded that and sent a line."""
     hashes.load_all()
     trio.run(trio.lowlevel.checkpoint)
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
