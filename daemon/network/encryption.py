@@ -1,7 +1,7 @@
-"""Takes the steps between epochs of encryption, but none towards a port that is closed between hosts.
+"""Advances the cluster from one encryption epoch to the next, unless its port is blocked between hosts.
 
-Each epoch has another UDP port than the one before it. A firewall that passes only the port in use would otherwise
-cut off all hosts at the next change of keys, which comes by itself.
+An epoch is one set of WireGuard keys, and uses a different UDP port than the one before it. A firewall that passes only
+the port in use would otherwise cut off all hosts at the next automatic key rotation.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from proto.rules.paths import zone_of
 from raft.store import Store
 
 POLL_INTERVAL_S = 10.0
-PASSED_S_MAX = 60.0  # for which probes that arrived count
+PASSED_S_MAX = 60.0  # how long a successful round of probes stays valid
 
 
 def sites_of(store: Store) -> list[list[objects.Node]]:
@@ -42,12 +42,14 @@ def sites_of(store: Store) -> list[list[objects.Node]]:
 
 
 def sample_paths(sites: Iterable[Sequence[objects.Node]]) -> list[Dial]:
-    """Returns a path to each ready host from another of its site. Of many, it returns an even sample, and those that
-    were found closed. Pure."""
+    """Returns a path to each ready host from another host of its site. Pure.
+
+    If there are many, returns an even sample, plus those that were found closed.
+    """
     groups = ([node for node in site if node.state == objects.NODE_STATE_READY] for site in sites)
-    paths = [Dial(ready[at - 1], node) for ready in groups if len(ready) > 1 for at, node in enumerate(ready)]
+    paths = [Dial(ready[index - 1], node) for ready in groups if len(ready) > 1 for index, node in enumerate(ready)]
     step = math.ceil(len(paths) / PATHS_MAX)
-    return [path for at, path in enumerate(paths) if at % step == 0 or has_closed_port(path.target)]
+    return [path for index, path in enumerate(paths) if index % step == 0 or has_closed_port(path.target)]
 
 
 def has_closed_port(node: objects.Node) -> bool:
@@ -55,7 +57,7 @@ def has_closed_port(node: objects.Node) -> bool:
 
 
 def plan_step(draft: Draft, probed: int | None, closed_ids: Set[str], acknowledged_revision: int) -> None:
-    """Records where the port of the epoch `probed` is closed, and takes the next step if it is nowhere."""
+    """Records the hosts on which the port of epoch `probed` is closed, and takes the next step if there are none."""
     cluster = cluster_of(draft.store)
     nodes = draft.store.table(objects.Node)
     if epoch_to_accept(cluster, draft.now_unix_ms) != probed:
@@ -63,9 +65,9 @@ def plan_step(draft: Draft, probed: int | None, closed_ids: Set[str], acknowledg
     port = 0 if probed is None else port_of(cluster, probed)
     for node_id in sorted(closed_ids | {node.meta.id for node in nodes.where(has_closed_port)}):
         node = draft.store.get(objects.Node, node_id)
-        wanted = port if node_id in closed_ids else 0
-        if node is not None and node.network.closed_port != wanted:
-            draft.edit(node).network.closed_port = wanted
+        closed_port = port if node_id in closed_ids else 0
+        if node is not None and node.network.closed_port != closed_port:
+            draft.edit(node).network.closed_port = closed_port
     if not closed_ids:
         plan_encryption(draft, acknowledged_revision)
 
@@ -74,7 +76,7 @@ class EncryptionController:
     def __init__(self, term: Term, peers: Peers) -> None:
         self._term = term
         self._peers = peers
-        self._passed: tuple[int, float] | None = None  # the epoch whose port was open, and until when that counts
+        self._last_success: tuple[int, float] | None = None  # (epoch whose port was open, when that result expires)
 
     def loop(self) -> Loop:
         return Loop("encryption", POLL_INTERVAL_S, self._work, wakes=changes_to("clusters"))
@@ -88,25 +90,32 @@ class EncryptionController:
         return None if closed_ids or is_settled(writer.store, clock.unix_ms()) else CLOSE_POLL_S
 
     async def _probe(self, epoch: int) -> set[str]:
-        """Returns the ids of the hosts that probes reach at the port in use, but not at that of `epoch`. A host that
-        they reach at neither has nothing to lose by the change. One that cannot be probed keeps its last result."""
-        if self._passed is not None and self._passed[0] == epoch and trio.current_time() < self._passed[1]:
+        """Returns the ids of the hosts that probes reach at the current port, but not at that of `epoch`.
+
+        A host that they reach at neither has nothing to lose by the change. One that cannot be probed keeps its last
+        result.
+        """
+        if (
+            self._last_success is not None
+            and self._last_success[0] == epoch
+            and trio.current_time() < self._last_success[1]
+        ):
             return set()
         cluster = cluster_of(self._term.writer.store)
         sites = sites_of(self._term.writer.store)
-        coming = port_of(cluster, epoch)
-        in_use = port_of(cluster, cluster.encryption.sending)
-        closed_ids = {node.meta.id for site in sites for node in site if node.network.closed_port == coming}
+        next_port = port_of(cluster, epoch)
+        current_port = port_of(cluster, cluster.encryption.sending)
+        closed_ids = {node.meta.id for site in sites for node in site if node.network.closed_port == next_port}
 
         async def probe(path: Dial) -> None:
-            at_port = partial(probe_port, self._peers, path.target, [path.source], path.target.address)
-            new = await at_port(coming, coming)
-            old = await at_port(in_use, in_use) if new.lost else new
-            if new.arrived or old.lost:
+            probe_at = partial(probe_port, self._peers, path.target, [path.source], path.target.address)
+            next_result = await probe_at(next_port, next_port)
+            current_result = await probe_at(current_port, current_port) if next_result.lost else next_result
+            if next_result.arrived or current_result.lost:
                 closed_ids.discard(path.target.meta.id)
-            elif new.lost:
+            elif next_result.lost:
                 closed_ids.add(path.target.meta.id)
 
         await ask_each(sample_paths(sites), probe)
-        self._passed = None if closed_ids else (epoch, trio.current_time() + PASSED_S_MAX)
+        self._last_success = None if closed_ids else (epoch, trio.current_time() + PASSED_S_MAX)
         return closed_ids

@@ -21,32 +21,35 @@ from proto.rules.paths import SITE_PORT, Path, path_between, public_place, zone_
 from spec.formatting import names_text
 
 PATHS_MAX = 32
-PROBING_S = 2.0  # for which a host sends a probe again and again, or waits for probes
+PROBING_S = 2.0  # how long a host resends a probe, or waits for probes
 ANSWER_S_MAX = 5.0
 
 
 class Dial(NamedTuple):
-    """Stands for the path from one host to another."""
+    """Describes the path from one host to another."""
 
     source: objects.Node
     target: objects.Node
 
 
 class ProbeResults(NamedTuple):
-    """Holds the names of the hosts that sent probes. One that proves nothing is in neither list."""
+    """Lists the sending hosts by whether their probes arrived. An inconclusive host is in neither list."""
 
     arrived: list[str]
     lost: list[str]
 
 
 def new_dials(nodes: Iterable[objects.Node], before: objects.Node, after: objects.Node) -> list[Dial]:
-    """Returns the paths between ready hosts that the change of one of them needs, some of each zone first. Pure."""
-    moves = zone_of(after) != zone_of(before)
-    if after.state != objects.NODE_STATE_READY or not (moves or public_place(after) != public_place(before)):
+    """Returns the paths between ready hosts that a change to one host would need. Pure.
+
+    At most PATHS_MAX are returned, taken from each pair of zones in turn.
+    """
+    changes_zone = zone_of(after) != zone_of(before)
+    if after.state != objects.NODE_STATE_READY or not (changes_zone or public_place(after) != public_place(before)):
         return []
     others = [node for node in nodes if node.meta.id != after.meta.id and node.state == objects.NODE_STATE_READY]
     dials = [Dial(node, after) for node in others]
-    if moves or not after.public_address:
+    if changes_zone or not after.public_address:
         dials += [Dial(after, node) for node in others]
     by_zones: dict[tuple[str, str], list[Dial]] = defaultdict(list)
     for dial in dials:
@@ -57,25 +60,27 @@ def new_dials(nodes: Iterable[objects.Node], before: objects.Node, after: object
 
 
 async def blocked_paths(peers: Peers, dials: Sequence[Dial]) -> list[str]:
-    """Returns a sentence for each public address that probes were sent to in vain. A host that cannot be asked, or is
-    too old for it, proves nothing."""
+    """Returns a message for each public address that probes did not reach.
+
+    Hosts that cannot be asked to probe, or whose version is too old, are ignored.
+    """
     by_target: dict[str, list[Dial]] = defaultdict(list)
     for dial in dials:
         by_target[dial.target.meta.id].append(dial)
-    found = []
+    problems = []
 
     async def probe(group: list[Dial]) -> None:
         target = group[0].target
         sources = [dial.source for dial in group]
         port = target.public_port or SITE_PORT
         if names := (await probe_port(peers, target, sources, target.public_address, port, SITE_PORT)).lost:
-            found.append(
+            problems.append(
                 f"probes from {names_text(names, 'hosts')} do not arrive at {target.meta.name} by "
                 f"{target.public_address}, UDP port {port}"
             )
 
     await ask_each(by_target.values(), probe)
-    return sorted(found)
+    return sorted(problems)
 
 
 async def probe_port(
@@ -90,8 +95,8 @@ async def probe_port(
         request = SendProbeRequest(address=address, port=port, probe=probe)
         with contextlib.suppress(grpc.aio.AioRpcError):
             async with peers.temporary_host(node.meta.id, node.address, node.api_port) as stub:
-                sending: Any = stub.SendProbe(request, timeout=ANSWER_S_MAX)
-                await call(sending)
+                send_call: Any = stub.SendProbe(request, timeout=ANSWER_S_MAX)
+                await call(send_call)
                 sent_s[probe] = trio.current_time()
 
     async with trio.open_nursery() as nursery:
@@ -99,8 +104,9 @@ async def probe_port(
         try:
             async with peers.temporary_host(target.meta.id, target.address, target.api_port) as stub:
                 request = AwaitProbesRequest(probes=probes, ipv6=":" in target.address, port=own_port)
-                waiting: Any = stub.AwaitProbes(request, timeout=ANSWER_S_MAX)
-                arrived, waited_s = probes.keys() & set((await call(waiting)).probes), trio.current_time()
+                await_call: Any = stub.AwaitProbes(request, timeout=ANSWER_S_MAX)
+                arrived = probes.keys() & set((await call(await_call)).probes)
+                waited_s = trio.current_time()
                 missing = probes.keys() - arrived
         except grpc.aio.AioRpcError:
             arrived = set()

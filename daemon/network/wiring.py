@@ -27,8 +27,8 @@ from daemon.state.site_rules import is_any_stretched
 
 
 def regions(parts: Parts) -> Iterator[Feature]:
-    if (own := parts.voter_parts) is not None:
-        exchange = own.regions
+    if (voter_parts := parts.voter_parts) is not None:
+        exchange = voter_parts.regions
         yield Feature(
             background_loops={"connections to regions": exchange.links.run},
             leader_loops=lambda term: [exchange.loop(), GatewayProber(term.writer, parts.machine.sockets).loop()],
@@ -46,10 +46,12 @@ def networks(parts: Parts) -> Iterator[Feature]:
 
 
 def addresses(parts: Parts) -> Iterator[Feature]:
-    if (own := parts.voter_parts) is not None:
-        voter = own.context
+    if (voter_parts := parts.voter_parts) is not None:
+        voter = voter_parts.context
         yield Feature(
-            leader_loops=lambda _: [AddressController(voter, parts.machine.run_hook, own.regions.heard_s).loop()]
+            leader_loops=lambda _: [
+                AddressController(voter, parts.machine.run_hook, voter_parts.regions.heard_s).loop()
+            ]
         )
 
 

@@ -31,12 +31,12 @@ logger = logging.getLogger(__name__)
 
 HOOK_S_MAX = 60.0
 READ_HOOK_S_MAX = 15.0
-PAUSE_S = 1.0  # between rounds for a DNS name, so that changes are batched into one update
+PAUSE_S = 1.0  # the pause between rounds for a DNS name, so that changes are batched into one update
 REGION_TIMEOUT_S = 10.0
 POLL_INTERVAL_S_MAX = 60.0
 
 RunHook = Callable[[str, Sequence[str], Mapping[str, str], float], Awaitable[str]]
-LastContact = Callable[[str], float | None]  # by a region's id: when it last answered this leader
+LastContact = Callable[[str], float | None]  # takes a region's id; returns when it last answered this leader
 
 
 class AddressController:
@@ -83,7 +83,7 @@ class _AddressWorker:
         self._run_hook = run_hook
         self._last_contact_s = last_contact_s
         self._address = address
-        self._status = AddressStatus()  # as it is to be stored
+        self._status = AddressStatus()  # the status to store
         self._status.CopyFrom(address.status)
         self._hosts = HostSelector()
         self._regions = OtherRegions(address.dns_name)
@@ -110,17 +110,17 @@ class _AddressWorker:
             await self._store_status()
             return float("inf")
         self._status.held = False
-        wanted = self._refresh_dns_records(store) if address.dns_name else await self._refresh_floating_ip(store)
+        targets = self._refresh_dns_records(store) if address.dns_name else await self._refresh_floating_ip(store)
         await self._store_status()
         if not address.hook:
             return float("inf")
-        if self._hook_schedule.due_at_s(wanted) <= trio.current_time():
-            await self._publish(wanted)
+        if self._hook_schedule.due_at_s(targets) <= trio.current_time():
+            await self._publish(targets)
             await self._store_status()
-        return 0.0 if self._regions.awaited else min(self._hook_schedule.due_at_s(wanted), self._hosts.wake_at_s)
+        return 0.0 if self._regions.awaited else min(self._hook_schedule.due_at_s(targets), self._hosts.wake_at_s)
 
     async def _refresh_floating_ip(self, store: Store) -> list[str]:
-        with trio.move_on_after(PAUSE_S):  # the orchestrator may be about to choose one
+        with trio.move_on_after(PAUSE_S):  # the orchestrator may be about to choose a holder
             while (holder := holder_of(store, self._address.ip)) is None:
                 await store.changed(store.revision)
         self._set_hosts([holder] if holder is not None else [])
@@ -132,10 +132,13 @@ class _AddressWorker:
         regions = self._regions
         chosen = self._hosts.choose(store, address, trio.current_time())
         self._set_hosts([store.table(objects.Node).by_id()[node_id] for node_id in chosen])
-        status.addresses[:] = of_family((address for found in chosen.values() for address in found), address)
+        status.addresses[:] = of_family(
+            (address for host_addresses in chosen.values() for address in host_addresses), address
+        )
         if address.all_regions:
-            regions.follow(store.table(Region), self._is_heard)
-            status.dark_regions[:], status.passive_regions[:] = regions.dark, regions.passive
+            regions.follow(store.table(Region), self._answered_recently)
+            status.dark_regions[:] = regions.dark
+            status.passive_regions[:] = regions.passive
             status.awaited_regions[:] = [
                 region_name for region_name in regions.awaited if region_name in regions.silent
             ]
@@ -150,26 +153,27 @@ class _AddressWorker:
         self._status.host_ids[:] = [node.meta.id for node in nodes]
         self._status.hosts[:] = [node.meta.name for node in nodes]
 
-    def _is_heard(self, region_id: str) -> bool:
+    def _answered_recently(self, region_id: str) -> bool:
         last_contact_s = self._last_contact_s(region_id)
         return last_contact_s is not None and trio.current_time() - last_contact_s < REGION_TIMEOUT_S
 
-    async def _publish(self, wanted: list[str]) -> None:
+    async def _publish(self, targets: list[str]) -> None:
         address = self._address
         status = self._status
         verb = ("assign", address.ip) if address.ip else ("set", f"{address.dns_name}.")
         try:
-            await self._hook([*verb, *wanted], HOOK_S_MAX)
+            await self._hook([*verb, *targets], HOOK_S_MAX)
         except HookFailed as failure:
-            self._hook_schedule.failed(wanted, trio.current_time())
+            self._hook_schedule.failed(targets, trio.current_time())
             if status.hook_problem != str(failure):
                 logger.warning("the hook of address %s failed: %s", address.meta.name, failure)
             status.hook_problem = str(failure)
         else:
-            self._hook_schedule.succeeded(wanted, trio.current_time())
-            if status.published != wanted or status.hook_problem:
-                logger.info("%s leads to %s", address.ip or address.dns_name, ", ".join(wanted))
-            status.published[:], status.hook_problem = wanted, ""
+            self._hook_schedule.succeeded(targets, trio.current_time())
+            if status.published != targets or status.hook_problem:
+                logger.info("%s leads to %s", address.ip or address.dns_name, ", ".join(targets))
+            status.published[:] = targets
+            status.hook_problem = ""
 
     async def _run_txt_heartbeats(self) -> None:
         """Exchanges TXT heartbeats while regions are cut off. Never backs off: peers rely on them for liveness."""
@@ -177,7 +181,7 @@ class _AddressWorker:
             while not self._regions.needs_heartbeat:
                 self._heartbeat_needed = trio.Event()
                 await self._heartbeat_needed.wait()
-            began_s = trio.current_time()
+            started_s = trio.current_time()
             try:
                 await self._exchange_heartbeats()
                 self._status.note_problem = ""
@@ -185,21 +189,21 @@ class _AddressWorker:
                 self._regions.on_hook_failure(trio.current_time())
                 self._status.note_problem = str(failure)
             self.changed.set()
-            await trio.sleep_until(began_s + HEARTBEAT_EVERY_S)
+            await trio.sleep_until(started_s + HEARTBEAT_EVERY_S)
 
     async def _exchange_heartbeats(self) -> None:
         """Writes this region's TXT heartbeat and reads those of silent regions. Raises HookFailed."""
         dns_name = self._address.dns_name
         regions = self._regions
-        own = heartbeat_name(dns_name, cluster_of(self._voter.store).region)
+        own_name = heartbeat_name(dns_name, cluster_of(self._voter.store).region)
         heartbeat = heartbeat_of(new_id(), self._status.addresses)
-        began_s = trio.current_time()
-        await self._hook(["set-txt", own, *heartbeat], HOOK_S_MAX)
-        write_s = trio.current_time() - began_s
+        started_s = trio.current_time()
+        await self._hook(["set-txt", own_name, *heartbeat], HOOK_S_MAX)
+        write_s = trio.current_time() - started_s
         for name in list(regions.silent):
-            asked_s = trio.current_time()
-            if regions.read(name, await self._get_txt_records(heartbeat_name(dns_name, name)), asked_s, write_s):
-                if heartbeat[0] not in await self._get_txt_records(own):
+            queried_s = trio.current_time()
+            if regions.read(name, await self._get_txt_records(heartbeat_name(dns_name, name)), queried_s, write_s):
+                if heartbeat[0] not in await self._get_txt_records(own_name):
                     raise HookFailed("`get-txt` does not print what `set-txt` has just written")
                 logger.warning("region %s is dark, and is left out of %s", name, dns_name)
                 regions.leave_out(name)

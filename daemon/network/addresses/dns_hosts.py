@@ -1,4 +1,4 @@
-"""Chooses the hosts and IP addresses of this cluster that a DNS name points to. Pure, but for in-memory state."""
+"""Chooses the hosts and IP addresses of this cluster that a DNS name points to. Does no I/O."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from proto.rules.client_addresses import INGRESS_ADDRESS_LABEL
 from proto.rules.paths import address_from, is_stretched
 from raft.store import Store
 
-HOSTS_MAX = 8  # of one cluster: answers must stay small
+HOSTS_MAX = 8  # per cluster, since DNS answers must stay small
 HOLD_DOWN_S = 30.0  # how long a removed host must be healthy before it is listed again
 HOLD_DOWN_S_MAX = 600.0  # caps that delay, which doubles if the host fails again within this time
 _HOST_STOPS = (objects.DaemonLife.STOP_HOST, objects.DaemonLife.STOP_HOST_DRAINED)
@@ -27,8 +27,8 @@ class HostSelector:
     """Chooses the hosts for one DNS name. Remembers those it removed, so that a flapping host stays out."""
 
     def __init__(self) -> None:
-        self._return_s: dict[str, float | None] = {}  # by node id: when it may return; None: still unhealthy
-        self._dropped: dict[str, tuple[float, float]] = {}  # when it was last taken out, and for how long
+        self._return_s: dict[str, float | None] = {}  # node id -> when it may be listed again; None: still unhealthy
+        self._dropped: dict[str, tuple[float, float]] = {}  # node id -> (when it was last removed, its hold-down time)
 
     @property
     def wake_at_s(self) -> float:
@@ -38,40 +38,40 @@ class HostSelector:
         """Returns IP addresses by node id. Prefers voters, which also serve the API, then hosts already listed."""
         allowed = allowed_hosts(address)
         listed = set(address.status.host_ids)
-        up = [node for node in store.table(objects.Node).where(_takes_traffic) if allowed(node)]
-        self._track_health(store, listed, {node.meta.id for node in up if not proxy_fails(node)}, now_s)
+        up_nodes = [node for node in store.table(objects.Node).where(_takes_traffic) if allowed(node)]
+        self._track_health(store, listed, {node.meta.id for node in up_nodes if not proxy_fails(node)}, now_s)
         # A proxy that reports an error may still serve its last configuration, which is better than nothing.
         tiers: list[Iterable[objects.Node]] = [
-            (node for node in up if not proxy_fails(node) and node.meta.id not in self._return_s),
-            (node for node in up if not proxy_fails(node)),
-            up,
+            (node for node in up_nodes if not proxy_fails(node) and node.meta.id not in self._return_s),
+            (node for node in up_nodes if not proxy_fails(node)),
+            up_nodes,
         ]
         chosen: dict[str, list[str]] = {}
         for nodes in tiers:
             for node in sorted(nodes, key=lambda node: (not node.voter, node.meta.id not in listed, node.meta.name)):
                 if len(chosen) == HOSTS_MAX:
                     break
-                if found := of_family(addresses_of(store, node), address):
-                    chosen[node.meta.id] = found
+                if node_addresses := of_family(addresses_of(store, node), address):
+                    chosen[node.meta.id] = node_addresses
             if chosen:
                 break
         for node_id in chosen:
             self._return_s.pop(node_id, None)
         return chosen
 
-    def _track_health(self, store: Store, listed: Collection[str], well: Collection[str], now_s: float) -> None:
+    def _track_health(self, store: Store, listed: Collection[str], healthy_ids: Collection[str], now_s: float) -> None:
         for node_id in listed:
-            if node_id not in well and node_id not in self._return_s:
-                at_s, hold_s = self._dropped.get(node_id, (float("-inf"), 0.0))
-                again = now_s - at_s < hold_s + HOLD_DOWN_S_MAX
-                self._dropped[node_id] = now_s, delay_after(2, hold_s, HOLD_DOWN_S_MAX) if again else HOLD_DOWN_S
+            if node_id not in healthy_ids and node_id not in self._return_s:
+                dropped_s, hold_s = self._dropped.get(node_id, (float("-inf"), 0.0))
+                is_flapping = now_s - dropped_s < hold_s + HOLD_DOWN_S_MAX
+                self._dropped[node_id] = now_s, delay_after(2, hold_s, HOLD_DOWN_S_MAX) if is_flapping else HOLD_DOWN_S
                 self._return_s[node_id] = None
         for node_id, (_, hold_s) in list(self._dropped.items()):
             if node_id not in store.table(objects.Node):
                 del self._dropped[node_id]
                 self._return_s.pop(node_id, None)
             elif node_id in self._return_s:
-                return_s = (self._return_s[node_id] or now_s + hold_s) if node_id in well else None
+                return_s = (self._return_s[node_id] or now_s + hold_s) if node_id in healthy_ids else None
                 self._return_s[node_id] = return_s
                 if return_s is not None and return_s <= now_s:
                     del self._return_s[node_id]
@@ -84,9 +84,14 @@ def addresses_of(store: Store, node: objects.Node) -> list[str]:
     if not (main := address_from(None, node, is_stretched(cluster_of(store)))):
         return []
     leases = store.table(objects.Lease)
-    own = [address for address in node.description.addresses if lease_id(FLOATING_PREFIX + address) not in leases]
+    node_addresses = [
+        address for address in node.description.addresses if lease_id(FLOATING_PREFIX + address) not in leases
+    ]
     best: dict[int, str] = {}
-    for address in (*(address for address in usable_addresses([main, *own]) if not is_private(address)), main):
+    for address in (
+        *(address for address in usable_addresses([main, *node_addresses]) if not is_private(address)),
+        main,
+    ):
         best.setdefault(ip_address(address).version, address)
     return list(best.values())
 
@@ -94,8 +99,8 @@ def addresses_of(store: Store, node: objects.Node) -> list[str]:
 def of_family(addresses: Iterable[str], address: ClusterAddress) -> list[str]:
     """Returns the addresses in the IP family of `address`, sorted and deduplicated."""
     versions = {ClusterAddress.FAMILY_IPV4: (4,), ClusterAddress.FAMILY_IPV6: (6,)}.get(address.family, (4, 6))
-    found = {ip for ip in map(ip_address, addresses) if ip.version in versions}
-    return [str(ip) for ip in sorted(found, key=lambda ip: (ip.version, ip))]
+    ips = {ip for ip in map(ip_address, addresses) if ip.version in versions}
+    return [str(ip) for ip in sorted(ips, key=lambda ip: (ip.version, ip))]
 
 
 def _takes_traffic(node: objects.Node) -> bool:

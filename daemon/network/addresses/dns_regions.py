@@ -1,8 +1,9 @@
-"""Tracks the addresses that other regions contribute to a shared DNS name. Pure, but for in-memory state.
+"""Tracks the addresses that other regions contribute to a shared DNS name. Does no I/O.
 
 Every region writes the whole list, so they must agree on it. While they are connected, their reports ensure that.
-Silence does not distinguish a dead region from a broken link, so the DNS server acts as witness: a region that is
-cut off keeps changing a TXT heartbeat record (its "note") with its addresses. Only one whose note stops is left out.
+Silence does not distinguish a dead region from a broken link, so the DNS server acts as witness: a region that is cut
+off keeps changing a TXT heartbeat record (its "note") with its addresses. A region whose note stops changing is "dark",
+and only such a region is left out.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from daemon.state.cluster_addresses import usable_addresses
 from proto.regions_pb2 import Region
 
 HEARTBEAT_EVERY_S = 10.0
-ROUNDS_UNTIL_DARK = 2.9  # just under three, so that the third round finds it
+ROUNDS_UNTIL_DARK = 2.9  # just under three, so that the third round detects it
 
 
 def heartbeat_name(dns_name: str, region: str) -> str:
@@ -29,13 +30,16 @@ def heartbeat_of(beat: str, addresses: Iterable[str]) -> list[str]:
 @dataclass
 class _Peer:
     addresses: list[str] | None = None  # None: not known to this leader
-    note: frozenset[str] | None = None  # as last read; None: not since it fell silent, or since a failure
+    note: frozenset[str] | None = None  # its last heartbeat; None: not read since it fell silent or since a failure
     note_since_s: float = 0.0
     dark: bool = False
 
 
 class OtherRegions:
-    """Tracks one name's peers for one term. A stored report may be days old, so it counts once its peer answers."""
+    """Tracks one name's peer regions for one leadership term.
+
+    A stored report may be days old, so it counts only once its peer has answered.
+    """
 
     def __init__(self, dns_name: str) -> None:
         self._dns_name = dns_name
@@ -58,8 +62,11 @@ class OtherRegions:
         """Returns the peers that neither answer nor write heartbeats."""
         return sorted(name for name, peer in self._peers.items() if peer.dark)
 
-    def follow(self, regions: Iterable[Region], is_heard: Callable[[str], bool]) -> None:
-        """Updates the peers from stored regions. `is_heard` tells by id whether one answered this leader recently."""
+    def follow(self, regions: Iterable[Region], answered_recently: Callable[[str], bool]) -> None:
+        """Updates the peers from the stored regions.
+
+        `answered_recently` takes a region's id, and returns whether it answered this leader recently.
+        """
         before = self._peers
         self._peers = {}
         self.silent = []
@@ -73,16 +80,21 @@ class OtherRegions:
                 self.silent.append(name)
                 self.needs_heartbeat = True
             elif region.state == Region.STATE_ANSWERING:
-                told = next((name.addresses for name in report.names if name.dns_name == self._dns_name), None)
-                addresses = _valid_addresses(report.ingress_addresses[:HOSTS_MAX] if told is None else told)
-                self._peers[name] = _Peer(addresses if is_heard(region.meta.id) else None)
-                self.passive += [name] * (told is None)
+                reported_addresses = next(
+                    (name.addresses for name in report.names if name.dns_name == self._dns_name), None
+                )
+                addresses = _valid_addresses(
+                    report.ingress_addresses[:HOSTS_MAX] if reported_addresses is None else reported_addresses
+                )
+                self._peers[name] = _Peer(addresses if answered_recently(region.meta.id) else None)
+                self.passive += [name] * (reported_addresses is None)
                 self.needs_heartbeat |= report.unheard
 
     def read(self, name: str, note: Sequence[str], now_s: float, write_s: float = 0.0) -> bool:
-        """Records a note and returns whether to leave its region out. The first one read may be old: it is no proof.
+        """Records a peer's note, and returns whether to leave its region out.
 
-        `write_s` is how long our own note took to write. A slow DNS provider slows the peer's rounds, too.
+        The first note that is read may be old, so it does not prove that the region is alive. `write_s` is how long our
+        own note took to write, since a slow DNS provider slows the peer's rounds too.
         """
         if (peer := self._peers.get(name)) is None or name not in self.silent:
             return False

@@ -1,4 +1,4 @@
-"""Decides when the hook of an address runs. Pure, but for in-memory state."""
+"""Decides when the hook of an address runs. Does no I/O."""
 
 from __future__ import annotations
 
@@ -6,8 +6,9 @@ from collections.abc import Sequence
 
 from proto.process.backoff import Backoff
 
-CONFIRM_S = 30.0  # after a change: a request of the last leader, or of another region, may have arrived later
-REPEAT_S = 300.0  # repairs what was changed by hand
+# Repeat this soon after a change: a request of the previous leader or another region may have overwritten it.
+CONFIRM_S = 30.0
+REPEAT_S = 300.0  # repeat this often, to undo manual changes
 RETRY_S_MIN = 2.0
 RETRY_S_MAX = 120.0
 
@@ -16,21 +17,23 @@ class HookSchedule:
     """Schedules the hook runs of one address for one leadership term."""
 
     def __init__(self) -> None:
-        self._tried: Sequence[str] | None = None
-        self._done: Sequence[str] | None = None
+        self._last_attempted: Sequence[str] | None = None
+        self._last_succeeded: Sequence[str] | None = None
         self._next_s = 0.0
         self._backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
 
-    def due_at_s(self, wanted: Sequence[str]) -> float:
+    def due_at_s(self, targets: Sequence[str]) -> float:
         """Returns when to run next: never for an empty list, and at once for a changed one, even during a backoff."""
-        if not wanted:
+        if not targets:
             return float("inf")
-        return self._next_s if wanted == self._tried else float("-inf")
+        return self._next_s if targets == self._last_attempted else float("-inf")
 
-    def succeeded(self, wanted: Sequence[str], now_s: float) -> None:
-        self._next_s = now_s + (REPEAT_S if wanted == self._done else CONFIRM_S)
-        self._tried = self._done = wanted
+    def succeeded(self, targets: Sequence[str], now_s: float) -> None:
+        self._next_s = now_s + (REPEAT_S if targets == self._last_succeeded else CONFIRM_S)
+        self._last_attempted = self._last_succeeded = targets
         self._backoff.reset()
 
-    def failed(self, wanted: Sequence[str], now_s: float) -> None:
-        self._tried, self._done, self._next_s = wanted, None, now_s + self._backoff.next()
+    def failed(self, targets: Sequence[str], now_s: float) -> None:
+        self._last_attempted = targets
+        self._last_succeeded = None
+        self._next_s = now_s + self._backoff.next()

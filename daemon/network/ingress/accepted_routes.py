@@ -41,32 +41,35 @@ def digests_of(
     contents: Mapping[str, bytes],
     settings: ProxySettings,
 ) -> list[bytes]:
-    """Returns a digest per route of all that decides its validity: itself, its files and `services` without routes."""
+    """Returns a digest per route of everything that decides its validity.
+
+    That is the route itself, its files, and `services` without their routes.
+    """
     files = {name: _digest(content) for name, content in contents.items()}
 
     def with_files(http: Http) -> bytes:
         used = (files.get(file.file_id, b"") for file in proxy_files(http))
         return _digest(http.SerializeToString(deterministic=True), *used)
 
-    around = _digest(
+    shared_digest = _digest(
         repr(settings).encode(),
         *(
             full_name(service).encode() + with_files(service.http) + service.export.SerializeToString()
             for service in services
         ),
     )
-    found = []
+    digests = []
     for service, route in routes:
-        alone = Http(routes=[route])
-        alone.routes[0].ClearField("name")  # by default its position, which changes with other routes
-        found.append(_digest(around, service.service.encode(), with_files(alone)))
+        single_route = Http(routes=[route])
+        single_route.routes[0].ClearField("name")  # by default its position, which changes with other routes
+        digests.append(_digest(shared_digest, service.service.encode(), with_files(single_route)))
     if any(route.underscore_headers for _, route in routes):
-        # Its filter holds an expression for the headers that other routes vouch for, which can grow too large.
-        tied = [index for index, (_, route) in enumerate(routes) if route.underscore_headers or vouched_by(route)]
-        together = _digest(*(found[index] for index in tied))
-        for index in tied:
-            found[index] = _digest(found[index], together)
-    return found
+        # Such a route's filter has a pattern for the identity headers of other routes, which can grow too large.
+        dependent = [index for index, (_, route) in enumerate(routes) if route.underscore_headers or vouched_by(route)]
+        combined = _digest(*(digests[index] for index in dependent))
+        for index in dependent:
+            digests[index] = _digest(digests[index], combined)
+    return digests
 
 
 def _digest(*parts: bytes) -> bytes:

@@ -68,7 +68,8 @@ class ProxyAgent:
         self._proxy: Proxy | None = None
         self._planner = self._new_planner()
         self._retries = RetrySchedule()
-        self._explained: tuple[Configuration | None, str] | None = None  # a plan that fails through no object's fault
+        # A plan that failed through no object's fault, and why.
+        self._last_diagnosis: tuple[Configuration | None, str] | None = None
         self._applied: DesiredProxy | None = None
         self._fetch_at_s = 0.0
         self._fetch_backoff = Backoff(FETCH_BACK_OFF_S_MIN, FETCH_BACK_OFF_S_MAX)
@@ -98,12 +99,12 @@ class ProxyAgent:
             await self._wait_for_leader()
             while True:
                 self._wake = trio.Event()
-                used = await self._reconcile()
+                keep_polling = await self._reconcile()
                 await trio.sleep(INTERVAL_S_MIN)
                 wait_s = (
                     min(POLL_INTERVAL_S, self._fetch_backoff.delay) if self._secrets.outdated() else POLL_INTERVAL_S
                 )
-                with trio.move_on_after(wait_s if used else math.inf):
+                with trio.move_on_after(wait_s if keep_polling else math.inf):
                     await self._wake.wait()
         self._stopped.set()
 
@@ -119,9 +120,9 @@ class ProxyAgent:
         await self._crossings_ready(task, revision)
         with trio.move_on_after(ROUTES_WAIT_S_MAX):
             while (service := self._view.frontend(task.service_id)) is not None and service.http.HasField("mesh"):
-                known = self._applied.members.get(task.service_id, ()) if self._applied is not None else ()
+                member_addresses = self._applied.members.get(task.service_id, ()) if self._applied is not None else ()
                 if (
-                    task.address in known
+                    task.address in member_addresses
                     and not self._secrets.lacks(task.service_id)
                     and self._reports.network_revision >= revision
                 ):
@@ -147,11 +148,12 @@ class ProxyAgent:
     async def _wait_for_leader(self) -> None:
         """Waits for a current view, or for a running proxy to exit: then the saved view is better than none."""
         envoys = Envoy(self._settings), Envoy(self._settings.of_regions())
-        ran = [envoy.runs() for envoy in envoys]
-        # A proxy that runs is newer than the view that was saved.
-        with trio.move_on_after(math.inf if any(ran) else LEADER_WAIT_S_MAX):
+        were_running = [envoy.runs() for envoy in envoys]
+        # A running proxy has a newer configuration than the saved view.
+        with trio.move_on_after(math.inf if any(were_running) else LEADER_WAIT_S_MAX):
             while (
-                not (self._view.complete or self._view.corrects_endpoints) and [envoy.runs() for envoy in envoys] == ran
+                not (self._view.complete or self._view.corrects_endpoints)
+                and [envoy.runs() for envoy in envoys] == were_running
             ):
                 with trio.move_on_after(POLL_INTERVAL_S):
                     await self._wake.wait()
@@ -190,7 +192,7 @@ class ProxyAgent:
         faults = {**self._desired.faults, **self._planner.faults}
         self._reports.faults(PLANNER, faults)
         self._retries.passed(started_s, trio.current_time(), has_faults=bool(faults))
-        # Also after an error: one broken proxy must not hold up every task that is to stop.
+        # Report the revision even after an error, so that one broken proxy does not delay every task that should stop.
         self._reports.proxy(revision if desired is not None else None)
         self._reconciled.set()
         with contextlib.suppress(NetworkError, OSError):
@@ -199,55 +201,57 @@ class ProxyAgent:
 
     async def _apply(self, desired: DesiredProxy | None, retry: bool) -> None:
         """Applies the plan. If Envoy rejects it, applies one without the rejected parts."""
-        wanted = await self._planned_with_secrets(desired, retry)
+        configuration = await self._planned_with_secrets(desired, retry)
         try:
-            await self._install(wanted)
+            await self._install(configuration)
         except NetworkError as failure:
             if desired is None or isinstance(failure, Postponed):
                 raise
-            if explanation := await self._explain(failure, desired, wanted):
+            if explanation := await self._diagnose(failure, desired, configuration):
                 raise NetworkError(explanation) from None
             await self._install(await self._planned_with_secrets(desired, False))
         before = self._applied
         self._applied = desired
-        self._explained = None
-        if desired is not None and (fresh := desired.abortable - (before.abortable if before else frozenset())):
-            await self._abort_connects(fresh)
+        self._last_diagnosis = None
+        if desired is not None and (
+            newly_abortable := desired.abortable - (before.abortable if before else frozenset())
+        ):
+            await self._abort_connects(newly_abortable)
 
     async def _abort_connects(self, addresses: frozenset[str]) -> None:
-        await trio.sleep(INTERVAL_S_MIN)  # Envoy's threads take a configuration a moment after it has reported that
+        await trio.sleep(INTERVAL_S_MIN)  # Envoy's workers load a configuration shortly after it is reported as loaded
         if self._proxy is not None:
             with contextlib.suppress(NetworkError):  # a kernel without SOCK_DESTROY leaves them to their timeout
                 await trio.to_thread.run_sync(self._proxy.abort_connects, addresses)
 
-    async def _explain(self, failure: NetworkError, desired: DesiredProxy, wanted: Configuration | None) -> str:
+    async def _diagnose(self, failure: NetworkError, desired: DesiredProxy, configuration: Configuration | None) -> str:
         """Returns what is wrong with this host, or "" if objects are at fault. The planner then leaves them out."""
-        if self._explained is None or self._explained[0] != wanted:
+        if self._last_diagnosis is None or self._last_diagnosis[0] != configuration:
             try:
                 if await trio.to_thread.run_sync(self._planner.find_faults, desired):
                     return ""
-                self._explained = wanted, ""
+                self._last_diagnosis = configuration, ""
             except Inconclusive:
                 return str(failure)
             except Rejected as error:
-                self._explained = wanted, f"{failure}; even without any service, {error}"
-        return self._explained[1] or (failure.if_valid if isinstance(failure, NotAccepted) else str(failure))
+                self._last_diagnosis = configuration, f"{failure}; even without any service, {error}"
+        return self._last_diagnosis[1] or (failure.if_valid if isinstance(failure, NotAccepted) else str(failure))
 
     async def _planned_with_secrets(self, desired: DesiredProxy | None, retry: bool) -> Configuration | None:
         before = self._secrets.outdated()
-        wanted = await self._plan_configuration(desired, retry)
+        configuration = await self._plan_configuration(desired, retry)
         if self._secrets.outdated() and (self._secrets.outdated() != before or trio.current_time() > self._fetch_at_s):
             while await self._secrets.fetch():  # fetched secrets may reveal that more are needed
-                wanted = await self._plan_configuration(desired, retry)
+                configuration = await self._plan_configuration(desired, retry)
             self._fetch_backoff.record(succeeded=not self._secrets.outdated())
             self._fetch_at_s = trio.current_time() + self._fetch_backoff.delay
         self._secrets.forget_unneeded()
         self._secrets.survive_reboot = desired is not None and _serves_kept_tasks(desired)
-        return wanted
+        return configuration
 
-    async def _install(self, wanted: Configuration | None) -> None:
-        if wanted is not None and (wanted.listeners or wanted.regions):
-            await trio.to_thread.run_sync(self._configure, wanted)
+    async def _install(self, configuration: Configuration | None) -> None:
+        if configuration is not None and (configuration.listeners or configuration.regions):
+            await trio.to_thread.run_sync(self._configure, configuration)
         elif self._settings.folder.exists():
             self._proxy = None
             await trio.to_thread.run_sync(remove_proxy, self._settings)
@@ -256,28 +260,30 @@ class ProxyAgent:
     async def _plan_configuration(self, desired: DesiredProxy | None, retry: bool) -> Configuration | None:
         self._secrets.needed = set()
         if desired is None:
-            self._planner = self._new_planner()  # it holds secrets
+            self._planner = self._new_planner()  # the old planner holds secrets
             return None
         return await trio.to_thread.run_sync(self._planner.plan, desired, retry)
 
     def _new_planner(self) -> ProxyPlanner:
-        return ProxyPlanner(self._settings, lambda wanted: self._opened().refusal(wanted))
+        return ProxyPlanner(self._settings, lambda configuration: self._get_proxy().refusal(configuration))
 
-    def _opened(self) -> Proxy:
+    def _get_proxy(self) -> Proxy:
         if self._proxy is None:
             self._proxy = self._open_proxy(self._settings)
         return self._proxy
 
-    def _configure(self, wanted: Configuration) -> None:
-        proxy = self._opened()
+    def _configure(self, configuration: Configuration) -> None:
+        proxy = self._get_proxy()
         self._secrets.save()
-        proxy.apply(wanted)
+        proxy.apply(configuration)
         self._secrets.save_copy()
 
 
 def _serves_kept_tasks(desired: DesiredProxy) -> bool:
     return any(
-        endpoint.kept and endpoint.zone == desired.zone for of_one in desired.endpoints.values() for endpoint in of_one
+        endpoint.kept and endpoint.zone == desired.zone
+        for service_endpoints in desired.endpoints.values()
+        for endpoint in service_endpoints
     )
 
 

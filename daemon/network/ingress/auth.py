@@ -24,11 +24,14 @@ TENANT_KEY_SETS_MAX = 100
 STALE_MS_MAX = 86_400_000  # how long keys stay in use while their server fails
 CHANGES_MAX = 100
 CLOSED_TO_TENANTS = "a tenant's routes may not fetch keys from {}, as it is an address of the cluster or of no host"
-Key = tuple[str, str]  # tenant, and the name of a key set
+Key = tuple[str, str]  # (tenant, key set name)
 
 
 def check_auth(store: Store, tenant: str, app: str, https: Mapping[str, Http], content_of: ContentOf) -> None:
-    """Raises Refused if a route's authentication is not allowed. Host names in URLs are checked when resolved."""
+    """Checks that the routes' authentication is allowed, and raises Refused if not.
+
+    Host names in URLs are checked later, when they are resolved.
+    """
     store = unfiltered(store)
     names = set()
     for route in (route for http in https.values() for route in http.routes):
@@ -41,8 +44,8 @@ def check_auth(store: Store, tenant: str, app: str, https: Mapping[str, Http], c
                 raise Refused(f"auth.jwt.url: {problem}", Kind.DENIED)
             if isolated_tenant(store, tenant) is not None and tenant_host_problem(store, host):
                 raise Refused(f"auth.jwt.url: {CLOSED_TO_TENANTS.format(host)}", Kind.DENIED)
-    others = wanted_key_sets(store, without=(tenant, app)) if names else {}
-    if len(names.union(name for owner, name in others if owner == tenant)) > TENANT_KEY_SETS_MAX:
+    other_key_sets = wanted_key_sets(store, without=(tenant, app)) if names else {}
+    if len(names.union(name for owner, name in other_key_sets if owner == tenant)) > TENANT_KEY_SETS_MAX:
         raise Refused(f"the routes of a tenant can fetch keys from {TENANT_KEY_SETS_MAX} URLs", Kind.EXHAUSTED)
 
 
@@ -56,13 +59,13 @@ def _fetches_keys(service: objects.Service) -> bool:
 
 def wanted_key_sets(store: Store, without: tuple[str, str] | None = None) -> dict[Key, JwtAuth]:
     """Returns each needed key set with its fastest-refreshing settings, skipping the (tenant, app) in `without`."""
-    found = [
+    entries = [
         ((tenant_of(service), key_set_name(route.jwt_auth)), route.jwt_auth)
         for service in store.table(objects.Service).where(_fetches_keys)
         for route in _routes_of(service)
         if route.jwt_auth.url and (tenant_of(service), service.app) != without
     ]
-    return dict(sorted(found, key=lambda item: -(item[1].refresh_ms or REFRESH_MS)))
+    return dict(sorted(entries, key=lambda item: -(item[1].refresh_ms or REFRESH_MS)))
 
 
 def key_set_problem(store: Store, tenant: str, auth: JwtAuth) -> str:
@@ -98,8 +101,8 @@ def plan_fetched(draft: Draft, key: Key, keys: str | None, problem: str, from_ou
 
 
 def plan_unused(draft: Draft) -> None:
-    wanted = wanted_key_sets(draft.store)
+    needed = wanted_key_sets(draft.store)
     for key_set in [
-        key_set for key_set in draft.store.table(KeySet) if (key_set.meta.tenant, key_set.meta.name) not in wanted
+        key_set for key_set in draft.store.table(KeySet) if (key_set.meta.tenant, key_set.meta.name) not in needed
     ][:CHANGES_MAX]:
         draft.delete(key_set)

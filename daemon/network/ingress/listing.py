@@ -21,14 +21,14 @@ from spec.tenants import domain_owners
 def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
     """Returns the visible routes. Their TLS settings may come from a hidden route with the same host name."""
     views = []
-    shown = _table(store)
-    table = shown if store is unfiltered(store) else _table(unfiltered(store))
-    for host, entries in shown.items():
+    visible = _table(store)
+    table = visible if store is unfiltered(store) else _table(unfiltered(store))
+    for host, entries in visible.items():
         name = certified_as(table, host)
-        of_http = tls_of(table.get(name, ()))
+        http_tls = tls_of(table.get(name, ()))
         issued = unfiltered(store).table(http.Certificate).unique("name", name or host)
         for entry in entries:
-            tls = entry.route.tls if entry.route.HasField("tcp") and entry.route.HasField("tls") else of_http
+            tls = entry.route.tls if entry.route.HasField("tcp") and entry.route.HasField("tls") else http_tls
             view = http.RouteView(
                 name=names.shown(entry.name), host=host, route=entry.route, tenant=entry.service.tenant
             )
@@ -41,7 +41,8 @@ def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
             if tls is not None:
                 view.tls = tls.issuer or "secret"
             if tls is not None and not tls.issuer and issued is not None:
-                view.expires_unix_ms, view.problem = issued.own.not_after_unix_ms, issued.own.problem or view.problem
+                view.expires_unix_ms = issued.own.not_after_unix_ms
+                view.problem = issued.own.problem or view.problem
             if tls is not None and tls.issuer:
                 issued = issued or http.Certificate()
                 view.expires_unix_ms = issued.not_after_unix_ms
@@ -53,15 +54,15 @@ def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
 
 
 def is_served_by_others(store: Store, host: str) -> bool:
-    """Returns whether a wildcard or catch-all route only seems to serve the name because `store` hides its owner."""
+    """Returns whether a visible wildcard or catch-all route seems to serve the name, but a hidden one really does."""
     names = names_covering(host)
-    shown = _table(store)
-    seeming = next((name for name in names if name in shown), "")
-    if not seeming:
+    visible = _table(store)
+    apparent_match = next((name for name in names if name in visible), "")
+    if not apparent_match:
         return False
     table = _table(unfiltered(store))
     withheld = withheld_names(table, domain_owners(unfiltered(store).table(objects.Tenant)))
-    return seeming != next(name for name in names if name in table or name in withheld)
+    return apparent_match != next(name for name in names if name in table or name in withheld)
 
 
 def _table(store: Store) -> dict[str, list[Entry]]:
@@ -78,21 +79,23 @@ def _table(store: Store) -> dict[str, list[Entry]]:
 
 def _backends(store: Store, entry: Entry) -> list[http.BackendView]:
     route = entry.route
-    found = []
+    views = []
     if entry.service.service_id == WEB_PAGE:
-        up = page_endpoints(node for node in store.table(objects.Node) if node.state != objects.NODE_STATE_DOWN)
-        addresses = [f"{endpoint.address}:{entry.service.http.port}" for endpoint in up]
+        endpoints_up = page_endpoints(
+            node for node in store.table(objects.Node) if node.state != objects.NODE_STATE_DOWN
+        )
+        addresses = [f"{endpoint.address}:{entry.service.http.port}" for endpoint in endpoints_up]
         return [http.BackendView(service=entry.service.service, weight=1, addresses=addresses)]
-    own = http.RouteBackend(service=entry.service.service, port=route.port, weight=1)
-    for backend in (route.backends or [own]) if forwards(route) else ():
-        found.append(http.BackendView(service=backend.service, weight=backend.weight))
+    default_backend = http.RouteBackend(service=entry.service.service, port=route.port, weight=1)
+    for backend in (route.backends or [default_backend]) if forwards(route) else ():
+        views.append(http.BackendView(service=backend.service, weight=backend.weight))
         service = store.table(objects.Service).unique(
             "name", (entry.service.tenant, entry.service.app, backend.service)
         )
         if service is not None:
             endpoints = (endpoint_of(store, task) for task in store.table(objects.Task).by("service", service.meta.id))
             port = backend.port or service.spec.http.port
-            found[-1].addresses.extend(
+            views[-1].addresses.extend(
                 sorted(f"{endpoint.address}:{port}" for endpoint in endpoints if endpoint and endpoint.ready)
             )
-    return found
+    return views

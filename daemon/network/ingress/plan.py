@@ -33,20 +33,20 @@ class ProxyView:
         self._http = HttpServices()
         self._calls = RegionCalls(node_id, PLANNER)
         self._verdicts = Reachability(PLANNER)
-        self._of_calls = RoundFaultBoundary(PLANNER)
-        self._of_proofs = RoundFaultBoundary(PLANNER)
-        self._proofs: dict[tuple[str, str], bytes] = {}
-        self._counters: tuple[int, list[str]] = (-1, [])  # and the version of the nodes
-        self._reach: tuple[object, frozenset[tuple[str, str]]] = (None, frozenset())
+        self._call_boundary = RoundFaultBoundary(PLANNER)
+        self._challenge_boundary = RoundFaultBoundary(PLANNER)
+        self._challenge_certificates: dict[tuple[str, str], bytes] = {}
+        self._counters: tuple[int, list[str]] = (-1, [])  # (version of the nodes, addresses of the counting hosts)
+        self._allowed_cache: tuple[object, frozenset[tuple[str, str]]] = (None, frozenset())
 
     @property
     def faults(self) -> dict[str, str]:
         """Returns planning errors by id. Unreadable objects are reported by the firewall, which reads them all."""
-        return self._calls.boundary.faults | self._of_calls.faults | self._of_proofs.faults
+        return self._calls.boundary.faults | self._call_boundary.faults | self._challenge_boundary.faults
 
     def retry(self) -> None:
-        """Makes the next `desired` try again what has failed."""
-        self._reach = (None, frozenset())
+        """Makes the next call of `desired` retry what has failed."""
+        self._allowed_cache = (None, frozenset())
         self._calls.retry()
         self._verdicts.retry()
 
@@ -59,31 +59,31 @@ class ProxyView:
         cluster = view.cluster
         node = view.node(self._node_id)
         if not (http.services or self._calls.crossings) or cluster is None or node is None:
-            self._of_calls.reset()
-            self._of_proofs.reset()
+            self._call_boundary.reset()
+            self._challenge_boundary.reset()
             return None
         certificates = {item.certificate.meta.name: item.certificate for _, item in view.items_of("certificate")}
-        asked = [
+        challenges = [
             (host, certificate.key_authorization)
             for host, certificate in certificates.items()
             if certificate.key_authorization and certificate.challenge == CHALLENGE_KIND_TLS_ALPN
         ]
-        self._proofs = {
+        self._challenge_certificates = {
             secret: pem
-            for secret in asked
+            for secret in challenges
             if (
-                pem := self._proofs.get(secret)
-                or self._of_proofs.run(certificates[secret[0]].meta.id, challenge_certificate, *secret)
+                pem := self._challenge_certificates.get(secret)
+                or self._challenge_boundary.run(certificates[secret[0]].meta.id, challenge_certificate, *secret)
             )
         }
-        self._of_proofs.end_round()
+        self._challenge_boundary.end_round()
         return DesiredProxy(
             services=http.services,
             secret=self._secret,
             endpoints=http.endpoints(view),
             serves_ingress=serves_ingress(node),
             certificates=certificates,
-            challenges={host: pem for (host, _), pem in self._proofs.items()},
+            challenges={host: pem for (host, _), pem in self._challenge_certificates.items()},
             faults=sorted((item.fault for _, item in view.items_of("fault")), key=lambda fault: fault.meta.name),
             cluster_id=cluster.meta.id,
             ca_pem=bundle_of(cluster).decode(),
@@ -122,19 +122,24 @@ class ProxyView:
         view = self._view
         local = set(self._http.members)
         state = (local, *map(view.version, ("frontend", "policy", "network", "tenant")))
-        if local and state != self._reach[0]:
+        if local and state != self._allowed_cache[0]:
             self._verdicts.follow(view)
             members = {service.service_id: service for service in self._http.services if service.http.HasField("mesh")}
-            pairs = {pair for own in local for other in members for pair in ((own, other), (other, own))}
+            pairs = {
+                pair
+                for local_id in local
+                for member_id in members
+                for pair in ((local_id, member_id), (member_id, local_id))
+            }
             allowed = frozenset(
                 (caller, target)
                 for caller, target in pairs
-                if self._of_calls.run(
+                if self._call_boundary.run(
                     target, self._verdicts.allows, members[caller], members[target], mesh_port(members[target])
                 )
             )
-            self._reach = (state, allowed)
-            self._of_calls.end_round()
+            self._allowed_cache = (state, allowed)
+            self._call_boundary.end_round()
         elif not local:
-            self._of_calls.reset()
-        return self._reach[1]
+            self._call_boundary.reset()
+        return self._allowed_cache[1]

@@ -27,25 +27,25 @@ class RouteNames:
     def shown(self, name: str) -> str:
         return name.removeprefix(self._prefix)
 
-    def for_hosts(self, asked: ReadTrafficRequest) -> ReadTrafficRequest:
-        prefix = asked.prefix and self._prefix + asked.prefix
-        return ReadTrafficRequest(log_lines=asked.log_lines, prefix=prefix, apps=sorted(self._apps or ()))
+    def for_hosts(self, request: ReadTrafficRequest) -> ReadTrafficRequest:
+        prefix = request.prefix and self._prefix + request.prefix
+        return ReadTrafficRequest(log_lines=request.log_lines, prefix=prefix, apps=sorted(self._apps or ()))
 
-    def flow(self, reported: RouteTraffic) -> RouteTraffic | None:
+    def flow(self, record: RouteTraffic) -> RouteTraffic | None:
         """Rewrites the names in place and returns the record, or None if its service is hidden."""
-        if not self._is_visible(reported.service):
+        if not self._is_visible(record.service):
             return None
-        reported.service = self.shown(reported.service)
-        if "/" in reported.caller:  # else the ingress
-            reported.caller = self.shown(reported.caller) if self._is_visible(reported.caller) else HIDDEN_CALLER
-        return reported
+        record.service = self.shown(record.service)
+        if "/" in record.caller:  # without a slash, the caller is the ingress
+            record.caller = self.shown(record.caller) if self._is_visible(record.caller) else HIDDEN_CALLER
+        return record
 
-    def line(self, told: str) -> tuple[str, str] | None:
+    def line(self, text: str) -> tuple[str, str] | None:
         """Returns the time and text of an access log line, or None if it is hidden. Raises ValueError, KeyError."""
-        fields: dict[str, Any] = json.loads(told)
+        fields: dict[str, Any] = json.loads(text)
         time = str(fields["time"])
         if self._apps is None:
-            return time, told
+            return time, text
         if not self._is_visible(str(fields["route"]).rpartition("/")[0]):
             return None
         if datetime.datetime.fromisoformat(time).timestamp() * 1000 < self._since_unix_ms:

@@ -57,7 +57,8 @@ def sample_proxy(services: Sequence[Frontend], contents: Mapping[str, bytes]) ->
     services = [deepcopy(service) for service in services]
     addresses = {}
     for number, service in enumerate(services):
-        service.vip, addresses[service.service_id] = virtual_address(number), task_address(number)
+        service.vip = virtual_address(number)
+        addresses[service.service_id] = task_address(number)
     members = [service.service_id for service in services if service.http.HasField("mesh")]
     hosts = {
         host for service in services for route in service.http.routes if route.tls.issuer for host in hosts_of(route)
@@ -92,7 +93,7 @@ def sample_proxy(services: Sequence[Frontend], contents: Mapping[str, bytes]) ->
 
 @cache
 def _placeholder() -> tuple[str, bytes]:
-    """Returns a dummy certificate and key in PEM, used for all that the cluster would issue. They protect nothing."""
+    """Returns a dummy certificate and key in PEM, in place of all that the cluster would issue. They are not secret."""
     key = ec.derive_private_key(1, ec.SECP256R1())
     name = x509.Name.from_rfc4514_string("CN=placeholder")
     day = datetime.datetime(2000, 1, 1)

@@ -33,46 +33,46 @@ class ProxySecretCache:
     def __init__(
         self, settings: ProxySettings, sources: Callable[[], Sequence[Source]], copies: SecretCache | None = None
     ) -> None:
-        self.survive_reboot = False  # by a copy on disk
+        self.survive_reboot = False  # whether to keep a copy on disk
         self._copies = copies
-        self._copied: bool | None = None  # not known
+        self._copied: bool | None = None  # whether the copy on disk exists; None: unknown or outdated
         self.needed: set[SecretName] = set()
-        self.signer_pem = b""  # the CA that identities must be from; empty: not known
+        self.signer_pem = b""  # the CA that must have issued the identities; empty: unknown
         self._path = settings.folder / "held"
         self._sources = sources
-        self._held: dict[tuple[int, str], ProxySecret] = {}
+        self._cached: dict[tuple[int, str], ProxySecret] = {}
         self._unsaved = False
         try:
-            held = self._path.read_bytes()
+            data = self._path.read_bytes()
         except FileNotFoundError:
-            held = (copies.read(_COPY) if copies is not None else None) or b""
-        self._take(ReadProxySecretsReply.FromString(held))
+            data = (copies.read(_COPY) if copies is not None else None) or b""
+        self._store(ReadProxySecretsReply.FromString(data))
 
     def get(self, name: SecretName) -> bytes | None:
         """Returns a secret and marks it as needed. After a renewal, returns the old one until the new one arrives."""
         self.needed.add(name)
-        held = self._held.get(name[:2])
-        return held.content if held is not None else None
+        cached = self._cached.get(name[:2])
+        return cached.content if cached is not None else None
 
     def lacks(self, service_id: str) -> bool:
         """Returns whether the identity of a service is needed but not cached."""
         name = SecretName(ProxySecret.KIND_IDENTITY, service_id)
-        return name in self.needed and name[:2] not in self._held
+        return name in self.needed and name[:2] not in self._cached
 
     def outdated(self) -> list[SecretName]:
         return sorted(name for name in self.needed if not self._is_current(name))
 
     def has_outdated_identities(self) -> bool:
-        return any(name.kind == ProxySecret.KIND_IDENTITY and name[:2] in self._held for name in self.outdated())
+        return any(name.kind == ProxySecret.KIND_IDENTITY and name[:2] in self._cached for name in self.outdated())
 
     async def fetch(self) -> bool:
         """Fetches missing and outdated secrets, and returns whether any arrived."""
-        came = False
+        any_arrived = False
         for source in self._sources():
             while names := self.outdated()[:NAMES_AT_ONCE_MAX]:
                 try:
                     with trio.fail_after(ASK_S_MAX):
-                        self._take(
+                        self._store(
                             await source(
                                 ReadProxySecretsRequest(secrets=[ProxySecret(**name._asdict()) for name in names])
                             )
@@ -81,12 +81,12 @@ class ProxySecretCache:
                     logger.debug("a voter gave no keys for the proxy: %s", error)
                 if not any(map(self._is_current, names)):
                     break
-                came = True
-        return came
+                any_arrived = True
+        return any_arrived
 
     def forget_unneeded(self) -> None:
-        for key in self._held.keys() - {name[:2] for name in self.needed}:
-            del self._held[key]
+        for key in self._cached.keys() - {name[:2] for name in self.needed}:
+            del self._cached[key]
             self._unsaved = True
 
     def save(self) -> None:
@@ -107,26 +107,26 @@ class ProxySecretCache:
         self._copied = self.survive_reboot
 
     def _serialised(self) -> bytes:
-        return ReadProxySecretsReply(secrets=self._held.values()).SerializeToString()
+        return ReadProxySecretsReply(secrets=self._cached.values()).SerializeToString()
 
-    def _take(self, reply: ReadProxySecretsReply) -> None:
+    def _store(self, reply: ReadProxySecretsReply) -> None:
         for secret in reply.secrets:
             if secret.kind == ProxySecret.KIND_IDENTITY and not self._is_from_signer(secret):
-                continue  # from a voter that is behind; the one that is held may still work
-            self._held[secret.kind, secret.id] = secret
+                continue  # sent by a voter that is behind; the cached identity may still work
+            self._cached[secret.kind, secret.id] = secret
             self._unsaved = True
 
     def _is_from_signer(self, identity: ProxySecret) -> bool:
-        return not self.signer_pem or _is_from(identity.content, self.signer_pem)
+        return not self.signer_pem or _is_issued_by(identity.content, self.signer_pem)
 
     def _is_current(self, name: SecretName) -> bool:
-        held = self._held.get(name[:2])
-        if held is not None and name.kind == ProxySecret.KIND_IDENTITY:  # its version is the time of issue
-            is_young = clock.unix_s() < int(held.version) / 1000 + IDENTITY_RENEWED_AFTER_S
-            return is_young and self._is_from_signer(held)
-        return held is not None and held.version == name.version
+        cached = self._cached.get(name[:2])
+        if cached is not None and name.kind == ProxySecret.KIND_IDENTITY:  # its version is the time of issue
+            is_recent = clock.unix_s() < int(cached.version) / 1000 + IDENTITY_RENEWED_AFTER_S
+            return is_recent and self._is_from_signer(cached)
+        return cached is not None and cached.version == name.version
 
 
 @functools.lru_cache(IDENTITIES_KEPT_MAX)
-def _is_from(identity_pem: bytes, ca_pem: bytes) -> bool:
+def _is_issued_by(identity_pem: bytes, ca_pem: bytes) -> bool:
     return issuer_among(load_certificate(identity_pem), [load_certificate(ca_pem)]) is not None

@@ -34,17 +34,20 @@ REPLY_BYTES_MAX = 1 << 20  # may be exceeded by one secret; the host asks again 
 def secret_sources(
     voter: VoterContext | None, peers: Peers, leader: Callable[[], Leader | None], voters: Callable[[], list[Leader]]
 ) -> list[Source]:
-    """Returns whom to ask: this host if it votes, the leader (whose store is never behind), and one more voter."""
+    """Returns the sources: this host if it votes, the leader (whose store is never behind), and another voter."""
 
-    async def own(context: VoterContext, request: ReadProxySecretsRequest) -> ReadProxySecretsReply:
+    async def read_locally(context: VoterContext, request: ReadProxySecretsRequest) -> ReadProxySecretsReply:
         return read_secrets(context.store, context.identity, context.identity.node_id, request, clock.unix_ms())
 
-    async def other(host: Leader, request: ReadProxySecretsRequest) -> ReadProxySecretsReply:
+    async def read_from(host: Leader, request: ReadProxySecretsRequest) -> ReadProxySecretsReply:
         return await call(peers.host(host.node_id, host.address, host.api_port).ReadProxySecrets(request))  # type: ignore[arg-type]
 
-    others = voters()
-    hosts = filter(None, [leader(), *random.sample(others, min(len(others), 1))])
-    return [*([partial(own, voter)] if voter is not None else []), *(partial(other, host) for host in hosts)]
+    voter_list = voters()
+    hosts = filter(None, [leader(), *random.sample(voter_list, min(len(voter_list), 1))])
+    return [
+        *([partial(read_locally, voter)] if voter is not None else []),
+        *(partial(read_from, host) for host in hosts),
+    ]
 
 
 def read_secrets(
@@ -66,27 +69,27 @@ def read_secrets(
             names[ROUTES_OF + service.meta.id] = _spiffe_id(identity.cluster_id, service) + ROUTES_SUFFIX
     reply = ReadProxySecretsReply()
     size_bytes = 0
-    for asked in request.secrets[:NAMES_AT_ONCE_MAX]:
-        file = store.get(objects.TaskFile, asked.id)
-        issued = store.get(Certificate, asked.id)
-        if asked.kind == ProxySecret.KIND_FILE and file is not None and asked.id in files:
+    for wanted_secret in request.secrets[:NAMES_AT_ONCE_MAX]:
+        file = store.get(objects.TaskFile, wanted_secret.id)
+        issued = store.get(Certificate, wanted_secret.id)
+        if wanted_secret.kind == ProxySecret.KIND_FILE and file is not None and wanted_secret.id in files:
             version = ""
             content = content_of(file, identity.cluster_id, identity.cluster_key)
         elif (
-            asked.kind == ProxySecret.KIND_CERTIFICATE
+            wanted_secret.kind == ProxySecret.KIND_CERTIFICATE
             and issued is not None
             and issued.chain_pem
             and issued.meta.name in hosts
         ):
             version = SecretName.of_certificate(issued).version
             content = issued.chain_pem.encode() + unseal_field(identity, issued, "sealed_key")
-        elif asked.kind == ProxySecret.KIND_IDENTITY and asked.id in names:
+        elif wanted_secret.kind == ProxySecret.KIND_IDENTITY and wanted_secret.id in names:
             authority = open_authority(cluster_of(store), identity.cluster_key)
             version = str(now_unix_ms)
-            content = workload_identity(authority, names[asked.id], now_unix_ms)
+            content = workload_identity(authority, names[wanted_secret.id], now_unix_ms)
         else:
             continue
-        reply.secrets.add(kind=asked.kind, id=asked.id, version=version, content=content)
+        reply.secrets.add(kind=wanted_secret.kind, id=wanted_secret.id, version=version, content=content)
         if (size_bytes := size_bytes + len(content)) > REPLY_BYTES_MAX:
             break
     return reply
@@ -94,13 +97,13 @@ def read_secrets(
 
 def _identities(store: Store, cluster_id: str, node_id: str) -> dict[str, str]:
     """Returns SPIFFE IDs by service id for the tasks on a node."""
-    found = {}
-    paired = bool(len(store.table(Region)))
+    ids = {}
+    has_regions = bool(len(store.table(Region)))
     for task in store.table(objects.Task).by("node", node_id):
         service = store.get(objects.Service, task.service_id)
-        if not ended(task) and service is not None and (paired or service.spec.http.HasField("mesh")):
-            found[task.service_id] = _spiffe_id(cluster_id, service)
-    return found
+        if not ended(task) and service is not None and (has_regions or service.spec.http.HasField("mesh")):
+            ids[task.service_id] = _spiffe_id(cluster_id, service)
+    return ids
 
 
 def _spiffe_id(cluster_id: str, service: objects.Service) -> str:

@@ -27,7 +27,7 @@ FAILING_SHARE = 0.1
 FAILING_PER_SECOND_MIN = 0.3
 LOW_MEMORY_CLEAR_SHARE = 0.7  # fraction of the limit below which the condition clears
 
-Totals = tuple[dict[Flow, Counts], dict[tuple[str, str], int]]  # of `read_counts` and `read_answers`
+Totals = tuple[dict[Flow, Counts], dict[tuple[str, str], int]]  # the results of `read_counts` and `read_answers`
 
 
 class Traffic:
@@ -83,11 +83,13 @@ class Traffic:
     def _report_memory(self, used_bytes: int) -> None:
         """Reports low memory as a node condition, since connections shed by the proxy show in no route's errors."""
         limit_bytes = self._settings.memory_bytes_max
-        short = used_bytes >= limit_bytes * (LOW_MEMORY_CLEAR_SHARE if self._short_of_memory else SHEDDING)
-        if short != self._short_of_memory:
-            self._short_of_memory = short
+        is_low = used_bytes >= limit_bytes * (LOW_MEMORY_CLEAR_SHARE if self._short_of_memory else SHEDDING)
+        if is_low != self._short_of_memory:
+            self._short_of_memory = is_low
             message = f"the proxy is near its limit of {bytes_text(limit_bytes)}; raise proxy.memory_bytes_max"
-            self._reports.conditions(PROXY_MEMORY, [NodeCondition(kind=PROXY_MEMORY, message=message)] if short else [])
+            self._reports.conditions(
+                PROXY_MEMORY, [NodeCondition(kind=PROXY_MEMORY, message=message)] if is_low else []
+            )
 
     async def read(self, request: ReadTrafficRequest) -> ReadTrafficReply:
         if count := min(request.log_lines, LOG_LINES_MAX):
@@ -103,18 +105,18 @@ class Traffic:
     def _recent(self) -> Iterator[RouteTraffic]:
         if len(self._samples) < 2:
             return
-        (began_s, first) = self._samples[0]
+        (started_s, first) = self._samples[0]
         (ended_s, last) = self._samples[-1]
-        for flow, now in last.items():
-            grown = now.since(first.get(flow, Counts()))
-            if requests := sum(grown.by_class.values()):
+        for flow, counts in last.items():
+            delta = counts.since(first.get(flow, Counts()))
+            if requests := sum(delta.by_class.values()):
                 yield RouteTraffic(
                     service=flow[0],
                     route=flow[1],
                     caller=flow[2],
-                    requests_per_second=requests / (ended_s - began_s),
-                    errors_per_second=grown.by_class.get("5xx", 0) / (ended_s - began_s),
-                    within_ms=grown.within_ms,
+                    requests_per_second=requests / (ended_s - started_s),
+                    errors_per_second=delta.by_class.get("5xx", 0) / (ended_s - started_s),
+                    within_ms=delta.within_ms,
                 )
 
 

@@ -1,4 +1,4 @@
-"""Refuses what hosts could not apply, before it is stored. Runs their planners and has Envoy check the result."""
+"""Rejects apps that hosts could not apply, before they are stored. Runs the planners and has Envoy check the result."""
 
 from __future__ import annotations
 
@@ -46,33 +46,39 @@ from spec.selection import with_dependencies
 logger = logging.getLogger(__name__)
 
 AT_ONCE_MAX = 2
-TENANT_BYTES_MAX = 8 << 20  # of the routes of an isolated tenant, with their pages and other files
+TENANT_BYTES_MAX = 8 << 20  # the limit for an isolated tenant's routes, with their pages and other files
 Contents = Mapping[tuple[int, str], bytes]  # by kind and name
 _validators = trio.CapacityLimiter(AT_ONCE_MAX)
-_checker = trio.CapacityLimiter(1)  # it competes with the loop for the interpreter
+_checker = trio.CapacityLimiter(1)  # this work competes with the event loop for the GIL
 _accepted = AcceptedRoutes()
 _tenant_locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()  # by isolated tenant
 
 
 def validation_lock(store: Store, tenant: str) -> contextlib.AbstractAsyncContextManager[None]:
-    """Returns the lock that an isolated tenant holds from validation to commit. Two changes that are valid alone may
-    not be valid together, and one tenant must not occupy every validator."""
+    """Returns the lock that an isolated tenant holds from validation to commit.
+
+    Two changes that are valid alone may not be valid together, and one tenant must not occupy every validator.
+    """
     if isolated_tenant(store, tenant) is None:
         return contextlib.nullcontext()
     return _tenant_locks.setdefault(tenant, trio.Lock())
 
 
 async def check_if_routed(app: control.AppSpec) -> bool:
-    """Runs `check_app` in a thread if the app has routes, thousands of which take a second, and returns whether it did.
-    Raises Refused."""
+    """Runs `check_app` in a thread if the app has routes, and returns whether it did. Raises Refused.
+
+    Checking thousands of routes takes a second.
+    """
     if has_routes := any(spec.http.routes for spec in app.services.values()):
         await trio.to_thread.run_sync(check_app, app, limiter=_checker)
     return has_routes
 
 
 async def validate_app(context: VoterContext, app: control.AppSpec, only: Collection[str] = ()) -> list[str] | None:
-    """Runs `check_app` and the planners; returns warnings, or None if there is nothing to validate. `only` is as
-    for `plan_deploy`. Raises Refused."""
+    """Runs `check_app` and the planners. Returns warnings, or None if there is nothing to validate.
+
+    `only` is as for `plan_deploy`. Raises Refused.
+    """
     specs = app.services.values()
     serves_http = any(spec.HasField("http") for spec in specs)
     if not serves_http and not any(map(has_rules, specs)):
@@ -85,7 +91,7 @@ async def validate_app(context: VoterContext, app: control.AppSpec, only: Collec
         check_network(app)
     if not serves_http:
         return []
-    given: Contents = {(file.kind, file.name): file.content for file in app.files}
+    new_contents: Contents = {(file.kind, file.name): file.content for file in app.files}
     tenant = app.tenant or DEFAULT_TENANT
     services = dict(app.services)
     if chosen := with_dependencies(services, only):
@@ -95,8 +101,8 @@ async def validate_app(context: VoterContext, app: control.AppSpec, only: Collec
             for service in stored
             if not (is_leaving(service) or service.meta.name in chosen)
         }
-    used, contents = await _validate(context, tenant, app.name, services, given)
-    return certificate_warnings(context.store, used, contents.get, clock.unix_ms())
+    certificates, contents = await _validate(context, tenant, app.name, services, new_contents)
+    return certificate_warnings(context.store, certificates, contents.get, clock.unix_ms())
 
 
 async def validate_version(context: VoterContext, file: objects.TaskFile, content: bytes) -> list[str]:
@@ -112,16 +118,18 @@ async def validate_version(context: VoterContext, file: objects.TaskFile, conten
         specs = {
             service.meta.name: service.spec for service in table.by("app", (tenant, app)) if not is_leaving(service)
         }
-        used, contents = await _validate(context, tenant, app, specs, {key: content})
+        certificates, contents = await _validate(context, tenant, app, specs, {key: content})
         changed = (
-            tls for tls in used if key in ((tls_file.kind, tls_file.name) for tls_file in (tls.certificate, tls.key))
+            tls
+            for tls in certificates
+            if key in ((tls_file.kind, tls_file.name) for tls_file in (tls.certificate, tls.key))
         )
         warnings += certificate_warnings(context.store, changed, contents.get, clock.unix_ms())
     return list(dict.fromkeys(warnings))
 
 
 async def _validate(
-    context: VoterContext, tenant: str, app: str, specs: Mapping[str, objects.ServiceSpec], given: Contents
+    context: VoterContext, tenant: str, app: str, specs: Mapping[str, objects.ServiceSpec], new_contents: Contents
 ) -> tuple[list[RouteTls], dict[str, bytes]]:
     """Validates the routes; returns their user-supplied certificates and the content of all files by id."""
     identity = context.identity
@@ -129,20 +137,24 @@ async def _validate(
     https = {name: spec.http for name, spec in specs.items()}
     if isolated_tenant(context.store, tenant) is not None:
         with refusals_at(route_path(max(https, key=lambda name: https[name].ByteSize(), default=""))):
-            check_size(context.store, tenant, app, https, given)
+            check_size(context.store, tenant, app, https, new_contents)
     services = sample_services(tenant, app, specs)
     deployed = context.store.table(objects.Service).by("app", (tenant, app))
     files = [file for service in services for file in proxy_files(service.http)]
-    used = {(file.kind, file.name) for service in deployed for file in all_files(service.spec)} if files else set()
+    deployed_files = (
+        {(file.kind, file.name) for service in deployed for file in all_files(service.spec)} if files else set()
+    )
     for file in files:
         key = file.kind, file.name
-        usable = key in used or newest_of(context.store, tenant, *key)  # the commit refuses any other
-        if key in given:
-            contents[file.file_id] = given[key]
+        usable = key in deployed_files or newest_of(context.store, tenant, *key)  # the commit refuses any other file
+        if key in new_contents:
+            contents[file.file_id] = new_contents[key]
         elif usable and (stored := newest_of(unfiltered(context.store), tenant, *key)):  # a view may hide its content
             contents[file.file_id] = content_of(stored, identity.cluster_id, identity.cluster_key)
     check_auth(context.store, tenant, app, https, lambda file: contents.get(file.file_id))
-    own = [deepcopy(route.tls) for service in services for route in service.http.routes if route.tls.certificate.name]
+    user_certificates = [
+        deepcopy(route.tls) for service in services for route in service.http.routes if route.tls.certificate.name
+    ]
     try:
         problem = await trio.to_thread.run_sync(
             first_problem, services, contents, proxy_settings(context.config), limiter=_validators
@@ -152,24 +164,27 @@ async def _validate(
     if problem:
         with refusals_at(problem.path):
             raise Refused(problem.message)
-    return own, contents
+    return user_certificates, contents
 
 
-def check_size(store: Store, tenant: str, app: str, https: Mapping[str, Http], given: Contents) -> None:
-    """Raises Refused (EXHAUSTED) if a tenant's routes are too large. Routes and files count once per host name."""
+def check_size(store: Store, tenant: str, app: str, https: Mapping[str, Http], new_contents: Contents) -> None:
+    """Checks the size of a tenant's routes, and raises Refused (EXHAUSTED) if they are too large.
+
+    Routes and files count once per host name.
+    """
     store = unfiltered(store)
 
     @cache
     def file_bytes(kind: objects.FileKind.ValueType, name: str) -> int:
-        if (kind, name) in given:
-            return len(given[kind, name])
+        if (kind, name) in new_contents:
+            return len(new_contents[kind, name])
         return (newest_of(store, tenant, kind, name) or objects.TaskFile()).size_bytes
 
     services = (
         service for service in store.table(objects.Service) if service.meta.tenant == tenant and not service.removing
     )
-    every = [*https.values(), *(service.spec.http for service in services if service.app != app)]
-    size_bytes = sum(_route_bytes(route, file_bytes) for http in every for route in http.routes)
+    all_https = [*https.values(), *(service.spec.http for service in services if service.app != app)]
+    size_bytes = sum(_route_bytes(route, file_bytes) for http in all_https for route in http.routes)
     if size_bytes > TENANT_BYTES_MAX:
         raise Refused(
             f"the routes of tenant {tenant} would take {bytes_text(size_bytes)} in the proxy, and the limit is "
@@ -179,11 +194,13 @@ def check_size(store: Store, tenant: str, app: str, https: Mapping[str, Http], g
 
 
 def _route_bytes(route: Route, file_bytes: Callable[[objects.FileKind.ValueType, str], int]) -> int:
-    own = deepcopy(route)
-    own.ClearField("hosts")
+    without_hosts = deepcopy(route)
+    without_hosts.ClearField("hosts")
     files = (*files_of_route(route), *(file for file in (route.tls.certificate, route.tls.key) if file.name))
-    fetched = KEY_SET_BYTES_MAX if route.jwt_auth.url else 0
-    return (own.ByteSize() + fetched + sum(file_bytes(file.kind, file.name) for file in files)) * len(hosts_of(route))
+    key_set_bytes = KEY_SET_BYTES_MAX if route.jwt_auth.url else 0
+    return (without_hosts.ByteSize() + key_set_bytes + sum(file_bytes(file.kind, file.name) for file in files)) * len(
+        hosts_of(route)
+    )
 
 
 def first_problem(
@@ -197,7 +214,7 @@ def first_problem(
         for index, route in enumerate(service.http.routes)
     }
     for service in services:
-        if service.http.port:  # this route shows what is wrong with the service's own settings, and stands for its mesh
+        if service.http.port:  # an extra route checks the service's own settings and its mesh
             service.http.routes.add(name=MESH_LABEL)
         for index, route in enumerate(service.http.routes):
             routes.append((service, Route(name=route_name(route, index))))
@@ -224,7 +241,7 @@ def first_problem(
             check_contents(route, lambda file: contents.get(file.file_id), KeyPath(findings))
         return str(findings.problems[0]) if findings.problems else _refusal(sample_proxy(services, contents), settings)
 
-    if not routes or not (found := problem(routes)):
+    if not routes or not (message := problem(routes)):
         _accepted.add(digests)
         return None
     while len(routes) > 1:
@@ -232,7 +249,7 @@ def first_problem(
         routes = half if problem(half) else routes[len(half) :]
     service, route = routes[0]
     path = paths.get((service.service, route.name), route_path(service.service)[:-1])
-    return Problem(path, f"route {service.app}/{service.service}/{route.name}: {problem(routes) or found}")
+    return Problem(path, f"route {service.app}/{service.service}/{route.name}: {problem(routes) or message}")
 
 
 def _refusal(desired: DesiredProxy, settings: ProxySettings) -> str:

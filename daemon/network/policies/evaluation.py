@@ -39,9 +39,9 @@ def answer_test(store: Store, request: control.TestPolicyRequest) -> control.Tes
     if source == target and source.kind == TASK and request.source == request.target and "." not in request.source:
         target = replace(target, address="another task of it")
     connection = Connection(source, target, protocol, request.port, request.ipv6)
-    found = evaluate(store, _by_published_port(connection, request.published))
-    reply = control.TestPolicyReply(allowed=found.allowed, rule=found.rule)
-    for step in found.steps:
+    verdict = evaluate(store, _by_published_port(connection, request.published))
+    reply = control.TestPolicyReply(allowed=verdict.allowed, rule=verdict.rule)
+    for step in verdict.steps:
         reply.steps.add(what=step.direction, allowed=step.allowed, rule=step.rule, would=step.would)
     return reply
 
@@ -51,18 +51,18 @@ def evaluate(store: Store, connection: Connection) -> Verdict:
     networks = {key: network_value(network) for key, network in networks_of(store).items()}
     trusted = [cidr for cluster in store.table(objects.Cluster) for cidr in cluster.network.trusted_cidrs]
     values = (policy_value(policy) for policy in unfiltered(store).table(objects.Policy))
-    shown = store.table(objects.Policy)
-    policies = (policy if policy.policy_id in shown else replace(policy, name=_HIDDEN) for policy in values)
+    visible = store.table(objects.Policy)
+    policies = (policy if policy.policy_id in visible else replace(policy, name=_HIDDEN) for policy in values)
     return PolicyEvaluator(Policies(policies, isolated_tenants(store)), networks, trusted).verdict(connection)
 
 
 def networks_of(store: Store) -> dict[str, objects.Network]:
     """Returns all networks by id, masking the names of those that `store` hides."""
-    found = {network.meta.id: network for network in unfiltered(store).table(objects.Network)}
-    for key in [key for key in found if key not in store.table(objects.Network)]:
-        found[key] = deepcopy(found[key])
-        found[key].app = found[key].meta.name = _HIDDEN
-    return found
+    networks = {network.meta.id: network for network in unfiltered(store).table(objects.Network)}
+    for key in [key for key in networks if key not in store.table(objects.Network)]:
+        networks[key] = deepcopy(networks[key])
+        networks[key].app = networks[key].meta.name = _HIDDEN
+    return networks
 
 
 def hidden_address(address: str) -> Refused:
@@ -70,16 +70,16 @@ def hidden_address(address: str) -> Refused:
     return Refused(f"none of your services or tasks has the address {address}; check --tenant", Kind.NOT_FOUND)
 
 
-def _by_published_port(connection: Connection, asked: bool) -> Connection:
+def _by_published_port(connection: Connection, must_be_published: bool) -> Connection:
     """Routes the connection through a published port, the only way in from outside. Either port number matches."""
     service = connection.target.service
-    if service is None or not (asked or connection.source.kind == OUTSIDE):
+    if service is None or not (must_be_published or connection.source.kind == OUTSIDE):
         return connection
     published = [port for port in service.ports if port.published and port.protocol == connection.protocol]
-    found = next((port for port in published if connection.port in (port.target, port.published)), None)
-    if found is not None:
-        return replace(connection, port=found.target, published=True)
-    if asked:
+    match = next((port for port in published if connection.port in (port.target, port.published)), None)
+    if match is not None:
+        return replace(connection, port=match.target, published=True)
+    if must_be_published:
         raise Refused(f"{connection.target.label} publishes no port for {connection.protocol}/{connection.port}")
     return connection
 
@@ -109,11 +109,11 @@ def party_of_task(store: Store, task: objects.Task) -> Party:
 
 
 def party_of_service(store: Store, service: objects.Service) -> Party:
-    found = _frontend(store, service)
+    frontend = _frontend(store, service)
     label = f"{service.app}/{service.meta.name}"
-    if found is None:
+    if frontend is None:
         raise Refused(f"{label} has no network, or is being removed", Kind.NOT_POSSIBLE)
-    return Party(TASK, f"a task of {service.meta.id}", label, found, found.networks)
+    return Party(TASK, f"a task of {service.meta.id}", label, frontend, frontend.networks)
 
 
 def _by_address(store: Store, address: str) -> Party:
@@ -140,5 +140,5 @@ def _by_address(store: Store, address: str) -> Party:
 
 
 def _frontend(store: Store, service: objects.Service | None) -> Frontend | None:
-    found = frontend_of(unfiltered(store), service) if service is not None else None
-    return frontend_value(found) if found is not None else None
+    frontend = frontend_of(unfiltered(store), service) if service is not None else None
+    return frontend_value(frontend) if frontend is not None else None

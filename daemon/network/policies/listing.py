@@ -15,25 +15,25 @@ from proto import objects_pb2 as objects
 from proto.host_pb2 import ReadPolicyCountsReply
 from raft.store import Store
 
-DENIALS_MAX = 50  # of one policy
+DENIALS_MAX = 50  # per policy
 
 
-def policy_views(store: Store, asked: str) -> list[control.PolicyView]:
-    """Returns all policies, or the one named by `asked`, sorted by tenant and name. Raises Refused."""
+def policy_views(store: Store, name_or_id: str) -> list[control.PolicyView]:
+    """Returns all policies, or the one named by `name_or_id`, sorted by tenant and name. Raises Refused."""
     views = sorted(
-        [*_policy_views(store), *_of_services(store)], key=lambda view: (_meta(view).tenant, _meta(view).name)
+        [*_policy_views(store), *_service_policy_views(store)], key=lambda view: (_meta(view).tenant, _meta(view).name)
     )
-    if not asked:
+    if not name_or_id:
         return views
-    own = [view for view in views if view.service and asked in (view.service, _meta(view).id)]
-    if own:
-        return own
-    wanted = find_policy(store, asked).meta.id
-    return [view for view in views if _meta(view).id == wanted]
+    service_views = [view for view in views if view.service and name_or_id in (view.service, _meta(view).id)]
+    if service_views:
+        return service_views
+    policy_id = find_policy(store, name_or_id).meta.id
+    return [view for view in views if _meta(view).id == policy_id]
 
 
 def add_counts(store: Store, views: Iterable[control.PolicyView], replies: Iterable[ReadPolicyCountsReply]) -> None:
-    """Sums what the hosts counted; addresses of tasks become their names."""
+    """Adds the hosts' counts and denials to the views, and replaces task addresses with task names."""
     by_id = {_meta(view).id: view for view in views}
     names = {task.address: f"{task.app}/{task.meta.name}" for task in store.table(objects.Task) if task.address}
     prefix = next((cluster.network.ipv6_prefix for cluster in store.table(objects.Cluster)), "")
@@ -46,13 +46,13 @@ def add_counts(store: Store, views: Iterable[control.PolicyView], replies: Itera
             if denial.policy_id in by_id:
                 by_id[denial.policy_id].denials.append(denial)
     for view in by_id.values():
-        kept = sorted(view.denials, key=lambda denial: denial.unix_ms)[-DENIALS_MAX:]
+        latest = sorted(view.denials, key=lambda denial: denial.unix_ms)[-DENIALS_MAX:]
         del view.denials[:]
-        for denial in kept:
+        for denial in latest:
             for end in ("source", "target"):
                 address = getattr(denial, end)
-                ours = ipv4_of(prefix, address) if ":" in address else address
-                setattr(denial, end, names.get(ours, address))
+                ipv4 = ipv4_of(prefix, address) if ":" in address else address
+                setattr(denial, end, names.get(ipv4, address))
             view.denials.append(denial)
 
 
@@ -62,18 +62,18 @@ def _meta(view: control.PolicyView) -> objects.Meta:
 
 def _policy_views(store: Store) -> Iterator[control.PolicyView]:
     services = [(service, frontend_of(store, service)) for service in store.table(objects.Service)]
-    known = [
-        (f"{service.app}/{service.meta.name}", frontend_value(found))
-        for service, found in services
-        if found is not None
+    frontends = [
+        (f"{service.app}/{service.meta.name}", frontend_value(frontend))
+        for service, frontend in services
+        if frontend is not None
     ]
     for policy in store.table(objects.Policy):
         selects = policy_value(policy).selects
-        selected = sorted(name for name, service in known if matches(selects, service))
+        selected = sorted(name for name, service in frontends if matches(selects, service))
         yield control.PolicyView(policy=policy, selected=selected)
 
 
-def _of_services(store: Store) -> Iterator[control.PolicyView]:
+def _service_policy_views(store: Store) -> Iterator[control.PolicyView]:
     for service in store.table(objects.Service):
         if service.spec.HasField("policy") and not service.removing:
             name = f"{service.app}/{service.meta.name}"

@@ -39,7 +39,7 @@ from proto.rules.metadata import NOT_PAIRED
 logger = logging.getLogger(__name__)
 
 EVERY_S = 2.0
-REFUSED_EVERY_S = 300.0  # each try is a record in the other's audit log
+REFUSED_EVERY_S = 300.0  # rare, since each attempt adds a record to the peer's audit log
 CALL_S_MAX = 3.0
 REPORTS_APART_S_MIN = 1.0  # between reports accepted from a peer's calls; each is a write
 PROBLEMS_APART_S_MIN = 60.0  # between writes of a new error message for the same outage
@@ -55,7 +55,7 @@ class _Peer:
     problem_written_s: float = -math.inf
     peer_known_sha256: bytes = b""
     samples_ms: deque[float] = field(default_factory=lambda: deque(maxlen=SAMPLES_MAX))
-    own: tuple[int, RegionReport] | None = None  # with the revision that it was made at
+    own: tuple[int, RegionReport] | None = None  # (store revision, our report for this peer)
 
 
 class RegionController:
@@ -82,9 +82,9 @@ class RegionController:
         if region is None:
             region = await self._pair(account_id, request)
         peer = self._peers.setdefault(region.meta.id, _Peer())
-        is_news = request.HasField("report") and request.report_sha256 != region.report_sha256
+        is_new_report = request.HasField("report") and request.report_sha256 != region.report_sha256
         is_due = trio.current_time() >= peer.report_taken_s + REPORTS_APART_S_MIN
-        if is_news and is_due and region.state != Region.STATE_REFUSING:
+        if is_new_report and is_due and region.state != Region.STATE_REFUSING:
             peer.report_taken_s = trio.current_time()
             region = await self._change(region, lambda newest, _now: pairing.with_report(newest, request))
         report, digest = self._report(region, peer)
@@ -103,8 +103,8 @@ class RegionController:
                 return
             try:
                 pairing.plan_pair(draft, account, request, key_pem, self._seal)
-            except Refused as refused:
-                raise Refused(refused.message, Kind.NOT_POSSIBLE, NOT_PAIRED) from None
+            except Refused as refusal:
+                raise Refused(refusal.message, Kind.NOT_POSSIBLE, NOT_PAIRED) from None
 
         await self._voter.leading().writer.commit(plan, f"account/{account_id}")
         if (region := self._voter.store.table(Region).unique("account", account_id)) is None:
@@ -147,32 +147,32 @@ class RegionController:
         peer = self._peers.setdefault(region_id, _Peer())
         try:
             while (region := store.get(Region, region_id)) is not None:
-                with contextlib.suppress(Refused):  # by this cluster's writer; the next round tries again
+                with contextlib.suppress(Refused):  # refused by this cluster's writer; the next round retries
                     region = await self._round(region, peer)
                 await ticker.sleep(REFUSED_EVERY_S if region.state == Region.STATE_REFUSING else EVERY_S)
         finally:
             self._peers.pop(region_id, None)
 
     async def _round(self, region: Region, peer: _Peer) -> Region:
-        began_s = trio.current_time()
-        own = tickets_of(self._voter.identity, region)
+        started_s = trio.current_time()
+        tickets = tickets_of(self._voter.identity, region)
         try:
-            reply = await self._ask(region, own, peer)
-            after_answer(region, reply, peer.samples_ms, 0)  # a report that is refused counts as no answer
+            reply = await self._ask(region, tickets, peer)
+            after_answer(region, reply, peer.samples_ms, 0)  # raises for an invalid report, which counts as no answer
         except Refused as failure:
-            peer.failing_since_s = began_s if peer.failing_since_s is None else peer.failing_since_s
+            peer.failing_since_s = started_s if peer.failing_since_s is None else peer.failing_since_s
             return await self._note_failure(region, peer, failure, trio.current_time() - peer.failing_since_s)
         peer.heard_s = trio.current_time()
         peer.failing_since_s = None
         peer.peer_known_sha256 = reply.known_sha256
 
-        def answered(newest: Region, now_unix_ms: int) -> Region:
+        def record_answer(newest: Region, now_unix_ms: int) -> Region:
             after = after_answer(newest, reply, peer.samples_ms, now_unix_ms)
-            if own.HasField("offered"):
-                self._seal(after, RegionTickets(ticket=own.ticket, key_pem=own.key_pem))
+            if tickets.HasField("offered"):
+                self._seal(after, RegionTickets(ticket=tickets.ticket, key_pem=tickets.key_pem))
             return after
 
-        return await self._change(region, answered)
+        return await self._change(region, record_answer)
 
     async def _note_failure(self, region: Region, peer: _Peer, failure: Refused, failing_s: float) -> Region:
         after = after_failure(region, failure, failing_s, 0)
@@ -182,53 +182,54 @@ class RegionController:
         peer.problem_written_s = trio.current_time()
         return await self._change(region, lambda newest, now: after_failure(newest, failure, failing_s, now))
 
-    async def _ask(self, region: Region, own: RegionTickets, peer: _Peer) -> ExchangeReportsReply:
+    async def _ask(self, region: Region, tickets: RegionTickets, peer: _Peer) -> ExchangeReportsReply:
         if (link := self.links.current(region)) is not None:
             with contextlib.suppress(Refused):
-                return await self._call(link, region, own, peer)
-        return await self._call(await self.links.checked(region, own), region, own, peer)
+                return await self._call(link, region, tickets, peer)
+        return await self._call(await self.links.checked(region, tickets), region, tickets, peer)
 
-    async def _call(self, link: Link, region: Region, own: RegionTickets, peer: _Peer) -> ExchangeReportsReply:
+    async def _call(self, link: Link, region: Region, tickets: RegionTickets, peer: _Peer) -> ExchangeReportsReply:
         report, digest = self._report(region, peer)
         request = ExchangeReportsRequest(
             report=report if digest != peer.peer_known_sha256 else None,
             report_sha256=digest,
             known_sha256=region.report_sha256,
         )
-        if own.HasField("offered"):
-            request.offered.CopyFrom(own.offered)
+        if tickets.HasField("offered"):
+            request.offered.CopyFrom(tickets.offered)
             request.callee_name = region.meta.name
-        began_s = trio.current_time()
+        started_s = trio.current_time()
         try:
             with link.in_use():
-                asked = ControlStub(link.channel).ExchangeReports(request, timeout=CALL_S_MAX)
-                reply: ExchangeReportsReply = await call(asked)
+                pending_call = ControlStub(link.channel).ExchangeReports(request, timeout=CALL_S_MAX)
+                reply: ExchangeReportsReply = await call(pending_call)
         except grpc.aio.AioRpcError as error:
             failure = failure_of(error)
-            if error.code() is not grpc.StatusCode.INVALID_ARGUMENT:  # else any voter would say the same
+            # For an invalid argument, any voter would say the same.
+            if error.code() is not grpc.StatusCode.INVALID_ARGUMENT:
                 self.links.give_up(link)
             raise Refused(failure.message, Kind.DENIED) if failure.code == NOT_PAIRED else failure from error
         except ConnectionAbortedError as error:
             raise Refused("the connection was closed", Kind.UNAVAILABLE) from error
         link.answered_s = trio.current_time()
-        peer.samples_ms.append((link.answered_s - began_s) * 1000)
+        peer.samples_ms.append((link.answered_s - started_s) * 1000)
         return reply
 
-    async def _change(self, region: Region, changed: Callable[[Region, int], Region]) -> Region:
+    async def _change(self, region: Region, change: Callable[[Region, int], Region]) -> Region:
         """Commits the change, unless it is a no-op, and returns the stored region."""
         store = self._voter.store
         region_id = region.meta.id
 
         def plan(draft: Draft) -> None:
             before = draft.store.get(Region, region_id)
-            if before is None or (after := changed(before, draft.now_unix_ms)) == before:
+            if before is None or (after := change(before, draft.now_unix_ms)) == before:
                 return
             draft.update(after)
 
         if preview(plan, store, clock.unix_ms()):
             await self._voter.leading().writer.commit(plan)
-        now = store.get(Region, region_id) or region
-        if now.state != region.state:
-            word = Region.State.Name(now.state).removeprefix("STATE_").lower()
-            logger.info("region %s is %s%s", now.meta.name, word, f": {now.problem}" * bool(now.problem))
-        return now
+        stored = store.get(Region, region_id) or region
+        if stored.state != region.state:
+            state_name = Region.State.Name(stored.state).removeprefix("STATE_").lower()
+            logger.info("region %s is %s%s", stored.meta.name, state_name, f": {stored.problem}" * bool(stored.problem))
+        return stored

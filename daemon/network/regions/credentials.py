@@ -17,16 +17,19 @@ from proto.regions_pb2 import Region, RegionTickets
 
 
 def key_for(identity: Identity, ticket: Ticket) -> bytes:
-    """Returns the private key for a ticket in PEM. An invitation is bound to the first key that it sees, so the key
-    is derived: a token can then be retried after a lost reply or a refused name, although nothing was stored."""
+    """Returns the private key for a ticket in PEM.
+
+    An invitation is bound to the first key that it sees, so the key is derived rather than random. A token can then be
+    retried after a lost reply or a refused name, although nothing was stored.
+    """
     context = f"fairway/region-key/{ticket.account_id}".encode()
     seed = hmac.digest(keys_in(required_key(identity.cluster_key))[0], context, hashlib.sha512)
     curve = ec.SECP256R1()
     return private_key_pem(ec.derive_private_key(int.from_bytes(seed) % (curve.group_order - 1) + 1, curve))
 
 
-def seal_tickets(identity: Identity, region: Region, own: RegionTickets) -> None:
-    region.sealed_tickets = own.SerializeToString()
+def seal_tickets(identity: Identity, region: Region, tickets: RegionTickets) -> None:
+    region.sealed_tickets = tickets.SerializeToString()
     seal_fields(identity, region)
 
 

@@ -34,13 +34,13 @@ READ_S_MAX = 10.0
 CHANGE_S_MAX = 25.0
 BEHALF_BYTES_MAX = 4 << 10  # gRPC allows 8 KiB of metadata
 
-_LEADER_METHODS = ("GetContext", "ExchangeReports")  # a region needs no grant for them
+_LEADER_METHODS = ("GetContext", "ExchangeReports")  # another region needs no grant to call these
 _UNFORWARDED_METHODS = (*_LEADER_METHODS, "RenewContext", "StartRotation")
 _UNANSWERED = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
 
 
 @contextlib.asynccontextmanager
-async def crossing_regions(links: Links, call: Call, _request: Any) -> AsyncIterator[tuple[Call, Any] | None]:
+async def crossing_regions(links: Links, call: Call, request: Any) -> AsyncIterator[tuple[Call, Any] | None]:
     """Admits or forwards a cross-region call, for `Feature.interceptors`. Reads are audited too, on both sides."""
     store = call.member.store
     caller = call.caller
@@ -48,7 +48,7 @@ async def crossing_regions(links: Links, call: Call, _request: Any) -> AsyncIter
     if account is not None and account.kind == Account.KIND_REGION:
         await _admit_from_peer(call, account)
     elif caller.region and caller.region != cluster_of(store).region:
-        yield replace(call, handler=partial(_forward, links)), _request
+        yield replace(call, handler=partial(_forward, links)), request
         return
     yield None
 
@@ -65,9 +65,9 @@ async def _admit_from_peer(call: Call, account: Account) -> None:
         return
     if store.table(Region).unique("account", account.meta.id) is None:
         raise Refused("this invitation is only for `fairway region join`", Kind.DENIED)
-    if not (rights := call.access.rights).grants:  # some methods are for anybody who has an account
+    if not (rights := call.access.rights).grants:  # some methods are open to any account, so require a grant here
         raise rights.refusal(call.method.rule.verb)
-    if not call.method.rule.mutates:  # changes leave a record anyway
+    if not call.method.rule.mutates:  # changes are audited anyway
         await call.audit()
 
 
@@ -77,29 +77,29 @@ async def _forward(links: Links, request: Any, call: Call, send: Send | None = N
         raise Refused("this cannot be done through another region; use a context of that region", Kind.NOT_POSSIBLE)
     try:
         region = find_region(call.member.store, call.caller.region)
-    except Refused as refused:  # NOT_FOUND would seem to refer to the object that the request names
-        raise Refused(refused.message, Kind.NOT_POSSIBLE) from None
+    except Refused as refusal:  # NOT_FOUND would seem to refer to the object that the request names
+        raise Refused(refusal.message, Kind.NOT_POSSIBLE) from None
     name = region.meta.name
     metadata = ((BEHALF_KEY, _on_behalf(call)), (TENANT, _remote_tenant(call)))
     if region.state != Region.STATE_ANSWERING:
-        raise _silent(name, region.problem or "the pairing is not finished")
+        raise _unreachable_error(name, region.problem or "the pairing is not finished")
     await call.audit()
     timeout_s = None if method.is_stream else CHANGE_S_MAX if method.rule.mutates else READ_S_MAX
     for is_last in (False, True):
         try:
             link = await links.checked(region, tickets_of(call.identity, region))
-        except Refused as refused:
-            raise _silent(name, refused.message) from None
+        except Refused as refusal:
+            raise _unreachable_error(name, refusal.message) from None
         try:
             with link.in_use():
                 reply = await relay(link.channel, method, request, send, metadata=metadata, timeout=timeout_s)
-        except Refused as refused:
-            raise _silent(name, refused.message) from None
+        except Refused as refusal:
+            raise _unreachable_error(name, refusal.message) from None
         except grpc.aio.AioRpcError as error:
             if code_of(error) == CA_REPLACED or (error.code() in _UNANSWERED and not code_of(error)):
                 links.give_up(link)
             if code_of(error) == CA_REPLACED and not is_last and not method.descriptor.client_streaming:
-                continue  # it was refused before it began
+                continue  # the call was refused before it began, so a retry is safe
             raise _translate_error(name, error, method.rule.mutates) from None
         link.answered_s = trio.current_time()
         return reply
@@ -123,17 +123,17 @@ def _remote_tenant(call: Call) -> str:
     return call.tenant if is_fixed else call.caller.tenant
 
 
-def _silent(name: str, why: str) -> Refused:
+def _unreachable_error(name: str, reason: str) -> Refused:
     """Returns the refusal for an unreachable region. It avoids UNAVAILABLE, which is retried at other local voters."""
-    return Refused(f"region {name} does not answer: {why}", Kind.NOT_POSSIBLE, REGION_SILENT)
+    return Refused(f"region {name} does not answer: {reason}", Kind.NOT_POSSIBLE, REGION_SILENT)
 
 
-def _translate_error(name: str, error: grpc.aio.AioRpcError, changes: bool) -> Exception:
+def _translate_error(name: str, error: grpc.aio.AioRpcError, mutates: bool) -> Exception:
     """Translates a peer's error, so that one about this region's credential does not seem to be about the caller's."""
     failure = failure_of(error)
     if error.code() in _UNANSWERED or failure.kind is Kind.DENIED:
-        unknown = "; whether this was done is not known" * (changes and not failure.code)
-        return _silent(name, failure.message + unknown)
+        unknown = "; whether this was done is not known" * (mutates and not failure.code)
+        return _unreachable_error(name, failure.message + unknown)
     trailing = [(key, value) for key, value in error.trailing_metadata() or () if key in (REFUSAL_CODE, REFUSED_KEY)]
     details = details_of(f"in region {name}: {error.details()}") if failure.code == MISSING_RIGHT else error.details()
     return grpc.aio.AioRpcError(error.code(), grpc.aio.Metadata(), grpc.aio.Metadata(*trailing), details)

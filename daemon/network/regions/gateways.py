@@ -27,14 +27,14 @@ class GatewayProber:
     def __init__(self, writer: Writer, sockets: Sockets) -> None:
         self._writer = writer
         self._sockets = sockets
-        self._failed_rounds: Counter[str] = Counter()  # in a row, by the region's id
+        self._failed_rounds: Counter[str] = Counter()  # consecutive failures by region id
 
     def loop(self) -> Loop:
         return Loop("gateways of regions", EVERY_S, self._round, needed=any_of(Region, _needs_probes))
 
     async def _round(self) -> None:
         store = self._writer.store
-        regions = [] if is_rehearsal(store) else store.table(Region).where(_is_called)
+        regions = [] if is_rehearsal(store) else store.table(Region).where(_has_exports)
         failed = {region.meta.id for region in regions}
 
         async def probe(gateway: tuple[str, str]) -> None:
@@ -55,12 +55,12 @@ class GatewayProber:
                 draft.edit(region).gateway_problem = problem
 
 
-def _is_called(region: Region) -> bool:
+def _has_exports(region: Region) -> bool:
     return region.state == Region.STATE_ANSWERING and bool(region.report.exports)
 
 
 def _needs_probes(region: Region) -> bool:
-    return _is_called(region) or bool(region.gateway_problem)
+    return _has_exports(region) or bool(region.gateway_problem)
 
 
 def _problem(region: Region) -> str:

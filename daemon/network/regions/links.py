@@ -35,10 +35,10 @@ from proto.rules.addresses import host_port_text
 from proto.rules.metadata import EXPIRED, REFUSAL_CODE, REVOKED
 from spec.rehearsal import HELD_BACK
 
-CONNECT_S_MAX = 4.0  # to any voter; it takes about eight round trips
-STAGGER_S = 0.25  # between the tries of two addresses
+CONNECT_S_MAX = 4.0  # for a connection to any voter, which takes about eight round trips
+STAGGER_S = 0.25  # the delay before the next address is tried
 PROBE_S_MAX = 2.0
-UNCHECKED_S_MAX = 3.0  # after which a connection is probed before it is given a call
+UNCHECKED_S_MAX = 3.0  # a link that has been quiet for longer is probed before it gets a call
 IDLE_S_MAX = 60.0
 SWEEP_S = 1.0
 PROBLEM_CHARACTERS_MAX = 500
@@ -73,16 +73,16 @@ class Links:
         self._current: dict[str, Link] = {}  # by the region's id, as are the next two
         self._connecting: dict[str, trio.Lock] = {}
         self._failed: dict[str, VoterAddress] = {}
-        self._certificates: dict[str, x509.Certificate] = {}  # by the id of the account there
+        self._certificates: dict[str, x509.Certificate] = {}  # by the id of our account in the peer
         self._open: list[Link] = []
         self._opened = trio.Event()
 
     def current(self, region: Region) -> Link | None:
         link = self._current.get(region.meta.id)
-        is_outdated = link is not None and not set(_cas(region)) <= set(fingerprints(link.ca_pem))
+        is_outdated = link is not None and not set(_ca_fingerprints(region)) <= set(fingerprints(link.ca_pem))
         return None if is_outdated else link
 
-    async def checked(self, region: Region, own: RegionTickets) -> Link:
+    async def checked(self, region: Region, region_tickets: RegionTickets) -> Link:
         """Returns a link that has just answered, probing or reconnecting if needed."""
         with trio.move_on_after(PROBE_S_MAX + CONNECT_S_MAX + STAGGER_S):
             async with self._connecting.setdefault(region.meta.id, trio.Lock()):
@@ -94,7 +94,7 @@ class Links:
                     except Refused:
                         self.give_up(link)
                         link = None
-                self._current[region.meta.id] = link = link or await self.connect(region, own)
+                self._current[region.meta.id] = link = link or await self.connect(region, region_tickets)
                 return link
         raise Refused("no answer", Kind.UNAVAILABLE)
 
@@ -104,21 +104,21 @@ class Links:
         if self._current.get(link.region_id) is link:
             del self._current[link.region_id]
 
-    async def connect(self, region: Region, own: RegionTickets) -> Link:
+    async def connect(self, region: Region, region_tickets: RegionTickets) -> Link:
         """Connects to the first voter that answers and has a leader."""
         if is_rehearsal(self._voter.store):  # the peer would think that the original cluster has moved here
             raise Refused(HELD_BACK, Kind.UNAVAILABLE)
-        listed = {_endpoint(address): address for address in (*region.fixed_addresses, *region.report.voters)}
-        addresses = sorted(listed.values(), key=lambda address: address == self._failed.get(region.meta.id))
-        found: list[Link] = []
-        problems = {place: Refused("no answer", Kind.UNAVAILABLE) for place in listed}
+        by_endpoint = {_endpoint(address): address for address in (*region.fixed_addresses, *region.report.voters)}
+        addresses = sorted(by_endpoint.values(), key=lambda address: address == self._failed.get(region.meta.id))
+        links: list[Link] = []
+        problems = {endpoint: Refused("no answer", Kind.UNAVAILABLE) for endpoint in by_endpoint}
 
         async def attempt(address: VoterAddress, failed: trio.Event) -> None:
             try:
-                found.append(await self._open_link(region, own, address))
+                links.append(await self._open_link(region, region_tickets, address))
                 nursery.cancel_scope.cancel()
-            except Refused as refused:
-                problems[_endpoint(address)] = refused
+            except Refused as refusal:
+                problems[_endpoint(address)] = refusal
                 failed.set()
 
         with trio.move_on_after(CONNECT_S_MAX):
@@ -127,15 +127,15 @@ class Links:
                     nursery.start_soon(attempt, address, failed := trio.Event())
                     with trio.move_on_after(STAGGER_S):
                         await failed.wait()
-        if found:
-            return found[0]
+        if links:
+            return links[0]
         if denied := next((problem for problem in problems.values() if problem.kind is Kind.DENIED), None):
             raise denied
-        text = "; ".join(f"{place}: {problem.message}" for place, problem in problems.items())
+        text = "; ".join(f"{endpoint}: {problem.message}" for endpoint, problem in problems.items())
         raise Refused(text[:PROBLEM_CHARACTERS_MAX] or "none of its voters has a public address", Kind.UNAVAILABLE)
 
     async def run(self) -> None:
-        """Closes the channels that are not needed, and those to a region that was removed even if they have calls."""
+        """Closes unneeded channels until cancelled. Closes those to a removed region even if they have calls."""
         try:
             while True:
                 if not self._open:
@@ -161,10 +161,10 @@ class Links:
             del self._current[link.region_id]
         await call(link.channel.close(None))
 
-    async def _open_link(self, region: Region, own: RegionTickets, address: VoterAddress) -> Link:
-        ca_pem, own_pem = await self._credentials_for(region, own, address)
-        place = host_port_text(address.host, address.api_port)
-        channel = self._voter.peers.foreign_channel(place, ca_pem, own_pem, own.key_pem, CONNECT_S_MAX)
+    async def _open_link(self, region: Region, region_tickets: RegionTickets, address: VoterAddress) -> Link:
+        ca_pem, own_pem = await self._credentials_for(region, region_tickets, address)
+        endpoint = host_port_text(address.host, address.api_port)
+        channel = self._voter.peers.foreign_channel(endpoint, ca_pem, own_pem, region_tickets.key_pem, CONNECT_S_MAX)
         link = Link(region.meta.id, channel, address, ca_pem, -math.inf)
         self._open.append(link)
         self._opened.set()
@@ -172,40 +172,47 @@ class Links:
             await _probe(link, CONNECT_S_MAX)
         return link
 
-    async def _credentials_for(self, region: Region, own: RegionTickets, address: VoterAddress) -> tuple[bytes, bytes]:
+    async def _credentials_for(
+        self, region: Region, region_tickets: RegionTickets, address: VoterAddress
+    ) -> tuple[bytes, bytes]:
         """Returns the peer's CAs, and a client certificate from the newest of them."""
-        ticket = own.ticket
-        request_pem = keys.certificate_request_pem(keys.load_private_key(own.key_pem))
+        ticket = region_tickets.ticket
+        request_pem = keys.certificate_request_pem(keys.load_private_key(region_tickets.key_pem))
         masked = tickets.mask(ticket.secret, tickets.digest(ticket.secret), request_pem)
         proof = AccountProof(account_id=ticket.account_id, masked_secret=masked)
         request = JoinRequest(exchange=ExchangeRequest(certificate_request_pem=request_pem, account=proof))
-        held = self._certificates.get(ticket.account_id)
+        certificate = self._certificates.get(ticket.account_id)
 
         def is_due(greeting: JoinGreeting) -> bool:
-            if held is None or issuer_among(held, x509.load_pem_x509_certificates(bundle_of(greeting))[-1:]) is None:
+            if (
+                certificate is None
+                or issuer_among(certificate, x509.load_pem_x509_certificates(bundle_of(greeting))[-1:]) is None
+            ):
                 return True
-            begins_unix_ms, ends_unix_ms = validity_unix_ms(held)
+            begins_unix_ms, ends_unix_ms = validity_unix_ms(certificate)
             return not begins_unix_ms <= clock.unix_ms() < (begins_unix_ms + ends_unix_ms) // 2
 
         try:
-            place = address.host, address.join_port
+            endpoint = address.host, address.join_port
             reply, greeting = await request_join_port(
-                *place, _cas(region), request, clock.unix_ms(), self._sockets, is_due
+                *endpoint, _ca_fingerprints(region), request, clock.unix_ms(), self._sockets, is_due
             )
-        except Refused as refused:
-            raise Refused(_join_port_problem(refused), Kind.UNAVAILABLE) from refused
+        except Refused as refusal:
+            raise Refused(_join_port_problem(refusal), Kind.UNAVAILABLE) from refusal
         except UnicodeError:
             raise Refused("that is not a valid host name", Kind.UNAVAILABLE) from None
         answer = reply.exchange
         if answer.error:
             is_final = answer.code in (REVOKED, EXPIRED, Kind.DENIED.value)
             raise Refused(printable(answer.error), Kind.DENIED if is_final else Kind.UNAVAILABLE, answer.code[:32])
-        if held is None or reply.HasField("exchange"):
+        if certificate is None or reply.HasField("exchange"):
             try:
-                held = self._certificates[ticket.account_id] = load_certificate(answer.credential.certificate_pem)
+                certificate = self._certificates[ticket.account_id] = load_certificate(
+                    answer.credential.certificate_pem
+                )
             except ValueError:
                 raise Refused("its join port gave no certificate", Kind.UNAVAILABLE) from None
-        return bundle_of(greeting), certificate_pem(held)
+        return bundle_of(greeting), certificate_pem(certificate)
 
 
 def code_of(error: grpc.aio.AioRpcError) -> str:
@@ -228,21 +235,21 @@ def printable(text: str) -> str:
 
 
 async def _probe(link: Link, seconds_max: float) -> None:
-    asked = ControlStub(link.channel).GetContext(GetContextRequest(), timeout=seconds_max)
+    pending_call = ControlStub(link.channel).GetContext(GetContextRequest(), timeout=seconds_max)
     try:
-        reply: GetContextReply = await call(asked)
+        reply: GetContextReply = await call(pending_call)
     except grpc.aio.AioRpcError as error:
         raise failure_of(error) from error
     except ConnectionAbortedError as error:
         raise Refused("the connection was closed", Kind.UNAVAILABLE) from error
     finally:
-        asked.cancel()
+        pending_call.cancel()
     if not reply.has_leader:
         raise Refused("it has no leader", Kind.UNAVAILABLE)
     link.answered_s = trio.current_time()
 
 
-def _cas(region: Region) -> list[bytes]:
+def _ca_fingerprints(region: Region) -> list[bytes]:
     return fingerprints(region.report.ca_pem) if region.report.ca_pem else [region.invited_ca_sha256]
 
 
@@ -250,10 +257,10 @@ def _endpoint(address: VoterAddress) -> str:
     return host_port_text(address.host, address.join_port)
 
 
-def _join_port_problem(refused: Refused) -> str:
+def _join_port_problem(refusal: Refused) -> str:
     """Rewords an error of `request_join_port`, whose messages are written for a joining host."""
-    if isinstance(cause := refused.__cause__, OSError):
+    if isinstance(cause := refusal.__cause__, OSError):
         return (cause.strerror or "it cannot be reached").lower()
-    if refused.kind is Kind.DENIED:
+    if refusal.kind is Kind.DENIED:
         return f"it is not a host of that region ({cause or 'its CA is another'})"
     return "it does not answer as a join port"

@@ -42,12 +42,12 @@ def public_voters(store: Store) -> list[VoterAddress]:
     """Returns the external addresses of hosts with the voter role, those that currently vote first."""
     stretched = is_stretched(cluster_of(store))
     nodes = sorted(store.table(objects.Node).where(has_voter_role), key=lambda node: (not node.voter, node.meta.name))
-    found = [
+    addresses = [
         VoterAddress(host=address, api_port=node.api_port, join_port=node.join_port)
         for node in nodes
         if node.join_port and (address := address_from(None, node, stretched))
     ]
-    return found[: tickets.ADDRESSES_MAX]
+    return addresses[: tickets.ADDRESSES_MAX]
 
 
 def _health(store: Store) -> RegionHealth:
@@ -60,16 +60,16 @@ def _health(store: Store) -> RegionHealth:
 
 
 def _shared_names(store: Store) -> list[SharedName]:
-    kept = (address for address in store.table(ClusterAddress) if address.all_regions and address.HasField("status"))
-    found = (SharedName(dns_name=address.dns_name, addresses=address.status.addresses) for address in kept)
-    return sorted(found, key=lambda shared_name: shared_name.dns_name)
+    shared = (address for address in store.table(ClusterAddress) if address.all_regions and address.HasField("status"))
+    names = (SharedName(dns_name=address.dns_name, addresses=address.status.addresses) for address in shared)
+    return sorted(names, key=lambda shared_name: shared_name.dns_name)
 
 
 def _ingress_addresses(store: Store) -> list[str]:
     stretched = is_stretched(cluster_of(store))
     nodes = store.table(objects.Node).where(_is_healthy_ingress)
-    found = {address: node for node in nodes if (address := address_from(None, node, stretched))}
-    return sorted([address for address, node in found.items() if not is_unreachable(node)] or found)
+    by_address = {address: node for node in nodes if (address := address_from(None, node, stretched))}
+    return sorted([address for address, node in by_address.items() if not is_unreachable(node)] or by_address)
 
 
 def _is_healthy_ingress(node: objects.Node) -> bool:

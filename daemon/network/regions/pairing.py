@@ -1,7 +1,7 @@
 """Plans invitations, both sides of a pairing, and its end. Pure.
 
-Each region has an account in the other. A token is the invitation to the first one, and the joining region offers an
-invitation to the second in its first exchange.
+Each region has an account in the other. The inviting region's token is an invitation to its account. The joining region
+offers an invitation to its own account in the first exchange.
 """
 
 from __future__ import annotations
@@ -42,8 +42,8 @@ def find_region(store: Store, name: str) -> Region:
         return region
     if name and name == cluster_of(store).region:
         raise Refused(f"{name} is this region itself", Kind.NOT_POSSIBLE)
-    near = did_you_mean(name[:64], (region.meta.name for region in store.table(Region)))
-    raise Refused(f"there is no region {name[:64]!r}{near}; `fairway region ls` lists them", Kind.NOT_FOUND)
+    suggestion = did_you_mean(name[:64], (region.meta.name for region in store.table(Region)))
+    raise Refused(f"there is no region {name[:64]!r}{suggestion}; `fairway region ls` lists them", Kind.NOT_FOUND)
 
 
 def plan_invite(draft: Draft, request: api.InviteRegionRequest, actor: str) -> api.InviteRegionReply:
@@ -53,7 +53,7 @@ def plan_invite(draft: Draft, request: api.InviteRegionRequest, actor: str) -> a
     expires_unix_ms = draft.now_unix_ms + (request.valid_ms or INVITATION_VALID_MS_DEFAULT)
     account, ticket = _invitation(draft.store, request.terms, name, actor, expires_unix_ms)
     account.meta.name = account_name(f"invitation.{account.meta.id[:12]}")
-    account.expires_unix_ms = expires_unix_ms  # also if it is accepted, and the pairing then refused
+    account.expires_unix_ms = expires_unix_ms  # it also expires if it is accepted but the pairing is then refused
     reply = api.InviteRegionReply(
         token=tickets.encode(tickets.REGION, ticket),
         name=name,
@@ -73,14 +73,16 @@ def read_token(text: str) -> Ticket:
     return ticket
 
 
-def plan_join(draft: Draft, own: RegionTickets, terms: api.PairingTerms, actor: str, seal: Seal) -> api.RegionReply:
+def plan_join(
+    draft: Draft, region_tickets: RegionTickets, terms: api.PairingTerms, actor: str, seal: Seal
+) -> api.RegionReply:
     """Stores a pairing on the joining side before the peer learns of it, so that any later leader can finish it."""
     name = _take_own_name(draft, terms.name)
-    _clear_conflicts(draft, name, own.ticket)
+    _clear_conflicts(draft, name, region_tickets.ticket)
     account, offered = _invitation(draft.store, terms, name, actor, draft.now_unix_ms + VALID_MS_MAX)
-    account.meta.name = account_name(own.ticket.region)
-    region = new_region(own.ticket, account.meta.id, draft.now_unix_ms)
-    seal(region, RegionTickets(ticket=own.ticket, key_pem=own.key_pem, offered=offered))
+    account.meta.name = account_name(region_tickets.ticket.region)
+    region = new_region(region_tickets.ticket, account.meta.id, draft.now_unix_ms)
+    seal(region, RegionTickets(ticket=region_tickets.ticket, key_pem=region_tickets.key_pem, offered=offered))
     reply = api.RegionReply(region=region, own_name=name, warnings=_warnings(draft.store, account.grants))
     draft.create(account)
     draft.create(region)
@@ -137,11 +139,11 @@ def with_report(region: Region, reported: api.ExchangeReportsRequest | api.Excha
 def plan_update(draft: Draft, request: api.UpdateRegionRequest) -> api.RegionReply:
     before = find_region(draft.store, request.name)
     region = deepcopy(before)
-    known = [*before.report.voters, *before.fixed_addresses, VoterAddress()]
+    defaults = [*before.report.voters, *before.fixed_addresses, VoterAddress()]
     del region.fixed_addresses[:]
-    for given in request.addresses:
-        region.fixed_addresses.append(known[0])
-        region.fixed_addresses[-1].MergeFrom(given)
+    for address in request.addresses:
+        region.fixed_addresses.append(defaults[0])
+        region.fixed_addresses[-1].MergeFrom(address)
     if len(usable_addresses(region.fixed_addresses)) < len(request.addresses):
         raise Refused(f"give at most {tickets.ADDRESSES_MAX} addresses, each a host with its API port and join port")
     if region != before:
@@ -161,15 +163,17 @@ def revoked_regions(store: Store) -> list[Region]:
     """Returns the regions whose account is revoked or gone, through `auth revoke` or a restore."""
     accounts = {region.meta.id: store.get(Account, region.account_id) for region in store.table(Region)}
     return [
-        region for region in store.table(Region) if (own := accounts[region.meta.id]) is None or own.revoked_unix_ms
+        region
+        for region in store.table(Region)
+        if (account := accounts[region.meta.id]) is None or account.revoked_unix_ms
     ]
 
 
-def _take_own_name(draft: Draft, given: str) -> str:
+def _take_own_name(draft: Draft, requested_name: str) -> str:
     store = draft.store
     refuse_in_rehearsal(store, "pairings")
     cluster = cluster_of(store)
-    name = given or cluster.region or cluster.meta.name
+    name = requested_name or cluster.region or cluster.meta.name
     if problem := region_name_problem(name):
         raise Refused(f"{name[:64]!r} cannot be the name of this region: {problem}; choose one with --name")
     if name != cluster.region:
@@ -195,8 +199,10 @@ def _invitation(
         ticket.addresses.extend(public_voters(store))
     if not ticket.addresses:
         raise Refused("no voter has a public address; say with --address where to reach one", Kind.NOT_POSSIBLE)
-    ticket.account_id, ticket.secret = account.meta.id, secrets.token_bytes(tickets.SECRET_BYTES)
-    ticket.region, ticket.cluster_id = own_name, cluster_of(store).meta.id
+    ticket.account_id = account.meta.id
+    ticket.secret = secrets.token_bytes(tickets.SECRET_BYTES)
+    ticket.region = own_name
+    ticket.cluster_id = cluster_of(store).meta.id
     account.secret_sha256 = tickets.digest(ticket.secret)
     account.invitation_expires_unix_ms = expires_unix_ms
     account.created_by = actor
@@ -204,10 +210,10 @@ def _invitation(
 
 
 def _warnings(store: Store, grants: Sequence[Grant]) -> list[str]:
-    found = strictness_warnings(store, as_delegated(grants))
+    warnings = strictness_warnings(store, as_delegated(grants))
     if any(grant.role == ROLE_ADMIN and not grant.tenant for grant in grants):
-        found.append("whoever controls the other region will be root on every host of this one")
-    return found
+        warnings.append("whoever controls the other region will be root on every host of this one")
+    return warnings
 
 
 def _check_ticket(ticket: Ticket) -> None:
@@ -219,25 +225,28 @@ def _check_ticket(ticket: Ticket) -> None:
 
 
 def _clear_conflicts(draft: Draft, own_name: str, ticket: Ticket) -> None:
-    """Refuses conflicts and deletes leftovers of a pairing that the same cluster ended. Both sides see the messages."""
+    """Refuses a conflicting pairing, and deletes the leftovers of an ended pairing with the same cluster.
+
+    Both regions see the error messages.
+    """
     store = draft.store
     name = ticket.region
     regions = store.table(Region)
     if ticket.cluster_id == cluster_of(store).meta.id:
         raise Refused("this token is from this cluster; run `fairway region join` in the other one", Kind.CONFLICT)
-    same = regions.unique("cluster", ticket.cluster_id)
-    if same is not None and same.state != Region.STATE_REFUSING:
-        advice = f"to pair them again, first run `fairway region rm {same.meta.name}` in {own_name}"
-        raise Refused(f"{own_name} is already paired with {same.meta.name}; {advice}", Kind.CONFLICT)
+    existing = regions.unique("cluster", ticket.cluster_id)
+    if existing is not None and existing.state != Region.STATE_REFUSING:
+        advice = f"to pair them again, first run `fairway region rm {existing.meta.name}` in {own_name}"
+        raise Refused(f"{own_name} is already paired with {existing.meta.name}; {advice}", Kind.CONFLICT)
     if name == own_name:
         raise Refused(f"both regions are named {name}; choose another name with --name", Kind.CONFLICT)
-    if regions.unique("name", name) not in (None, same):
+    if regions.unique("name", name) not in (None, existing):
         advice = f"choose another name with --name, or run `fairway region rm {name}` in {own_name}"
         raise Refused(f"{own_name} is paired with another cluster named {name}; {advice}", Kind.CONFLICT)
     _check_peer_limit(store)
-    if same is not None:
-        draft.delete(same)
-    names = sorted(map(account_name, {name, same.meta.name if same is not None else name}))
+    if existing is not None:
+        draft.delete(existing)
+    names = sorted(map(account_name, {name, existing.meta.name if existing is not None else name}))
     for former in filter(None, (store.table(Account).unique("name", name) for name in names)):
         if former.kind != Account.KIND_REGION:
             raise Refused(f"an account is named {former.meta.name}; remove it with `fairway auth rm`", Kind.CONFLICT)

@@ -33,17 +33,17 @@ def sanitized_report(region: Region, report: RegionReport) -> RegionReport:
         raise Refused(f"the report of region {name} is larger than {REPORT_BYTES_MAX >> 10} KiB", Kind.EXHAUSTED)
     if (report.name, report.cluster_id) != (name, region.cluster_id):
         raise Refused(f"region {name} sent a report about another region or cluster")
-    kept = deepcopy(report)
-    kept.ca_pem = _own_cas(region, report.ca_pem)
-    del kept.voters[:]
-    kept.voters.extend(usable_addresses(voter for voter in report.voters if _is_remote(voter.host)))
-    kept.gateway_addresses[:] = list(filter(_is_remote, report.gateway_addresses[:GATEWAYS_MAX]))
-    kept.ingress_addresses[:] = list(filter(_is_remote, report.ingress_addresses[:INGRESS_ADDRESSES_MAX]))
-    del kept.exports[:]
-    kept.exports.extend(usable_exports(report.exports))
-    for shared in kept.names:
+    sanitized = deepcopy(report)
+    sanitized.ca_pem = _verified_cas(region, report.ca_pem)
+    del sanitized.voters[:]
+    sanitized.voters.extend(usable_addresses(voter for voter in report.voters if _is_remote(voter.host)))
+    sanitized.gateway_addresses[:] = list(filter(_is_remote, report.gateway_addresses[:GATEWAYS_MAX]))
+    sanitized.ingress_addresses[:] = list(filter(_is_remote, report.ingress_addresses[:INGRESS_ADDRESSES_MAX]))
+    del sanitized.exports[:]
+    sanitized.exports.extend(usable_exports(report.exports))
+    for shared in sanitized.names:
         shared.addresses[:] = list(filter(_is_remote, shared.addresses[:INGRESS_ADDRESSES_MAX]))
-    return kept
+    return sanitized
 
 
 def minimal_report(report: RegionReport) -> RegionReport:
@@ -52,11 +52,11 @@ def minimal_report(report: RegionReport) -> RegionReport:
 
 
 def usable_addresses(addresses: Iterable[VoterAddress]) -> list[VoterAddress]:
-    found = [address for address in addresses if is_valid_address(address) and address.api_port and address.join_port]
-    return found[: tickets.ADDRESSES_MAX]
+    usable = [address for address in addresses if is_valid_address(address) and address.api_port and address.join_port]
+    return usable[: tickets.ADDRESSES_MAX]
 
 
-def _own_cas(region: Region, bundle_pem: bytes) -> bytes:
+def _verified_cas(region: Region, bundle_pem: bytes) -> bytes:
     """Returns the CAs if all name the peer's cluster. No two peers share a cluster, so none can claim another's CA."""
     try:
         cas = x509.load_pem_x509_certificates(bundle_pem) if len(bundle_pem) <= CERTIFICATE_BYTES_MAX else []

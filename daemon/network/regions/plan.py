@@ -11,8 +11,8 @@ from daemon.node.errors import Kind, Refused
 from proto.regions_api_pb2 import ExchangeReportsReply
 from proto.regions_pb2 import Region
 
-SILENT_AFTER_S = 5.0  # of failed exchanges; outlasts an election there
-SAMPLES_MAX = 15  # the lowest is the round-trip time
+SILENT_AFTER_S = 5.0  # how long exchanges must fail; longer than an election in the peer
+SAMPLES_MAX = 15  # the lowest sample is taken as the round-trip time
 ROUND_TRIP_STEP_MS_MIN = 5
 ROUND_TRIP_STEP_SHARE_MIN = 0.25
 

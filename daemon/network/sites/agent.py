@@ -57,7 +57,10 @@ class TunnelAgent:
         self._lock = trio.Lock()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Reconciles until cancelled, and leaves the device in place. Starts once no traffic can leave unencrypted."""
+        """Reconciles until cancelled, and leaves the device in place.
+
+        Reports that it has started once no traffic can leave unencrypted.
+        """
         try:
             changed = self.peer_addresses.changed.next
             await self._reconcile()
@@ -99,7 +102,8 @@ class TunnelAgent:
             if sites is None:
                 rerouted = self._tunnelled
                 self._tunnelled = set()
-                self._plan_inputs, self._peers = None, KeyedCollection(PEER_KEY)
+                self._plan_inputs = None
+                self._peers = KeyedCollection(PEER_KEY)
                 self._nodes = ChangeTracker(node_key)
                 self._leaving = {}
                 await self._remove()
@@ -141,12 +145,12 @@ class TunnelAgent:
             if after is not None and (peer := peer_of(local, after, relay_id)) is not None:
                 upserts.append(peer)
                 removed += [self._leaving.pop(address)[1]] if address in self._leaving else []
-            elif address not in self._leaving and (known := self._peers.get(node.meta.id)) is not None:
+            elif address not in self._leaving and (former_peer := self._peers.get(node.meta.id)) is not None:
                 # While the former peer lingers, only its own tunnel address is allowed.
-                upserts.append(replace(known, peer=known.peer._replace(inner=address)))
+                upserts.append(replace(former_peer, peer=former_peer.peer._replace(inner=address)))
                 self._leaving[address] = now_s + LINGER_S, upserts[-1]
         expired = [address for address, (until_s, _) in self._leaving.items() if until_s <= now_s]
-        self._peers = self._peers.updated(upserts, [*removed, *(self._leaving.pop(node_id)[1] for node_id in expired)])
+        self._peers = self._peers.updated(upserts, [*removed, *(self._leaving.pop(address)[1] for address in expired)])
         return rerouted
 
     async def _apply(self, local: objects.Node) -> None:
@@ -154,9 +158,9 @@ class TunnelAgent:
         desired = DesiredTunnel(
             key, site_address(local), local.address, self._peers, self.peer_addresses.has_cluster_view
         )
-        began_s = trio.current_time()
+        started_s = trio.current_time()
         problem = ""
-        compare = began_s >= self._check_at_s
+        compare = started_s >= self._check_at_s
         try:
             self._tunnel = self._tunnel or self._open_tunnel()
             await trio.to_thread.run_sync(partial(self._tunnel.apply, desired, compare=compare))
@@ -166,9 +170,9 @@ class TunnelAgent:
             logger.error("cannot configure the tunnel between sites, so other sites are unreachable: %s", problem)
         self.problem = problem
         if compare:
-            interval_s = min((trio.current_time() - began_s) / CHECK_DUTY_CYCLE_MAX, CHECK_S_MAX)
+            interval_s = min((trio.current_time() - started_s) / CHECK_DUTY_CYCLE_MAX, CHECK_S_MAX)
             self._check_at_s = max(
-                ticker.next_tick(CHECK_S), began_s + (0.0 if problem or self._saved is None else interval_s)
+                ticker.next_tick(CHECK_S), started_s + (0.0 if problem or self._saved is None else interval_s)
             )
 
     async def _save(self) -> None:

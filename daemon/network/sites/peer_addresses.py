@@ -30,7 +30,7 @@ class PeerAddresses:
         self.node_id = node_id
         self.sites: objects.Sites | None = None  # None: the cluster is not stretched
         self.nodes = KeyedCollection(node_key)
-        self.has_cluster_view = False  # else `nodes` are only those of the roster
+        self.has_cluster_view = False  # if False, `nodes` holds only those of the roster
         self.changed = Signal()
         self._cluster_id = cluster_id
         self._view = view
@@ -46,19 +46,19 @@ class PeerAddresses:
     def address_of(self, node_id: str, address: str) -> str:
         """Returns the address at which to reach the host whose private address is `address`. Thread-safe.
 
-        An unknown host gets an address that leads nowhere: its private one may be another machine's here.
+        An unknown host gets an unroutable address, since its private one may belong to another machine in this site.
         """
         nodes = self.nodes
         if self.sites is None or node_id == self.node_id:
             return address
-        own = nodes.get(self.node_id)
+        local = nodes.get(self.node_id)
         node = nodes.get(node_id)
-        if own is None or node is None:
+        if local is None or node is None:
             return site_pool(address).partition("/")[0]
-        return address if path_between(own, node, True) is Path.DIRECT else site_address(node)
+        return address if path_between(local, node, True) is Path.DIRECT else site_address(node)
 
     def path_to(self, node: objects.Node) -> Path:
-        return Path.DIRECT if (own := self.own) is None else path_between(own, node, True)
+        return Path.DIRECT if (local := self.own) is None else path_between(local, node, True)
 
     def voters(self) -> list[objects.Node]:
         """Returns the other hosts that have a vote."""
@@ -115,12 +115,15 @@ class PeerAddresses:
     def _read_all(self) -> None:
         source = self._roster if self._roster is not None else self._view.cluster
         sites = source.sites if source is not None and source.HasField("sites") else None
-        listed = list(self._roster.nodes) if self._roster is not None else []
-        ids = set(map(node_key, listed))
-        ordinals = {node.network.ordinal for node in listed}
-        viewed = (node for node in self._view.nodes if node.meta.id not in ids and node.network.ordinal not in ordinals)
-        self._apply_changes([*viewed, *listed] if sites is not None else (), list(self.nodes))
-        self.sites, self.has_cluster_view = sites, self._view.cluster is not None
+        roster_nodes = list(self._roster.nodes) if self._roster is not None else []
+        ids = set(map(node_key, roster_nodes))
+        ordinals = {node.network.ordinal for node in roster_nodes}
+        view_nodes = (
+            node for node in self._view.nodes if node.meta.id not in ids and node.network.ordinal not in ordinals
+        )
+        self._apply_changes([*view_nodes, *roster_nodes] if sites is not None else (), list(self.nodes))
+        self.sites = sites
+        self.has_cluster_view = self._view.cluster is not None
 
     def _apply_changes(self, put: Iterable[objects.Node], removed: Iterable[objects.Node]) -> None:
         put = list(put)

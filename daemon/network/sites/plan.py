@@ -12,17 +12,17 @@ from proto.rules.paths import SITE_PORT, Path, path_between, site_address, site_
 KEEPALIVE_SECONDS = 15
 
 
-def peer_of(own: objects.Node, node: objects.Node, relay_id: str) -> SitePeer | None:
+def peer_of(local: objects.Node, node: objects.Node, relay_id: str) -> SitePeer | None:
     """Returns the tunnel peer for `node`, or None if the two hosts have no tunnel of their own.
 
     A host without a public address exchanges all traffic that matches no other peer with the relay. So both ends of
     a path must use the same relay, even if it is in their own zone.
     """
-    path = path_between(own, node, True)
-    dials = not own.public_address
-    to_relay = dials and node.meta.id == relay_id
-    for_relay = not node.public_address and own.meta.id == relay_id
-    if node.meta.id == own.meta.id or len(node.site_key) != KEY_BYTES:
+    path = path_between(local, node, True)
+    is_private = not local.public_address
+    to_relay = is_private and node.meta.id == relay_id
+    for_relay = not node.public_address and local.meta.id == relay_id
+    if node.meta.id == local.meta.id or len(node.site_key) != KEY_BYTES:
         return None
     if path is Path.PUBLIC:
         endpoint = node.public_address
@@ -36,4 +36,4 @@ def peer_of(own: objects.Node, node: objects.Node, relay_id: str) -> SitePeer | 
     else:
         return None
     inner = site_pool(node.address) if to_relay else site_address(node)
-    return SitePeer(node.meta.id, Peer(node.site_key, endpoint, port, inner), KEEPALIVE_SECONDS if dials else 0)
+    return SitePeer(node.meta.id, Peer(node.site_key, endpoint, port, inner), KEEPALIVE_SECONDS if is_private else 0)

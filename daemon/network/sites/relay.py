@@ -12,8 +12,8 @@ from proto import objects_pb2 as objects
 from proto.rules.paths import is_stretched
 from raft.store import Store
 
-UNDERLAY_PATH = "underlay path"  # the condition of a host whose probes of another are not answered
-RELAY_LABEL = "relay"  # "true": before all others; "false": only where no other is up
+UNDERLAY_PATH = "underlay path"  # the kind of condition that a host reports if another does not answer its probes
+RELAY_LABEL = "relay"  # "true": preferred; "false": used only if no other host is up
 
 
 def plan_relay(draft: Draft) -> None:
@@ -24,13 +24,13 @@ def plan_relay(draft: Draft) -> None:
     store = draft.store
     nodes = store.table(objects.Node)
     for cluster in filter(is_stretched, store.table(objects.Cluster)):
-        present = nodes.get(cluster.sites.relay_node_id)
+        current = nodes.get(cluster.sites.relay_node_id)
         drawbacks = partial(_drawbacks, _unreachable_hosts(store))
-        if present is not None and present.public_address and not any(drawbacks(present)[:-1]):
-            candidates = [present, *nodes.where(_is_preferred)]
+        if current is not None and current.public_address and not any(drawbacks(current)[:-1]):
+            candidates = [current, *nodes.where(_is_preferred)]
         else:
             candidates = nodes.where(is_public)
-        best = min(candidates, key=lambda node: (drawbacks(node), node is not present, node.meta.name), default=None)
+        best = min(candidates, key=lambda node: (drawbacks(node), node is not current, node.meta.name), default=None)
         after = draft.edit(cluster)
         after.sites.relay_node_id = best.meta.id if best is not None else ""
         if best is None and len(zones_of(store)) <= 1:
@@ -50,8 +50,8 @@ def _unreachable_hosts(store: Store) -> set[str]:
         for condition in node.conditions
         if condition.kind == UNDERLAY_PATH
     )
-    hidden_count = len(nodes.where(_is_private_and_up)) if votes else 0
-    return {node_id for node_id, count in votes.items() if 2 * count > hidden_count}
+    private_count = len(nodes.where(_is_private_and_up)) if votes else 0
+    return {node_id for node_id, count in votes.items() if 2 * count > private_count}
 
 
 def _is_private_and_up(node: objects.Node) -> bool:

@@ -1,5 +1,7 @@
-"""Builds and stores the roster: the few nodes that a host needs for its tunnel to the leader. A host receives it on
-joining and keeps it beside its keys. Only hosts of a stretched cluster have the file."""
+"""Builds and stores the roster: the few nodes that a host needs for its tunnel to the leader.
+
+A host receives it on joining and keeps it beside its keys. Only hosts of a stretched cluster have the file.
+"""
 
 from __future__ import annotations
 
@@ -28,14 +30,14 @@ def roster_of(cluster_id: str, sites: objects.Sites | None, nodes: Iterable[obje
     )
 
 
-def stored_roster(store: Store, own: objects.Node | None, cluster: objects.Cluster | None = None) -> SiteRoster:
-    """Builds the roster for host `own` from the store. `cluster` is a version that is about to be stored."""
+def stored_roster(store: Store, host: objects.Node | None, cluster: objects.Cluster | None = None) -> SiteRoster:
+    """Builds the roster for host `host` from the store. `cluster` is a version that is about to be stored."""
     cluster = cluster or cluster_of(store)
     if not is_stretched(cluster):
         return roster_of(cluster.meta.id, None, ())
     nodes = store.table(objects.Node)
     return roster_of(
-        cluster.meta.id, cluster.sites, [*nodes.where(_has_vote), nodes.get(cluster.sites.relay_node_id), own]
+        cluster.meta.id, cluster.sites, [*nodes.where(_has_vote), nodes.get(cluster.sites.relay_node_id), host]
     )
 
 
@@ -60,7 +62,7 @@ def _roster_entry(node: objects.Node) -> objects.Node:
 
 
 def load_roster(folder: Path, cluster_id: str) -> SiteRoster | None:
-    """Returns the saved roster, or None if it is unusable: the host's saved state then supplies the same, later."""
+    """Returns the saved roster, or None if it is unusable. The host's saved state then supplies the nodes later."""
     try:
         roster = SiteRoster.FromString((folder / ROSTER_FILE).read_bytes())
     except FileNotFoundError:

@@ -28,36 +28,39 @@ TTL_S = 60
 ALIASES_MAX = 8
 QUERY_S_MAX = 3.0
 POLL_S = 2.0
-SILENT_S_MAX = 60.0  # for name servers that do not answer this host, as behind a firewall
+SILENT_S_MAX = 60.0  # how long to wait for name servers that do not answer this host, as behind a firewall
 VISIBLE_S_MAX = 480.0
 Server = tuple[str, int]
 
 
 def present(provider: Provider, name: str, value: str, primary: Server | None) -> None:
-    """Returns when the record is visible. `primary` is asked before the host's resolver. Raises Failure."""
+    """Adds the TXT record, and waits until it is visible. Raises Failure.
+
+    `primary` is queried before the host's resolver.
+    """
     lookup = _Lookup(primary)
     name = lookup.canonical(name)
     provider.add_text(name, value, TTL_S)
     servers = lookup.name_servers(name)
-    began_s = clock.monotonic_s()
+    started_s = clock.monotonic_s()
     while True:
         answers = {server: _texts_at(addresses, name) for server, addresses in servers.items()}
-        behind = sorted(server for server, texts in answers.items() if texts is not None and value not in texts)
-        waited_s = clock.monotonic_s() - began_s
-        if not behind and (waited_s >= SILENT_S_MAX or (answers and None not in answers.values())):
+        lagging = sorted(server for server, texts in answers.items() if texts is not None and value not in texts)
+        waited_s = clock.monotonic_s() - started_s
+        if not lagging and (waited_s >= SILENT_S_MAX or (answers and None not in answers.values())):
             return
         if waited_s >= VISIBLE_S_MAX:
-            raise Failure(f"the TXT record of {name} has not reached {', '.join(behind)} in {VISIBLE_S_MAX:g} s")
+            raise Failure(f"the TXT record of {name} has not reached {', '.join(lagging)} in {VISIBLE_S_MAX:g} s")
         time.sleep(POLL_S)
 
 
 def clean_up(provider: Provider, name: str, value: str, primary: Server | None) -> None:
-    """Leaves other values, which may be those of another cluster. Raises Failure."""
+    """Removes the TXT record. Leaves other values, which may belong to another cluster. Raises Failure."""
     provider.remove_text(_Lookup(primary).canonical(name), value)
 
 
 def _texts_at(servers: Sequence[Server], name: str) -> list[str] | None:
-    """Returns None if none of a name server's addresses answers."""
+    """Returns the name's TXT records at a name server, or None if none of its addresses answers."""
     for server in servers:
         if (answer := _query(server, name, "TXT")) is not None:
             return [record.to_text().strip('"') for record in _records(answer, name, "TXT")]
@@ -74,24 +77,27 @@ def _query(server: Server, name: str, kind: str) -> dns.message.Message | None:
 
 
 def _records(answer: dns.message.Message | None, name: str, kind: str) -> list[dns.rdata.Rdata]:
-    wanted = dns.name.from_text(name), dns.rdatatype.from_text(kind)
+    name_and_type = dns.name.from_text(name), dns.rdatatype.from_text(kind)
     sets: list[dns.rrset.RRset] = answer.answer if answer is not None else []
-    return [record for rrset in sets if (rrset.name, rrset.rdtype) == wanted for record in rrset]
+    return [record for rrset in sets if (rrset.name, rrset.rdtype) == name_and_type for record in rrset]
 
 
 class _Lookup:
     def __init__(self, primary: Server | None) -> None:
         self._primaries: list[Server] = []
         if primary is not None:
-            with contextlib.suppress(OSError):  # the provider says what is wrong with it
-                found = socket.getaddrinfo(*primary, type=socket.SOCK_DGRAM)
-                self._primaries = [(str(address_info[4][0]), primary[1]) for address_info in found]
+            with contextlib.suppress(OSError):  # the provider reports this error itself
+                address_infos = socket.getaddrinfo(*primary, type=socket.SOCK_DGRAM)
+                self._primaries = [(str(address_info[4][0]), primary[1]) for address_info in address_infos]
         self._servers = list(self._primaries)
         with contextlib.suppress(dns.exception.DNSException, OSError):
             self._servers += [(str(nameserver), 53) for nameserver in dns.resolver.Resolver().nameservers]
 
     def canonical(self, name: str) -> str:
-        """Ignores the CNAME of a wildcard, which no longer covers a name once that has a record."""
+        """Follows CNAME records, and returns the name at which they end.
+
+        Ignores the CNAME of a wildcard, which no longer covers a name once that has a record.
+        """
         for _ in range(ALIASES_MAX):
             sibling = f"_{secrets.token_hex(8)}.{name.partition('.')[2]}"
             if not (aliases := self._find(name, "CNAME")) or aliases == self._find(sibling, "CNAME"):
@@ -114,5 +120,7 @@ class _Lookup:
         }
 
     def _find(self, name: str, kind: str) -> list[str]:
-        answer = next((found for server in self._servers if (found := _query(server, name, kind)) is not None), None)
+        answer = next(
+            (response for server in self._servers if (response := _query(server, name, kind)) is not None), None
+        )
         return [record.to_text().removesuffix(".") for record in _records(answer, name, kind)]

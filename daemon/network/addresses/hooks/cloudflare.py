@@ -10,8 +10,8 @@ from daemon.network.addresses.hooks.provider import Failure, Records, possible_z
 from daemon.network.addresses.hooks.web_api import TTL_S_MIN, WebApi
 
 URL = "https://api.cloudflare.com/client/v4"
-RECORDS_MAX = 1000  # of one name
-AUTOMATIC_TTL = 1  # the only one that a proxied record has
+RECORDS_MAX = 1000  # per name
+AUTOMATIC_TTL = 1  # the only TTL that a proxied record can have
 
 
 class Hook:
@@ -20,12 +20,12 @@ class Hook:
 
     def replace(self, name: str, records: Records, ttl_s: int) -> None:
         """Replaces the records. Deletions get a later batch, since a batch deletes first and propagates per record."""
-        path, present = self._records(name)
+        path, existing = self._records(name)
         batch: dict[str, list[dict[str, Any]]] = {"deletes": [], "patches": [], "posts": []}
-        proxied = any(entry.get("proxied") for entry in present if entry["type"] in records)
+        proxied = any(entry.get("proxied") for entry in existing if entry["type"] in records)
         ttl_s = AUTOMATIC_TTL if proxied else max(ttl_s, TTL_S_MIN)
         for kind, values in records.items():
-            old = {_value(entry): entry for entry in present if entry["type"] == kind}
+            old = {_value(entry): entry for entry in existing if entry["type"] == kind}
             spare = [entry for value, entry in old.items() if value not in values]
             for value in values:
                 fields = {"name": name, "type": kind, "content": f'"{value}"' if kind == "TXT" else value, "ttl": ttl_s}
@@ -35,29 +35,29 @@ class Hook:
                     batch["patches"].append({**fields, "id": (old.get(value) or spare.pop())["id"]})
             batch["deletes"] += [{"id": entry["id"]} for entry in spare]
         for keys in (("patches", "posts"), ("deletes",)):
-            if part := {key: batch[key] for key in keys if batch[key]}:
-                self._api.post(f"{path}/batch", part)
+            if body := {key: batch[key] for key in keys if batch[key]}:
+                self._api.post(f"{path}/batch", body)
 
     def texts(self, name: str) -> list[str]:
         return [_value(entry) for entry in self._records(name)[1] if entry["type"] == "TXT"]
 
     def add_text(self, name: str, value: str, ttl_s: int) -> None:
-        path, present = self._records(name)
-        if not _with_text(present, value):
+        path, existing = self._records(name)
+        if not _with_text(existing, value):
             record = {"name": name, "type": "TXT", "content": f'"{value}"', "ttl": max(ttl_s, TTL_S_MIN)}
             self._api.post(f"{path}/batch", {"posts": [record]})
 
     def remove_text(self, name: str, value: str) -> None:
-        path, present = self._records(name)
-        if found := _with_text(present, value):
-            self._api.post(f"{path}/batch", {"deletes": [{"id": entry["id"]} for entry in found]})
+        path, existing = self._records(name)
+        if matches := _with_text(existing, value):
+            self._api.post(f"{path}/batch", {"deletes": [{"id": entry["id"]} for entry in matches]})
 
     def _records(self, name: str) -> tuple[str, list[Any]]:
         for zone in possible_zones(name):
-            for found in self._api.get("/zones", name=zone)["result"]:
-                path = f"/zones/{found['id']}/dns_records"
-                listed = self._api.call("GET", path, params={"name.exact": name, "per_page": RECORDS_MAX})["result"]
-                return path, [entry for entry in listed if entry["name"] == name]
+            for zone_info in self._api.get("/zones", name=zone)["result"]:
+                path = f"/zones/{zone_info['id']}/dns_records"
+                entries = self._api.call("GET", path, params={"name.exact": name, "per_page": RECORDS_MAX})["result"]
+                return path, [entry for entry in entries if entry["name"] == name]
         raise Failure(f"the token sees no zone for {name}; it needs the permissions Zone Read and DNS Write")
 
 

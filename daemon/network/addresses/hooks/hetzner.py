@@ -14,7 +14,7 @@ from proto.process.backoff import delay_after
 URL = "https://api.hetzner.cloud/v1"
 PER_PAGE = 50
 PAGES_MAX = 200
-POLL_S = 1.0  # DNS actions take about 20 s, and a project has 3,600 requests an hour
+POLL_S = 1.0  # DNS actions take about 20 s, and a project may make 3,600 requests an hour
 POLL_S_MAX = 8.0
 POLLS_MAX = 9
 
@@ -25,12 +25,12 @@ class Hook:
 
     def assign(self, address: str, host: str, host_address: str) -> None:
         """Assigns the Floating IP that contains `address` to the host. An IPv6 Floating IP is a whole /64."""
-        wanted = ipaddress.ip_address(address)
+        target = ipaddress.ip_address(address)
         floating = next(
             (
                 floating_ip
-                for floating_ip in self._all("floating_ips")
-                if wanted in ipaddress.ip_network(floating_ip["ip"])
+                for floating_ip in self._list_all("floating_ips")
+                if target in ipaddress.ip_network(floating_ip["ip"])
             ),
             None,
         )
@@ -41,12 +41,12 @@ class Hook:
         if floating["server"] == server:
             return
         try:
-            self._act("POST", f"{actions}/assign", {"server": server})
+            self._run_action("POST", f"{actions}/assign", {"server": server})
         except ApiFailure as failure:
             if failure.code != "floating_ip_assigned":
                 raise
-            self._act("POST", f"{actions}/unassign")
-            self._act("POST", f"{actions}/assign", {"server": server})
+            self._run_action("POST", f"{actions}/unassign")
+            self._run_action("POST", f"{actions}/assign", {"server": server})
 
     def replace(self, name: str, records: Records, ttl_s: int) -> None:
         """Replaces the records, one RRSet per type. Deletions come last."""
@@ -58,19 +58,19 @@ class Hook:
             new = [{"value": f'"{value}"' if kind == "TXT" else value} for value in values]
             if old is None:
                 if values:
-                    self._act("POST", rrsets, {"name": label, "type": kind, "ttl": ttl_s, "records": new})
+                    self._run_action("POST", rrsets, {"name": label, "type": kind, "ttl": ttl_s, "records": new})
             elif not values:
-                self._act("DELETE", path)
+                self._run_action("DELETE", path)
             else:
                 if sorted(_values(old)) != sorted(values):
-                    self._act("POST", f"{path}/actions/set_records", {"records": new})
+                    self._run_action("POST", f"{path}/actions/set_records", {"records": new})
                 if old["ttl"] != ttl_s:
-                    self._act("POST", f"{path}/actions/change_ttl", {"ttl": ttl_s})
+                    self._run_action("POST", f"{path}/actions/change_ttl", {"ttl": ttl_s})
 
     def texts(self, name: str) -> list[str]:
         rrsets, label = self._locate(name)
-        found = self._rrset(f"{rrsets}/{label}/TXT")
-        return _values(found) if found is not None else []
+        rrset = self._rrset(f"{rrsets}/{label}/TXT")
+        return _values(rrset) if rrset is not None else []
 
     def add_text(self, name: str, value: str, ttl_s: int) -> None:
         rrsets, label = self._locate(name)
@@ -78,26 +78,28 @@ class Hook:
         body = {"records": [{"value": f'"{value}"'}]}
         if old is None or value not in _values(old):
             ttl = {"ttl": max(ttl_s, TTL_S_MIN)} if old is None else {}
-            self._act("POST", f"{rrsets}/{label}/TXT/actions/add_records", {**body, **ttl})
+            self._run_action("POST", f"{rrsets}/{label}/TXT/actions/add_records", {**body, **ttl})
 
     def remove_text(self, name: str, value: str) -> None:
         rrsets, label = self._locate(name)
         if (old := self._rrset(f"{rrsets}/{label}/TXT")) is not None and value in _values(old):
-            self._act("POST", f"{rrsets}/{label}/TXT/actions/remove_records", {"records": [{"value": f'"{value}"'}]})
+            self._run_action(
+                "POST", f"{rrsets}/{label}/TXT/actions/remove_records", {"records": [{"value": f'"{value}"'}]}
+            )
 
     def _server(self, host: str, host_address: str) -> int:
         for server in self._api.get("/servers", name=host)["servers"]:
             return int(server["id"])
-        found = [server["id"] for server in self._all("servers") if host_address in _addresses(server)]
-        if len(found) != 1:
-            raise Failure(f"no server is named {host}, and {len(found)} have the address {host_address}")
-        return int(found[0])
+        server_ids = [server["id"] for server in self._list_all("servers") if host_address in _addresses(server)]
+        if len(server_ids) != 1:
+            raise Failure(f"no server is named {host}, and {len(server_ids)} have the address {host_address}")
+        return int(server_ids[0])
 
     def _locate(self, name: str) -> tuple[str, str]:
         """Returns the API path of the zone's RRSets, and the name relative to that zone."""
         for zone in possible_zones(name):
-            for found in self._api.get("/zones", name=zone)["zones"]:
-                return f"/zones/{found['id']}/rrsets", name.removesuffix(zone).removesuffix(".") or "@"
+            for zone_info in self._api.get("/zones", name=zone)["zones"]:
+                return f"/zones/{zone_info['id']}/rrsets", name.removesuffix(zone).removesuffix(".") or "@"
         raise Failure(f"the token's project has no zone for {name}")
 
     def _rrset(self, path: str) -> Any:
@@ -108,14 +110,14 @@ class Hook:
                 raise
         return None
 
-    def _all(self, kind: str) -> Iterator[Any]:
+    def _list_all(self, kind: str) -> Iterator[Any]:
         for page in range(1, PAGES_MAX + 1):
             body = self._api.get(f"/{kind}", page=page, per_page=PER_PAGE)
             yield from body[kind]
             if not body["meta"]["pagination"]["next_page"]:
                 return
 
-    def _act(self, method: str, path: str, body: object = None) -> None:
+    def _run_action(self, method: str, path: str, body: object = None) -> None:
         """Starts an API action and waits until it ends."""
         action = self._api.call(method, path, json=body)["action"]
         for polls in range(1, POLLS_MAX + 1):

@@ -1,4 +1,4 @@
-"""Runs a built-in hook as a process: `HOOK VERB ARGUMENT...`, as addresses.md and certificates.md say."""
+"""Runs a built-in hook as a process: `HOOK VERB ARGUMENT...`, as documented in addresses.md and certificates.md."""
 
 from __future__ import annotations
 
@@ -29,16 +29,16 @@ def main(*arguments: str) -> None:
 def run_verb(arguments: Sequence[str], variables: Mapping[str, str]) -> list[str]:
     """Runs one verb of a hook and returns its output lines. Raises Failure."""
     hook, verb, subject, *values = arguments
-    made = importlib.import_module(f"daemon.network.addresses.hooks.{hook}").Hook(variables)
+    instance = importlib.import_module(f"daemon.network.addresses.hooks.{hook}").Hook(variables)
     if verb == "assign":
-        made.assign(subject, values[0], variables.get("FAIRWAY_HOST_ADDRESS", ""))
+        instance.assign(subject, values[0], variables.get("FAIRWAY_HOST_ADDRESS", ""))
         return []
-    provider: Provider = made
+    provider: Provider = instance
     name = subject.removesuffix(".")
     if verb in ("present", "cleanup"):
         challenges = importlib.import_module("daemon.network.addresses.hooks.challenges")  # slow to load
         step = challenges.present if verb == "present" else challenges.clean_up
-        step(provider, name, values[0], getattr(made, "place", None))
+        step(provider, name, values[0], getattr(instance, "place", None))
         return []
     if verb == "get-txt":
         return provider.texts(name)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Protocol
 
-Records = Mapping[str, Sequence[str]]  # values by type; those of TXT without quotes
+Records = Mapping[str, Sequence[str]]  # values by record type; TXT values have no quotes
 
 
 class Failure(Exception):

@@ -35,16 +35,19 @@ _TSIG_ERRORS: dict[type, str] = {
 class Hook:
     def __init__(self, variables: Mapping[str, str]) -> None:
         self._server = variables["RFC2136_SERVER"]
-        self.place = _place(self._server)
+        self.place = _parse_server(self._server)
         self._key = _key(variables["RFC2136_KEY"])
         self._zone = variables.get("RFC2136_ZONE", "")
 
     def replace(self, name: str, records: Records, ttl_s: int) -> None:
-        """Replaces the records in one transaction. Servers ignore a no-op update, but also one beside a CNAME."""
+        """Replaces the records in one transaction.
+
+        Servers silently ignore an update beside a CNAME, so the update requires that there is none.
+        """
         owner = dns.name.from_text(name)
         update = dns.update.UpdateMessage(self._zone_of(name))
         update.absent(owner, "CNAME")
-        if all(self._has(name, kind, values, ttl_s) for kind, values in records.items()):
+        if all(self._has_records(name, kind, values, ttl_s) for kind, values in records.items()):
             return
         for kind, values in records.items():
             update.delete(owner, kind)
@@ -65,7 +68,7 @@ class Hook:
         self._send(update, name, "TXT")
 
     def _send(self, update: dns.update.UpdateMessage, name: str, kinds: str) -> None:
-        code = self._ask(update).rcode()
+        code = self._exchange(update).rcode()
         zone = update.origin
         if code == dns.rcode.YXRRSET:
             raise Failure(f"{name} has a CNAME record; remove it")
@@ -76,36 +79,36 @@ class Hook:
     def texts(self, name: str) -> list[str]:
         return self._read(name, "TXT")[0]
 
-    def _has(self, name: str, kind: str, values: Sequence[str], ttl_s: int) -> bool:
+    def _has_records(self, name: str, kind: str, values: Sequence[str], ttl_s: int) -> bool:
         """Returns whether the records already match. Every update raises the zone's serial and goes to secondaries."""
-        found, found_ttl_s = self._read(name, kind)
-        return sorted(found) == sorted(values) and found_ttl_s in (None, ttl_s)
+        current, current_ttl_s = self._read(name, kind)
+        return sorted(current) == sorted(values) and current_ttl_s in (None, ttl_s)
 
     def _read(self, name: str, kind: str) -> tuple[list[str], int | None]:
         answer = self._query(name, kind)
-        for found in answer.answer:
-            if found.name == dns.name.from_text(name) and found.rdtype == dns.rdatatype.from_text(kind):
-                return [rrset.to_text().strip('"') for rrset in found], found.ttl
+        for rrset in answer.answer:
+            if rrset.name == dns.name.from_text(name) and rrset.rdtype == dns.rdatatype.from_text(kind):
+                return [record.to_text().strip('"') for record in rrset], rrset.ttl
         return [], None
 
     def _zone_of(self, name: str) -> dns.name.Name:
         if self._zone:
             return dns.name.from_text(self._zone)
-        for owner in (dns.name.from_text(name), dns.name.from_text(name).parent()):  # the first may be a CNAME
+        for owner in (dns.name.from_text(name), dns.name.from_text(name).parent()):  # the name itself may be a CNAME
             answer = self._query(owner.to_text(), "SOA")
-            for found in (*answer.answer, *answer.authority):
-                if found.rdtype == dns.rdatatype.SOA and owner.is_subdomain(found.name):
-                    return found.name
+            for rrset in (*answer.answer, *answer.authority):
+                if rrset.rdtype == dns.rdatatype.SOA and owner.is_subdomain(rrset.name):
+                    return rrset.name
         raise Failure(f"{self._server} does not tell the zone of {name}; set RFC2136_ZONE")
 
     def _query(self, name: str, kind: str) -> dns.message.Message:
-        answer = self._ask(dns.message.make_query(name, kind, flags=0))
+        answer = self._exchange(dns.message.make_query(name, kind, flags=0))
         if answer.rcode() not in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN) or not answer.flags & dns.flags.AA:
             code = dns.rcode.to_text(answer.rcode())
             raise Failure(f"{self._server} is not authoritative for {name.removesuffix('.')} ({code})")
         return answer
 
-    def _ask(self, message: dns.message.Message) -> dns.message.Message:
+    def _exchange(self, message: dns.message.Message) -> dns.message.Message:
         message.use_tsig(self._key)
         try:
             with socket.create_connection(self.place, REQUEST_S_MAX) as connection:
@@ -122,7 +125,7 @@ class Hook:
         return answer
 
 
-def _place(server: str) -> tuple[str, int]:
+def _parse_server(server: str) -> tuple[str, int]:
     if ":" in server and "[" not in server and address_in(server) is not None:
         return server, 53
     try:
@@ -138,8 +141,8 @@ def _key(text: str) -> dns.tsig.Key:
     """Parses a TSIG key in the format of `nsupdate -y`."""
     try:
         *algorithm, name, secret = text.split(":", 2)
-        chosen = ALGORITHMS[algorithm[0].lower().removesuffix(".") if algorithm else "hmac-sha256"]
-        return dns.tsig.Key(name, base64.b64decode(secret, validate=True), chosen)
+        algorithm_name = ALGORITHMS[algorithm[0].lower().removesuffix(".") if algorithm else "hmac-sha256"]
+        return dns.tsig.Key(name, base64.b64decode(secret, validate=True), algorithm_name)
     except (ValueError, KeyError, dns.exception.DNSException):
         raise Failure(
             f"RFC2136_KEY is not ALGORITHM:NAME:SECRET, with the secret in base64 and one of {', '.join(ALGORITHMS)}"

@@ -1,4 +1,4 @@
-"""Runs a hook as root, for a bounded time. What a user's program prints is never shown: it may contain credentials."""
+"""Runs a hook as root, with a timeout. The output of a user's program is never shown: it may contain credentials."""
 
 from __future__ import annotations
 
@@ -46,23 +46,23 @@ async def run_program(
     With `variables` None it inherits the daemon's environment. With `explains` its output is the failure message. On
     timeout or cancellation it is killed with its children, so that it cannot undo what a later run does.
     """
-    nothing = subprocess.DEVNULL
+    devnull = subprocess.DEVNULL
     verb = arguments[0]
-    # A pipe would keep us waiting for what the hook leaves running in the background.
+    # The output goes to a file, since a pipe would stay open for any process that the hook leaves in the background.
     with open(os.memfd_create("hook"), "w+b") as output:  # noqa: ASYNC230, PTH123
         try:
             process = await trio.lowlevel.open_process(
                 [*command, *arguments],
-                stdin=nothing,
-                stdout=output if variables is not None else nothing,
-                stderr=nothing,
+                stdin=devnull,
+                stdout=output if variables is not None else devnull,
+                stderr=devnull,
                 env=variables,
                 start_new_session=True,
             )
         except OSError as error:
             raise HookFailed(error.strerror) from None
         try:
-            with trio.move_on_after(seconds_max) as limit:
+            with trio.move_on_after(seconds_max) as timeout:
                 await process.wait()
         finally:
             if process.returncode is None:
@@ -71,7 +71,7 @@ async def run_program(
                 with trio.move_on_after(1, shield=True):
                     await process.wait()
         text = os.pread(output.fileno(), OUTPUT_BYTES_MAX, 0).decode(errors="replace")
-    if limit.cancelled_caught:
+    if timeout.cancelled_caught:
         raise HookFailed(f"`{verb}` took more than {seconds_max:g} s")
     if process.returncode:
         reason = (
@@ -85,13 +85,13 @@ async def run_program(
 
 def _check_owner(program: str) -> None:
     """Refuses a program that non-root users can replace: they would gain root on the voters, and the credentials."""
-    given = Path(program)
+    program_path = Path(program)
     try:
-        for path in (given.resolve(strict=True), *given.resolve().parents, *given.parents):
-            found = path.stat()
-            shared = found.st_mode & stat.S_IWOTH or (found.st_mode & stat.S_IWGRP and found.st_gid != 0)
-            sticky = stat.S_ISDIR(found.st_mode) and found.st_mode & stat.S_ISVTX
-            if found.st_uid not in (0, os.geteuid()) or (shared and not sticky):
+        for path in (program_path.resolve(strict=True), *program_path.resolve().parents, *program_path.parents):
+            status = path.stat()
+            writable_by_others = status.st_mode & stat.S_IWOTH or (status.st_mode & stat.S_IWGRP and status.st_gid != 0)
+            sticky = stat.S_ISDIR(status.st_mode) and status.st_mode & stat.S_ISVTX
+            if status.st_uid not in (0, os.geteuid()) or (writable_by_others and not sticky):
                 raise HookFailed(f"users other than root can change {path}")
     except OSError as error:
         raise HookFailed(error.strerror) from None

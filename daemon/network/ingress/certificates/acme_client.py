@@ -36,9 +36,9 @@ logger = logging.getLogger(__name__)
 
 REQUEST_S_MAX = 20
 HOOK_S_MAX = 600
-STEP_S_MAX = 600  # for validating, and again for signing: some CAs take minutes
-RETRY_AFTER_S_MAX = 31 * 86_400  # Let's Encrypt counts over a week
-Publish = Callable[[ChallengeKind.ValueType, str], None]  # returns when all hosts answer with this key authorization
+STEP_S_MAX = 600  # for validation, and again for signing: some CAs take minutes
+RETRY_AFTER_S_MAX = 31 * 86_400  # Let's Encrypt's rate limits span a week
+Publish = Callable[[ChallengeKind.ValueType, str], None]  # returns once all hosts serve this key authorization
 
 _record_locks: WeakValueDictionary[str, threading.Lock] = WeakValueDictionary()  # by the name of a TXT record
 _record_locks_lock = threading.Lock()
@@ -112,10 +112,10 @@ def order(
         _sign_in(server, network, issuer, eab_key)
         if replaces_pem and hasattr(server.directory, "renewalInfo"):
             network.replaces = _certificate_id(replaces_pem)
-        placed = server.new_order(crypto_util.make_csr(key, [host]), issuer.profile)
+        acme_order = server.new_order(crypto_util.make_csr(key, [host]), issuer.profile)
         for pending in (
             authorization.body
-            for authorization in placed.authorizations
+            for authorization in acme_order.authorizations
             if authorization.body.status != messages.STATUS_VALID
         ):
             challenge = _find_challenge(pending, CHALLENGES.format_value(kind))
@@ -124,17 +124,18 @@ def order(
                 records.enter_context(_txt_record(issuer.dns_hook, hook_env, host, proof))
             else:
                 publish(kind, proof)
-            server.answer_challenge(challenge, challenges.HTTP01Response(key_authorization=proof))  # {} for every kind
-        placed = server.poll_authorizations(placed, _deadline())
+            # Sends {} for any kind.
+            server.answer_challenge(challenge, challenges.HTTP01Response(key_authorization=proof))
+        acme_order = server.poll_authorizations(acme_order, _deadline())
         records.close()
-        return server.finalize_order(placed, _deadline()).fullchain_pem.encode(), key
+        return server.finalize_order(acme_order, _deadline()).fullchain_pem.encode(), key
 
 
 def renewal_info(issuer: Issuer, chain_pem: str) -> tuple[int | None, int]:
     """Returns when to renew (None if the server does not say) and when to ask again, in Unix ms. Raises Refused."""
     with _connect(issuer, None) as (server, _):
-        renew, again = server.renewal_time(chain_pem.encode())
-    return int(renew.timestamp() * 1000) if renew is not None else None, int(again.timestamp() * 1000)
+        renewal, next_query = server.renewal_time(chain_pem.encode())
+    return int(renewal.timestamp() * 1000) if renewal is not None else None, int(next_query.timestamp() * 1000)
 
 
 def _deadline() -> datetime.datetime:
@@ -153,8 +154,8 @@ def _sign_in(server: client.ClientV2, network: _Network, issuer: Issuer, eab_key
     def register(**fields: Any) -> None:
         try:
             server.new_account(messages.NewRegistration.from_data(**fields))
-        except errors.ConflictError as known:
-            network.account = messages.RegistrationResource(uri=known.location, body=messages.Registration())
+        except errors.ConflictError as conflict:
+            network.account = messages.RegistrationResource(uri=conflict.location, body=messages.Registration())
 
     def is_known() -> bool:
         try:
@@ -166,7 +167,7 @@ def _sign_in(server: client.ClientV2, network: _Network, issuer: Issuer, eab_key
 
     binding = None
     if eab_key:
-        if is_known():  # many servers take a binding only once
+        if is_known():  # many servers accept a binding only once
             return
         assert network.key is not None
         binding = messages.ExternalAccountBinding.from_data(
@@ -243,8 +244,8 @@ def _txt_record(hook: str, env: bytes, host: str, proof: str) -> Iterator[None]:
     name = f"_acme-challenge.{host.removeprefix('*.')}."
     value = josepy.encode_b64jose(hashlib.sha256(proof.encode()).digest())
     with _record_locks_lock:
-        turn = _record_locks.setdefault(name, threading.Lock())
-    with turn:
+        lock = _record_locks.setdefault(name, threading.Lock())
+    with lock:
         try:
             if problem := _run_hook(hook, env, ["present", name, value]):
                 raise Refused(problem, Kind.NOT_POSSIBLE)

@@ -37,7 +37,7 @@ logger = logging.getLogger(__name__)
 QUERIES_AT_ONCE_MAX = 8
 THREADS_MAX = 2 * AT_ONCE_MAX  # includes threads of abandoned orders that still wait for their hook
 POLL_INTERVAL_S = 10
-PUBLISH_S_MAX = 15.0  # for all hosts to answer a challenge; one that does not may not be asked at all
+PUBLISH_S_MAX = 15.0  # the wait for all hosts to serve a challenge; the CA may never ask a host that does not
 ADVICE_MS_MIN = 60_000
 ADVICE_MS_MAX = 6 * 3_600_000
 Stored = TypeVar("Stored", Certificate, Issuer)
@@ -70,7 +70,7 @@ class _RunningJobs:
         with job.scope:
             try:
                 await work(job.certificate, job.issuer)
-            except (Refused, NotServed) as error:  # it must neither end the others nor be repeated at once
+            except (Refused, NotServed) as error:  # a failed job must not cancel the others, nor be repeated at once
                 logger.warning(
                     "the state of the certificate for %s was not stored: %s", job.certificate.meta.name, error
                 )
@@ -82,46 +82,46 @@ class _RunningJobs:
 class CertificateController:
     def __init__(self, context: VoterContext) -> None:
         self._context = context
-        self._shares = OrderScheduler()
+        self._scheduler = OrderScheduler()
         self._threads = trio.CapacityLimiter(THREADS_MAX)
-        self._advice_unix_ms: dict[str, int] = {}  # certificate's id -> when its issuer is asked about it
+        self._next_query_unix_ms: dict[str, int] = {}  # certificate id -> when to next query its renewal time
 
     def loops(self) -> list[Loop]:
         return [
             Loop(
                 "wanted certificates",
                 60,
-                self._list,
+                self._sync_certificates,
                 wakes=changes_to("services", "certificates", "clusters"),
                 share_max=0.05,
             ),
-            Loop("cluster certificates", 60, partial(self._renew, own=True), wakes=_ORDERING),
-            Loop("ACME certificates", POLL_INTERVAL_S, partial(self._renew, own=False), wakes=_ORDERING),
+            Loop("cluster certificates", 60, partial(self._renew, cluster_issued=True), wakes=_ORDERING),
+            Loop("ACME certificates", POLL_INTERVAL_S, partial(self._renew, cluster_issued=False), wakes=_ORDERING),
             Loop("faults", 60, self._end_faults, wakes=changes_to("faults")),
         ]
 
-    async def _list(self) -> None:
+    async def _sync_certificates(self) -> None:
         store = self._context.store
         identity = self._context.identity
 
-        def opened(file_id: str) -> bytes | None:
+        def read_file(file_id: str) -> bytes | None:
             file = store.get(TaskFile, file_id)
             return None if file is None else content_of(file, identity.cluster_id, identity.cluster_key)
 
-        await self._context.leading().writer.commit(lambda draft: plan.plan_certificates(draft, opened))
+        await self._context.leading().writer.commit(lambda draft: plan.plan_certificates(draft, read_file))
 
     async def _end_faults(self) -> float | None:
         await self._context.leading().writer.commit(plan.plan_ended_faults)
         return 1.0 if len(self._context.store.table(Fault)) else None
 
-    async def _renew(self, own: bool) -> None:
+    async def _renew(self, cluster_issued: bool) -> None:
         """Runs until no order or query is in progress, starting those that become due meanwhile."""
-        if not own and is_rehearsal(self._context.store):
+        if not cluster_issued and is_rehearsal(self._context.store):
             await self._context.leading().writer.commit(plan.plan_held)
             return
         work = _RunningJobs()
         async with trio.open_nursery() as nursery:
-            self._start_due(own, work, nursery)
+            self._start_due(cluster_issued, work, nursery)
             if work.orders or work.questions:
                 nursery.start_soon(self._watch, work)
             while work.orders or work.questions:
@@ -129,7 +129,7 @@ class CertificateController:
                     await work.changed.wait()
                 await trio.sleep(PAUSE_S_MIN)
                 work.changed = trio.Event()
-                self._start_due(own, work, nursery)
+                self._start_due(cluster_issued, work, nursery)
             nursery.cancel_scope.cancel()
 
     async def _watch(self, work: _RunningJobs) -> None:
@@ -138,16 +138,16 @@ class CertificateController:
                 if batch.resync or _ORDERING(batch):
                     work.changed.set()
 
-    def _start_due(self, own: bool, work: _RunningJobs, nursery: trio.Nursery) -> None:
+    def _start_due(self, cluster_issued: bool, work: _RunningJobs, nursery: trio.Nursery) -> None:
         store = self._context.store
         now = clock.unix_ms()
         due = []
         issuers = {issuer.meta.name: issuer for issuer in store.table(Issuer)}
         key_epoch = cluster_of(store).route_key_epoch
         ca_id = route_ca_id(store)
-        self._advice_unix_ms = {key: when for key, when in self._advice_unix_ms.items() if when > now}
+        self._next_query_unix_ms = {key: when for key, when in self._next_query_unix_ms.items() if when > now}
         for certificate in store.table(Certificate):
-            if not certificate.issuer or (certificate.issuer == CLUSTER_ISSUER) != own:
+            if not certificate.issuer or (certificate.issuer == CLUSTER_ISSUER) != cluster_issued:
                 continue
             key = certificate.meta.id
             issuer = issuers.get(certificate.issuer)
@@ -156,17 +156,21 @@ class CertificateController:
                     order.scope.cancel()
             elif plan.is_due(certificate, issuer, now, key_epoch, ca_id):
                 due.append(certificate)
-            elif not own and len(work.questions) < QUERIES_AT_ONCE_MAX and self._needs_renewal_info(certificate, work):
+            elif (
+                not cluster_issued
+                and len(work.questions) < QUERIES_AT_ONCE_MAX
+                and self._needs_renewal_info(certificate, work)
+            ):
                 work.questions[key] = job = _Job(certificate, issuer)
-                nursery.start_soon(work.run, work.questions, job, self._ask)
+                nursery.start_soon(work.run, work.questions, job, self._query_renewal_info)
         running = [order.certificate for order in work.orders.values()]
-        for certificate in self._shares.take(due, isolated_tenants(store), now, running):
+        for certificate in self._scheduler.take(due, isolated_tenants(store), now, running):
             work.orders[certificate.meta.id] = job = _Job(certificate, issuers.get(certificate.issuer))
             nursery.start_soon(work.run, work.orders, job, self._order)
 
     def _needs_renewal_info(self, certificate: Certificate, work: _RunningJobs) -> bool:
-        asked = certificate.meta.id in self._advice_unix_ms or certificate.meta.id in work.questions
-        return bool(certificate.chain_pem) and not certificate.failures and not asked
+        recently_queried = certificate.meta.id in self._next_query_unix_ms or certificate.meta.id in work.questions
+        return bool(certificate.chain_pem) and not certificate.failures and not recently_queried
 
     async def _order(self, certificate: Certificate, issuer: Issuer | None) -> None:
         identity = self._context.identity
@@ -175,14 +179,14 @@ class CertificateController:
         ca_id = route_ca_id(self._context.store) if certificate.issuer == CLUSTER_ISSUER else ""
         origin = plan.origin(certificate, issuer)
 
-        def issued(latest: Certificate) -> None:
+        def record_issued(latest: Certificate) -> None:
             plan.note_issued(latest, chain, origin, clock.unix_ms())
             latest.sealed_key = key
             latest.key_epoch = key_epoch
             latest.route_ca_id = ca_id
             seal_fields(identity, latest)
 
-        def failed(latest: Certificate) -> None:
+        def record_failure(latest: Certificate) -> None:
             if latest.issuer == certificate.issuer:
                 plan.note_failure(latest, problem, clock.unix_ms())
                 if wait_ms:
@@ -197,37 +201,42 @@ class CertificateController:
                 authority = open_route_ca(self._context.store, identity, host)
                 chain, key = server_certificate(authority, host, clock.unix_ms())
             else:
-                asked = _require_issuer(issuer, certificate.issuer)
-                keys = await self._account_key(asked), unseal_field(identity, asked, "sealed_eab_key")
+                acme_issuer = _require_issuer(issuer, certificate.issuer)
+                keys = await self._account_key(acme_issuer), unseal_field(identity, acme_issuer, "sealed_eab_key")
                 replaces = certificate.chain_pem if certificate.issued_by == origin else ""
-                env = unseal_field(identity, asked, "sealed_env")
-                chain, key = await self._with_acme(lambda acme: acme.order(asked, *keys, host, publish, replaces, env))
-            await self._change(certificate, issued)
+                env = unseal_field(identity, acme_issuer, "sealed_env")
+                chain, key = await self._with_acme(
+                    lambda acme: acme.order(acme_issuer, *keys, host, publish, replaces, env)
+                )
+            await self._change(certificate, record_issued)
             logger.info("%s has issued a certificate for %s", certificate.issuer, host)
-        except Exception as error:  # of any kind: an order that is repeated at once gets the account banned
+        except Exception as error:  # catch everything: repeating an order at once gets the account banned
             problem, wait_ms = _problem_of(error)
             logger.warning("no certificate for %s: %s", host, problem, exc_info=not isinstance(error, Refused))
-            await self._change(certificate, failed)
+            await self._change(certificate, record_failure)
 
-    async def _ask(self, certificate: Certificate, issuer: Issuer | None) -> None:
-        renew = None
-        again = clock.unix_ms() + plan.RETRY_MS_MAX
+    async def _query_renewal_info(self, certificate: Certificate, issuer: Issuer | None) -> None:
+        renew_ms = None
+        next_query_ms = clock.unix_ms() + plan.RETRY_MS_MAX
         problem = ""
         wait_ms = 0
 
-        def advised(latest: Certificate) -> None:
-            if latest.meta.version == certificate.meta.version:  # else an order changed it during the query
-                plan.record_renewal_info(latest, renew, problem, now)
+        def record_info(latest: Certificate) -> None:
+            if latest.meta.version == certificate.meta.version:  # otherwise an order changed it meanwhile
+                plan.record_renewal_info(latest, renew_ms, problem, now)
 
         try:
-            asked = _require_issuer(issuer, certificate.issuer)
-            renew, again = await self._with_acme(lambda acme: acme.renewal_info(asked, certificate.chain_pem))
+            acme_issuer = _require_issuer(issuer, certificate.issuer)
+            renew_ms, next_query_ms = await self._with_acme(
+                lambda acme: acme.renewal_info(acme_issuer, certificate.chain_pem)
+            )
         except Exception as error:
             problem, wait_ms = _problem_of(error)
-        now, half = clock.unix_ms(), plan.lifetime_unix_ms(certificate, 0.5)
-        again = min(again, now + ADVICE_MS_MAX, half if half > now else again)
-        self._advice_unix_ms[certificate.meta.id] = max(again, now + ADVICE_MS_MIN, now + wait_ms)
-        await self._change(certificate, advised)
+        now = clock.unix_ms()
+        half_life_ms = plan.lifetime_unix_ms(certificate, 0.5)
+        next_query_ms = min(next_query_ms, now + ADVICE_MS_MAX, half_life_ms if half_life_ms > now else next_query_ms)
+        self._next_query_unix_ms[certificate.meta.id] = max(next_query_ms, now + ADVICE_MS_MIN, now + wait_ms)
+        await self._change(certificate, record_info)
 
     async def _with_acme(self, work: Callable[[Any], Any]) -> Any:
         """Runs `work` and the slow import in a separate thread pool, so slow hooks cannot exhaust the daemon's."""
@@ -248,11 +257,11 @@ class CertificateController:
         return unseal_field(self._context.identity, stored, "sealed_account_key")
 
     async def _publish(self, certificate: Certificate, kind: ChallengeKind.ValueType, proof: str) -> None:
-        def challenged(latest: Certificate) -> None:
+        def set_challenge(latest: Certificate) -> None:
             latest.challenge = kind
             latest.key_authorization = proof
 
-        revision = await self._change(certificate, challenged)
+        revision = await self._change(certificate, set_challenge)
         with trio.move_on_after(PUBLISH_S_MAX):
             while self._context.leading().sessions.cluster_network_revision() < revision:  # noqa: ASYNC110
                 await trio.sleep(0.1)
@@ -260,11 +269,11 @@ class CertificateController:
     async def _change(self, stored: Stored, change: Callable[[Stored], None]) -> int:
         """Applies `change` to the object's newest version, if it still exists. Returns the revision."""
 
-        def changed(draft: Draft) -> None:
+        def apply_change(draft: Draft) -> None:
             if (newest := draft.store.get(type(stored), stored.meta.id)) is not None:
                 change(draft.edit(newest))
 
-        return (await self._context.leading().writer.commit_with_revision(changed))[1]
+        return (await self._context.leading().writer.commit_with_revision(apply_change))[1]
 
 
 def _require_issuer(issuer: Issuer | None, name: str) -> Issuer:

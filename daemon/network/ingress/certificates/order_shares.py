@@ -10,7 +10,7 @@ from daemon.node.errors import Kind, Refused
 from proto.http_pb2 import Certificate
 from spec.http.routes import CLUSTER_ISSUER
 
-ORDERS_AN_HOUR_MAX = 20  # of an isolated tenant at one issuer; Let's Encrypt allows an account 300 in three hours
+ORDERS_AN_HOUR_MAX = 20  # per isolated tenant and issuer; Let's Encrypt allows an account 300 in three hours
 HOUR_MS = 3_600_000
 IN_LANE_MAX = 8  # concurrent orders per lane (tenant and issuer); wildcards wait for DNS and get their own lane
 SHARED_MAX = 32  # concurrent orders; the rest of AT_ONCE_MAX is reserved for idle lanes
@@ -51,10 +51,10 @@ class OrderScheduler:
             due, key=lambda certificate: (not certificate.chain_pem, certificate.failures, certificate.renew_unix_ms)
         ):
             queues.setdefault(certificate.meta.tenant, []).append(certificate)
-        taken: list[Certificate] = []
-        in_turn = (queues[tenant] for tenant in sorted(queues, key=tenants.__getitem__))
-        for certificate in filter(None, chain.from_iterable(zip_longest(*in_turn))):
-            if (count := len(running) + len(taken)) >= AT_ONCE_MAX:
+        selected: list[Certificate] = []
+        tenant_queues = (queues[tenant] for tenant in sorted(queues, key=tenants.__getitem__))
+        for certificate in filter(None, chain.from_iterable(zip_longest(*tenant_queues))):
+            if (count := len(running) + len(selected)) >= AT_ONCE_MAX:
                 break
             if lanes[_lane(certificate)] >= (IN_LANE_MAX if count < SHARED_MAX else 1):
                 continue
@@ -64,8 +64,8 @@ class OrderScheduler:
                     continue
                 times.append(now_unix_ms)
             lanes[_lane(certificate)] += 1
-            taken.append(certificate)
-        return taken
+            selected.append(certificate)
+        return selected
 
 
 def _lane(certificate: Certificate) -> tuple[str, str, bool]:

@@ -22,9 +22,10 @@ from spec.http.routes import CLUSTER_ISSUER, LETS_ENCRYPT
 from spec.rehearsal import HELD_BACK
 
 DAY_MS = 86_400_000
-RETRY_MS_MIN = 60_000  # tripling: Let's Encrypt allows five failures an hour
+RETRY_MS_MIN = 60_000  # triples with each failure, since Let's Encrypt allows five failures an hour
 RETRY_MS_MAX = 3_600_000
-RETRY_WITHOUT_CERTIFICATE_MS_MAX = DAY_MS  # it pauses a name after 1,152 failures in a row, and forgets one a day
+# Let's Encrypt pauses a name after 1,152 consecutive failures, and forgets one a day.
+RETRY_WITHOUT_CERTIFICATE_MS_MAX = DAY_MS
 SHORT_LIFETIME_MS_MAX = 10 * DAY_MS
 PROBLEM_CHARACTERS_MAX = 2000
 CHANGES_MAX = 100  # in one transaction
@@ -47,7 +48,10 @@ def _tls_of_hosts(store: Store) -> dict[str, tuple[RouteTls, str]]:
 
 
 def plan_certificates(draft: Draft, content_of: ContentOf = lambda _: None) -> None:
-    """Syncs certificates with routes. Keeps unused ACME ones, issuer cleared, until expiry: CAs limit reorders."""
+    """Creates, updates and deletes certificates to match the routes.
+
+    An unused ACME certificate is kept without its issuer until it expires, since CAs limit repeated orders.
+    """
     wanted = _tls_of_hosts(draft.store)
 
     def meta(name: str, tenant: str = DEFAULT_TENANT) -> objects.Meta:
@@ -56,25 +60,34 @@ def plan_certificates(draft: Draft, content_of: ContentOf = lambda _: None) -> N
     issuers = {tls.issuer for tls, _ in wanted.values()}
     if LETS_ENCRYPT in issuers and draft.store.table(Issuer).unique("name", LETS_ENCRYPT) is None:
         draft.create(Issuer(meta=meta(LETS_ENCRYPT), directory=LETS_ENCRYPT_DIRECTORY))
-    known = {certificate.meta.name: certificate for certificate in draft.store.table(Certificate)}
-    for host in sorted(wanted.keys() | known.keys()):
+    stored = {certificate.meta.name: certificate for certificate in draft.store.table(Certificate)}
+    for host in sorted(wanted.keys() | stored.keys()):
         if draft.change_count >= CHANGES_MAX:
             break
-        (tls, tenant), before = wanted.get(host) or (RouteTls(), ""), known.get(host)
-        own = OwnCertificate()
+        tls, tenant = wanted.get(host) or (RouteTls(), "")
+        before = stored.get(host)
+        user_certificate = OwnCertificate()
         if tls.certificate.name:
-            own = inspect_certificate(tls, before.own if before is not None else own, content_of, draft.now_unix_ms)
+            user_certificate = inspect_certificate(
+                tls, before.own if before is not None else user_certificate, content_of, draft.now_unix_ms
+            )
         if before is None:
-            draft.create(Certificate(meta=meta(host, tenant), issuer=tls.issuer, own=own if own.secret else None))
+            draft.create(
+                Certificate(
+                    meta=meta(host, tenant),
+                    issuer=tls.issuer,
+                    own=user_certificate if user_certificate.secret else None,
+                )
+            )
         elif host not in wanted and not _is_worth_keeping(before, draft.now_unix_ms):
             draft.delete(before)
-        elif tls.issuer != before.issuer or tenant not in ("", before.meta.tenant) or own != before.own:
+        elif tls.issuer != before.issuer or tenant not in ("", before.meta.tenant) or user_certificate != before.own:
             after = draft.edit(before)
             after.issuer = tls.issuer
             after.meta.tenant = tenant or before.meta.tenant
             after.ClearField("own")
-            if own.secret:
-                after.own.CopyFrom(own)
+            if user_certificate.secret:
+                after.own.CopyFrom(user_certificate)
             if tls.issuer != before.issuer:
                 _reset_renewal(after)
 
@@ -102,7 +115,8 @@ def plan_retry(draft: Draft, request: RetryCertificateRequest) -> None:
     if before.chain_pem and not (before.failures or until):
         raise Refused(f"no order for {host} has failed", Kind.NOT_POSSIBLE)
     after = draft.edit(before)
-    after.renew_unix_ms, after.failures = 0, min(before.failures, 1)
+    after.renew_unix_ms = 0
+    after.failures = min(before.failures, 1)
     _lift_limit(after)
 
 
@@ -117,8 +131,8 @@ def plan_held(draft: Draft) -> None:
 
 def limited_until(certificate: Certificate, issuer: Issuer | None, now_unix_ms: int) -> int:
     """Returns when the rate limit ends, or 0. It is the server's limit, so it survives recreating the issuer."""
-    holds = issuer is not None and issuer.directory == certificate.limited_by
-    return certificate.limited_until_unix_ms if holds and certificate.limited_until_unix_ms > now_unix_ms else 0
+    applies = issuer is not None and issuer.directory == certificate.limited_by
+    return certificate.limited_until_unix_ms if applies and certificate.limited_until_unix_ms > now_unix_ms else 0
 
 
 def plan_ended_faults(draft: Draft) -> None:
@@ -144,7 +158,7 @@ def is_due(
         return False
     if now_unix_ms >= certificate.renew_unix_ms:
         return True
-    if certificate.failures:  # an issuer that was created again may have been corrected
+    if certificate.failures:  # a recreated issuer may have been corrected
         return issuer is not None and issuer.meta.created_unix_ms > certificate.meta.updated_unix_ms
     if certificate.key_epoch < key_epoch or (
         certificate.issuer == CLUSTER_ISSUER and certificate.route_ca_id != route_ca_id
@@ -169,7 +183,8 @@ def note_issued(certificate: Certificate, chain_pem: bytes, issued_by: str, now_
     certificate.not_before_unix_ms, certificate.not_after_unix_ms = validity
     _reset_renewal(certificate)
     _lift_limit(certificate)
-    certificate.renew_unix_ms = max(certificate.renew_unix_ms, now_unix_ms + RETRY_MS_MIN)  # whatever the clocks say
+    # Even if the clocks disagree.
+    certificate.renew_unix_ms = max(certificate.renew_unix_ms, now_unix_ms + RETRY_MS_MIN)
 
 
 def note_failure(certificate: Certificate, problem: str, now_unix_ms: int) -> None:
@@ -183,7 +198,10 @@ def note_failure(certificate: Certificate, problem: str, now_unix_ms: int) -> No
 
 
 def note_limit(certificate: Certificate, directory: str, until_unix_ms: int) -> None:
-    """Records a rate limit; call it after `note_failure`. Also sets `renew_unix_ms`, all that an older leader reads."""
+    """Records a rate limit. Call it after `note_failure`.
+
+    Also sets `renew_unix_ms`, the only one of these fields that a leader of an older version reads.
+    """
     certificate.limited_by = directory
     certificate.limited_until_unix_ms = until_unix_ms
     certificate.renew_unix_ms = max(certificate.renew_unix_ms, until_unix_ms)

@@ -80,8 +80,11 @@ def plan_rotation(draft: Draft, identity: Identity, request: RotateRouteCaReques
 
 
 def replace_route_ca(draft: Draft, identity: Identity, *, stolen: bool = True) -> None:
-    """Replaces the route CA when the cluster's CA is rotated. With `stolen`, neither the current nor the prepared
-    key is used again. Otherwise it is replaced only if routes still depend on the cluster's CA."""
+    """Replaces the route CA when the cluster's CA is rotated.
+
+    With `stolen`, neither the current nor the prepared key is used again. Otherwise the route CA is replaced only if
+    routes still depend on the cluster's CA.
+    """
     authority = _decrypt_keys(route_authority(draft.store), identity, draft.new_id)
     if authority.certificate_pem and not stolen:
         return
@@ -105,8 +108,8 @@ def _parse_domains(domains: Sequence[str]) -> list[str]:
 def _check_domains(store: Store, domains: Sequence[str]) -> None:
     hosts = (host for host, (issuer, _) in wanted_certificates(store).items() if issuer == CLUSTER_ISSUER)
     if outside := sorted(host for host in hosts if not permits(domains, host)):
-        named = ", ".join(outside[:5]) + ", ..." * (len(outside) > 5)
-        raise Refused(f"routes use `tls: cluster` outside these domains: {named}", Kind.CONFLICT)
+        names = ", ".join(outside[:5]) + ", ..." * (len(outside) > 5)
+        raise Refused(f"routes use `tls: cluster` outside these domains: {names}", Kind.CONFLICT)
 
 
 def _decrypt_keys(stored: RouteAuthority, identity: Identity, new_id: Callable[[], str]) -> RouteAuthority:
@@ -126,13 +129,15 @@ def _prepare(authority: RouteAuthority, domains: Sequence[str], now_unix_ms: int
     if domains:
         extensions.append((x509.NameConstraints(list(map(x509.DNSName, domains)), _ALL_ADDRESSES), True))
     # The name is random: trust stores index CAs by name, and hold two of these during a switch.
-    made = CertificateAuthority.create(f"for routes {secrets.token_hex(6)}", now_unix_ms, extensions=extensions)
-    authority.next_certificate_pem, authority.sealed_next_key = made.certificate_pem().decode(), made.key_pem()
+    new_ca = CertificateAuthority.create(f"for routes {secrets.token_hex(6)}", now_unix_ms, extensions=extensions)
+    authority.next_certificate_pem = new_ca.certificate_pem().decode()
+    authority.sealed_next_key = new_ca.key_pem()
     authority.next_domains[:] = domains
 
 
 def _switch(authority: RouteAuthority) -> None:
-    authority.certificate_pem, authority.sealed_key = authority.next_certificate_pem, authority.sealed_next_key
+    authority.certificate_pem = authority.next_certificate_pem
+    authority.sealed_key = authority.sealed_next_key
     authority.domains[:] = authority.next_domains
     _drop_next(authority)
 

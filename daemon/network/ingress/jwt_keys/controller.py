@@ -55,7 +55,8 @@ class _NextFetch:
 class KeySetController:
     def __init__(self, context: VoterContext) -> None:
         self._context = context
-        self._next: dict[tuple[plan.Key, str, int], _NextFetch] = {}  # a new CA or interval is tried at once
+        # Keyed by CA and interval too, so that a change to either is tried at once.
+        self._next: dict[tuple[plan.Key, str, int], _NextFetch] = {}
 
     def loop(self) -> Loop:
         return Loop("JWT keys", 60, self._round, wakes=changes_to("services"), share_max=0.05)
@@ -67,14 +68,14 @@ class KeySetController:
         self._next = {key: self._next.get(key, _NextFetch()) for key in wanted}
         if len(store.table(KeySet)):
             await self._context.leading().writer.commit(plan.plan_unused)
-        taken: Counter[str] = Counter()
+        started_by_tenant: Counter[str] = Counter()
         async with trio.open_nursery() as nursery:
             for source in sorted(wanted, key=lambda key: self._next[key].at_s):
                 tenant = source[0][0]
-                if self._next[source].at_s <= now_s and taken[tenant] < TENANT_AT_ONCE_MAX:
-                    taken[tenant] += 1
+                if self._next[source].at_s <= now_s and started_by_tenant[tenant] < TENANT_AT_ONCE_MAX:
+                    started_by_tenant[tenant] += 1
                     nursery.start_soon(self._refresh, source, wanted[source])
-                if taken.total() == AT_ONCE_MAX:
+                if started_by_tenant.total() == AT_ONCE_MAX:
                     break
         return min((max(fetch.at_s - trio.current_time(), 0) for fetch in self._next.values()), default=None)
 
@@ -83,15 +84,16 @@ class KeySetController:
         key = source[0]
         keys = None
         before = context.store.table(KeySet).unique("name", key) or KeySet()
-        inside: list[str] = []
+        internal_addresses: list[str] = []
 
         def check(address: str) -> str:
             if address_guards.tenant_refusal(context.store, address):
-                inside.append(address)
+                internal_addresses.append(address)
             return guard(context.store, key[0], auth.url, address, proven=bool(before.keys) and not before.from_outside)
 
         try:
-            use_proxy = isolated_tenant(context.store, key[0]) is None  # a proxy evades a tenant's guard
+            # A proxy would bypass the tenant's address guard.
+            use_proxy = isolated_tenant(context.store, key[0]) is None
             fetched = await fetch_keys(auth.url, self._ca_pem(auth), check, use_proxy)
             if fetched not in ("", before.keys):
                 await trio.to_thread.run_sync(
@@ -99,15 +101,17 @@ class KeySetController:
                 )
             keys = fetched
             problem = "" if fetched else "the server has no public key that the proxy can use"
-        except Refused as refused:
-            problem = refused.message
-        except Exception as error:  # it must not end the fetches of other routes
+        except Refused as refusal:
+            problem = refusal.message
+        except Exception as error:  # one failure must not cancel the other routes' fetches
             problem = describe(error)
             logger.exception("JWT keys from %s cannot be fetched", urlsplit(auth.url).hostname)
-        every_s = (auth.refresh_ms or REFRESH_MS) / 1000
+        interval_s = (auth.refresh_ms or REFRESH_MS) / 1000
         failures = self._next[source].failures
-        wait_s = min(every_s, delay_after(failures + 1, RETRY_S_MIN, RETRY_S_MAX)) if problem else every_s
-        await context.leading().writer.commit(lambda draft: plan.plan_fetched(draft, key, keys, problem, not inside))
+        wait_s = min(interval_s, delay_after(failures + 1, RETRY_S_MIN, RETRY_S_MAX)) if problem else interval_s
+        await context.leading().writer.commit(
+            lambda draft: plan.plan_fetched(draft, key, keys, problem, not internal_addresses)
+        )
         self._next[source] = _NextFetch(trio.current_time() + wait_s, failures + 1 if problem else 0)
         if problem != before.problem:
             logger.warning("JWT keys from %s: %s", urlsplit(auth.url).hostname, problem or "they are fetched again")
@@ -118,7 +122,7 @@ class KeySetController:
         identity = self._context.identity
         file = self._context.store.get(objects.TaskFile, auth.ca.file_id)
         pem = file and authorities_in(content_of(file, identity.cluster_id, identity.cluster_key))
-        if not pem:  # which would mean the public CAs
+        if not pem:  # an empty value would select the public CAs
             raise Refused(f"config {auth.ca.name} has no certificate")
         return pem
 
@@ -126,7 +130,8 @@ class KeySetController:
 def guard(store: Store, tenant: str, url: str, address: str, *, proven: bool = False) -> str:
     """Returns why keys may not be fetched from the address, or "", by the rules for webhooks. Raises OSError.
 
-    `proven`: the URL has served keys from inside the cluster; a new deployer or an upgrade must not end that.
+    `proven` means that the URL has served keys from inside the cluster before. A new deployer or an upgrade must not
+    end that.
     """
     if isolated_tenant(store, tenant) is not None:
         return address_guards.tenant_refusal(store, address) and plan.CLOSED_TO_TENANTS.format(address)
@@ -135,14 +140,14 @@ def guard(store: Store, tenant: str, url: str, address: str, *, proven: bool = F
     return address_guards.refusal(store, url, address)
 
 
-async def fetch_keys(url: str, ca_pem: str, refused: Guard, use_proxy: bool = False) -> str:
+async def fetch_keys(url: str, ca_pem: str, address_guard: Guard, use_proxy: bool = False) -> str:
     """Returns the server's keys that the proxy can use, or "". Raises Refused, which never quotes the response."""
     request = http_client.Request(
         url=url,
         headers={"accept": "application/json"},
         ca_pem=ca_pem,
         ca_option="auth.jwt.ca",
-        guard=refused,
+        guard=address_guard,
         use_proxy=use_proxy,
         response_bytes_max=ANSWER_BYTES_MAX,
         response_s_max=ANSWER_S_MAX,
@@ -164,7 +169,7 @@ def _usable(text: str) -> str:
 
 
 def check_with_envoy(keys: str, settings: ProxySettings) -> None:
-    """Raises Refused if Envoy rejects the keys, which would block changes to all routes. Blocking."""
+    """Has Envoy validate the keys, since bad ones would block changes to all routes. Blocking. Raises Refused."""
     route = Route(jwt_auth=JwtAuth(url="any"))
     service = objects.Frontend(service_id="any", service="any", app="any", http=Http(port=1, routes=[route]))
     desired = DesiredProxy([service], lambda _: None, key_sets={("", key_set_name(route.jwt_auth)): keys})

@@ -23,18 +23,21 @@ _BASE64URL = str.maketrans("+/", "-_", "=")
 
 
 def usable_keys(text: str) -> str:
-    """Returns the usable keys as a sorted key set, or "" if there are none. Shared secrets (`oct`) are left out,
-    since anybody can read them from the server. Raises ValueError, which never quotes the input."""
+    """Returns the usable keys as a sorted key set, or "" if there are none.
+
+    Shared secrets (`oct`) are left out, since anybody can read them from the server. Raises ValueError, which never
+    quotes the input.
+    """
     try:
-        given = json.loads(text.removeprefix("\ufeff"))
+        document = json.loads(text.removeprefix("\ufeff"))
     except (ValueError, RecursionError):
-        given = None
-    if isinstance(given, dict) and "jwks_uri" in given:
+        document = None
+    if isinstance(document, dict) and "jwks_uri" in document:
         raise ValueError("it is the provider's discovery document; use the jwks_uri in it")
-    if not isinstance(given, dict) or not isinstance(given.get("keys"), list):
+    if not isinstance(document, dict) or not isinstance(document.get("keys"), list):
         raise ValueError('it is not a JSON Web Key Set: {"keys": [...]}')
-    found = set()
-    for signing_key in signing_keys({"keys": [_in_base64url(entry) for entry in given["keys"][:KEYS_MAX]]}):
+    encoded_keys = set()
+    for signing_key in signing_keys({"keys": [_in_base64url(entry) for entry in document["keys"][:KEYS_MAX]]}):
         fields = signing_key.as_dict(private=False)
         key = {name: fields[name] for name in ("kty", "kid", "alg", *_PUBLIC[signing_key.key_type]) if name in fields}
         allowed = _ALGORITHMS.get(str(key["crv"]) if "crv" in key else None, ())
@@ -43,10 +46,10 @@ def usable_keys(text: str) -> str:
             if numbers.e not in (3, 65_537) or not RSA_BITS_MIN <= numbers.n.bit_length() <= RSA_BITS_MAX:
                 continue
         if allowed and key.get("alg", allowed[0]) in allowed:
-            found.add(json.dumps(key, separators=(",", ":")))
-    if len(keys := f'{{"keys":[{",".join(sorted(found))}]}}') > KEY_SET_BYTES_MAX:
+            encoded_keys.add(json.dumps(key, separators=(",", ":")))
+    if len(keys := f'{{"keys":[{",".join(sorted(encoded_keys))}]}}') > KEY_SET_BYTES_MAX:
         raise ValueError(f"its keys take more than {KEY_SET_BYTES_MAX >> 10} KiB")
-    return keys if found else ""
+    return keys if encoded_keys else ""
 
 
 def _in_base64url(key: object) -> object:
