@@ -37,12 +37,12 @@ services:
   far: {far}
   client: {client}
 """
-Found = dict[tuple[str, str, str, str], list[float]]  # values by (backend location, measurement, figure, path)
+Samples = dict[tuple[str, str, str, str], list[float]]  # values by (backend location, measurement, figure, path)
 
 
 def measure(sides: Sequence[str], measures: Sequence[str] = tuple(FIGURES), seconds: float = SECONDS) -> Report:
     """Measures the three paths in short alternating turns, RUNS times, with a local and with a remote backend."""
-    samples: Found = {}
+    samples: Samples = {}
     paths = [path for path in PATHS if path != "haproxy" or "haproxy" in sides]
     with FairwaySide(base_root(), host_count=2) as side, contextlib.ExitStack() as stack:
         bench = _Bench(side, stack)
@@ -132,7 +132,7 @@ class _Bench:
             process.stdout.close()
 
 
-def _report(samples: Found, measures: Sequence[str] = tuple(FIGURES)) -> Report:
+def _report(samples: Samples, measures: Sequence[str] = tuple(FIGURES)) -> Report:
     report = Report("balance", f"A connection to a service: its VIP beside the task itself and HAProxy; {RUNS} runs")
     for location in ("same host", "other host"):
         for name in measures:

@@ -27,7 +27,7 @@ from net.addresses import GATEWAY_ADDRESS
 PEERS = ("dnsmasq", "unbound")
 ROUNDS = sized(3, 1)
 SECONDS = sized(4, 1)
-UNDER_WAY = 10  # queries in flight per client
+QUERIES_IN_FLIGHT = 10  # queries in flight per client
 RATE = 4000  # queries per second of all clients together, in the fixed-rate run
 CLIENT_SECONDS_MAX = 60.0
 DNSMASQ_SHARE_MIN = 1.0  # Fairway's query rate / dnsmasq's
@@ -74,13 +74,13 @@ def _run_round(results: Results, server: Server, wire: Wire, questions: Path, se
     _run_clients(wire, questions, [sized("-n1", "-l1"), f"-Q{2 * RATE // len(CLIENTS)}"])  # fills the server's caches
     cpu_before_s = server.cpu_seconds()
     server.lateness_ms()  # discards the delays logged so far
-    load = _run_clients(wire, questions, f"-l{seconds} -q{UNDER_WAY}".split())
+    load = _run_clients(wire, questions, f"-l{seconds} -q{QUERIES_IN_FLIGHT}".split())
     if load.lost > load.queries * LOST_SHARE_MAX:
         raise LabError(f"{load.lost} of {load.queries} queries got no answer; is something else using this machine?")
     results.rate.append(load.rate)
     results.cost_us.append((server.cpu_seconds() - cpu_before_s) / load.queries * 1e6)
     results.late_ms += server.lateness_ms()
-    load = _run_clients(wire, questions, f"-l{seconds} -q{UNDER_WAY} -Q{RATE // len(CLIENTS)}".split())
+    load = _run_clients(wire, questions, f"-l{seconds} -q{QUERIES_IN_FLIGHT} -Q{RATE // len(CLIENTS)}".split())
     latencies = sorted(load.latencies_ms)
     results.p50_ms.append(latencies[len(latencies) // 2])
     results.p99_ms.append(latencies[len(latencies) * 99 // 100])

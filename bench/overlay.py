@@ -31,8 +31,8 @@ STREAMS_MANY = 4
 READY_SECONDS_MAX = 30.0
 IPERF_PORT = 5201
 PEER_PORT = 5202
-ASKING = "host-1"
-SERVING = "host-2"
+CLIENT_HOST = "host-1"
+SERVER_HOST = "host-2"
 _APP = f"""name: overlay
 services:
   end:
@@ -72,7 +72,7 @@ def measure(_sides: Sequence[str]) -> Report:
     with FairwaySide(base_root(), host_count=2) as side:
         lab = side.lab
         side.deploy("overlay", _APP)
-        hosts = (End(ASKING, lab.address(ASKING)), End(SERVING, lab.address(SERVING)))
+        hosts = (End(CLIENT_HOST, lab.address(CLIENT_HOST)), End(SERVER_HOST, lab.address(SERVER_HOST)))
         tasks = _ends(side)
         for client, server in (hosts, tasks):
             _serve(lab, server)
@@ -91,7 +91,7 @@ def measure(_sides: Sequence[str]) -> Report:
                         f"{name} {run + 1}/{RUNS}: {path_name} {results[path_name].one_gbit[-1]:.2f} Gbit/s",
                         file=sys.stderr,
                     )
-        in_user_space = lab.run_in(ASKING, ["sh", "-c", "pidof wireguard-go || true"]).stdout.strip()
+        in_user_space = lab.run_in(CLIENT_HOST, ["sh", "-c", "pidof wireguard-go || true"]).stdout.strip()
     return _report(results, "wireguard-go in user space" if in_user_space else "the kernel's WireGuard")
 
 
@@ -105,9 +105,9 @@ def _ends(side: FairwaySide) -> tuple[End, End]:
     for task in json.loads(side.fairway("ps", "-o", "json")):
         host = names[task["node_id"]]
         ends[host] = End(host, task["address"], task["status"]["pid"])
-    if ends.keys() != {ASKING, SERVING}:
+    if ends.keys() != {CLIENT_HOST, SERVER_HOST}:
         raise LabError("the two tasks were not spread over the two hosts")
-    return ends[ASKING], ends[SERVING]
+    return ends[CLIENT_HOST], ends[SERVER_HOST]
 
 
 def _iperf() -> list[str]:

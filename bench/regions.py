@@ -28,7 +28,7 @@ HOSTS = {"eu": "host-1", "us": "host-2", "ap": "host-3"}
 DELAY_MS, CALLS, RUNS = sized((40, 20, 3), (40, 2, 1))
 HTTP_PORT = 8000
 TCP_PORT = 9000
-PATIENCE_S = 1.0  # timeout of each call
+CALL_TIMEOUT_S = 1.0  # timeout of each call
 FAILOVER_S_MAX = 10.0
 IDLE = {"image": "busybox:1", "init": True, "command": ["sleep", "100000"]}
 EXPORT = {"http": {"port": HTTP_PORT}, "export": {"ports": [HTTP_PORT, TCP_PORT], "failover": True}}
@@ -105,7 +105,7 @@ class _Regions:
 
 def _connect(namespace: Path, address: str, port: int) -> http.client.HTTPConnection:
     connection = http.client.HTTPConnection(address)
-    connection.sock = within_namespace(namespace, lambda: socket.create_connection((address, port), PATIENCE_S))
+    connection.sock = within_namespace(namespace, lambda: socket.create_connection((address, port), CALL_TIMEOUT_S))
     return connection
 
 
@@ -181,5 +181,5 @@ def measure(_sides: Sequence[str]) -> Report:
         bar = f"under {FAILOVER_S_MAX:g} s in every run"
         met = max(seconds) < FAILOVER_S_MAX
         report.rows.append(Row("a region goes dark: another serves", "s", seconds, "", [], "", None, bar, met))
-    report.notes.append(f"The client gives each call {PATIENCE_S:g} s, and then tries again.")
+    report.notes.append(f"The client gives each call {CALL_TIMEOUT_S:g} s, and then tries again.")
     return report

@@ -450,7 +450,10 @@ def _explain_tls_refusal(target: Target, message: str) -> str:
         return message
     validity = expiry.Validity.of(target.pem["certificate"])
     problem = validity.problem(target.context) if validity is not None else ""
-    return problem or f"{message}. After a rotation of the CA, a context must reach a join port once; {expiry.WAY_BACK}"
+    return (
+        problem
+        or f"{message}. After a rotation of the CA, a context must reach a join port once; {expiry.RENEWAL_HINT}"
+    )
 
 
 def _check_tenants(stub: ControlStub, tenant: str) -> None:

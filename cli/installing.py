@@ -26,7 +26,7 @@ from proto.rules.host_names import node_name_from_hostname
 from proto.rules.levels import FEATURE_LEVEL
 
 INSTALL_SECONDS_MAX = 1800
-LOOK_SECONDS_MAX = 300  # timeout for checking a server, which may have to start fairwayd
+CHECK_SERVER_SECONDS_MAX = 300  # timeout for checking a server, which may have to start fairwayd
 LOCK_SECONDS_MAX = 600
 FETCH_SECONDS_MAX = 30
 SILENCE_SECONDS_MAX = 30  # the longest pause between two progress lines for a host
@@ -236,12 +236,12 @@ class Installer:
         url = url_of(host_argument)
         _show(url, "checking the server")
         facts: dict[str, str] = {}
-        deadline_s = time.monotonic() + LOOK_SECONDS_MAX
+        deadline_s = time.monotonic() + CHECK_SERVER_SECONDS_MAX
         with contextlib.closing(Script(_operation(url), url, _CHECK_SERVER, input_file=Path(os.devnull))) as script:
             facts.update(script.poll())
             while script.status is None:
                 if time.monotonic() > deadline_s:
-                    raise _too_slow(url, LOOK_SECONDS_MAX)
+                    raise _too_slow(url, CHECK_SERVER_SECONDS_MAX)
                 time.sleep(POLL_S)
                 facts.update(script.poll())
             server = Server(host_argument, url, False, script.address, False, facts.get("settings", "0") != "0")

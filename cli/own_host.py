@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-def ask_or_own(
+def call_with_local_fallback(
     cluster: Cluster,
     operation: str,
     invoke: Callable[[ControlStub], T],

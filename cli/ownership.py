@@ -19,7 +19,7 @@ def removed_services(plan: control_pb2.PlanAppReply) -> list[str]:
     ]
 
 
-def from_elsewhere(name: str, plan: control_pb2.PlanAppReply) -> str:
+def describe_take_over(name: str, plan: control_pb2.PlanAppReply) -> str:
     """Describes what the deploy would do to the other project's app."""
     removed_names = [change.service for change in plan.changes if change.action == Change.REMOVE]
     changed_names = [change.service for change in plan.changes if change.action in (Change.UPDATE, Change.SCALE)]
@@ -31,7 +31,7 @@ def from_elsewhere(name: str, plan: control_pb2.PlanAppReply) -> str:
 
 def confirm_take_over(name: str, plan: control_pb2.PlanAppReply) -> None:
     """Raises CommandFailed with EXIT_OTHER_PROJECT unless the user confirms on a terminal."""
-    description = from_elsewhere(name, plan)
+    description = describe_take_over(name, plan)
     if has_terminal() and agrees(f"{description[0].upper()}{description[1:]}.\nReplace it?"):
         return
     remedy = "deploy it under a name of its own (--name NAME, or name: in the file), or replace it with --take-over"

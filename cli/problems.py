@@ -15,7 +15,7 @@ from proto.alerts_pb2 import HEALTH_STATE_STARTING, CurrentProblem, HealthState,
 from spec.formatting import in_tenant
 from spec.stored import noun_of
 
-ASIDE_SECONDS_MAX = 2.0  # timeout for reading problems that are only an addition to a listing
+OPTIONAL_CALL_SECONDS_MAX = 2.0  # timeout for reading problems that are only an addition to a listing
 MENTIONED_MAX = 10  # the most problems that `summaries` lists
 CAUSES_MAX = 5
 
@@ -36,7 +36,7 @@ def problems_if_known(cluster: Cluster, target: str = "") -> ListProblemsReply |
     request = ListProblemsRequest(target=target)
     try:
         return cluster.ask_once(
-            "list problems", lambda control: control.ListProblems(request, timeout=ASIDE_SECONDS_MAX)
+            "list problems", lambda control: control.ListProblems(request, timeout=OPTIONAL_CALL_SECONDS_MAX)
         )
     except CommandFailed:
         return None

@@ -25,7 +25,7 @@ CHECK_AFTER_CHANGE_REST_SECONDS = 0.2
 CHECK_AFTER_CHANGE_REST_SECONDS_MAX = 1.0
 CHECK_AGAIN_SECONDS_FIRST = 0.5  # first delay after a failed check; the usual cause is another change during the repair
 CHECK_SECONDS_MAX = 60.0  # the longest time between two checks, however slow they are or often they fail
-HOSTS_PER_CALM_BEAT = 100  # a check lists the routes to all hosts, so larger clusters check less often when idle
+HOSTS_PER_IDLE_INTERVAL = 100  # a check lists the routes to all hosts, so larger clusters check less often when idle
 
 
 class CheckLoop:
@@ -71,7 +71,7 @@ class CheckLoop:
         while True:
             now = trio.current_time()
             idle_seconds = min(
-                max(self._host_count() // HOSTS_PER_CALM_BEAT, 1) * ticker.IDLE_INTERVAL_S, CHECK_SECONDS_MAX
+                max(self._host_count() // HOSTS_PER_IDLE_INTERVAL, 1) * ticker.IDLE_INTERVAL_S, CHECK_SECONDS_MAX
             )
             with trio.move_on_at(max(now + wait_seconds, ticker.next_tick(idle_seconds) if idle else now)):
                 await self._changed_outside.wait()

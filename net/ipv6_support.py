@@ -14,7 +14,7 @@ MARK = Path("/proc/net/if_inet6")
 _SETTINGS = Path("/proc/sys/net/ipv6/conf")
 
 
-def is_there() -> bool:
+def kernel_has_ipv6() -> bool:
     """Returns whether the kernel was built and booted with IPv6."""
     return MARK.exists()
 
@@ -23,7 +23,7 @@ def unsupported_reason(desired: DesiredNetwork, mtu_bytes: int) -> str:
     """Returns why this host cannot use the cluster's IPv6, or "" if it can or the cluster has none."""
     if not desired.config.ipv6_prefix:
         return ""
-    if not is_there():
+    if not kernel_has_ipv6():
         return "no IPv6: the kernel was started with ipv6.disable=1 (or built without it); tasks here have IPv4 only"
     if mtu_bytes < IPV6_MTU_BYTES_MIN:
         return (
@@ -56,7 +56,7 @@ def write_setting(device: str, name: str, value: int) -> None:
 
 def is_on(device: str) -> bool:
     """Returns whether a device supports IPv6. It does not if its MTU is too small."""
-    return is_there() and (_SETTINGS / device).exists()
+    return kernel_has_ipv6() and (_SETTINGS / device).exists()
 
 
 def turn_on(device: str) -> bool:

@@ -93,7 +93,7 @@ def affects_own_objects(message: Any, own_devices: OwnDevices) -> bool:
     return name in own_devices.names and not message["flags"] & _UP
 
 
-def opening_mark(table: str) -> str:
+def rule_comment_prefix(table: str) -> str:
     """Returns the comment prefix of our rules in other programs' chains. `table` is our table's name."""
     return table.replace("_", " ", 1)
 
@@ -101,7 +101,7 @@ def opening_mark(table: str) -> str:
 def concerns_table(data: bytes, table: str, ports: Container[int]) -> bool:
     """Returns whether another program's transaction touches our table, our rules elsewhere, or a base chain."""
     table_name = table.encode() + b"\0"
-    comment_prefix = opening_mark(table).encode()
+    comment_prefix = rule_comment_prefix(table).encode()
     offset = 0
     while offset + _HEADER.size + 4 <= len(data):
         length, kind, _, _, port = _HEADER.unpack_from(data, offset)

@@ -15,7 +15,7 @@ def feature_level_of(store: Store) -> int:
     return max((level(cluster.feature_level) for cluster in store.table(objects.Cluster)), default=1)
 
 
-def raises_to(transaction: Transaction) -> int:
+def level_set_by(transaction: Transaction) -> int:
     """Returns the feature level that a transaction sets, or 0 if it writes no Cluster."""
     highest_level = 0
     for operation in transaction.operations:
@@ -27,10 +27,10 @@ def raises_to(transaction: Transaction) -> int:
     return highest_level
 
 
-def too_early(store: Store, transaction: Transaction) -> str:
+def feature_level_problem(store: Store, transaction: Transaction) -> str:
     """Returns why the cluster's feature level forbids the transaction, or an empty string if it does not."""
     required_level = level(transaction.feature_level)
-    if required_level == 1 or required_level <= max(feature_level_of(store), raises_to(transaction)):
+    if required_level == 1 or required_level <= max(feature_level_of(store), level_set_by(transaction)):
         return ""
     return (
         f"the change needs feature level {required_level}, the cluster is at {feature_level_of(store)}: "

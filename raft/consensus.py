@@ -38,8 +38,8 @@ from raft.status import Role
 log = logging.getLogger(__name__)
 
 TIMER_GRAIN_SECONDS = 0.001  # PySyncObj's timers fire strictly after their deadline
-VOTELESS_LOOK_SECONDS = 10.0  # extra delay between ticks for a member with neither a vote nor a leader
-HUNG_UP_HEARTBEATS = 3  # a disconnected leader counts as gone after this many missed heartbeats
+NON_VOTER_TICK_SECONDS = 10.0  # extra delay between ticks for a member with neither a vote nor a leader
+DISCONNECTED_HEARTBEATS = 3  # a disconnected leader counts as gone after this many missed heartbeats
 
 
 class Consensus:
@@ -135,7 +135,7 @@ class Consensus:
         responders = {voter for voter in self._voters if self.replication.round_of(voter) >= round_}
         return self.majority(responders | {self._node_id})
 
-    def may_go_on(self) -> bool:
+    def can_make_progress(self) -> bool:
         """Returns whether this leader can commit or send more, in which case a `tick` is due at once."""
         if not self.leads:
             return False
@@ -154,7 +154,7 @@ class Consensus:
                 return now
             due = self.algorithm.election_at()
             if not self._has_vote and self.algorithm.leader_id() is None:
-                due += VOTELESS_LOOK_SECONDS  # it has no election to begin and no leader to forget
+                due += NON_VOTER_TICK_SECONDS  # it has no election to begin and no leader to forget
             if self.quorum(now):
                 due = min(due, self.leader_heard_at + self._silence_s_max)
             return due + TIMER_GRAIN_SECONDS
@@ -298,7 +298,7 @@ class Consensus:
         """
         if self.algorithm.leader_id() not in self._disconnected:
             return float("inf")
-        return self.leader_heard_at + HUNG_UP_HEARTBEATS * self._settings.heartbeat_ms / 1000
+        return self.leader_heard_at + DISCONNECTED_HEARTBEATS * self._settings.heartbeat_ms / 1000
 
     def _rank(self) -> int:
         """Returns this voter's rank by id. Voters campaign a heartbeat apart in that order, to avoid split votes."""
@@ -309,7 +309,7 @@ class Consensus:
 
     def _on_election_timeout(self, now: float) -> None:
         if self._leader_gone_at() <= now:
-            self._retry_seconds = (HUNG_UP_HEARTBEATS + self._rank()) * self._settings.heartbeat_ms / 1000
+            self._retry_seconds = (DISCONNECTED_HEARTBEATS + self._rank()) * self._settings.heartbeat_ms / 1000
         else:
             self._retry_seconds *= 2  # back off until the normal election timeout is the shorter one
         with ambient(now, self._random):

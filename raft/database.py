@@ -135,7 +135,7 @@ def open_database(path: Path | str) -> sqlite3.Connection:
         # SQLite has many errors for a full disk (FULL, IOERR_SHMSIZE, CANTOPEN), and each can mean something else too.
         if path != ":memory:" and is_full(Path(path).parent):
             raise DiskFull(NO_ROOM) from error
-        if (transient_fault := passing_fault(error)) is not None:
+        if (transient_fault := as_transient_fault(error)) is not None:
             raise transient_fault from error
         raise fault_of(error, f"the cluster's state in {path} cannot be opened") from error
     Path(path).chmod(0o600)
@@ -195,7 +195,7 @@ def fault_of(error: Exception, context: str) -> MemberFault:
     return (StateDamaged if is_damaged else MemberFault)(f"{context}: {error}")
 
 
-def passing_fault(error: Exception) -> NotWritten | None:
+def as_transient_fault(error: Exception) -> NotWritten | None:
     """Converts a transient error to NotWritten. Returns None if retrying would not help."""
     code = getattr(error, "sqlite_errorcode", 0) & 0xFF  # the primary result code
     if code == sqlite3.SQLITE_FULL or getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_IOERR_SHMSIZE:

@@ -19,14 +19,14 @@ from google.protobuf.message import DecodeError
 from proto.store_pb2 import Transaction, TransactionResult
 from raft import snapshot as snapshots
 from raft.consensus import Consensus
-from raft.database import is_corrupt, passing_fault
+from raft.database import as_transient_fault, is_corrupt
 from raft.entry import MEMBERSHIP, NOTHING, TRANSACTION, Entry, membership_command
 from raft.erasing import Eraser, wanted_revision
 from raft.errors import Ambiguous, MemberFault, NotLeader, StateDamaged, Unavailable
 from raft.features import require
 from raft.journal import LOG_ID_BITS, Journal
 from raft.messages import Append, Message
-from raft.requests import Answer, Asked, Changes, Follow, Propose, ProposeChain, ReadBarrier
+from raft.requests import Answer, AnyRequest, Changes, Follow, Propose, ProposeChain, ReadBarrier
 from raft.rules import ALL_RULES, Rules
 from raft.settings import Peer, RaftSettings
 from raft.snapshot import Snapshot
@@ -88,7 +88,7 @@ class Driver:
             settings, self.journal, self._stored_position.index, now, random, self._take_snapshot, self._install, rules
         )
         self._changes = Changes(self.consensus, self.journal)
-        self._requests: deque[Asked] = deque()
+        self._requests: deque[AnyRequest] = deque()
         self._waiting: dict[int, tuple[int, object]] = {}  # index -> (term, ticket)
         self._barriers: list[_Barrier] = []
         self._installed_snapshot: Snapshot | None = None
@@ -98,7 +98,7 @@ class Driver:
 
     # ---- input --------------------------------------------------------------------------------
 
-    def request(self, request: Asked) -> None:
+    def request(self, request: AnyRequest) -> None:
         """Queues a request for the next turn. That turn or a later one returns the answer."""
         self._requests.append(request)
 
@@ -132,7 +132,7 @@ class Driver:
             or self.journal.dirty
             or (self._waiting and not consensus.leads)
             or self._changes.wake_at(now) < NEVER
-            or consensus.may_go_on()
+            or consensus.can_make_progress()
             or self.wake_at(now) <= now
         )
 
@@ -155,7 +155,7 @@ class Driver:
             if "persist-before-send" in self._rules or self._installed_snapshot is not None or now >= self._flush_due:
                 self._make_durable(now)
         except sqlite3.Error as error:
-            if (transient_fault := passing_fault(error)) is not None:
+            if (transient_fault := as_transient_fault(error)) is not None:
                 raise transient_fault from error
             fault = StateDamaged if is_corrupt(error) else MemberFault
             raise fault(f"the cluster's state cannot be written: {error}") from error
@@ -260,7 +260,7 @@ class Driver:
         durable entries. That holds because replies are delivered in a later turn, after the write. The entries that it
         reports as committed must already be durable here, as must its term and vote.
         """
-        if not self.consensus.leads or self.journal.promises_dirty:
+        if not self.consensus.leads or self.journal.term_or_vote_dirty:
             return []
         early_messages: Outbox = []
         deferred_messages: Outbox = []

@@ -142,7 +142,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         return self._state_dirty or self._stored_to != self.last_index or self._truncated
 
     @property
-    def promises_dirty(self) -> bool:
+    def term_or_vote_dirty(self) -> bool:
         """Returns whether the newest term or vote is not on disk yet."""
         return self._state_dirty
 

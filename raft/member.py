@@ -17,7 +17,7 @@ import trio
 
 from proto.process import clock
 from proto.store_pb2 import Transaction, TransactionResult
-from raft.cluster_level import too_early
+from raft.cluster_level import feature_level_problem
 from raft.entry import transaction_command
 from raft.errors import Ambiguous, MemberFault, NotLeader, NotServed, Refused, Unavailable
 from raft.handover import Handover, Ticket
@@ -26,7 +26,7 @@ from raft.requests import (
     CATCH_UP_MS_MAX,
     HAND_OVER_MS_MAX,
     AddVoter,
-    Asked,
+    AnyRequest,
     Follow,
     HandOver,
     Propose,
@@ -125,7 +125,7 @@ class Member:
         Nothing was changed if the result is not OK, or if it raises NotLeader or Unavailable. After Ambiguous the
         outcome is unknown: retry with the same request id.
         """
-        level_problem = too_early(self.store, transaction)
+        level_problem = feature_level_problem(self.store, transaction)
         if level_problem:
             return TransactionResult(
                 code=TransactionResult.INVALID, revision=self.store.revision, message=level_problem
@@ -286,7 +286,7 @@ class Member:
         self._request_waiters.unpark_all()
         return tickets
 
-    def _send(self, request: Asked) -> None:
+    def _send(self, request: AnyRequest) -> None:
         assert self._worker is not None  # `_new_tickets` has just checked it, with no checkpoint since
         self._worker.requests.append(request)
         self._worker.wake()

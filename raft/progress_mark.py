@@ -46,7 +46,7 @@ class ProgressMark:
     def note(self, journal: Journal, now_s: float) -> None:
         """Updates the mark if that is due. Call it between turns."""
         term = journal.getCurrentTerm()
-        if journal.promises_dirty or (now_s < self._due_s and term == self._last_mark[1]):
+        if journal.term_or_vote_dirty or (now_s < self._due_s and term == self._last_mark[1]):
             return
         mark = journal.log_id, term, min(journal.getRaftCommitIndex(), journal.durable_index)
         if mark == self._last_mark:

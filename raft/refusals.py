@@ -43,7 +43,7 @@ class Refusals:
         return self._line_count <= LINES_MINUTE_MAX
 
 
-class Newcomers:
+class HandshakeLimiter:
     """Limits unauthenticated connections per address, so that one address cannot crowd out the others."""
 
     def __init__(self, address_max: int) -> None:

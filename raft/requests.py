@@ -97,7 +97,7 @@ class Follow:
 
 
 Request = Propose | ReadBarrier | AddVoter | RemoveVoter | HandOver | Follow
-Asked = Request | ProposeChain
+AnyRequest = Request | ProposeChain
 Change = AddVoter | RemoveVoter | HandOver
 
 

@@ -23,7 +23,7 @@ from raft.codec import decode, decode_hello, encode, encode_hello, framed
 from raft.link import Frames, TlsConnection, TlsSource, closing
 from raft.messages import Message
 from raft.readiness import Readiness
-from raft.refusals import Newcomers, Refusals
+from raft.refusals import HandshakeLimiter, Refusals
 from raft.settings import Peer, RaftSettings
 from raft.system import System
 
@@ -77,7 +77,7 @@ class Transport:
         self._unsent: set[str] = set()  # members for whom something was queued since the last push
         self._last_frame: tuple[Message, bytes] | None = None  # the last encoded message and its frame
         self._refusals = Refusals()
-        self._newcomers = Newcomers(settings.newcomers_address_max)
+        self._newcomers = HandshakeLimiter(settings.newcomers_address_max)
         self._nursery: trio.Nursery | None = None
 
     # ---- for the turn loop --------------------------------------------------------------------

@@ -27,7 +27,7 @@ from raft.handover import Handover
 from raft.link import TlsSource
 from raft.progress_mark import ProgressMark
 from raft.readiness import Readiness
-from raft.requests import Asked
+from raft.requests import AnyRequest
 from raft.settings import Peer, RaftSettings
 from raft.status import Role
 from raft.store import Store
@@ -46,7 +46,7 @@ CALM_MS = 60_000  # a driver that ran longer than this resets the restart backof
 
 
 @dataclass(frozen=True)
-class PeerSeen:
+class PeerState:
     """Describes another member, with times as clock.monotonic_s() gives them."""
 
     node_id: str
@@ -67,7 +67,7 @@ class MemberState:
     applied_revision: int = 0
     quorum: bool = False
     voters: tuple[str, ...] = ()
-    peers: tuple[PeerSeen, ...] = ()
+    peers: tuple[PeerState, ...] = ()
     leader_heard_at: float = 0.0
     lost_logs: tuple[str, ...] = ()
     error: str = ""
@@ -108,7 +108,7 @@ class Worker:
     ) -> None:
         """Takes `started`, which is called in the Raft thread once the state is loaded or has failed to load."""
         self.seen = MemberState()
-        self.requests: deque[Asked] = deque()  # the main thread appends, then calls `wake`
+        self.requests: deque[AnyRequest] = deque()  # the main thread appends, then calls `wake`
         self._wake_pending = False  # a wake-up for requests is pending
         self._waker = system.bell()
         self._system = system
@@ -367,7 +367,7 @@ def _member_state(driver: Driver, transport: Transport, now: float) -> MemberSta
         quorum=consensus.quorum(now),
         voters=tuple(sorted(consensus.voters)),
         peers=tuple(
-            PeerSeen(
+            PeerState(
                 member,
                 consensus.heard_at.get(member, 0.0),
                 journal.last_index - algorithm.match_index(member) if leads else -1,

@@ -11,7 +11,7 @@ from proto import objects_pb2 as objects
 from proto.rules.container_rules import REMOTE_FILE_SYSTEMS
 from spec.files import settle_files
 from spec.http.service import CLUSTER_ROUTES_MAX, check_routes_together
-from spec.kinds import Choice, Custom, Flag, Pairs, Text, entries, ignored, one_of, text_of, word_of
+from spec.kinds import Choice, Custom, Flag, Pairs, Text, choice_schema, entries, ignored, one_of, text_of
 from spec.network import DEFAULT_NETWORK, clash
 from spec.problems import Diagnostics, KeyPath, Path, Problem
 from spec.service import ServiceContext, check_service, read_service
@@ -66,7 +66,7 @@ def _driver_kind(allowed: tuple[str, ...]) -> Custom:
         if (name := text_of(value)) not in ("", "default", *allowed):
             at.refuse(f"{name!r} is not supported by Fairway ({_DRIVER_HINTS.get(name, 'leave it out')})")
 
-    return Custom(fill, schema=word_of([*allowed]))
+    return Custom(fill, schema=choice_schema([*allowed]))
 
 
 def _check_volume_options(volume: Any, at: KeyPath) -> None:
@@ -145,7 +145,7 @@ VOLUME = Table(
     Field(
         "driver",
         "",
-        Custom(_read_volume_driver, schema=word_of(storage.DRIVERS)),
+        Custom(_read_volume_driver, schema=choice_schema(storage.DRIVERS)),
         "See [storage](storage.md#choose-a-driver)",
     ),
     Field(

@@ -40,13 +40,13 @@ from spec.kinds import (
     Size,
     Text,
     TextList,
+    choice_schema,
     elements,
     entries,
     pairs,
     read_by,
     set_changes,
     text_of,
-    word_of,
     yes_or_no,
 )
 from spec.problems import KeyPath
@@ -457,7 +457,7 @@ RIGHTS = (
     Field(
         "userns_mode",
         "container.isolation.user_namespace",
-        Custom(_read_user_namespace, formatter=yes_or_no, schema=word_of(["host", "private"]), none="no"),
+        Custom(_read_user_namespace, formatter=yes_or_no, schema=choice_schema(["host", "private"]), none="no"),
         "`host`, or `private` for a [user namespace](compose.md#user-namespaces): root in the container has no "
         "rights on the host",
         label="user namespace",
@@ -472,7 +472,7 @@ RIGHTS = (
     Field(
         "cgroup",
         "container.host_cgroups",
-        Custom(_read_cgroup, formatter=yes_or_no, schema=word_of(["host", "private"]), none="no"),
+        Custom(_read_cgroup, formatter=yes_or_no, schema=choice_schema(["host", "private"]), none="no"),
         "`private` (the default); `host`: it sees the control groups of its host. Needs the same "
         "[permission](permissions.md) as `pid: host`",
         label="control groups of the host",

@@ -236,7 +236,7 @@ class Choice(Kind):
         super().__init__()
         self.choices = dict(choices)
         self._hints = hints or {}
-        self.schema = word_of(choices)
+        self.schema = choice_schema(choices)
         self._shown = {value: word for word, value in reversed(self.choices.items())}
 
     def parse(self, value: Any) -> Any:
@@ -445,7 +445,7 @@ def yes_or_no(value: Any) -> str:
     return "yes" if value else "no"
 
 
-def word_of(choices: Iterable[str]) -> Schema:
+def choice_schema(choices: Iterable[str]) -> Schema:
     """Returns a schema that accepts one of the choices, or a string that contains a variable."""
     return {"anyOf": [{"enum": [*choices]}, {"type": "string", "pattern": r"\$"}]}
 

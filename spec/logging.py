@@ -16,7 +16,7 @@ from proto.rules.container_rules import (
     LOG_SIZE_BYTES_MAX,
     LOG_SIZE_BYTES_MIN,
 )
-from spec.kinds import Custom, Duration, Flag, Integer, Size, entries, ignored, text_of, word_of
+from spec.kinds import Custom, Duration, Flag, Integer, Size, choice_schema, entries, ignored, text_of
 from spec.problems import KeyPath
 from spec.table import Field, Part, Table
 
@@ -89,7 +89,7 @@ LOGGING = Table(
     Field(
         "driver",
         "",
-        Custom(_read_driver, schema=word_of([*DRIVERS])),
+        Custom(_read_driver, schema=choice_schema([*DRIVERS])),
         "`json-file` and `local` keep logs on the task's host; `journald`, `syslog`, `fluentd` and `otlp` also send "
         "them to a receiver; `none` keeps nothing",
     ),

@@ -15,13 +15,13 @@ from spec.kinds import (
     Schema,
     Text,
     TextList,
+    choice_schema,
     elements,
     entries,
     ignored,
     one_of,
     set_changes,
     text_of,
-    word_of,
 )
 from spec.problems import KeyPath
 from spec.table import Field
@@ -327,8 +327,8 @@ _PORT_SCHEMA: Schema = {
     "properties": {
         "target": Integer.schema,
         "published": Integer.schema,
-        "protocol": word_of([*PROTOCOLS]),
-        "mode": word_of([*MODES]),
+        "protocol": choice_schema([*PROTOCOLS]),
+        "mode": choice_schema([*MODES]),
         "host_ip": {"type": "string"},
         "name": {"type": "string"},
         "app_protocol": {"type": "string"},

@@ -16,10 +16,10 @@ from spec.kinds import (
     Schema,
     Text,
     TextList,
+    choice_schema,
     elements,
     entries,
     text_of,
-    word_of,
     yes_or_no,
 )
 from spec.problems import KeyPath
@@ -218,7 +218,7 @@ def _format_spread(value: Any) -> str:
 
 _DEPENDENCY: Schema = {
     "type": ["object", "null"],
-    "properties": {"condition": word_of([*DEPENDENCIES]), "required": Flag.schema, "restart": Flag.schema},
+    "properties": {"condition": choice_schema([*DEPENDENCIES]), "required": Flag.schema, "restart": Flag.schema},
     "additionalProperties": False,
 }
 _RESTART_POLICY = Table(

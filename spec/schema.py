@@ -10,7 +10,7 @@ import json
 from typing import Any
 
 from spec.app import APP, NETWORK, VOLUME
-from spec.kinds import Flag, Pairs, Schema, word_of
+from spec.kinds import Flag, Pairs, Schema, choice_schema
 from spec.service import SERVICE
 from spec.table import mapping_schema
 
@@ -36,7 +36,11 @@ _RESOLVED: dict[str, Schema] = {
                         _TEXT,
                         {
                             "type": "object",
-                            "properties": {"path": _TEXT, "required": {"type": "boolean"}, "format": word_of(["raw"])},
+                            "properties": {
+                                "path": _TEXT,
+                                "required": {"type": "boolean"},
+                                "format": choice_schema(["raw"]),
+                            },
                             "required": ["path"],
                             "additionalProperties": False,
                         },

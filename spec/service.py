@@ -18,7 +18,7 @@ from spec.exports import EXPORT
 from spec.health import HEALTH
 from spec.http.service import HTTP
 from spec.jobs import KIND, settle_job
-from spec.kinds import Custom, Flag, Pairs, entries, text_of, word_of
+from spec.kinds import Custom, Flag, Pairs, choice_schema, entries, text_of
 from spec.lifecycle import LIFECYCLE
 from spec.logging import LOGS
 from spec.metrics import METRICS
@@ -81,7 +81,7 @@ SERVICE = Table(
     Field(
         "x-fairway.mounts",
         "",
-        Custom(_skip_key, schema={"type": "object", "additionalProperties": word_of(["ship", "seed", "data"])}),
+        Custom(_skip_key, schema={"type": "object", "additionalProperties": choice_schema(["ship", "seed", "data"])}),
         "How to deploy a [project file](project-files.md): `ship`, `seed` or `data` for each path",
     ),
     Field("deploy.labels", "", Custom(_skip_key, schema=Pairs.schema), "Labels of the service"),

@@ -18,7 +18,7 @@ ZONE_CHARACTERS_MAX = 255
 _COUNT = Integer(0, REPLICAS_MAX)
 
 
-def is_kept(spec: objects.ServiceSpec) -> bool:
+def stays_on_disconnect(spec: objects.ServiceSpec) -> bool:
     """Returns whether the service's tasks stay on a disconnected host."""
     return spec.on_disconnect == ON_DISCONNECT_KEEP
 
@@ -32,7 +32,7 @@ def _owner(spec: objects.ServiceSpec) -> str:
 def _check_on_disconnect(context: Any, at: KeyPath) -> None:
     """Validates `on_disconnect: keep`. The leader rejects volumes with leases, as it knows other apps' volumes."""
     spec = context.spec
-    if not is_kept(spec):
+    if not stays_on_disconnect(spec):
         return
     if spec.kind in JOBS:
         at.refuse("cannot be keep for a job: only the leader counts its runs")

@@ -28,7 +28,7 @@ from storage.trees import CHUNK_BYTES, is_empty, read_all, read_at
 log = logging.getLogger(__name__)
 
 RECORD = "shipped.pb"
-KEPT_TOLD_MAX = 100
+KEPT_REPORTED_MAX = 100
 
 
 def compare(data: Path, tree: ShippedTree) -> list[KeptFile]:
@@ -75,14 +75,14 @@ def follow(data: Path, files: Path, digest: str, mounted: Collection[bytes] = ()
     return update.kept + [KeptFile(path=entry.path, reason=KeptFile.REASON_CHANGED) for entry in blocked]
 
 
-def begun_with(data: Path) -> ShippedTree:
+def last_shipped_tree(data: Path) -> ShippedTree:
     """Returns the tree that was last shipped to the volume. Its digest is empty if there was none."""
     return _recorded_tree(data)
 
 
 def names_of(kept: Iterable[KeptFile]) -> str:
     """Formats the paths for a log message."""
-    return ", ".join(os.fsdecode(file.path) for file in list(kept)[:KEPT_TOLD_MAX])
+    return ", ".join(os.fsdecode(file.path) for file in list(kept)[:KEPT_REPORTED_MAX])
 
 
 def _plan(root: int, old_tree: ShippedTree, new_tree: ShippedTree) -> Update:

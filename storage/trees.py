@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from proto.formats.tar_in import Incoming, Unpacking
-from proto.formats.tar_out import as_it_is
+from proto.formats.tar_out import same_owner
 from proto.shipped_pb2 import ShippedEntry
 from storage.beneath import open_folder, opened_folder, opened_top, split
 
@@ -60,7 +60,7 @@ def unpack_folder(
     with opened_top(into) as root:
         unpacking = Unpacking(
             lambda parts: open_folder(root, [*map(os.fsencode, parts)]),
-            as_it_is,
+            same_owner,
             keep_special_bits=True,
             exact=True,
             needs_attributes=needs_attributes,

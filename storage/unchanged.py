@@ -43,7 +43,7 @@ class Unchanged:
         record_version = record.st_ino, record.st_mtime_ns
         cached = self._cache.get(data)
         if cached is None or cached.record_version != record_version:
-            cached = self._cache[data] = _CachedRecord(record_version, entries_of(following.begun_with(data)))
+            cached = self._cache[data] = _CachedRecord(record_version, entries_of(following.last_shipped_tree(data)))
         elif not cached.unchanged and now_s < cached.checked_s + CHANGED_AGAIN_S:
             return False
         cached.checked_s = now_s

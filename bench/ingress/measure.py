@@ -54,8 +54,8 @@ FIGURES = {
     "kernel": ("proxy CPU, kernel", "µs/request"),
     "memory": ("proxy memory", "MB"),
 }
-Ways = dict[tuple[str, str], LoadTarget]  # keyed by (protocol or MESH, proxy name)
-Found = dict[tuple[str, str], list[dict[str, float]]]  # the figures of each run, with the same keys
+LoadTargets = dict[tuple[str, str], LoadTarget]  # keyed by (protocol or MESH, proxy name)
+RunFigures = dict[tuple[str, str], list[dict[str, float]]]  # the figures of each run, with the same keys
 
 
 def measure(sides: Sequence[str]) -> Report:
@@ -145,8 +145,8 @@ def _pin(targets: Iterable[LoadTarget], cores: Sequence[int]) -> None:
 
 
 @contextlib.contextmanager
-def _proxies(side: FairwaySide, host: LoadTarget, peers: Sequence[str], folder: Path) -> Iterator[Ways]:
-    targets: Ways = {}
+def _proxies(side: FairwaySide, host: LoadTarget, peers: Sequence[str], folder: Path) -> Iterator[LoadTargets]:
+    targets: LoadTargets = {}
 
     def add(name: str, pids: Sequence[int], ports: Mapping[str, int]) -> None:
         for protocol, port in ports.items():
@@ -169,7 +169,7 @@ def _proxies(side: FairwaySide, host: LoadTarget, peers: Sequence[str], folder: 
         yield dict(sorted(targets.items(), key=lambda item: item[0][0]))  # keeps compared proxies adjacent
 
 
-def _mesh_targets(side: FairwaySide) -> Ways:
+def _mesh_targets(side: FairwaySide) -> LoadTargets:
     lab = side.lab
     tasks = {task.service: task for task in side.tasks("ingress")}
     network = Path(f"/proc/{lab.process_ids('host-1')['fairwayd']}/root/run/fairway/netns/{tasks['caller'].meta.id}")
@@ -179,8 +179,8 @@ def _mesh_targets(side: FairwaySide) -> Ways:
     return targets
 
 
-def _measure_in_turns(targets: Ways, cores: str) -> Found:
-    results: Found = {key: [] for key in targets}
+def _measure_in_turns(targets: LoadTargets, cores: str) -> RunFigures:
+    results: RunFigures = {key: [] for key in targets}
     for key, target in targets.items():
         figures(" ".join(key), target, WARM_UP_SECONDS, cores)
     for run in range(RUNS):
@@ -190,7 +190,7 @@ def _measure_in_turns(targets: Ways, cores: str) -> Found:
     return results
 
 
-def _load_rows(results: Found) -> Iterator[Row]:
+def _load_rows(results: RunFigures) -> Iterator[Row]:
     for title, peers in ((PLAIN, list(NAMES)), (HTTPS, WITH_TLS), (HTTP2, WITH_TLS), (MESH, ["plain"])):
         fairway_name = "mesh" if title == MESH else "fairway"
         for figure, (label, unit) in FIGURES.items():

@@ -26,7 +26,7 @@ SECONDS_MAX = 1.0
 KILOBYTES_MAX = 300
 LATE_MS = 500  # bytes that arrive up to this long after the page is shown are counted too
 # JavaScript that returns the time since navigation once the counts and the first problems are visible.
-SHOWN = "() => /19,900 of 20,000[^]*Host down/.test(document.body.innerText) && performance.now()"
+PAGE_SHOWN_SCRIPT = "() => /19,900 of 20,000[^]*Host down/.test(document.body.innerText) && performance.now()"
 
 
 def measure() -> Report:
@@ -102,7 +102,7 @@ def _load(context: Any, link: str) -> tuple[float, float]:
     session.on("Network.loadingFinished", lambda event: sizes.update({event["requestId"]: event["encodedDataLength"]}))
     session.send("Network.enable")
     page.goto(link, wait_until="commit")
-    shown_ms = page.wait_for_function(SHOWN).json_value()
+    shown_ms = page.wait_for_function(PAGE_SHOWN_SCRIPT).json_value()
     page.wait_for_timeout(LATE_MS)
     return shown_ms / 1000, sum(sizes.values()) / 1000
 

@@ -111,7 +111,7 @@ class Worker:
         self.network = Network(folder, folder, upstream_servers=[])
         self._saved = SavedView(folder)
 
-    async def told_ms(self, state: HostState) -> float:
+    async def apply_and_time_ms(self, state: HostState) -> float:
         """Applies a state from the leader, and returns the milliseconds of CPU that this took."""
 
         async def apply_state() -> None:
@@ -136,7 +136,7 @@ async def _cpu_ms(work: Callable[[], Awaitable[object]]) -> float:
 
 async def measure(hosts: int, folder: Path) -> dict[str, float]:
     worker = Worker(folder)
-    figures = {"start_ms": await worker.told_ms(HostState(complete=True, put=items(hosts)))}
+    figures = {"start_ms": await worker.apply_and_time_ms(HostState(complete=True, put=items(hosts)))}
     await worker.save()
     gc.collect()
     steps: dict[str, list[float]] = {}
@@ -149,13 +149,13 @@ async def measure(hosts: int, folder: Path) -> dict[str, float]:
             "service_ms": HostState(put=[frontend(hosts * TASKS_PER_HOST // REPLICAS + 1 + count)]),
             "join_ms": HostState(put=[node(hosts + count)]),
         }.items():
-            steps.setdefault(name, []).append(await worker.told_ms(state))
+            steps.setdefault(name, []).append(await worker.apply_and_time_ms(state))
         steps.setdefault("save_ms", []).append(await _cpu_ms(worker.save))
     figures |= {name: statistics.median(values) for name, values in steps.items()}
     figures["endpoint_ms"] = max(figures[name] for name in ("withdrawn_ms", "gone_ms", "added_ms"))
     # Remove the local tasks before the check, since they have no network interface.
     worker.view.apply(HostState(removed_keys=[key for key, _ in worker.view.items_of("task")]))
-    await worker.told_ms(HostState())
+    await worker.apply_and_time_ms(HostState())
     figures["check_ms"] = await _cpu_ms(worker.network.check)
     assert not worker.network.drift_count, worker.network.counters.last_drift
     return figures | {"memory_mb": peak_mb(os.getpid())}

@@ -28,7 +28,7 @@ from cli.catalogue.secrets import FILES
 from cli.catalogue.services import SERVICES
 from cli.catalogue.state import STATE
 from cli.catalogue.stored import STORED
-from cli.catalogue.tasks import HANDS
+from cli.catalogue.tasks import TASK_COMMANDS
 from cli.catalogue.tenants import TENANTS
 from cli.catalogue.trash import TRASH
 from cli.catalogue.ui import UI
@@ -80,7 +80,7 @@ COMMANDS: tuple[Command, ...] = (
     *STORED,
     *TRASH,
     *IMAGES,
-    *HANDS,
+    *TASK_COMMANDS,
     *CHAOS,
     *FILES,
     *MIGRATION,

@@ -21,7 +21,7 @@ _APP = option(
     also=("-p", "--project-name"),
 )
 
-HANDS: tuple[Command, ...] = (
+TASK_COMMANDS: tuple[Command, ...] = (
     Command(
         "restart",
         "cli.commands.restart:restart",

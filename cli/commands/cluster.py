@@ -77,7 +77,7 @@ def make_cluster(daemon: Cluster, request: control_pb2.InitialiseRequest) -> con
     return reply
 
 
-def say_choices(
+def describe_security_settings(
     options: argparse.Namespace, request: control_pb2.InitialiseRequest, reply: control_pb2.InitialiseReply
 ) -> list[str]:
     """Returns lines that describe the new cluster's encryption and strictness.
@@ -109,7 +109,7 @@ def init(options: argparse.Namespace) -> int:
     request = initialise_request(options)
     reply = make_cluster(connect_local(options), request)
     context = "" if options.no_context else store_context(options.name, reply)
-    choices = say_choices(options, request, reply)
+    choices = describe_security_settings(options, request, reply)
     if options.output == "json":
         output.print_json({**output.plain(reply), "context": context})
         return EXIT_OK
@@ -232,7 +232,7 @@ def status(options: argparse.Namespace) -> int:
                 _print_outage(host.outage)
         raise
     if options.output == "json":
-        output.print_json(plain_status(reply, nodes, alerts, host))
+        output.print_json(status_as_json(reply, nodes, alerts, host))
         return EXIT_OK
     print_status(options, reply, nodes, alerts, host)
     _print_other_problems(cluster, alerts)
@@ -260,7 +260,7 @@ def read_status(cluster: Cluster) -> tuple[control_pb2.GetClusterReply, list[con
     return reply, nodes, firing_alerts(cluster, operation) if reply.cluster.feature_level >= MONITORING_LEVEL else []
 
 
-def plain_status(
+def status_as_json(
     reply: control_pb2.GetClusterReply,
     nodes: list[control_pb2.NodeView],
     alerts: list[Alert],

@@ -22,7 +22,7 @@ from cli.git import commit_of
 from cli.losses import Warnings, confirm_losses, may_stop, settle_commit_order
 from cli.origin import origin_of
 from cli.outside_files import report_outside_reads
-from cli.ownership import confirm_take_over, from_elsewhere, removed_services
+from cli.ownership import confirm_take_over, describe_take_over, removed_services
 from cli.printing import humanize, output
 from cli.progress.releases import follow_deploy
 from cli.progress.rollouts import FollowedRollout
@@ -62,8 +62,8 @@ def deploy(options: argparse.Namespace) -> int:
     name = request.app.name
     cluster = connect(options)
     require_supported(cluster, f"deploy {name}", request)
-    require_known_losses(options, cluster)
-    name_files(project)
+    require_loss_reporting(options, cluster)
+    print_files_read(project)
     as_json = options.output == "json"
     stream = sys.stderr if as_json else sys.stdout
     ship_files(cluster, f"deploy {name}", project, request.app, stream, plan_only=False)
@@ -85,19 +85,19 @@ def deploy(options: argparse.Namespace) -> int:
     warnings.show(reply.plan)
     if options.detach:
         return EXIT_OK
-    rollout = following_of(request, reply, settle_ms)
+    rollout = rollout_to_follow(request, reply, settle_ms)
     rolls_back = request.app.roll_back_on_failure and not request.only_services
     services_prefix = f"{', '.join(request.only_services)} of " if request.only_services else ""
     return follow_deploy(cluster, rollout, reply, timeout_ms, stream, f"Deployed {services_prefix}{name}", rolls_back)
 
 
-def require_known_losses(options: argparse.Namespace, cluster: Cluster) -> None:
+def require_loss_reporting(options: argparse.Namespace, cluster: Cluster) -> None:
     """Refuses --stop-on-loss if the leader may be too old to report data loss."""
     if options.stop_on_loss:
         require_levels(cluster, "deploy", [(LAYER_LEVEL, "deploys with --stop-on-loss")])
 
 
-def name_files(project: Project) -> None:
+def print_files_read(project: Project) -> None:
     """Prints the names of the Compose and env files that were read."""
     names = dict.fromkeys([*(file.name for file in project.model.files), *project.model.findings.env_files])
     print(f"Read {', '.join(names)}", file=sys.stderr)
@@ -182,13 +182,13 @@ def plan_request(
 def ask_for_plan(
     cluster: Cluster, operation: str, project: Project, request: control_pb2.DeployAppRequest
 ) -> control_pb2.PlanAppReply:
-    with with_line(project):
+    with errors_with_line_numbers(project):
         reply: control_pb2.PlanAppReply = cluster.read(operation).PlanApp(_with_whole_file(project, request))
     settle_commit_order(reply, project.folder)
     return reply
 
 
-def following_of(
+def rollout_to_follow(
     request: control_pb2.DeployAppRequest, reply: control_pb2.DeployAppReply, settle_ms: int | None
 ) -> FollowedRollout:
     """Returns the rollout to follow after a deploy."""
@@ -212,7 +212,7 @@ def following_of(
 
 def send(cluster: Cluster, project: Project, request: control_pb2.DeployAppRequest) -> control_pb2.DeployAppReply:
     # The request id makes the retry on another address harmless.
-    with with_line(project):
+    with errors_with_line_numbers(project):
         reply = cluster.ask(f"deploy {request.app.name}", repeatable=True).DeployApp(_with_whole_file(project, request))
     settle_commit_order(reply.plan, project.folder)
     return reply
@@ -231,7 +231,7 @@ def _with_whole_file(project: Project, request: control_pb2.DeployAppRequest) ->
 
 
 @contextlib.contextmanager
-def with_line(project: Project) -> Iterator[None]:
+def errors_with_line_numbers(project: Project) -> Iterator[None]:
     """Adds the Compose file's name and line to an error from the cluster that refers to a key of that file."""
     try:
         yield
@@ -250,7 +250,7 @@ def plan(options: argparse.Namespace) -> int:
         return EXIT_OK
     print("\n".join(render_plan(request.app.name, reply, output.colours(sys.stdout))))
     if reply.other_project:
-        output.warn(f"{from_elsewhere(request.app.name, reply)}; `fairway deploy` asks first, or needs --take-over")
+        output.warn(f"{describe_take_over(request.app.name, reply)}; `fairway deploy` asks first, or needs --take-over")
     Warnings().show(reply)
     return EXIT_OK
 

@@ -20,7 +20,7 @@ SECURITY = "security"
 FIREWALL = "packet filters"
 CONTEXTS = "contexts"
 HOSTS_MAX = 200
-ALIKE_MAX = 20  # findings printed per level and check, unless --all is given
+SIMILAR_FINDINGS_MAX = 20  # findings printed per level and check, unless --all is given
 PLACES_MAX = 6  # locations named per finding; the rest are only counted
 _LEVELS = {
     doctor_pb2.FINDING_LEVEL_ERROR: ("BROKEN", "red"),
@@ -124,15 +124,15 @@ def _print_findings(reply: doctor_pb2.DoctorReply, show_all: bool, show_notes: b
     counts: Counter[tuple[int, str]] = Counter()
     for finding, places in _group_findings(findings):
         counts[finding.level, finding.check] += 1
-        if counts[finding.level, finding.check] > ALIKE_MAX and not show_all:
+        if counts[finding.level, finding.check] > SIMILAR_FINDINGS_MAX and not show_all:
             continue
         label, colour = _LEVELS.get(finding.level, ("?", "dim"))
         print(f"{output.paint(f'{label:<8}', colour, colours)} {places}: {finding.check}: {finding.message}")
         if finding.advice:
             print(f"         {output.paint('do: ' + finding.advice, 'cyan', colours)}")
     for (_, name), count in counts.items():
-        if count > ALIKE_MAX and not show_all:
-            print(f"{'':<8} {name}: and {count - ALIKE_MAX} more; --all shows them")
+        if count > SIMILAR_FINDINGS_MAX and not show_all:
+            print(f"{'':<8} {name}: and {count - SIMILAR_FINDINGS_MAX} more; --all shows them")
     if show_all:
         print(f"Looked at: {', '.join(reply.checks)}.")
     silent = sorted(set(reply.hosts_asked) - set(reply.hosts_answered))
@@ -145,7 +145,7 @@ def _print_findings(reply: doctor_pb2.DoctorReply, show_all: bool, show_notes: b
         if not error_count and not warning_count
         else f"{error_count} broken, {humanize.plural(warning_count, 'warning')}"
     )
-    names = ", ".join(silent) if len(silent) <= ALIKE_MAX else f"{len(silent)} hosts"
+    names = ", ".join(silent) if len(silent) <= SIMILAR_FINDINGS_MAX else f"{len(silent)} hosts"
     print(f"{summary}: {answered}{', silent: ' + names if silent else ''}.")
     if reply.hosts_left_out:
         print(f"{reply.hosts_left_out} more were judged by their reports only; --all-hosts asks them too.")

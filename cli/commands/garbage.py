@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 
 from cli.connection import CALL_SECONDS_MAX, connect
 from cli.failure import EXIT_FAILED, EXIT_OK
-from cli.own_host import ask_or_own
+from cli.own_host import call_with_local_fallback
 from cli.printing import humanize, output
 from proto import control_pb2, garbage_pb2
 
@@ -26,7 +26,7 @@ NAMES = {
 
 def df(options: argparse.Namespace) -> int:
     request = control_pb2.ReadSpaceRequest(nodes=options.nodes, items=options.verbose)
-    reply = ask_or_own(
+    reply = call_with_local_fallback(
         connect(options, all_tenants=True),
         "read what is on the disks",
         lambda control: control.ReadSpace(request, timeout=CALL_SECONDS_MAX),
@@ -90,7 +90,7 @@ def prune(options: argparse.Namespace) -> int:
     request = control_pb2.CollectGarbageRequest(
         nodes=options.nodes, plan_only=options.dry_run, logs=options.logs, volumes=options.volumes
     )
-    reply = ask_or_own(
+    reply = call_with_local_fallback(
         connect(options, all_tenants=True),
         "prune",
         lambda control: control.CollectGarbage(request, timeout=PRUNE_SECONDS_MAX),

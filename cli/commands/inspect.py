@@ -26,12 +26,12 @@ def inspect(options: argparse.Namespace) -> int:
     if names:  # a single argument such as `host` is an object's name, not a kind
         kind = _KIND_BY_NOUN.get(kind, kind)
     if kind == CLUSTER:
-        return print_found([fetch(cluster, kind, name) for name in names or [""]], options.output)
+        return print_objects([fetch(cluster, kind, name) for name in names or [""]], options.output)
     if kind in KINDS and names:
-        return print_found([fetch(cluster, kind, name) for name in names], options.output)
+        return print_objects([fetch(cluster, kind, name) for name in names], options.output)
     if kind in KINDS:
         raise CommandFailed(f"inspect {kind}", f"name one; `{STORED_BY_NAME[kind].ls}` lists them", EXIT_USAGE)
-    return print_found([_inspect_any_kind(cluster, name) for name in (kind, *names)], options.output)
+    return print_objects([_inspect_any_kind(cluster, name) for name in (kind, *names)], options.output)
 
 
 def fetch(cluster: Cluster, kind: str, name: str) -> control_pb2.InspectReply:
@@ -56,7 +56,7 @@ def _inspect_any_kind(cluster: Cluster, name: str) -> control_pb2.InspectReply:
     raise CommandFailed(f"inspect {name}", f"nothing has this name; the kinds are {', '.join(INSPECTED)}")
 
 
-def print_found(replies: Sequence[control_pb2.InspectReply], output_format: str) -> int:
+def print_objects(replies: Sequence[control_pb2.InspectReply], output_format: str) -> int:
     """Prints the objects in the replies, as JSON or as indented text."""
     items = [
         output.plain(item)

@@ -10,7 +10,7 @@ import sys
 
 from cli.commands.tasks import attached_run
 from cli.commands.tasks.attached_run import EXIT_NOT_STARTED
-from cli.commands.tasks.exec import given_environment
+from cli.commands.tasks.exec import parse_environment
 from cli.commands.tasks.standard_input import is_given
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
@@ -25,7 +25,7 @@ from cli.failure import (
 )
 from cli.feature_level import require_level
 from cli.printing import output
-from cli.progress.live import LOOK_AGAIN_S, Live
+from cli.progress.live import REFRESH_INTERVAL_S, Live
 from cli.progress.stages import Progress, job_line
 from cli.progress.tasks import watch_tasks
 from cli.progress.waiting import waiting
@@ -63,7 +63,7 @@ def trigger(options: argparse.Namespace) -> int:
     tasks_request = control_pb2.ListTasksRequest(app=reply.service.app, service=reply.service.meta.name, all=True)
     interrupt_note = f"The run continues; see: fairway show {name}"
     with waiting(cluster, operation, timeout_ms, interrupt_note, on_timeout=live.give_up) as wait:
-        for listing in watch_tasks(cluster, operation, tasks_request, wait.deadline_s, LOOK_AGAIN_S):
+        for listing in watch_tasks(cluster, operation, tasks_request, wait.deadline_s, REFRESH_INTERVAL_S):
             if listing.revision < reply.revision:
                 continue
             if not listing.services or listing.services[0].removing:
@@ -87,7 +87,7 @@ def run(options: argparse.Namespace) -> int:
     options.target = resolve(cluster, operation, options.target)
     request = control_pb2.RunOnceRequest(
         service=options.target,
-        environment=given_environment("run", options.env, options.tty),
+        environment=parse_environment("run", options.env, options.tty),
         entrypoint=_entrypoint(options.entrypoint),
         user=options.user,
         working_dir=options.workdir,

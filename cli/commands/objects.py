@@ -8,7 +8,7 @@ from typing import Any
 
 from google.protobuf.descriptor import FieldDescriptor
 
-from cli.commands.inspect import fetch, print_found
+from cli.commands.inspect import fetch, print_objects
 from cli.connection import connect
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
@@ -94,7 +94,7 @@ def _cell(item: Any, name: str, field: Field | None) -> str:
 def inspect(options: argparse.Namespace) -> int:
     cluster = connect(options)
     object_kind = STORED_BY_NAME[options.command_words[-2]]
-    return print_found([fetch(cluster, object_kind.word, name) for name in options.names], options.output)
+    return print_objects([fetch(cluster, object_kind.word, name) for name in options.names], options.output)
 
 
 def remove(options: argparse.Namespace) -> int:

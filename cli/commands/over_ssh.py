@@ -12,10 +12,10 @@ from cli import contexts, installing
 from cli.commands import port_check, preflight
 from cli.commands.cluster import (
     MEMBERSHIP_SECONDS_MAX,
+    describe_security_settings,
     initialise_request,
     labels_of,
     make_cluster,
-    say_choices,
     store_context,
     wait_for_leader,
 )
@@ -123,7 +123,7 @@ def _create(
         _print_progress(
             options,
             f"The cluster {options.name} is up on {destination}. {address_note}",
-            *say_choices(options, request, reply),
+            *describe_security_settings(options, request, reply),
         )
     else:
         state = host.read(operation).GetCluster(control_pb2.GetClusterRequest())

@@ -9,7 +9,7 @@ from typing import Any
 
 from cli.commands.auth.grants import grants_text
 from cli.connection import Cluster, connect
-from cli.credentials.exchange import api_place, parse_address
+from cli.credentials.exchange import api_address_text, parse_address
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import humanize, output
@@ -83,8 +83,8 @@ def show(options: argparse.Namespace) -> int:
         "Problem": problem,
         "Round trip": round_trip,
         "Access here": access,
-        "Voters": ", ".join(map(api_place, region.report.voters)),
-        "Also tried": ", ".join(map(api_place, region.fixed_addresses)),
+        "Voters": ", ".join(map(api_address_text, region.report.voters)),
+        "Also tried": ", ".join(map(api_address_text, region.fixed_addresses)),
         "Gateways": ", ".join(region.report.gateway_addresses),
         "Ingress": ", ".join(region.report.ingress_addresses),
     }
@@ -97,7 +97,7 @@ def update(options: argparse.Namespace) -> int:
     addresses = [parse_address("--address", address) for address in options.address]
     request = api.UpdateRegionRequest(name=options.name, addresses=addresses)
     region = _connect_without_tenant(options).ask(operation, repeatable=True).UpdateRegion(request).region
-    endpoints = ", ".join(map(api_place, [*region.fixed_addresses, *region.report.voters]))
+    endpoints = ", ".join(map(api_address_text, [*region.fixed_addresses, *region.report.voters]))
     return output.print_result(options, _to_json(region), f"Region {options.name} is tried at {endpoints}.")
 
 

@@ -25,7 +25,7 @@ from cli.origin import origin_of
 from cli.printing import output
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from cli.progress.waiting import Wait, waiting
-from cli.shipping.names import may_be_of_path
+from cli.shipping.names import is_path_volume_name
 from cli.targets import full_name, list_apps, list_services, resolve_all
 from proto import control_pb2, objects_pb2
 from proto.rules.levels import LAYER_LEVEL
@@ -206,7 +206,8 @@ def _bind_mount_volumes(cluster: Cluster, operation: str, project: Project) -> l
     names = sorted(
         name
         for volume in volumes
-        if (may_be_of_path(name := volume.meta.name) and name not in mount_sources) or volume.anonymous.files_digest
+        if (is_path_volume_name(name := volume.meta.name) and name not in mount_sources)
+        or volume.anonymous.files_digest
     )
     if not names or any(view.app.meta.name == app and view.app.lifetime_ms for view in list_apps(cluster)):
         return []

@@ -17,7 +17,7 @@ from proto.route_ca_pb2 import GetRouteCaRequest, RotateRouteCaRequest, RouteCa,
 from proto.rules.levels import ACCESS_LEVEL
 from spec.formatting import duration_text
 from spec.http.matching import Request, mismatch, names_covering
-from spec.http.paths import decided_as
+from spec.http.paths import routed_path
 from spec.http.patterns import redirect_of
 from spec.http.routes import match_text
 
@@ -64,7 +64,7 @@ def test(options: argparse.Namespace) -> int:
     views = next(filter(None, routes_per_name), [])  # the routes of the most specific name that has any
     tcp_view = _tcp_route(routes, views, covering_names, url.scheme)
     views = [view for view in views if not view.route.HasField("tcp")]
-    path = decided_as([view.route for view in views], url.path or "/")
+    path = routed_path([view.route for view in views], url.path or "/")
     request = Request(options.method.upper(), path or "", headers | {"x-forwarded-proto": url.scheme}, query)
     skipped: list[dict[str, str]] = []
     matched_view = None

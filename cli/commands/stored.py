@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import TypeVar
 
-from cli.commands.inspect import fetch, print_found
+from cli.commands.inspect import fetch, print_objects
 from cli.connection import Cluster, connect
 from cli.printing import humanize, output
 from cli.targets import list_services
@@ -18,7 +18,7 @@ from spec.volumes.storage import format_driver, format_state, full_name
 
 Stored = TypeVar("Stored", objects_pb2.Volume, objects_pb2.Network)
 
-ADVISED_MAX = 10  # lines of advice printed below the table of volumes
+ADVICE_LINES_MAX = 10  # lines of advice printed below the table of volumes
 _ANONYMOUS_KEY = "@"  # marks the lookup key of a service's anonymous volumes
 _GLOBAL_KINDS = (objects_pb2.SERVICE_KIND_GLOBAL, objects_pb2.SERVICE_KIND_GLOBAL_JOB)
 
@@ -56,7 +56,7 @@ def ls_volumes(options: argparse.Namespace) -> int:
     code = output.print_list(options, volumes, full_name, headings, row, output.tenant_of)
     problems = [(volume, problem) for volume in volumes for problem in volume.problems if problem.advice and as_table]
     errors = [(volume, problem) for volume, problem in problems if problem.level == VolumeProblem.LEVEL_ERROR]
-    for volume, problem in errors[:ADVISED_MAX]:
+    for volume, problem in errors[:ADVICE_LINES_MAX]:
         output.warn(f"volume {full_name(volume)}: {advice_in(volume.meta.tenant, problem.advice)}")
     return code
 
@@ -120,4 +120,4 @@ def inspect_networks(options: argparse.Namespace) -> int:
 
 def _inspect(options: argparse.Namespace, kind: str) -> int:
     cluster = connect(options)
-    return print_found([fetch(cluster, kind, name) for name in options.names], options.output)
+    return print_objects([fetch(cluster, kind, name) for name in options.names], options.output)

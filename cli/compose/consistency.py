@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 
 from cli.compose.findings import Findings
 from cli.compose.tree import Node, Path
-from cli.shipping.names import may_be_of_path
+from cli.shipping.names import is_path_volume_name
 from spec.secret_variables import PLACEHOLDER
 
 UNMOUNTED = "has no effect: no service mounts this volume"
@@ -184,7 +184,7 @@ def used_parts(root: Node) -> Node:
                 used_names[kind].update(_texts(http))
             if http.get("from_gateway") is not None:  # the Gateway's listeners may refer to any secret
                 used_names["secrets"].update(root.entries("secrets"))
-    used_names["volumes"].update(filter(may_be_of_path, _backed_up(root)))
+    used_names["volumes"].update(filter(is_path_volume_name, _backed_up(root)))
     result = root.without(*used_names, "models")
     for kind, names in used_names.items():
         definitions = {name: entry for name, entry in root.entries(kind).items() if name in names}

@@ -41,13 +41,13 @@ from cli.compose.special_shapes import (
     DeviceCount,
     DeviceRequest,
     Extension,
+    ExternalizableResource,
     ExtraHosts,
     Gpus,
     Logging,
     Mount,
     Ports,
     ProviderOptions,
-    SharedPart,
     Ulimit,
     VolumeOptions,
     file_mode,
@@ -366,7 +366,7 @@ SERVICE = Record(
     always={"command": None, "entrypoint": None},
 )
 
-_NETWORK = SharedPart(
+_NETWORK = ExternalizableResource(
     {
         "name": TEXT,
         "driver": TEXT,
@@ -389,8 +389,10 @@ _NETWORK = SharedPart(
     },
     always={"ipam": {}},
 )
-_VOLUME = SharedPart({"name": TEXT, "driver": TEXT, "driver_opts": VolumeOptions(), "external": FLAG, "labels": PAIRS})
-_CONFIG = SharedPart(
+_VOLUME = ExternalizableResource(
+    {"name": TEXT, "driver": TEXT, "driver_opts": VolumeOptions(), "external": FLAG, "labels": PAIRS}
+)
+_CONFIG = ExternalizableResource(
     {
         "name": TEXT,
         "file": _FILE,

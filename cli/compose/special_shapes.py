@@ -278,7 +278,7 @@ class ProviderOptions(Shape):
 
 
 @dataclass(frozen=True)
-class SharedPart(Record):
+class ExternalizableResource(Record):
     """Parses a resource that may be external. `external: {name: X}` is the legacy form of `external` and `name`."""
 
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:

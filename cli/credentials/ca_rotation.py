@@ -60,7 +60,7 @@ def exchange_certificate(folder: Path, name: str, pem: Pem, hosts: Sequence[str]
     except exchange.ExchangeRefused as refusal:
         if refusal.reply.code not in (CA_REPLACED, REVOKED, EXPIRED):
             return pem
-        raise CommandFailed(f"context {name}", f"{refusal}; {expiry.WAY_BACK}", EXIT_FAILED) from None
+        raise CommandFailed(f"context {name}", f"{refusal}; {expiry.RENEWAL_HINT}", EXIT_FAILED) from None
     except (CommandFailed, ValueError):
         return pem
     return _adopt_certificate(folder, name, pem, credential.certificate_pem, credential.ca_certificate_pem)

@@ -43,7 +43,7 @@ class Answer:
 
     @property
     def voters(self) -> list[str]:
-        return [api_place(voter) for voter in self.reply.credential.voters]
+        return [api_address_text(voter) for voter in self.reply.credential.voters]
 
     def pem(self, key: keys.PrivateKey) -> dict[str, bytes]:
         """Returns the certificate, key and CA in the form that a context stores."""
@@ -138,10 +138,10 @@ def _api_addresses(responder: VoterAddress, ticket: Ticket, voters: Iterable[Vot
     """
     current_voters = list(voters)
     fallbacks = current_voters if responder in current_voters else [*ticket.addresses, *current_voters]
-    return list(dict.fromkeys(api_place(address) for address in (responder, *fallbacks)))
+    return list(dict.fromkeys(api_address_text(address) for address in (responder, *fallbacks)))
 
 
-def api_place(address: VoterAddress) -> str:
+def api_address_text(address: VoterAddress) -> str:
     return host_port_text(address.host, address.api_port)
 
 

@@ -11,7 +11,7 @@ from cli.failure import CommandFailed
 DAY_MS = 86_400_000
 WARN_BEFORE_MS = 30 * DAY_MS
 SHORT_LIVED_MS_MAX = 2 * DAY_MS  # covers certificates of logins and tokens, which are replaced on their next use
-WAY_BACK = (
+RENEWAL_HINT = (
     "to get a new one, run `fairway context add-admin` as root on a voter (with --export for another machine), "
     "or ask an admin for an invitation"
 )
@@ -41,7 +41,7 @@ class Validity:
     def problem(self, name: str) -> str:
         """Returns why the certificate of context `name` is not valid now, or "" if it is."""
         if _now_unix_ms() >= self.ends_unix_ms:
-            return f"the certificate of context {name} expired on {date(self.ends_unix_ms)}; {WAY_BACK}"
+            return f"the certificate of context {name} expired on {date(self.ends_unix_ms)}; {RENEWAL_HINT}"
         if _now_unix_ms() < self.begins_unix_ms:
             return (
                 f"the certificate of context {name} is not valid before {date(self.begins_unix_ms)}; "
@@ -58,7 +58,7 @@ class Validity:
         return (
             f"the certificate of context {name} expires on {date(self.ends_unix_ms)}; "
             f"`fairway --context {name} status` renews it unless its account ends then or its files are read-only; "
-            f"{WAY_BACK}"
+            f"{RENEWAL_HINT}"
         )
 
 

@@ -48,7 +48,7 @@ class TokenSession:
     @property
     def addresses(self) -> list[str]:
         """Returns the API addresses from the token, or from FAIRWAY_ADDRESS if that is set."""
-        return [exchange.api_place(address) for address in self._ticket.addresses]
+        return [exchange.api_address_text(address) for address in self._ticket.addresses]
 
     def current(self, *, outdated: bool = False) -> tuple[list[str], dict[str, bytes]]:
         """Returns the addresses and PEM data for a new connection. Raises CommandFailed."""

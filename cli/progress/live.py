@@ -14,7 +14,7 @@ from cli.printing import output
 from cli.progress.news import ProgressLog
 from cli.progress.stages import Progress, render
 
-LOOK_AGAIN_S = 5.0  # refresh this often even without changes, so that a long wait is reported
+REFRESH_INTERVAL_S = 5.0  # refresh this often even without changes, so that a long wait is reported
 
 
 class Live:
@@ -38,7 +38,7 @@ class Live:
 
     def give_up(self) -> None:
         """Prints what the command was still waiting for, except on a terminal, which already shows it."""
-        for line in self._progress_log.unsaid():
+        for line in self._progress_log.unreported_waits():
             self.note(line)
 
     def note(self, line: str, details: Iterable[str] = ()) -> None:

@@ -29,7 +29,7 @@ class ProgressLog:
         self._reports: dict[str, _LastReport] = {}
         self._last_progress = Progress(())
 
-    def unsaid(self) -> list[str]:
+    def unreported_waits(self) -> list[str]:
         """Returns the waits that have not been reported yet, for when the command gives up."""
         return [
             _format_waiting(line)

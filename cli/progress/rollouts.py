@@ -21,7 +21,7 @@ from cli.failure import (
 from cli.printing import output
 from cli.printing.plain_text import escape_controls
 from cli.problems import problems_if_known, warn_of_causes
-from cli.progress.live import LOOK_AGAIN_S, Live
+from cli.progress.live import REFRESH_INTERVAL_S, Live
 from cli.progress.serving import check_serving
 from cli.progress.settling import SettleTimer
 from cli.progress.stages import Line, Progress, deploy_progress, ended, reason
@@ -111,7 +111,7 @@ class FollowedRollout:
             watch_deadline_s = deadline_s if next_check_s is None else min(next_check_s, deadline_s)
             try:
                 for reply in watch_tasks(
-                    cluster, f"watch {self.request.app}", self.request, watch_deadline_s, LOOK_AGAIN_S
+                    cluster, f"watch {self.request.app}", self.request, watch_deadline_s, REFRESH_INTERVAL_S
                 ):
                     if reply.revision < self.revision:  # this follower has not applied the change yet
                         continue

@@ -32,7 +32,7 @@ def volume_name(path: Path, written: str, project: Path, *, file: bool = False) 
     return f"{name[: _NAME_LENGTH_MAX - _HASH_LENGTH - 1].rstrip('.-')}-{digest}"
 
 
-def may_be_of_path(name: str) -> bool:
+def is_path_volume_name(name: str) -> bool:
     """Returns whether `volume_name` could have produced this name."""
     return re.match(rf"({_FOLDER}|{_FILE})[.-]", name) is not None
 

@@ -16,7 +16,7 @@ from proto.packages_pb2 import FairwayPackage
 from spec.formatting import names_text
 
 OPERATION = "upgrade Fairway"
-BESIDE_BYTES_MAX = 4096  # the most that is read of a .sha256 or .sig file
+SIDECAR_BYTES_MAX = 4096  # the most that is read of a .sha256 or .sig file
 
 
 def pack_package(path: Path, sha256: str | None, package: FairwayPackage) -> PackedFiles:
@@ -87,4 +87,4 @@ def _expected_digest(path: Path, digest_text: str | None) -> str:
 
 def _read_head(path: Path) -> bytes:
     with path.open("rb") as file:
-        return file.read(BESIDE_BYTES_MAX)
+        return file.read(SIDECAR_BYTES_MAX)

@@ -7,7 +7,7 @@ import secrets
 from collections.abc import Callable, Iterable, Sequence
 from copy import deepcopy
 
-from daemon.access.leftovers import is_by, leftover_warnings
+from daemon.access.leftovers import is_created_by, leftover_warnings
 from daemon.access.privileged_services import strictness_warnings
 from daemon.access.revocations import add_revocation, revocation_id_of
 from daemon.access.rights import actor_of
@@ -161,7 +161,7 @@ def _check_limits(store: Store, grant: Grant) -> None:
         raise Refused(f"a grant can have at most {DOMAINS_MAX} domains", Kind.EXHAUSTED)
 
 
-def settled_grant(store: Store, requested: Grant) -> Grant:
+def normalised_grant(store: Store, requested: Grant) -> Grant:
     """Returns the requested grant in its stored form, normalised and without duplicates. Raises Refused if invalid."""
     try:
         domains = dict.fromkeys(parse_domain(domain[:256]) for domain in requested.domains)
@@ -200,7 +200,7 @@ def plan_create(
         )
     if not all(0 <= duration_ms <= VALID_MS_MAX for duration_ms in (request.valid_ms, request.invitation_valid_ms)):
         raise Refused("an account or invitation can be valid for ten years at most")
-    grant = settled_grant(store, request.grant)
+    grant = normalised_grant(store, request.grant)
     check_grant(store, grant)
     _plan_free_name(draft, request, revocation_key)
     if not draft.change_count:
@@ -287,7 +287,7 @@ def cluster_ticket(store: Store, addresses: Iterable[api.VoterAddress] = ()) -> 
 
 def plan_change_grant(draft: Draft, request: api.ChangeGrantRequest) -> api.AccountReply:
     account = deepcopy(find_account(draft.store, request.name))
-    grant = settled_grant(draft.store, request.grant)
+    grant = normalised_grant(draft.store, request.grant)
     if account.kind == Account.KIND_OPERATOR:
         problem = f"{actor_of(account)} is always an admin; invite its holder with `fairway auth invite` and revoke it"
         raise Refused(problem, Kind.NOT_POSSIBLE)
@@ -374,7 +374,7 @@ def plan_revoke(draft: Draft, request: api.RevokeAccountRequest, actor: str, rev
     if actor_of(account) == actor:
         reply.warnings.append("you have revoked yourself; root on a voter can run `fairway context add-admin`")
     others = (account for account in store.table(Account) if account not in (stored, *old_secrets))
-    created = [other for other in others if is_by(other, actor_of(account))]
+    created = [other for other in others if is_created_by(other, actor_of(account))]
     if usable := [
         account.meta.name
         for account in created

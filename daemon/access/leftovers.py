@@ -29,7 +29,7 @@ COMMANDS: dict[Any, tuple[str, str]] = {
 }
 
 
-def is_by(stored: Any, actor: str) -> bool:
+def is_created_by(stored: Any, actor: str) -> bool:
     """Returns whether the actor created the object. Earlier secrets of the actor's token count as the actor."""
     return actor in (stored.created_by, stored.created_by.partition(":old-")[0])
 
@@ -37,7 +37,9 @@ def is_by(stored: Any, actor: str) -> bool:
 def leftover_warnings(store: Store, actor: str, now_unix_ms: int) -> Iterator[str]:
     for kind, (noun, command) in COMMANDS.items():
         active = [stored for stored in store.table(kind) if kind is not JoinToken or is_usable(stored, now_unix_ms)]
-        created = sorted((stored for stored in active if is_by(stored, actor)), key=lambda stored: stored.meta.name)
+        created = sorted(
+            (stored for stored in active if is_created_by(stored, actor)), key=lambda stored: stored.meta.name
+        )
         for stored in created[:LINES_MAX]:
             name = stored.meta.id if kind is JoinToken else stored.meta.name
             advice = f"`fairway {command} {shlex.quote(name)}` ends it"

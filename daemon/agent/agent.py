@@ -49,7 +49,7 @@ from runtime.errors import NotFound, RuntimeFailure
 from runtime.logs import ids as log_ids
 from runtime.model import EventKind, ObservedContainer
 from runtime.runtime import Runtime
-from spec.zones import is_kept
+from spec.zones import stays_on_disconnect
 
 logger = logging.getLogger(__name__)
 
@@ -405,7 +405,7 @@ class Agent:
             self._task_state.note_end(runner.task.meta.id, runner.status)
         self._reports.task(runner.task.meta.id, runner.status, runner.gone, self._now_unix_ms())
         self.view.note_status(runner.task.meta.id, runner.status)
-        if is_kept(runner.task.spec) or may_be_pinned(runner.task.spec):
+        if stays_on_disconnect(runner.task.spec) or may_be_pinned(runner.task.spec):
             self._unsaved.set()  # after a reboot, it must be known whether it had started or ended
 
     async def _follow_events(self) -> None:

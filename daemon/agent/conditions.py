@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 2.0  # while there is a shortage or failure
 POLL_INTERVAL_S_MAX = 15.0  # timeout of the disk checks; a disk that takes longer is reported as failed
-WRITTEN_EVERY_S = 30.0  # between test writes to each folder
+TEST_WRITE_INTERVAL_S = 30.0  # between test writes to each folder
 SOURCE = "host"
 CLOCK_SOURCE = "clock"
 
@@ -62,7 +62,7 @@ class ConditionAgent:
         error = self._containerd_error()
         if self._answered_s is None or self._clean or not error:  # after a long sleep, the failure may be recent
             self._answered_s = now_s
-        test_write = now_s - self._written_s >= WRITTEN_EVERY_S
+        test_write = now_s - self._written_s >= TEST_WRITE_INTERVAL_S
         file_systems: list[FileSystem] | None = None
         with trio.move_on_after(POLL_INTERVAL_S_MAX):
             self._check_done.clear()

@@ -24,11 +24,11 @@ from proto.host_pb2 import FileContent, ReadTaskFilesReply, ReadTaskFilesRequest
 from proto.process.grpc_trio import call
 from runtime.model import BindMount
 from spec.secret_variables import variable_from
-from spec.zones import is_kept
+from spec.zones import stays_on_disconnect
 from storage.memory_files import MemoryFiles, write_file
 
 FETCH_S_MAX = 20.0
-ASK_S_MAX = 3.0
+CALL_S_MAX = 3.0
 RETRY_S = 0.2
 MODE_DEFAULT = 0o444
 # Errors that a retry, with this voter or another, would not fix.
@@ -63,7 +63,7 @@ class SecretAgent:
         file_mounts = task.spec.container.files
         if not file_mounts:
             return (), {}
-        contents = await (self._cached_contents(task) if is_kept(task.spec) else self._contents(task))
+        contents = await (self._cached_contents(task) if stays_on_disconnect(task.spec) else self._contents(task))
         self._sweep()
         mounts = []
         variables = {}
@@ -129,7 +129,7 @@ class SecretAgent:
             stub = self._peers.host(voter.node_id, voter.address, voter.api_port)
             try:
                 reply: ReadTaskFilesReply = await call(
-                    stub.ReadTaskFiles(ReadTaskFilesRequest(task_id=task_id), timeout=ASK_S_MAX)  # type: ignore[arg-type]
+                    stub.ReadTaskFiles(ReadTaskFilesRequest(task_id=task_id), timeout=CALL_S_MAX)  # type: ignore[arg-type]
                 )
             except grpc.aio.AioRpcError as error:
                 kind = Kind.NOT_FOUND if error.code() in FINAL else Kind.UNAVAILABLE

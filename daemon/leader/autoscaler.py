@@ -10,8 +10,8 @@ from daemon.leader.orchestration.services.autoscale import (
     History,
     Recommendation,
     apply_decision,
-    ask,
     decide,
+    recommend_replicas,
 )
 from daemon.leader.orchestration.services.autoscale_loads import Load, LoadSmoother, loads_of
 from daemon.leader.writer import Writer
@@ -70,7 +70,7 @@ def recommend(
 
     def measure(service: objects.Service) -> None:
         service_loads = loads_of(service, store.table(objects.Task).by("service", service.meta.id), loads)
-        recommendation = ask(service_loads, service.spec.replicas)
+        recommendation = recommend_replicas(service_loads, service.spec.replicas)
         scale = service.spec.autoscale
         keep_ms = max(scale.stabilisation_ms or STABILISATION_MS_DEFAULT, scale.up_stabilisation_ms)
         history = histories.setdefault(service.meta.id, History(now_ms))

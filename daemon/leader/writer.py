@@ -24,7 +24,7 @@ from daemon.node.rpc.errors import ONLY_VOTER_SLOW
 from daemon.state.draft import Draft, Plan
 from proto.process import clock
 from proto.store_pb2 import Transaction, TransactionResult
-from raft.cluster_level import too_early
+from raft.cluster_level import feature_level_problem
 from raft.errors import Ambiguous, NotLeader, NotServed, Unavailable
 from raft.member import Member, Proposal
 from raft.store import Store
@@ -203,7 +203,7 @@ class Writer:
                 return None
             self._check(self.store, builder)
             transaction = builder.build(change.request_id, actor, self._now_unix_ms())
-            level_problem = too_early(self.store, transaction)
+            level_problem = feature_level_problem(self.store, transaction)
             if level_problem:  # before it is chained to others: older builds would stop at it
                 raise Refused(level_problem, Kind.NOT_POSSIBLE)
             return transaction

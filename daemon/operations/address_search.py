@@ -38,7 +38,7 @@ WAIT_S_MAX = 16.0
 ANSWER_S_MAX = 2.0
 TRY_S_MAX = 600.0  # how long a candidate address is tried
 ADDRESSES_MAX = 64  # limits both the candidates and the hosts that wait for an announcement in return
-HOSTS_A_ROUND_MAX = 16  # besides the voters
+HOSTS_PER_ROUND_MAX = 16  # besides the voters
 VOTERS_MAX = 16  # in a reply
 
 Address = tuple[str, int]  # with the API port
@@ -158,7 +158,7 @@ class AddressSearch:
                 self._local_addresses = {self._local_address()[0]}
             return []
         hosts = [Leader(node.meta.id, node.address, node.api_port) for node in nodes]
-        hosts = [*voters, *random.sample(hosts, min(len(hosts), HOSTS_A_ROUND_MAX))]
+        hosts = [*voters, *random.sample(hosts, min(len(hosts), HOSTS_PER_ROUND_MAX))]
         known_addresses = [
             (host.address, host.api_port) for host in hosts if self._is_direct(host.node_id, host.address)
         ]

@@ -23,7 +23,7 @@ from daemon.state.primaries import hand_over_first, hand_over_wait
 from daemon.state.services import gets_traffic, is_global, slots_of
 from daemon.state.stop_order import waits_in_drain
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import age_key, alive, assigned, done_well, ended, serving, wanted
+from daemon.state.tasks import age_key, alive, assigned, ended, is_completed, serving, wanted
 from daemon.state.update_order import stops_first
 from proto import objects_pb2 as objects
 from proto.rules.primary import has_primary_probe
@@ -114,7 +114,7 @@ def missing_member(
         task.slot
         for task in tasks
         if (serving(task) and task.node_id not in leaving and not task.hand_over_unix_ms)
-        or (wanted(task) and done_well(task))
+        or (wanted(task) and is_completed(task))
     } | {own_slot}
     node_ids_by_slot = {task.slot: task.node_id for task in sorted(filter(assigned, tasks), key=age_key)}
     for slot in range(1, service.spec.replicas + 1):

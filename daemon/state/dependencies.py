@@ -13,7 +13,7 @@ from daemon.state.draft import Draft
 from daemon.state.migrations import earlier_migration, is_cancelled, migration_wait
 from daemon.state.services import is_global, is_job
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import assigned, done_well, ended, kept, serving, succeeded, wanted
+from daemon.state.tasks import assigned, ended, is_completed, kept, serving, succeeded, wanted
 from proto import objects_pb2 as objects
 from proto.rules.primary import has_primary_probe, is_ready_for_clients
 
@@ -157,7 +157,7 @@ def _through_migrations(service: objects.Service, find: FindService) -> list[obj
 def _is_up(tasks: Sequence[objects.Task]) -> bool:
     """Returns whether a dependency has a ready or completed task of any version, which is enough for a restart."""
     is_ready = (serving(task) and is_ready_for_clients(task.status, spec_of(task)) for task in tasks)
-    return any(is_ready) or any(wanted(task) and done_well(task) for task in tasks)
+    return any(is_ready) or any(wanted(task) and is_completed(task) for task in tasks)
 
 
 def _is_from_deploy(service: objects.Service) -> bool:

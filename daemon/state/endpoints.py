@@ -37,7 +37,7 @@ from proto.rules.primary import has_primary_probe
 from raft.cluster_level import feature_level_of
 from raft.store import Store
 from spec.templates import TemplateError
-from spec.zones import is_kept
+from spec.zones import stays_on_disconnect
 
 ENDPOINTS_LABEL = "endpoints"  # the node label that says which endpoints a host gets: ALL or NEEDED
 ALL = "all"
@@ -92,7 +92,7 @@ def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> 
         node_id=task.node_id,
         address=task.address,
         ready=ready and in_use,
-        kept=is_kept(spec) and wanted(task) and in_use,
+        kept=stays_on_disconnect(spec) and wanted(task) and in_use,
         away=kept(task),
         unreachable=is_unreachable(node),
         networks=task.networks,

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from daemon.state.draft import Draft
 from daemon.state.services import task_relevant_spec
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import age_key, done_well, ended, gone, has_layer_data, layer_of, serving, wanted
+from daemon.state.tasks import age_key, ended, gone, has_layer_data, is_completed, layer_of, serving, wanted
 from proto.objects_pb2 import HEALTH_UNHEALTHY, Service, ServiceSpec, Task, TaskStatus
 from proto.rules.levels import LAYER_LEVEL
 from raft.cluster_level import feature_level_of
@@ -109,7 +109,7 @@ def give_up_layers(draft: Draft, tasks: Sequence[Task]) -> None:
     become a volume."""
     if not (owners := [task for task in tasks if gone(task) and task.status.written and not wanted(task)]):
         return
-    working_tasks = {task.slot: task for task in tasks if serving(task) or (wanted(task) and done_well(task))}
+    working_tasks = {task.slot: task for task in tasks if serving(task) or (wanted(task) and is_completed(task))}
     for owner in owners:
         if owner.slot in working_tasks and not draft.full:
             edited = draft.edit(owner)

@@ -8,7 +8,7 @@ from daemon.state.draft import Draft
 from daemon.state.services import is_job
 from daemon.state.stop_order import dependencies_of, needs_of
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import age_key, assigned, done_well, ended, next_restart
+from daemon.state.tasks import age_key, assigned, ended, is_completed, next_restart
 from daemon.state.transitions import is_leaving
 from proto.objects_pb2 import HEALTH_HEALTHY, TASK_STATE_RUNNING, RestartPolicy, Service, Task
 from raft.store import Store
@@ -41,7 +41,7 @@ def has_completed_before(service: Service, tasks: Iterable[Task]) -> bool:
 
 
 def ran_to_completion(task: Task) -> bool:
-    return done_well(task) and not task.interrupted
+    return is_completed(task) and not task.interrupted
 
 
 def must_not_rerun(draft: Draft, service: Service, task: Task) -> bool:
@@ -67,7 +67,7 @@ def is_migrating(draft: Draft, task: Task) -> bool:
     return may_start or task.status.state >= TASK_STATE_RUNNING
 
 
-def migrations_at_work(draft: Draft, tenant: str, app: str) -> Iterator[tuple[Service, Task]]:
+def running_migrations(draft: Draft, tenant: str, app: str) -> Iterator[tuple[Service, Task]]:
     """Yields the unfinished migration tasks of an app, each with its service."""
     for service in sorted(draft.store.table(Service).grouped(_app_if_finite, (tenant, app)), key=_name):
         if service.migration_generation or is_migration(draft.store, service):
@@ -80,7 +80,7 @@ def earlier_migration(draft: Draft, service: Service) -> Task | None:
     that a deploy has replaced or removed."""
     is_awaited = is_migration(draft.store, service)
     if is_awaited or service.migration_generation:
-        for other, task in migrations_at_work(draft, service.meta.tenant, service.app):
+        for other, task in running_migrations(draft, service.meta.tenant, service.app):
             is_outdated = task.generation != other.generation or is_leaving(other)
             if is_outdated and (is_awaited or other.meta.id == service.meta.id):
                 return task
@@ -89,7 +89,7 @@ def earlier_migration(draft: Draft, service: Service) -> Task | None:
 
 def dependent_migration(draft: Draft, service: Service) -> Task | None:
     """Returns the task of a running migration that depends on this service, such as its database."""
-    for _, task in migrations_at_work(draft, service.meta.tenant, service.app):
+    for _, task in running_migrations(draft, service.meta.tenant, service.app):
         services = draft.store.table(Service).by("app", (service.meta.tenant, service.app))
         needs = needs_of([(task.service, spec_of(task)), *((other.meta.name, other.spec) for other in services)])
         if service.meta.name in dependencies_of(task.service, needs):

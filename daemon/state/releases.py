@@ -63,7 +63,7 @@ def previous_release(releases: Sequence[Release]) -> Release | None:
     return next((release for release in older if release.state == Release.STATE_DONE and not release.rolled_back), None)
 
 
-def failed_and_taken_back(store: Store, tenant: str, app: str) -> tuple[Release, Release] | None:
+def failed_release_and_rollback(store: Store, tenant: str, app: str) -> tuple[Release, Release] | None:
     """Returns a failed release and the current one, if that is its rollback."""
     number = (store.table(objects.App).unique("name", (tenant, app)) or objects.App()).release
     current = store.table(Release).unique("name", (tenant, app, str(number)))

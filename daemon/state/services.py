@@ -13,7 +13,7 @@ from daemon.node.host.conditions import blocking_conditions
 from daemon.state import constraints
 from daemon.state.constraints import unfit_reason
 from daemon.state.task_spec import spec_of_any
-from daemon.state.tasks import alive, assigned, done_well, kept, wanted
+from daemon.state.tasks import alive, assigned, is_completed, kept, wanted
 from proto import objects_pb2 as objects
 from raft.store import Store
 from spec.service import SERVICE
@@ -87,7 +87,7 @@ def desired_running_count(service: objects.Service, tasks: Iterable[objects.Task
     if service.removing or service.stopped or is_job(service.spec):
         return 0
     wanted_tasks = [task for task in tasks if wanted(task)]
-    completed_slots = {task.slot for task in wanted_tasks if done_well(task)}
+    completed_slots = {task.slot for task in wanted_tasks if is_completed(task)}
     if is_global(service.spec):
         return len({task.slot for task in wanted_tasks} - completed_slots)
     return service.spec.replicas - len({slot for slot in completed_slots if slot <= service.spec.replicas})

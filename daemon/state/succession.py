@@ -21,7 +21,7 @@ def default_hostname(task: Task) -> str:
     return task.hostname or task.meta.id[:SHORT_ID_CHARACTERS]
 
 
-def succeed(draft: Draft, task: Task, image: Image) -> None:
+def inherit_from_slot(draft: Draft, task: Task, image: Image) -> None:
     """Gives a task that is being assigned, in place, what it inherits from its slot and its image."""
     if feature_level_of(draft.store) < LIFE_CYCLE_LEVEL or is_job(spec_of(task)):
         return

@@ -12,7 +12,7 @@ from daemon.state.task_spec import spec_of
 from daemon.state.tasks import age_key, alive, assigned, ended, gone, wanted
 from proto import objects_pb2 as objects
 from proto.rules.levels import DATA_LEVEL
-from spec.zones import is_kept
+from spec.zones import stays_on_disconnect
 
 HISTORY_PER_SLOT_MAX = 3
 DESIRED_MESSAGE_CHARACTERS_MAX = 300
@@ -108,7 +108,7 @@ def mark_lost_tasks(draft: Draft, tasks: Sequence[objects.Task], nodes: Mapping[
 
 def waits_for_host(task: objects.Task, node: objects.Node, now_unix_ms: int) -> bool:
     """Returns whether the task should restart on its own host, which is down, rather than elsewhere."""
-    if is_kept(spec_of(task)) and task.status.state == objects.TASK_STATE_RUNNING:
+    if stays_on_disconnect(spec_of(task)) and task.status.state == objects.TASK_STATE_RUNNING:
         return False  # a kept task waits longer anyway, and holds up nothing
     return wanted(task) and now_unix_ms < node.awaited_until_unix_ms
 
@@ -118,7 +118,7 @@ def lose_with_host(task: objects.Task, node: objects.Node, reachable: bool = Fal
     running = wanted(task) and task.status.state == objects.TASK_STATE_RUNNING
     if running and node.description.feature_level >= DATA_LEVEL:  # an older host would not report it again
         task.absence.CopyFrom(objects.Absence(resumable=True, was_ready=task.status.ready, reachable=reachable))
-        task.absence.kept = is_kept(spec_of(task))
+        task.absence.kept = stays_on_disconnect(spec_of(task))
     mark_lost(task, f"host {node.meta.name} is down{KEPT_SUFFIX if task.absence.kept else ''}")
 
 

@@ -76,7 +76,7 @@ def succeeded(task: objects.Task) -> bool:
     return task.status.state == objects.TASK_STATE_EXITED and task.status.exit_code == 0
 
 
-def done_well(task: objects.Task) -> bool:
+def is_completed(task: objects.Task) -> bool:
     """Returns whether the task has succeeded, and its restart policy asks for no further run."""
     return succeeded(task) and spec_of(task).restart.condition != objects.RestartPolicy.CONDITION_ANY
 

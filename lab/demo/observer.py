@@ -18,7 +18,7 @@ _CALL_TIMEOUT_SECONDS = 5.0
 
 
 @dataclass(frozen=True)
-class TaskSight:
+class TaskView:
     """Describes a task that has not ended."""
 
     task_id: str
@@ -31,15 +31,15 @@ class TaskSight:
 
 
 @dataclass(frozen=True)
-class ClusterSight:
-    tasks: list[TaskSight]
+class ClusterState:
+    tasks: list[TaskView]
     wanted: dict[str, int]  # service -> replicas
     hosts: dict[str, bool]  # name -> ready
 
-    def on_host(self, host: str) -> list[TaskSight]:
+    def on_host(self, host: str) -> list[TaskView]:
         return [task for task in self.tasks if task.host == host]
 
-    def of_service(self, service: str) -> list[TaskSight]:
+    def of_service(self, service: str) -> list[TaskView]:
         return [task for task in self.tasks if task.service == service]
 
     def complete(self, without_host: str = "") -> bool:
@@ -77,13 +77,13 @@ class Observer:
         self._channel.close()
 
     @_as_lab_errors()
-    def look(self) -> ClusterSight:
+    def look(self) -> ClusterState:
         """Returns the cluster's state. Raises LabError if it cannot answer, as without a leader."""
         reply = self._control.ListTasks(control_pb2.ListTasksRequest(app=self._app), timeout=_CALL_TIMEOUT_SECONDS)
         nodes = self._control.ListNodes(control_pb2.ListNodesRequest(), timeout=_CALL_TIMEOUT_SECONDS).nodes
         names = {view.node.meta.id: view.node.meta.name for view in nodes}
         tasks = [
-            TaskSight(
+            TaskView(
                 task_id=task.meta.id,
                 name=task.meta.name,
                 service=task.service,
@@ -96,7 +96,7 @@ class Observer:
         ]
         replicas = {service.meta.name: service.spec.replicas for service in reply.services}
         ready = {view.node.meta.name: view.node.state == objects_pb2.NODE_STATE_READY for view in nodes}
-        return ClusterSight(tasks, replicas, ready)
+        return ClusterState(tasks, replicas, ready)
 
     @_as_lab_errors()
     def leader(self) -> str:
@@ -113,8 +113,8 @@ class Observer:
         return {view.service.meta.name: view.service.vip for view in reply.services}
 
     def wait(
-        self, condition: Callable[[ClusterSight], bool], what: str, timeout_seconds: float
-    ) -> tuple[ClusterSight, float]:
+        self, condition: Callable[[ClusterState], bool], what: str, timeout_seconds: float
+    ) -> tuple[ClusterState, float]:
         """Polls until `condition` holds, and returns the state and elapsed seconds. Raises LabError on timeout."""
         start_time = time.monotonic()
         last_status = "the cluster did not answer"

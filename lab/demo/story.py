@@ -14,7 +14,7 @@ from typing import Any
 
 from lab import images
 from lab.cluster import Lab
-from lab.demo.observer import ClusterSight, Observer
+from lab.demo.observer import ClusterState, Observer
 from lab.demo.screen import Screen
 from lab.host import program_folder
 from lab.layout import LabError
@@ -55,7 +55,7 @@ class Story:
         self._deploy(lab)
         observer = Observer(lab.socket("host-1"), APP)
         try:
-            state, _ = observer.wait(ClusterSight.complete, "every task is ready", READY_SECONDS_MAX)
+            state, _ = observer.wait(ClusterState.complete, "every task is ready", READY_SECONDS_MAX)
             self._show_tasks(state)
             vips = observer.vips()
             self._screen.section(
@@ -89,7 +89,7 @@ class Story:
             self._fairway(lab, "host-1", ["image", "load", str(archive)])
         self._fairway(lab, "host-1", ["deploy", str(_HERE / "compose.yaml")])
 
-    def _show_tasks(self, state: ClusterSight) -> None:
+    def _show_tasks(self, state: ClusterState) -> None:
         rows = [("TASK", "HOST", "ADDRESS")]
         rows += sorted((task.name, task.host, task.address) for task in state.tasks if task.ready)
         self._screen.table(rows)

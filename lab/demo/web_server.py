@@ -104,7 +104,7 @@ class Server(http.server.ThreadingHTTPServer):
 
     def process_request(self, request: Any, client_address: Any) -> None:
         # Answer health checks inline: on a busy machine, threads start more slowly than connections arrive.
-        if needs_no_waiting(request):
+        if is_complete_health_check(request):
             with contextlib.suppress(OSError):
                 request.recv(HEAD_BYTES_MAX)
                 request.sendall(HEALTHY)
@@ -113,7 +113,7 @@ class Server(http.server.ThreadingHTTPServer):
             super().process_request(request, client_address)
 
 
-def needs_no_waiting(connection: socket.socket) -> bool:
+def is_complete_health_check(connection: socket.socket) -> bool:
     """Returns whether a complete /healthz request with `Connection: close` has arrived."""
     try:
         head = connection.recv(HEAD_BYTES_MAX, socket.MSG_PEEK | socket.MSG_DONTWAIT)

@@ -55,7 +55,7 @@ Packets = tuple[bytes, ...]
 
 
 @dataclass
-class Ready:
+class AnswerCache:
     """Caches UDP answers, keyed by the query without its identifier.
 
     The whole cache is discarded when any name changes, and when it is full.
@@ -69,7 +69,7 @@ class Answers:
     """Answers queries for the cluster's names. Thread-safe."""
 
     def __init__(self, seed: int | None = None) -> None:
-        self.ready = Ready()
+        self.ready = AnswerCache()
         self.failure = ""  # why the names are out of date, unless a single object is at fault
         self._names = NameIndex()
         self._lookups = Lookups()
@@ -112,9 +112,9 @@ class Answers:
                 log.exception("the names cannot be updated")
             self.failure = describe(error)
             self._missed_services = change.services
-        self.ready = Ready()
+        self.ready = AnswerCache()
 
-    def ready_for(self, address: str) -> tuple[Ready, dict[bytes, Packets] | None]:
+    def ready_for(self, address: str) -> tuple[AnswerCache, dict[bytes, Packets] | None]:
         """Returns the cache and this client's part of it. The part is None for an unknown client."""
         with self._lock:
             ready = self.ready
@@ -167,7 +167,7 @@ class Answers:
         ready.of_asker.setdefault(client, {})[key] = packets
         ready.size_bytes += len(key) + sum(map(len, packets)) + _ENTRY_BYTES
         if ready.size_bytes > READY_BYTES_MAX:
-            self.ready = Ready()
+            self.ready = AnswerCache()
 
     def _packets(self, query: Query, resolution: Resolution, bytes_max: int) -> Packets:
         if resolution.services and query.kind in (message.TYPE_SRV, message.TYPE_ANY):

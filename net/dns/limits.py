@@ -9,34 +9,34 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from net.dns.answers import Packets, Ready
+from net.dns.answers import AnswerCache, Packets
 
 WINDOW_SECONDS = 0.1
 POINTS_PER_WINDOW = 2_000  # 20,000 cached answers a second
 POINTS_MAX = 20_000
-MAKING_POINTS = 10  # the cost of an uncached answer, which allows 2,000 a second
-MAKING_SHARE_MAX = 0.5  # the share of a core that uncached answers may use, for all clients together
-MAKING_SECONDS_MAX = 1.0  # the most CPU time that can accumulate
-ASKERS_MAX = 65_536
+UNCACHED_POINTS = 10  # the cost of an uncached answer, which allows 2,000 a second
+UNCACHED_CPU_SHARE_MAX = 0.5  # the share of a core that uncached answers may use, for all clients together
+UNCACHED_CPU_SECONDS_MAX = 1.0  # the most CPU time that can accumulate
+CLIENTS_MAX = 65_536
 
 
 @dataclass(slots=True)
-class AskerState:
+class ClientState:
     """Holds one client's remaining budget and its cached answers."""
 
     address: str
     points: int = POINTS_MAX
     packets: dict[bytes, Packets] = field(default_factory=dict)
-    of: Ready | None = None  # the version of the cache that `packets` belongs to
+    of: AnswerCache | None = None  # the version of the cache that `packets` belongs to
 
 
 class Limits:
     """Tracks the budgets of one socket's clients, keyed by their address as an integer."""
 
     def __init__(self) -> None:
-        self.askers: dict[int, AskerState] = {}
+        self.askers: dict[int, ClientState] = {}
         self._window_start = 0.0
-        self._cpu_seconds_left = MAKING_SECONDS_MAX
+        self._cpu_seconds_left = UNCACHED_CPU_SECONDS_MAX
 
     def turn(self, now: float) -> None:
         """Refills the budgets for the elapsed time. Call it once per batch."""
@@ -44,16 +44,16 @@ class Limits:
         if windows < 1:
             return
         self._window_start = now
-        seconds_left = self._cpu_seconds_left + windows * WINDOW_SECONDS * MAKING_SHARE_MAX
-        self._cpu_seconds_left = min(MAKING_SECONDS_MAX, seconds_left)
-        if len(self.askers) > ASKERS_MAX:
+        seconds_left = self._cpu_seconds_left + windows * WINDOW_SECONDS * UNCACHED_CPU_SHARE_MAX
+        self._cpu_seconds_left = min(UNCACHED_CPU_SECONDS_MAX, seconds_left)
+        if len(self.askers) > CLIENTS_MAX:
             self.askers.clear()
         for client in self.askers.values():
             client.points = min(POINTS_MAX, max(client.points, 0) + windows * POINTS_PER_WINDOW)
 
-    def may_make(self, client: AskerState) -> bool:
+    def may_make(self, client: ClientState) -> bool:
         """Charges for an uncached answer. Returns False if the client's budget or the shared one is exhausted."""
-        client.points -= MAKING_POINTS
+        client.points -= UNCACHED_POINTS
         return client.points >= 0 and self._cpu_seconds_left > 0
 
     def made(self, seconds: float) -> None:

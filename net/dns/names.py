@@ -28,7 +28,7 @@ from net.dns.docker_names import DockerNames
 from net.dns.messages import TYPE_A, TYPE_AAAA, TYPE_ANY, TYPE_SRV
 from net.dns.model import DnsClient, Outcome, Place, Resolution
 from net.dns.regions import RegionNames, exported_services, full_name
-from net.dns.visibility import is_called, linked_name, reaches, shares
+from net.dns.visibility import is_named_for, linked_name, reaches, shares
 from net.firewall.policy_reach import PolicyReach
 from net.model import DesiredNetwork, Endpoint, Frontend, LocalTask
 from proto.process.fault_boundary import FaultBoundary
@@ -184,7 +184,7 @@ class NameIndex:
         """Resolves a lower-case name without a trailing dot. `kind` only affects whether it is forwarded."""
         if client is Outcome.REFUSED:
             return Resolution(Outcome.REFUSED)
-        if (addresses := special_names.own_addresses(name)) is not None:
+        if (addresses := special_names.localhost_addresses(name)) is not None:
             return Resolution(Outcome.FOUND, (Place(name, addresses[0], addresses[1], False),), zone="localhost")
         if special_names.never_exists(name):
             return Resolution(Outcome.MISSING)
@@ -406,7 +406,7 @@ class NameIndex:
         for service_id in sorted(networks_by_service):
             frontend = self._index.frontends.get(service_id)
             networks = networks_by_service[service_id]
-            if frontend is None or not is_called(frontend, tenant, client):
+            if frontend is None or not is_named_for(frontend, tenant, client):
                 continue
             if reaches(frontend, frontend.networks, client) if networks is None else shares(networks, client):
                 services.append(frontend)
@@ -418,7 +418,7 @@ class NameIndex:
             frontend = self._index.frontends.get(service_id)
             yield (
                 frontend is not None
-                and is_called(frontend, tenant, client)
+                and is_named_for(frontend, tenant, client)
                 and reaches(frontend, frontend.networks, client)
             )
 

@@ -50,7 +50,7 @@ def reverse_zone(name: str, pool: Pool) -> str:
     return ".".join(name.split(".")[-count:])
 
 
-def own_addresses(name: str) -> Sequence[str] | None:
+def localhost_addresses(name: str) -> Sequence[str] | None:
     """Returns the addresses of `localhost` and its subdomains (RFC 6761, 6.3), or None for other names."""
     if name == "localhost" or name.endswith(".localhost"):
         return ("127.0.0.1", "::1")

@@ -10,8 +10,8 @@ import trio
 
 from net.dns.answers import Answers, ForwardedQuery
 from net.dns.forwarder import Upstream
-from net.dns.limits import MAKING_POINTS as POINTS_EACH
 from net.dns.limits import POINTS_PER_WINDOW, WINDOW_SECONDS
+from net.dns.limits import UNCACHED_POINTS as POINTS_EACH
 from net.model import Counters
 
 log = logging.getLogger(__name__)

@@ -22,7 +22,7 @@ import trio
 from net.dns import messages as message
 from net.dns.answers import Answers, ForwardedQuery, Packets
 from net.dns.forwarder import Upstream
-from net.dns.limits import AskerState, Limits
+from net.dns.limits import ClientState, Limits
 from net.model import Counters
 
 # recvmmsg(2) and sendmmsg(2), which Python's socket module lacks, transfer many datagrams per system call.
@@ -238,15 +238,15 @@ class UdpService:
                 answer_lengths[number] = size + 2
             batch.send(first_unsent, count)
 
-    def _refresh_client(self, sender: int) -> AskerState:
+    def _refresh_client(self, sender: int) -> ClientState:
         client = self._limits.askers.get(sender)
         if client is None:
-            client = self._limits.askers[sender] = AskerState(plain_socket.inet_ntoa(struct.pack("=I", sender)))
+            client = self._limits.askers[sender] = ClientState(plain_socket.inet_ntoa(struct.pack("=I", sender)))
         client.of, packets = self._answers.ready_for(client.address)
         client.packets = {} if packets is None else packets
         return client
 
-    def _build_answer(self, data: bytes, client: AskerState, port: int, hand_over: Forward) -> Packets | None:
+    def _build_answer(self, data: bytes, client: ClientState, port: int, hand_over: Forward) -> Packets | None:
         """Builds an uncached answer. Returns None if the query is dropped or forwarded."""
         if not self._limits.may_make(client):
             self._counters.dns_refused_count += 1

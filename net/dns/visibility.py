@@ -26,7 +26,7 @@ def reaches(frontend: Frontend, networks: Iterable[str], client: DnsClient) -> b
     return shares(networks, client) or frontend.service_id in client.reach
 
 
-def is_called(frontend: Frontend, tenant: str, client: DnsClient) -> bool:
+def is_named_for(frontend: Frontend, tenant: str, client: DnsClient) -> bool:
     """Returns whether the client knows the service under APP.`tenant`, or under APP if `tenant` is empty."""
     if tenant:
         return frontend.tenant.lower() == tenant

@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 from net.addresses import DOCKER_DNS_ADDRESS, GATEWAY_ADDRESS, PEER_DNS_ADDRESS
 from net.dns_ports import DNS_PORT, PORT_BEHIND_RULES
-from net.firewall.policy_chains import asked_outside
+from net.firewall.policy_chains import to_published_port
 from net.firewall.vouching import OWN_PORTS
 from net.host_marks import TAG_MASK, host_mark
 from net.model import CROSSING_PORT, MESH_OUT_PORT, Host, NetworkConfig
@@ -538,7 +538,7 @@ def _forward(family: Family, tunnel: str) -> tuple[Rule, ...]:
         _vip_without_backends(family),
         _removed_task_rule(family),
         *no_peer_dns,
-        rule("published ports are open to all that policies let in", to_tasks, asked_outside(family), admit),
+        rule("published ports are open to all that policies let in", to_tasks, to_published_port(family), admit),
         rule("to other hosts: theirs to check", nft.to_interface(tunnel), from_tasks, accept),
         rule("to other hosts, from outside", nft.to_interface(tunnel), stranger),
         rule("from outside, by another host, which let it in", nft.from_interface(tunnel), from_outside, admit),
@@ -586,7 +586,7 @@ def _postrouting(family: Family, tunnel: str) -> tuple[Rule, ...]:
             "tasks that use a published port",
             family.from_pool(family.host_pool),
             to_tasks,
-            asked_outside(family),
+            to_published_port(family),
             not_peer_dns,
             as_tunnel,
         ),

@@ -268,7 +268,7 @@ def _match_other_end(line: Line, direction: str, family: Family) -> bytes:
         case "service" | "network":
             return other_in(line.name)
         case "published":
-            return asked_outside(family)
+            return to_published_port(family)
         case "outside":
             return pool(family.host_pool, outside=True)
         case "peer name server":
@@ -288,7 +288,7 @@ def _cidr(text: str) -> str:
         raise Rejected(str(error)) from None
 
 
-def asked_outside(family: Family) -> bytes:
+def to_published_port(family: Family) -> bytes:
     """Matches connections to a published port: those that were redirected but not addressed to a VIP."""
     redirected = nft.connection_has(nft.CT_STATUS, nft.STATUS_DNAT)
     return redirected + family.original_destination() + nft.in_cidr(family.vip_pool, outside=True)

@@ -44,7 +44,9 @@ class PolicyReach:
         for service_id in change.services:
             before = self._services.get(service_id)
             after = index.frontends.get(service_id)
-            unchanged = before is after or (before and after and as_policies_see(before) == as_policies_see(after))
+            unchanged = before is after or (
+                before and after and policy_relevant_fields(before) == policy_relevant_fields(after)
+            )
             if unchanged and service_id not in self._boundary.faults:
                 continue
             self._reachable = {}
@@ -165,5 +167,5 @@ def _overlap(port: PolicyPort, other_port: PolicyPort) -> bool:
     return not port.first or not other_port.first or (port.first <= other_port.last and other_port.first <= port.last)
 
 
-def as_policies_see(service: Frontend) -> tuple[object, ...]:
+def policy_relevant_fields(service: Frontend) -> tuple[object, ...]:
     return (service.tenant, service.app, service.service, service.labels, service.policy)

@@ -16,7 +16,7 @@ from net.desired_changes import Change, DesiredIndex
 from net.firewall.balancing import packed
 from net.firewall.policy import Policies
 from net.firewall.policy_chains import Group, Membership, counter_name, nft_chains, peers_set, selectors
-from net.firewall.policy_reach import as_policies_see
+from net.firewall.policy_reach import policy_relevant_fields
 from net.model import DesiredNetwork, Frontend, LocalTask, NetworkInfo
 from net.nftables.families import Family
 from net.nftables.ruleset import Chain, Data
@@ -132,7 +132,7 @@ class PolicyElements:
         before = self.frontends.get(service_id)
         after = index.frontends.get(service_id)
         if after is not None:
-            self.changed |= before is not None and as_policies_see(before) != as_policies_see(after)
+            self.changed |= before is not None and policy_relevant_fields(before) != policy_relevant_fields(after)
             self.frontends[service_id] = after
         elif before is not None and not index.members_of(service_id) and service_id not in self._local_tasks:
             del self.frontends[service_id]

@@ -37,7 +37,7 @@ from net.netlink.socket import (
 from net.nftables.messages import BEGIN, END
 from net.nftables.ruleset import INPUT
 from net.nftables.table import table_name
-from net.outside_changes_plan import opening_mark
+from net.outside_changes_plan import rule_comment_prefix
 
 OURS_PREFIX = "fairway_"
 _SUBSYSTEM = NFNL_SUBSYS_NFTABLES << 8
@@ -61,7 +61,9 @@ class OtherFirewalls:
 
     def __init__(self, prefix: str) -> None:
         self._prefix = prefix
-        self._comment_prefix = opening_mark(table_name(prefix))  # identifies our rules, even after iptables-restore
+        self._comment_prefix = rule_comment_prefix(
+            table_name(prefix)
+        )  # identifies our rules, even after iptables-restore
         self._netlink = Netlink(NETLINK_NETFILTER)
 
     def close(self) -> None:

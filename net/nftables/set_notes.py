@@ -46,7 +46,7 @@ _EXPRESSION_BY_TYPE = {
 
 
 @lru_cache(maxsize=64)
-def set_note(shape: SetShape) -> bytes:
+def set_user_data(shape: SetShape) -> bytes:
     """Returns the user data of a set."""
     key = fields(shape.key_type)
     data = fields(shape.data_type)

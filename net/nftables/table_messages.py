@@ -8,7 +8,7 @@ from typing import Any
 from net.netlink.pyroute2 import NFNL_SUBSYS_NFTABLES, attributes, encode, nft
 from net.netlink.socket import NLM_F_CREATE, Request, attribute
 from net.nftables.ruleset import VERDICT_TYPE, Chain, SetShape
-from net.nftables.set_notes import set_note
+from net.nftables.set_notes import set_user_data
 
 _SUBSYSTEM = NFNL_SUBSYS_NFTABLES << 8
 _ACCEPT = 1
@@ -63,7 +63,7 @@ def new_set(table: str, name: str, shape: SetShape, identifier: int) -> Request:
         pairs += [("NFTA_SET_DATA_TYPE", shape.data_type), ("NFTA_SET_DATA_LEN", shape.data_bytes)]
     pairs.append(("NFTA_SET_ID", identifier))
     request = _request(nft.NFT_MSG_NEWSET, NLM_F_CREATE, nft.nft_set_msg, pairs, f"make nftables set {name}")
-    return request._replace(body=request.body + attribute(_SET_USER_DATA, set_note(shape)))
+    return request._replace(body=request.body + attribute(_SET_USER_DATA, set_user_data(shape)))
 
 
 def delete_set(table: str, name: str) -> Request:

@@ -235,7 +235,7 @@ class OverlayDevice:
         overlay = Overlay()
         link = self._find(self.name)
         device = link.number if link else 0
-        address_families = (socket.AF_INET, socket.AF_INET6) if ipv6_support.is_there() else (socket.AF_INET,)
+        address_families = (socket.AF_INET, socket.AF_INET6) if ipv6_support.kernel_has_ipv6() else (socket.AF_INET,)
         for family in address_families:
             overlay.rules.update(rule for reply in dump(rules.list_rules(family)) if (rule := rules.read_rule(reply)))
             for message in dump(routes.list_routes(family)):

@@ -14,7 +14,7 @@ import re
 from pathlib import Path
 
 from net.errors import NetworkError
-from net.ipv6_support import is_there
+from net.ipv6_support import kernel_has_ipv6
 from net.netlink.links import list_links, read_link
 from net.netlink.socket import NETLINK_ROUTE, Netlink
 
@@ -47,7 +47,7 @@ class Forwarding:
         if _read(_IPV4) != "1":
             disabled.append("IPv4")
             self._set([_IPV4], "1")
-        if ipv6 and is_there() and _read(_IPV6) != "1":
+        if ipv6 and kernel_has_ipv6() and _read(_IPV6) != "1":
             disabled.append("IPv6")
             self._set(_accept_ra_files(), _ACCEPT_RA_WHILE_FORWARDING)
             self._set([_IPV6], "1")

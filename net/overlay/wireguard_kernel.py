@@ -31,7 +31,7 @@ from net.netlink.socket import (
 from net.overlay.wireguard_plan import Observed, Peer
 
 PROTOCOL_GENERIC = 16
-PEERS_A_MESSAGE_MAX = 200  # each takes at most 140 bytes, and one attribute holds 64 KiB
+PEERS_PER_MESSAGE_MAX = 200  # each takes at most 140 bytes, and one attribute holds 64 KiB
 
 _HEADER = struct.Struct("=BBxx")  # genlmsghdr
 _LINK_HEADER_BYTES = 16
@@ -87,16 +87,16 @@ def set_identity(family: int, name: str, private_key: bytes, port: int) -> Reque
 def set_peers(
     family: int, name: str, put: Iterable[Peer], removed: Iterable[bytes], keepalive_seconds: int = 0
 ) -> list[Request]:
-    """Builds the requests that update peers, with at most PEERS_A_MESSAGE_MAX in each."""
+    """Builds the requests that update peers, with at most PEERS_PER_MESSAGE_MAX in each."""
     packed = [_removal_attribute(key) for key in removed] + [_peer(peer, keepalive_seconds) for peer in put]
     return [
         Request(
             family,
             0,
-            _head(_SET_DEVICE, name) + nest(_PEERS, *packed[start : start + PEERS_A_MESSAGE_MAX]),
+            _head(_SET_DEVICE, name) + nest(_PEERS, *packed[start : start + PEERS_PER_MESSAGE_MAX]),
             f"tell WireGuard device {name} its peers",
         )
-        for start in range(0, len(packed), PEERS_A_MESSAGE_MAX)
+        for start in range(0, len(packed), PEERS_PER_MESSAGE_MAX)
     ]
 
 

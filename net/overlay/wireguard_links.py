@@ -71,7 +71,7 @@ class WireGuardLinks:
         present_filter = link.settings.get(links.CONF_REVERSE_PATH_FILTER)
         down = not link.up or link.mtu_bytes != mtu_bytes
         if down or present_filter not in (*settings.values(), links.LOOSE_FILTER):
-            if ipv6_support.is_there():
+            if ipv6_support.kernel_has_ipv6():
                 self._netlink.execute(links.without_ipv6_address(link.number, link.name))
             self._netlink.execute(links.set_link(link.number, link.name, mtu_bytes=mtu_bytes, settings=settings))
             repairs.append(

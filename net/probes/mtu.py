@@ -14,7 +14,7 @@ from net.model import DesiredNetwork, Host
 from net.overlay.wireguard_plan import wireguard_bytes
 from net.probes.mtu_plan import (
     COPIES,
-    HOSTS_A_ROUND_MAX,
+    HOSTS_PER_ROUND_MAX,
     PROBE_SECONDS_MAX,
     ROUND_SECONDS,
     SEARCH_AGAIN_SECONDS,
@@ -60,7 +60,7 @@ class PathMtu:
                 continue
             desired = sizes[0]
             paths = (desired.config, desired.hosts, *sizes[1:])
-            fits_one_round = len(desired.hosts) - 1 <= HOSTS_A_ROUND_MAX
+            fits_one_round = len(desired.hosts) - 1 <= HOSTS_PER_ROUND_MAX
             if (
                 paths != last_paths
                 or self.reduced

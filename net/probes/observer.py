@@ -36,7 +36,7 @@ Probe = Callable[[str, int], Awaitable[float | None]]
 
 PROBES = 3
 SMALL_BYTES = 64
-ASKED_MAX = 16  # the limit on each of a request's addresses, hosts and connections
+TARGETS_MAX = 16  # the limit on each of a request's addresses, hosts and connections
 RECENT_DRIFT_SECONDS = 60.0
 _STATISTICS_64 = 23
 _NEIGHBOUR_HEADER = struct.Struct("=BBHiHBB")
@@ -80,7 +80,7 @@ class PathObserver:
             if request.name and (namespace is not None or not request.task_id):
                 nursery.start_soon(self._resolve, namespace, request.name, desired.config.dns_domain, observation)
             nursery.start_soon(self._probe_peers, desired, observation)
-            for target in request.connects[:ASKED_MAX]:
+            for target in request.connects[:TARGETS_MAX]:
                 if namespace is not None or not request.task_id:
                     nursery.start_soon(
                         self._connect, namespace, request.protocol, target.address, target.port, observation
@@ -128,7 +128,7 @@ class PathObserver:
         device = observation.task.interface if request.task_id else ""
         with Netlink(NETLINK_ROUTE) as netlink:
             observation.tunnel.CopyFrom(_tunnel(netlink, tunnel_interface(self._prefix), desired.local.address))
-            for address in request.addresses[:ASKED_MAX]:
+            for address in request.addresses[:TARGETS_MAX]:
                 origin = (source, device) if source and _family(source) == _family(address) else ("", "")
                 decision = look_up(netlink, address, *origin)
                 observation.routes.append(
@@ -141,7 +141,7 @@ class PathObserver:
                     )
                 )
             hosts = {host.node_id: host for host in desired.hosts}
-            for node_id in request.node_ids[:ASKED_MAX]:
+            for node_id in request.node_ids[:TARGETS_MAX]:
                 if node_id in hosts and node_id != desired.local.node_id:
                     observation.peers.append(
                         _peer(netlink, tunnel_interface(self._prefix), hosts[node_id], differences)

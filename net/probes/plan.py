@@ -22,7 +22,7 @@ ROUNDS_UNTIL_FAILED = 2  # a round has several attempts, so a lost packet or two
 OUTCOMES_KEPT = 40
 OUTCOMES_UNTIL_LOSSY = 20
 LOSS_FRACTION_MIN = 0.2
-LOSS_FRACTION_MENDED = 0.05
+LOSS_FRACTION_RECOVERED = 0.05
 BURSTS_UNTIL_LOSSY = 3  # bursts of lost probes; a restart of the other daemon causes one
 ATTEMPTS_SUSPICIOUS = 8
 
@@ -48,7 +48,7 @@ class PathState:
         bursts = sum(not arrived for arrived, _ in groupby(outcomes))
         has_enough_data = len(outcomes) >= OUTCOMES_UNTIL_LOSSY and bursts >= BURSTS_UNTIL_LOSSY
         lossy = (has_enough_data and loss_fraction >= LOSS_FRACTION_MIN) or (
-            self.lossy and loss_fraction > LOSS_FRACTION_MENDED
+            self.lossy and loss_fraction > LOSS_FRACTION_RECOVERED
         )
         return PathState(rounds, failing, outcomes, lossy)
 

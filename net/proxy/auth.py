@@ -83,7 +83,7 @@ _NO_KEYS = '{"keys":[{"kty":"OKP","crv":"Ed25519","x":"47DEQpj8HBSa-_TImW-5JCeuQ
 
 
 def authentication(parts: Parts, entry: Entry) -> Iterator[Json]:
-    """Yields a route's authentication filters. Raises Lacking."""
+    """Yields a route's authentication filters. Raises NotAvailable."""
     route = entry.route
     if entry.label != MESH_LABEL and (identity_headers := parts.vouched.removed_on(entry.service, route)):
         yield _header_removal_filter(identity_headers)

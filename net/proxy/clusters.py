@@ -9,7 +9,7 @@ from net.model import MESH_IN_PORT
 from net.proxy.backend_tls import transport_to
 from net.proxy.messages import TO_SERVERS, response_limits
 from net.proxy.model import INGRESS, full_name, mesh_port, spiffe_id
-from net.proxy.parts import Lacking, Parts
+from net.proxy.parts import NotAvailable, Parts
 from net.proxy.syntax import Json, extension, seconds, socket_address, truthy_fields, typed
 from net.proxy.web_page import WEB_PAGE
 from proto.http_pb2 import Http, Route, RouteBackend, RouteMirror
@@ -55,14 +55,14 @@ HTTP_OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
 def cluster_of(
     parts: Parts, target: Frontend, port: int = 0, caller: Frontend | None = None, way: Way | None = None
 ) -> str:
-    """Adds the cluster of `target`'s ready tasks, and returns its name. Raises Lacking.
+    """Adds the cluster of `target`'s ready tasks, and returns its name. Raises NotAvailable.
 
     `caller` is None for the ingress. `way` may override the service's protocol.
     """
     http = target.http
     port = port or target.http.port
     if not port:
-        raise Lacking  # a rollback removed the port
+        raise NotAvailable  # a rollback removed the port
     name = f"{full_name(caller) if caller is not None else INGRESS}>{full_name(target)}/{port}"
     meshed = port == mesh_port(target)
     protocol = backend_protocol(http, way)

@@ -15,12 +15,12 @@ from net.proxy.clusters import KEEPALIVE, tcp_cluster
 from net.proxy.listeners import listener
 from net.proxy.mesh import ORIGINAL_DESTINATION, host_name_for, passing_chain
 from net.proxy.model import Crossing, Remote, full_name, takes_streams
-from net.proxy.parts import Lacking, Parts
+from net.proxy.parts import NotAvailable, Parts
 from net.proxy.peers import ATTEMPTS_MAX, failing_over, remote_cluster
 from net.proxy.streamed import with_streamed
 from net.proxy.syntax import Json
 from net.proxy.table import REGIONS_LABEL, Entry
-from net.proxy.tunnels import chosen_by, passing_on, select_chain_action
+from net.proxy.tunnels import exact_matcher, select_chain_action, tcp_proxy_chain
 from proto.http_pb2 import Route
 
 CROSSINGS = "crossings"
@@ -33,12 +33,12 @@ def plan_crossings(parts: Parts) -> tuple[list[Json], list[Json]]:
     actions: dict[str, dict[str, dict[str, Json]]] = {}  # destination address -> port -> source address -> action
     for crossing in parts.desired.crossings:
         name = host_name_for(crossing.caller.service_id, crossing.vip, str(crossing.port))
-        with contextlib.suppress(Lacking):
+        with contextlib.suppress(NotAvailable):
             if route := _route(parts, crossing):
                 hosts.append({"domains": [name], "routes": with_streamed(parts, {"match": routes.EVERY_PATH, **route})})
                 chains.append({"name": name, **passing_chain(parts, CROSSINGS, name)})
             else:
-                chains.append({"name": name, **passing_on(_stream_cluster(parts, crossing), ATTEMPTS_MAX)})
+                chains.append({"name": name, **tcp_proxy_chain(_stream_cluster(parts, crossing), ATTEMPTS_MAX)})
             for address in parts.both_families(crossing.vip):
                 sources = actions.setdefault(address, {}).setdefault(str(crossing.port), {})
                 sources.update(dict.fromkeys(parts.both_families(*crossing.sources), select_chain_action(name)))
@@ -52,7 +52,7 @@ def plan_crossings(parts: Parts) -> tuple[list[Json], list[Json]]:
         for address, ports in actions.items()
     }
     extra_fields: Json = {
-        "filter_chain_matcher": chosen_by("DestinationIPInput", by_address),
+        "filter_chain_matcher": exact_matcher("DestinationIPInput", by_address),
         "tcp_keepalive": KEEPALIVE,
     }
     addresses = parts.both_families(parts.desired.tunnel_address)
@@ -63,7 +63,7 @@ def plan_crossings(parts: Parts) -> tuple[list[Json], list[Json]]:
 
 
 def _nested_matcher(kind: str, cases: Json) -> Json:
-    return {"matcher": chosen_by(kind, cases)}
+    return {"matcher": exact_matcher(kind, cases)}
 
 
 def _route(parts: Parts, crossing: Crossing) -> Json | None:

@@ -39,7 +39,7 @@ def per_route(filters: Sequence[Json], **configs: Json) -> Json:
 
 
 def filters_of(parts: Parts, entry: Entry, targets: Sequence[Frontend], choice: Json | None = None) -> Json:
-    """Returns the route fields for its filters, in the order that requests pass them. Raises Lacking.
+    """Returns the route fields for its filters, in the order that requests pass them. Raises NotAvailable.
 
     `choice` is a filter that picks the task, in place of canaries and sticky cookies.
     """

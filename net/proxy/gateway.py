@@ -17,12 +17,12 @@ from net.proxy.clusters import KEEPALIVE, add_tunnel_cluster, cluster_of, tcp_cl
 from net.proxy.listeners import HANDSHAKE_TIME_MAX, TLS_INSPECTOR, listener, tls_for
 from net.proxy.mesh import host_name_for, passing_chain
 from net.proxy.model import INGRESS, ROUTES_SUFFIX, Offer, full_name, mesh_port, spiffe_id, takes_streams
-from net.proxy.parts import Lacking, Parts
+from net.proxy.parts import NotAvailable, Parts
 from net.proxy.peers import ATTEMPTS_MAX, HEALTH_HOST, HTTP2, server_name
 from net.proxy.streamed import with_streamed
 from net.proxy.syntax import Json, header_is, http_filter
 from net.proxy.table import REGIONS_LABEL, Entry
-from net.proxy.tunnels import THROUGH_TUNNEL, passing_on
+from net.proxy.tunnels import THROUGH_TUNNEL, tcp_proxy_chain
 from proto.http_pb2 import Route
 from proto.objects_pb2 import Frontend
 
@@ -38,7 +38,7 @@ def plan_gateway(parts: Parts) -> tuple[list[Json], list[Json]]:
     chains: list[Json] = []
     hosts: dict[str, Json] = {}
     for offer in parts.desired.offers:
-        with contextlib.suppress(Lacking):
+        with contextlib.suppress(NotAvailable):
             plain_chains = _plain_chains(parts, offer.target, offer.port, hosts)
             for name, callers in _by_server_name(offer).items():
                 identities = syntax.pattern("|".join(_identities(offer, selector) for selector in callers))
@@ -82,11 +82,11 @@ def _plain_chains(parts: Parts, target: Frontend, port: int, hosts: dict[str, Js
         tasks = cluster_of(parts, target)
     elif port == mesh_port(target):
         tasks = add_tunnel_cluster(parts, cluster_of(parts, target))
-        chains.append(([], passing_on(tasks, ATTEMPTS_MAX, **THROUGH_TUNNEL)))
+        chains.append(([], tcp_proxy_chain(tasks, ATTEMPTS_MAX, **THROUGH_TUNNEL)))
     else:
         tasks = f"tcp>{full_name(target)}/{port}"
         parts.clusters[tasks] = tcp_cluster(parts, tasks, target, port)
-        chains.append(([], passing_on(tasks, ATTEMPTS_MAX)))
+        chains.append(([], tcp_proxy_chain(tasks, ATTEMPTS_MAX)))
     health = http_filter(
         "health_check.v3.HealthCheck",
         pass_through_mode=False,

@@ -10,8 +10,8 @@ from net.proxy import forwarded, routes
 from net.proxy.clusters import KEEPALIVE
 from net.proxy.listeners import TLS_INSPECTOR, ingress_chain, listener, tls_for
 from net.proxy.model import INGRESS, SecretName
-from net.proxy.parts import Lacking, Parts
-from net.proxy.paths import doubted_paths, normalizer
+from net.proxy.parts import NotAvailable, Parts
+from net.proxy.paths import ambiguous_path_routes, normalizer
 from net.proxy.planned_hosts import PlannedHosts
 from net.proxy.streamed import with_streamed
 from net.proxy.syntax import Json, answer, extension, header, header_is, truthy_fields
@@ -64,7 +64,7 @@ def _virtual_host(parts: Parts, names: Sequence[str], entries: Sequence[Entry], 
         host_routes.append(MISDIRECTED)
         if not (entries := entries[1:]):
             host_routes.append({"name": tcp.name, "match": routes.EVERY_PATH, **_TO_HTTPS})
-    host_routes += doubted_paths(parts, [entry.route for entry in entries])
+    host_routes += ambiguous_path_routes(parts, [entry.route for entry in entries])
     for entry in entries:
         if entry.closed:
             host_routes.append({"name": entry.name, "match": routes.match(entry.route), **_CLOSED})
@@ -91,7 +91,7 @@ def ingress_listeners(parts: Parts, table: Table) -> list[Json]:
     quic = []
     for host, entries in table.items():
         if (tls := tls_of(entries)) is not None:
-            with contextlib.suppress(Lacking):
+            with contextlib.suppress(NotAvailable):
                 context = parts.certificate(host, *_certificate(parts, host, tls))
                 tls_fields = tls_for(host, context | {"alpn_protocols": ["h2", "http/1.1"]})
                 secure += [_merge_chain(chain, tls_fields) for chain in plain]
@@ -140,7 +140,7 @@ def _certificate(parts: Parts, host: str, tls: http.RouteTls) -> list[bytes]:
         return served_pem(*parts.files(tls.certificate, tls.key))
     issued = parts.desired.certificates.get(host)
     if issued is None or not issued.chain_pem:
-        raise Lacking
+        raise NotAvailable
     return parts.secrets(SecretName.of_certificate(issued))
 
 

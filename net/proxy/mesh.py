@@ -20,7 +20,7 @@ from net.proxy.lingering import MAY_LINGER, pause_filter
 from net.proxy.listeners import TLS_INSPECTOR, http_chain, listener, tls_for
 from net.proxy.messages import RESTORE_REFERER
 from net.proxy.model import INGRESS, mesh_port, spiffe_id
-from net.proxy.parts import Lacking, Parts
+from net.proxy.parts import NotAvailable, Parts
 from net.proxy.streamed import with_streamed
 from net.proxy.syntax import Json, answer, extension, header_is
 from net.proxy.table import MESH_LABEL, Entry
@@ -71,7 +71,7 @@ def plan_mesh(parts: Parts) -> tuple[list[Json], list[Json]]:
     chains = []
     incoming = []
     for target in filter(mesh_port, local):
-        with contextlib.suppress(Lacking):
+        with contextlib.suppress(NotAvailable):
             context = parts.mutual_tls(target, any_member)
             chains.append(chain | tls_for(target.service_id, context, require_client_certificate=True))
             incoming.append(_incoming_host(parts, members, target))

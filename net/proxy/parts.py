@@ -21,7 +21,7 @@ KEYS_POLLED_EVERY = "2s"
 _SECRET = "extensions.transport_sockets.tls.v3.Secret"  # noqa: S105 - a type
 
 
-class Lacking(Exception):
+class NotAvailable(Exception):
     """Signals that a secret or service is not known here yet. Whatever needs it refuses requests meanwhile."""
 
 
@@ -80,18 +80,18 @@ class Parts:
         self.clusters[name] = self.take(self._shared[name])
 
     def sibling(self, service: Frontend, name: str) -> Frontend:
-        """Returns the named service of the same app. Raises Lacking."""
+        """Returns the named service of the same app. Raises NotAvailable."""
         frontend = self._services.get((service.tenant, service.app, name))
         if frontend is None:
-            raise Lacking
+            raise NotAvailable
         return frontend
 
     def secrets(self, *names: SecretName) -> list[bytes]:
-        """Returns the secrets. Requests all of them before raising Lacking, so that they are fetched together."""
+        """Returns the secrets. Requests all of them before raising NotAvailable, so that they are fetched together."""
         self._requested_secrets |= {name: self.desired.secret(name) for name in names}
         contents = [content for name in names if (content := self._requested_secrets[name]) is not None]
         if len(contents) < len(names):
-            raise Lacking
+            raise NotAvailable
         return contents
 
     def files(self, *files: FileMount) -> list[bytes]:

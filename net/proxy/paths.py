@@ -24,7 +24,7 @@ REQUESTS_MAX = 100_000
 _OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
 
 
-def doubted_paths(parts: Parts, routes: Sequence[Route]) -> list[Json]:
+def ambiguous_path_routes(parts: Parts, routes: Sequence[Route]) -> list[Json]:
     """Returns the routes that normalize or refuse ambiguous paths. They must precede the host name's `routes`."""
     normalizing = [
         {

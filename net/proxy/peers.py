@@ -24,7 +24,7 @@ from net.proxy.clusters import (
 )
 from net.proxy.messages import TO_SERVERS
 from net.proxy.model import ROUTES_OF, Remote, full_name, spiffe_id
-from net.proxy.parts import Lacking, Parts
+from net.proxy.parts import NotAvailable, Parts
 from net.proxy.syntax import extension, socket_address, typed
 from proto.http_pb2 import Http
 from proto.objects_pb2 import Frontend
@@ -58,7 +58,7 @@ def server_name(caller_cluster_id: str, target: Frontend | Import, port: int, ca
 def remote_cluster(
     parts: Parts, caller: Frontend, remote: Remote, *, requests: bool, routes: bool = False, checked: bool = False
 ) -> str:
-    """Adds the cluster for another region's export, and returns its name. Raises Lacking.
+    """Adds the cluster for another region's export, and returns its name. Raises NotAvailable.
 
     `requests` selects HTTP rather than TCP. With `routes`, it calls as `caller`'s routes rather than as its tasks.
     """
@@ -120,7 +120,7 @@ def failing_over(
     remotes = []
     for remote in parts.desired.fallbacks[_key(target, port, caller)]:
         imported_port = next(port for port in remote.target.ports if port.number == remote.port)
-        with contextlib.suppress(Lacking):  # local calls do not wait for a key
+        with contextlib.suppress(NotAvailable):  # local calls do not wait for a key
             if imported_port.takes_requests or not requests:
                 remotes.append(
                     remote_cluster(

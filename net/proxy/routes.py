@@ -10,7 +10,7 @@ from net.proxy.bodies import HTML
 from net.proxy.clusters import Way, cluster_of
 from net.proxy.filters import filters_of
 from net.proxy.model import INGRESS, full_name
-from net.proxy.parts import Lacking, Parts
+from net.proxy.parts import NotAvailable, Parts
 from net.proxy.peers import ATTEMPTS_MAX, failing_over
 from net.proxy.syntax import Json, answer, extension, header, header_is, seconds, truthy_fields, typed
 from net.proxy.table import Entry
@@ -89,7 +89,7 @@ def route_handling(parts: Parts, entry: Entry, caller: Frontend | None = None) -
         else:
             fields["route"] = _forward(parts, entry, targets, caller)
             fields["request_body_buffer_limit"] = parts.settings.retry_body_bytes_max
-    except Lacking:
+    except NotAvailable:
         fields = NOT_READY
     return {"name": entry.name, "stat_prefix": f"{full_name(entry.service)}|{entry.label}|{caller_name}", **fields}
 

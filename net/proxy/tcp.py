@@ -14,7 +14,7 @@ from net.proxy.backend_tls import transport_to
 from net.proxy.clusters import Way, tcp_cluster
 from net.proxy.listeners import tls_for
 from net.proxy.model import mesh_port
-from net.proxy.parts import Lacking, Parts
+from net.proxy.parts import NotAvailable, Parts
 from net.proxy.peers import failing_over, fails_over
 from net.proxy.syntax import Json, answer, extension, header_is, seconds, truthy_fields
 from net.proxy.table import Entry, tcp_of, tls_of
@@ -30,7 +30,7 @@ MISDIRECTED = {
     **answer(421, "this host name needs a connection of its own\n"),
 }
 Table = Mapping[str, Sequence[Entry]]
-Certify = Callable[[str, RouteTls], Json]  # returns the TLS context of a host name; raises Lacking
+Certify = Callable[[str, RouteTls], Json]  # returns the TLS context of a host name; raises NotAvailable
 _ROUTE = "fairway.route"  # the cluster metadata that holds the route's name
 _LOG_FORMAT = {
     "time": "%START_TIME%",
@@ -52,7 +52,7 @@ def tcp_chains(parts: Parts, table: Table, served: Collection[str], certify: Cer
     for host, entry in routed.items():
         try:
             chains.append(_closing_chain(host) if entry.closed else _chain(parts, host, entry, certify))
-        except Lacking:
+        except NotAvailable:
             chains.append(_closing_chain(host))
     return chains + [_closing_chain(name) for name in _withheld(parts, table, routed, served)] if routed else []
 
@@ -117,7 +117,7 @@ def _clusters(parts: Parts, entry: Entry) -> list[Json]:
     for number, (target, backend_spec, weight) in enumerate(destinations or [(entry.service, route, 1)]):
         port = backend_spec.port or target.http.port
         if port in (0, mesh_port(target)):
-            raise Lacking  # a rollback changed the port
+            raise NotAvailable  # a rollback changed the port
         tls = tcp_tls(target.http, route, backend_spec)
         transport = extension("transport_sockets.raw_buffer.v3.RawBuffer")
         if tls is not None:

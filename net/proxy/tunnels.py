@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Sequence
 
 from net.proxy.clusters import ADDRESS, add_tunnel_cluster, addressed_task, cluster_of
-from net.proxy.parts import Lacking, Parts
+from net.proxy.parts import NotAvailable, Parts
 from net.proxy.syntax import Json, extension, typed
 from net.proxy.tcp import CONNECT_ATTEMPTS_MAX
 from proto.objects_pb2 import Frontend
@@ -31,18 +31,18 @@ def outgoing_tunnels(parts: Parts, local: Sequence[Frontend], members: Sequence[
             if not parts.desired.reaches(caller, target):
                 continue
             sources = parts.both_families(*parts.desired.members[caller.service_id])
-            with contextlib.suppress(Lacking):
+            with contextlib.suppress(NotAvailable):
                 for address, chain in _chains(parts, target, caller).items():
                     chains.append(chain)
                     by_source = dict.fromkeys(sources, select_chain_action(chain["name"]))
                     for destination in parts.both_families(address):
                         actions.setdefault(destination, {}).update(by_source)
     by_target = {
-        address: {"matcher": chosen_by("SourceIPInput", by_source)}
+        address: {"matcher": exact_matcher("SourceIPInput", by_source)}
         for address, by_source in actions.items()
         if by_source
     }
-    return (chains, {"filter_chain_matcher": chosen_by("DestinationIPInput", by_target)}) if by_target else ([], {})
+    return (chains, {"filter_chain_matcher": exact_matcher("DestinationIPInput", by_target)}) if by_target else ([], {})
 
 
 def _chains(parts: Parts, target: Frontend, caller: Frontend) -> dict[str, Json]:
@@ -59,10 +59,10 @@ def _chains(parts: Parts, target: Frontend, caller: Frontend) -> dict[str, Json]
 
 
 def _chain(name: str, cluster: str, **extra_fields: object) -> Json:
-    return {"name": name, **passing_on(cluster, CONNECT_ATTEMPTS_MAX, **THROUGH_TUNNEL, **extra_fields)}
+    return {"name": name, **tcp_proxy_chain(cluster, CONNECT_ATTEMPTS_MAX, **THROUGH_TUNNEL, **extra_fields)}
 
 
-def passing_on(cluster: str, attempts: int, **extra_fields: object) -> Json:
+def tcp_proxy_chain(cluster: str, attempts: int, **extra_fields: object) -> Json:
     """Returns a filter chain that proxies plain TCP."""
     proxy = extension(
         "filters.network.tcp_proxy.v3.TcpProxy",
@@ -77,12 +77,12 @@ def passing_on(cluster: str, attempts: int, **extra_fields: object) -> Json:
 
 
 def select_chain_action(chain: str) -> Json:
-    """Returns the `chosen_by` action that selects a filter chain."""
+    """Returns the `exact_matcher` action that selects a filter chain."""
     name = {"@type": "type.googleapis.com/google.protobuf.StringValue", "value": chain}
     return {"action": {"name": "chain", "typed_config": name}}
 
 
-def chosen_by(kind: str, cases: Json) -> Json:
+def exact_matcher(kind: str, cases: Json) -> Json:
     """Returns a matcher that looks up a connection property, the network input `kind`, in `cases`."""
     source = {"name": kind, "typed_config": typed(f"extensions.matching.common_inputs.network.v3.{kind}")}
     return {"matcher_tree": {"input": source, "exact_match_map": {"map": cases}}}

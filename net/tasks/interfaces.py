@@ -61,7 +61,7 @@ class TaskInterfaces:
         self._folder = run_folder / _MOUNTED_FOLDER
         self._prefix = prefix
         self._netlink = Netlink(NETLINK_ROUTE)
-        self._has_ipv6 = ipv6_support.is_there()
+        self._has_ipv6 = ipv6_support.kernel_has_ipv6()
         self._upgraded = False
 
     def close(self) -> None:

@@ -33,7 +33,7 @@ _KINDS = {
 Owner = Callable[[int, int], tuple[int, int]]
 
 
-def as_it_is(user: int, group: int) -> tuple[int, int]:
+def same_owner(user: int, group: int) -> tuple[int, int]:
     """Keeps the user and group ids of the file system."""
     return user, group
 
@@ -47,7 +47,7 @@ class Packing:
     `warnings` then lists what an archive cannot hold.
     """
 
-    owner: Owner = as_it_is
+    owner: Owner = same_owner
     left_out: Collection[int] = ()
     exact: bool = False
     warnings: list[str] = field(default_factory=list)

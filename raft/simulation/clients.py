@@ -15,7 +15,7 @@ from proto.store_pb2 import TransactionResult
 from raft.driver import Driver
 from raft.entry import TRANSACTION, transaction_command
 from raft.errors import NotLeader
-from raft.requests import Asked, Propose, ReadBarrier, Request
+from raft.requests import AnyRequest, Propose, ReadBarrier, Request
 from raft.simulation.events import Events
 from raft.simulation.linearizable import FOREVER, Kind, Operation
 from raft.simulation.plan import Plan
@@ -32,7 +32,7 @@ POISON = bytes([TRANSACTION]) + b"\xff"  # prefix of an unparsable command
 class Hosts(Protocol):
     """Gives clients access to the cluster."""
 
-    def ask(self, name: str, request: Asked) -> bool:
+    def ask(self, name: str, request: AnyRequest) -> bool:
         """Submits a request to a host. Returns False if the host is down."""
         ...
 

@@ -11,7 +11,7 @@ from raft.driver import Driver, Outbox, Turn
 from raft.errors import DiskFull, MemberFault
 from raft.features import LevelUnknown
 from raft.messages import Append, Message, Vote, VoteRequest
-from raft.requests import Asked, ProposeChain
+from raft.requests import AnyRequest, ProposeChain
 from raft.rules import ALL_RULES, Rules
 from raft.settings import Peer, RaftSettings
 from raft.simulation.checks import Checks, Violation
@@ -269,7 +269,7 @@ class Cluster:
 
     def _turn_failed(self, member: SimulatedMember, fault: PowerCut | MemberFault) -> None:
         if isinstance(fault, PowerCut):
-            self._cut_in_write(member, member.dark_seconds)
+            self._cut_in_write(member, member.downtime_seconds)
             return
         if isinstance(fault, LevelUnknown):
             self._stop_old_build(member, fault)
@@ -278,7 +278,7 @@ class Cluster:
             raise Violation(f"{member.name} stops: {fault}") from fault
         is_disk_full = isinstance(fault, DiskFull)
         self.counts["stops for a full disk" if is_disk_full else "stops for a disk's error"] += 1
-        self.stop(member, RESTART_SECONDS if is_disk_full else member.dark_seconds, str(fault))
+        self.stop(member, RESTART_SECONDS if is_disk_full else member.downtime_seconds, str(fault))
 
     def _cut_in_write(self, member: SimulatedMember, seconds: float) -> None:
         if member.disk.cut_at:
@@ -309,7 +309,7 @@ class Cluster:
         for receiver, message in sorted(turn.outbox, key=lambda outgoing: outgoing[0]):
             if member.cut_in_send == 0:
                 self.counts["power cuts between messages"] += 1
-                self.power_cut(member, member.dark_seconds)
+                self.power_cut(member, member.downtime_seconds)
                 return
             member.cut_in_send -= member.cut_in_send > 0
             self.network.send(member.name, receiver, message)
@@ -347,7 +347,7 @@ class Cluster:
         """Delivers a message from a non-member that has a cluster certificate."""
         self._arrive(STRANGER, receiver, message)
 
-    def ask(self, name: str, request: Asked) -> bool:
+    def ask(self, name: str, request: AnyRequest) -> bool:
         member = self.members[name]
         if member.driver is None:
             return False

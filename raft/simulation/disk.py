@@ -22,7 +22,7 @@ from raft.settings import Peer
 
 FIRST_TERM = 1
 # For each table, a column that its checksum covers.
-SUMMED = {
+CHECKSUMMED_COLUMNS = {
     "raft_log": "command",
     "raft_state": "voted_for",
     "store_state": "membership",
@@ -89,7 +89,7 @@ class Disk:
             if applied_index < state[0]:
                 copy.execute("delete from raft_log where log_index > ?", (rng.randrange(applied_index, state[0]),))
                 return copy
-        table = rng.choice(sorted(SUMMED))
+        table = rng.choice(sorted(CHECKSUMMED_COLUMNS))
         query = f"select rowid, crc from {table}" if table != "tenants" else "select id, crc from tenants"  # noqa: S608
         rows = copy.execute(query).fetchall()
         if not rows:
@@ -100,7 +100,7 @@ class Disk:
         if rng.random() < 0.5:
             copy.execute(f"update {table} set crc = ? where {column} = ?", (crc ^ 1 << rng.randrange(32), key))  # noqa: S608
         else:
-            blob = SUMMED[table]
+            blob = CHECKSUMMED_COLUMNS[table]
             copy.execute(
                 f"update {table} set {blob} = coalesce({blob}, 'x') || 'x' where {column} = ?"  # noqa: S608
                 if table == "raft_state"

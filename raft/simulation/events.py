@@ -6,7 +6,7 @@ import heapq
 from collections.abc import Callable
 from typing import Any
 
-LOOK_SECONDS = 0.005  # interval between checks of a condition
+CHECK_INTERVAL_SECONDS = 0.005  # interval between checks of a condition
 
 
 class Events:
@@ -35,6 +35,6 @@ class Events:
             if condition is not None and self.now >= check_at:
                 if condition():
                     return True
-                check_at = self.now + LOOK_SECONDS
+                check_at = self.now + CHECK_INTERVAL_SECONDS
         self.now = end
         return condition is not None and condition()

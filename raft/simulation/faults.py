@@ -106,13 +106,13 @@ class Faults:
             case "cut-in-write":
                 self._cut_in_write(member, fault)
             case "cut-in-send":
-                member.dark_seconds = fault.seconds
+                member.downtime_seconds = fault.seconds
                 member.cut_in_send = fault.number
             case "disk-full":
                 member.disk.full = True
                 self._events.after(fault.seconds, self._free_disk_space, member)
             case "disk-error":
-                member.dark_seconds = fault.seconds
+                member.downtime_seconds = fault.seconds
                 member.disk.error_next = True
                 member.disk.kept = fault.flag
             case "disk-slow":
@@ -157,7 +157,7 @@ class Faults:
         if number > STATEMENTS_OF_WRITE and leader is not None:
             member = leader
             number = (number - 1) % STATEMENTS_OF_WRITE + 1
-        member.dark_seconds = fault.seconds
+        member.downtime_seconds = fault.seconds
         member.disk.cut_in_statements = number
         member.disk.kept = fault.flag
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from raft.driver import Driver
 from raft.messages import Message
-from raft.requests import Asked
+from raft.requests import AnyRequest
 from raft.rules import Rules
 from raft.settings import Peer, RaftSettings
 from raft.simulation.clock import Clock
@@ -30,7 +30,7 @@ class SimulatedMember:
     life: int = 0  # incremented at every start and stop
     inbox: list[tuple[str, Message]] = field(default_factory=list)
     ways: list[tuple[str, bool]] = field(default_factory=list)  # pending connection changes, as (member, is up)
-    requests: list[Asked] = field(default_factory=list)
+    requests: list[AnyRequest] = field(default_factory=list)
     busy_until: float = 0.0
     turn_at: float = NEVER
     slow_until: float = 0.0  # disk writes are slow until then
@@ -39,7 +39,7 @@ class SimulatedMember:
     sluggish_seconds: float = 0.0
     sent_early: int = 0  # messages that this turn sent before its disk write
     cut_in_send: int = -1  # messages until the power is cut; -1: never
-    dark_seconds: float = 0.5  # how long it stays down after a cut in a write
+    downtime_seconds: float = 0.5  # how long it stays down after a cut in a write
     commit_seen: int = 1
     applied_seen: int = 0
     membership_seen: tuple[Peer, ...] = ()  # the voters at the end of its last turn

@@ -22,7 +22,7 @@ from raft.simulation.plan import Plan
 RECOVERY_SECONDS_MAX = 20.0
 AWAY_EVERY = 4  # one run in this many isolates a member and lets it return
 AWAY_SECONDS = 5.0
-KNOCK_SECONDS = 0.3  # between the vote requests of a campaigning non-member
+VOTE_REQUEST_INTERVAL_SECONDS = 0.3  # between the vote requests of a campaigning non-member
 
 
 @dataclass(frozen=True)
@@ -141,8 +141,10 @@ class _Scenario:
         term = leader.driver.consensus.algorithm.term()
         if self.plan.strangers:
             for number in range(5):
-                self.events.after(number * KNOCK_SECONDS, self._campaign_as_non_member, term + 1 + number)
-            self.events.run_until(self.events.now + 5 * KNOCK_SECONDS + 0.2)
+                self.events.after(
+                    number * VOTE_REQUEST_INTERVAL_SECONDS, self._campaign_as_non_member, term + 1 + number
+                )
+            self.events.run_until(self.events.now + 5 * VOTE_REQUEST_INTERVAL_SECONDS + 0.2)
         if self.plan.seed % AWAY_EVERY == 0 and len(leader.driver.consensus.voters) > 2:
             self._isolate_follower(leader)
         current_leader = self.cluster.leader()

@@ -24,7 +24,7 @@ from spec.formatting import program_text
 log = logging.getLogger(__name__)
 
 AT_ONCE_MAX = 64  # concurrent probes per host
-WORDS_CHARACTERS_MAX = 300
+MESSAGE_CHARACTERS_MAX = 300
 STATUS_MIN = 200
 STATUS_MAX = 399
 
@@ -91,7 +91,7 @@ async def probe_once(probe: Probe, target: ProbeTarget, timeout_ms: int) -> str:
             message = (error.strerror or str(error)).lower()
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
             message = f"the connection broke: {error.__cause__ or error}"
-    return f"{_describe_probe(probe)}: {message}"[:WORDS_CHARACTERS_MAX] if message else ""
+    return f"{_describe_probe(probe)}: {message}"[:MESSAGE_CHARACTERS_MAX] if message else ""
 
 
 async def _probe(probe: Probe, target: ProbeTarget, timeout_ms: int) -> str:

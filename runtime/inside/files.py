@@ -101,12 +101,12 @@ def files_of(process_id: int) -> Iterator[ContainerFiles]:
     try:
         users = IdMap.of_process(process_id, "uid")
         groups = IdMap.of_process(process_id, "gid")
-        yield ContainerFiles(root, users, groups, made_up_devices((proc / "mountinfo").read_text(errors="replace")))
+        yield ContainerFiles(root, users, groups, virtual_devices((proc / "mountinfo").read_text(errors="replace")))
     finally:
         os.close(root)
 
 
-def made_up_devices(mountinfo: str) -> frozenset[int]:
+def virtual_devices(mountinfo: str) -> frozenset[int]:
     """Returns the st_dev of each virtual file system in /proc/PID/mountinfo (proc_pid_mountinfo(5))."""
     devices = set()
     for line in mountinfo.splitlines():

@@ -130,7 +130,7 @@ def may_have_parts(records: bytes) -> bool:
 
 
 def _is_part(record: bytes) -> bool:
-    return log_format.goes_on(record) and _stream(record) in (b"out", b"err")
+    return log_format.is_continued(record) and _stream(record) in (b"out", b"err")
 
 
 def _stream(record: bytes) -> bytes:

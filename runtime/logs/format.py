@@ -89,11 +89,11 @@ class LineJoiner:
         if record[STAMP_LENGTH + 1 :].startswith(b"note "):
             return [*self.rest(), line]
         stream = line.standard_error
-        if stream not in self._partial_lines and not goes_on(record):
+        if stream not in self._partial_lines and not is_continued(record):
             return [line]
         _, text = self._partial_lines.setdefault(stream, (line, bytearray()))
         text.extend(line.text)
-        return [] if goes_on(record) and len(text) < JOINED_BYTES_MAX else [self._take(stream)]
+        return [] if is_continued(record) and len(text) < JOINED_BYTES_MAX else [self._take(stream)]
 
     def rest(self) -> list[LogLine]:
         """Flushes the unfinished lines."""
@@ -105,7 +105,7 @@ class LineJoiner:
         return line
 
 
-def goes_on(record: bytes) -> bool:
+def is_continued(record: bytes) -> bool:
     """Returns whether the record's line continues in another record."""
     return record[STAMP_LENGTH + 4 : STAMP_LENGTH + 5] == b"+"
 

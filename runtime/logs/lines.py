@@ -35,7 +35,7 @@ class LogLines:
         return self
 
     @property
-    def more_at_hand(self) -> bool:
+    def has_buffered_line(self) -> bool:
         """Returns whether the next line is already buffered."""
         return bool(self._pending)
 
@@ -62,14 +62,14 @@ class LogLines:
             self._pending.extend(filter(self.choice.has, lines))
             return True
         if self.follow and changed is not None:
-            return await self.more_comes(changed)
+            return await self.wait_for_more(changed)
         self._pending.extend(filter(self.choice.has, self._reader.rest()))
         return bool(self._pending)
 
     async def pace(self, lines: int, busy_s: float = 0.0) -> None:
         await self._pace.wait(self.choice.share, lines, busy_s)
 
-    async def more_comes(self, changed: trio.Event | None) -> bool:
+    async def wait_for_more(self, changed: trio.Event | None) -> bool:
         """Waits for a change. Returns False if not following, or if the log or the requested period has ended."""
         if not self.follow or changed is None:
             return False

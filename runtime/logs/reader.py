@@ -61,7 +61,7 @@ class LogReader:
 
     def _is_too_old(self, record: bytes) -> bool:
         """Returns whether the record is a whole line from before the requested period. This is cheaper than parsing."""
-        return self._choice.side_of(record[: log_format.STAMP_LENGTH]) < 0 and not log_format.goes_on(record)
+        return self._choice.side_of(record[: log_format.STAMP_LENGTH]) < 0 and not log_format.is_continued(record)
 
     def read_records(self) -> bytes | None:
         """Returns the next batch as raw records, or None at the current end."""
@@ -229,7 +229,7 @@ def _before_last_chosen(snapshot: Snapshot, choice: LogChoice) -> Position:
                 while end >= 0:
                     begin = data.rfind(b"\n", 0, end) + 1
                     record = data[begin:end]
-                    if log_format.goes_on(record):
+                    if log_format.is_continued(record):
                         if lines_needed == 0 and choice.has_record(record):
                             position = Position(number, start + begin)  # an earlier part of the oldest selected line
                     elif lines_needed == 0:

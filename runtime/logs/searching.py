@@ -33,7 +33,7 @@ class Searches:
                 step = await self._run_in_slot(share, scan.step)
                 await on_step(step)
                 await log.pace(sum(map(len, step.groups)), step.busy_s)
-                if step.at_end and not await log.more_comes(changed):
+                if step.at_end and not await log.wait_for_more(changed):
                     break
             await on_step(Step(await self._run_in_slot(share, scan.rest)))
 

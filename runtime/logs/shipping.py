@@ -28,7 +28,7 @@ RETRY_S_MAX = 30.0
 GATHER_S = 0.2  # delay that lets lines accumulate into a batch
 LINES_MAX = 1_000  # per message
 READER_THREADS_MAX = 2
-SAY_S = 3.0  # how long sending must fail before the log gets a note
+NOTE_AFTER_S = 3.0  # how long sending must fail before the log gets a note
 LOSSES_MAX = 200  # services whose newest loss is remembered
 
 
@@ -154,7 +154,7 @@ class LogShipping:
             except (OSError, trio.TooSlowError) as error:
                 await sender.close()
                 shipment.failed(str(error) or f"no answer within {SEND_S_MAX:.0f} s")
-                if not reported and trio.current_time() - shipment.failing_since_s >= SAY_S:
+                if not reported and trio.current_time() - shipment.failing_since_s >= NOTE_AFTER_S:
                     reported = True
                     self._add_note(task_id, f"{_name(shipment)} takes nothing: {shipment.error}; lines wait here")
                 await trio.sleep(backoff.next())

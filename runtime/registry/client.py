@@ -40,11 +40,11 @@ SILENCE_S_MAX = 30.0  # read and write timeout
 CHUNK_BYTES = 256 << 10
 READ_BYTES_MAX = 1 << 20
 REDIRECTS_MAX = 5
-WORDS_LENGTH_MAX = 300
+ERROR_TEXT_LENGTH_MAX = 300
 RESUMES_MAX = 50  # download attempts per blob
 CONNECTIONS_MAX = 8
 HOSTS_MAX = 1_000  # hosts that one registry may redirect to during one pull
-ASKED_MAX = 2  # authentication attempts per request, since a token may have expired
+AUTH_ATTEMPTS_MAX = 2  # authentication attempts per request, since a token may have expired
 TAGS_PER_PAGE = 1_000
 TAG_PAGES_MAX = 1_000
 TAGS_BYTES_MAX = 16 << 20
@@ -259,11 +259,11 @@ class RegistryClient:
         """Follows redirects and returns the final response. Each host receives only its own credentials."""
         for hop in range(REDIRECTS_MAX + 1):
             permission = self._permission_for(url)
-            for attempt in range(ASKED_MAX + 1):
+            for attempt in range(AUTH_ATTEMPTS_MAX + 1):
                 auth_headers = permission.headers(scope)
                 request = self._http.build_request(method, url, headers={**headers, **auth_headers})
                 response = await self._http.send(request, stream=True)
-                if response.status_code != 401 or attempt == ASKED_MAX:
+                if response.status_code != 401 or attempt == AUTH_ATTEMPTS_MAX:
                     break
                 challenges = parse_challenges(response.headers.get_list("WWW-Authenticate"))
                 if attempt == 0 and auth_headers and not find(challenges, "bearer") and permission.forget_token(scope):
@@ -314,7 +314,7 @@ class RegistryClient:
         if status == 404:
             return NotFound(f"registry {name} has no {what}{detail}")
         if status == 429:
-            wait_s = retry_plan.asked_wait_s(response.headers.get("Retry-After", ""), time.time())
+            wait_s = retry_plan.parse_retry_after(response.headers.get("Retry-After", ""), time.time())
             when = f"in {round(wait_s / 60)} minutes" if wait_s else "later"
             return Unavailable(
                 f"registry {name} limits how much may be pulled{detail}: try again {when}, log in "
@@ -366,7 +366,7 @@ async def _read_error_text(response: httpx.Response) -> str:
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
         return ""
     line = "; ".join(" ".join(text.split()) for text in texts)
-    return line[:WORDS_LENGTH_MAX]
+    return line[:ERROR_TEXT_LENGTH_MAX]
 
 
 def _trust(endpoint: Endpoint) -> ssl.SSLContext | bool:

@@ -13,7 +13,7 @@ from proto.process.backoff import delay_after
 TRIES_MAX = 5  # consecutive attempts without progress
 WAIT_S_MIN = 0.5
 WAIT_S_MAX = 15.0
-ASKED_WAIT_S_MAX = 60.0  # a longer Retry-After is reported as an error instead
+RETRY_AFTER_S_MAX = 60.0  # a longer Retry-After is reported as an error instead
 REPEATED_STATUSES = frozenset({408, 425, 429, 500, 502, 503, 504})
 
 
@@ -22,7 +22,7 @@ def wait_s(attempt: int, jitter: float) -> float:
     return delay_after(attempt, WAIT_S_MIN, WAIT_S_MAX) * (0.5 + jitter / 2)
 
 
-def asked_wait_s(retry_after: str, now_unix_s: float) -> float | None:
+def parse_retry_after(retry_after: str, now_unix_s: float) -> float | None:
     """Returns the delay in a Retry-After header, or None if it is missing or invalid."""
     text = retry_after.strip()
     if text.isdigit():
@@ -38,7 +38,7 @@ def repeat_after_s(status: int, retry_after: str, attempt: int, jitter: float, n
     """Returns the delay after `attempt`, which counts from 1, or None if the response is final."""
     if status not in REPEATED_STATUSES or attempt >= TRIES_MAX:
         return None
-    requested_s = asked_wait_s(retry_after, now_unix_s)
+    requested_s = parse_retry_after(retry_after, now_unix_s)
     if requested_s is None:
         return wait_s(attempt, jitter)
-    return requested_s if requested_s <= ASKED_WAIT_S_MAX else None
+    return requested_s if requested_s <= RETRY_AFTER_S_MAX else None

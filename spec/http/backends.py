@@ -87,11 +87,11 @@ OF_SERVICE = (
     Field("backend_tls", "backend_tls", Part(_TLS), _TLS_DESCRIPTION, needs_value=True),
 )
 _PROTOCOL = _Protocol(PORT_PROTOCOL_HTTP1, PORT_PROTOCOL_HTTP2)
-OF_ROUTE = (
+ROUTE_PROTOCOL_FIELDS = (
     Field("protocol", "protocol", _PROTOCOL, "[What the port speaks](backends.md); default: `http.protocol`"),
     OF_SERVICE[1],
 )
-OF_BACKEND = (
+BACKEND_PROTOCOL_FIELDS = (
     Field("protocol", "protocol", _PROTOCOL, "As for a route"),
     Field("backend_tls", "backend_tls", Part(_TLS), "As for a route", needs_value=True),
 )

@@ -13,7 +13,7 @@ from spec.http.service import ANY_HOST
 @dataclass(frozen=True)
 class Request:
     method: str
-    path: str  # as returned by paths.decided_as
+    path: str  # as returned by paths.routed_path
     headers: Mapping[str, str]  # names in lower case
     query: Mapping[str, str]
 

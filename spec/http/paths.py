@@ -100,7 +100,7 @@ def refused_spellings(routes: Sequence[Route]) -> list[Spelling]:
     )
 
 
-def decided_as(routes: Sequence[Route], path: str) -> str | None:
+def routed_path(routes: Sequence[Route], path: str) -> str | None:
     """Returns the path that is used for routing and forwarded, or None if the request is rejected."""
     if not any(spelling.fits(path) for spelling in spellings_to_normalize(routes)):
         return path

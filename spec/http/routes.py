@@ -8,7 +8,7 @@ from proto.http_pb2 import Route
 from proto.rules.addresses import parse_network
 from spec import formatting
 from spec.http.auth import AUTH
-from spec.http.backends import OF_BACKEND, OF_ROUTE, TCP, check_tcp
+from spec.http.backends import BACKEND_PROTOCOL_FIELDS, ROUTE_PROTOCOL_FIELDS, TCP, check_tcp
 from spec.http.fields import (
     CONFIG,
     HEADER,
@@ -94,13 +94,13 @@ _TLS = CheckedTable(
 )
 _BACKEND = CheckedTable(
     *SERVICE,
-    *OF_BACKEND,
+    *BACKEND_PROTOCOL_FIELDS,
     Field("weight", "weight", Integer(0, MILLION), "Relative share of the requests; default: 1"),
     Field("request_headers", "request_headers", _HEADER_CHANGES, "Header changes for this backend"),
     needs=("service",),
 )
 _MIRROR = CheckedTable(
-    *SERVICE, *OF_BACKEND, Field("share", "share_millionths", SHARE, "Default: 100%"), needs=("service",)
+    *SERVICE, *BACKEND_PROTOCOL_FIELDS, Field("share", "share_millionths", SHARE, "Default: 100%"), needs=("service",)
 )
 _REDIRECT = CheckedTable(
     Field("scheme", "scheme", Choice({"http": "http", "https": "https"}), "`http` or `https`"),
@@ -186,7 +186,7 @@ CALLS = (
 )
 MATCHING = ("hosts", "host", "path", "exact_path", "path_pattern", "methods", "headers", "query")
 # The keys that apply only to a route that sends requests to a service.
-OF_FORWARDING = (
+FORWARDING_KEYS = (
     *("port", "backends", "mirrors", "rewrite", "request_headers", "timeout", "idle_timeout", "retries"),
     *("protocol", "backend_tls", "grpc_web", "transcode", "pass_path", "underscore_headers"),
 )
@@ -200,7 +200,7 @@ def forwards(route: Any) -> bool:
 def _check_route(route: Any, at: KeyPath) -> None:
     check_tcp(ROUTE, route, at)
     if not forwards(route):
-        for key in ROUTE.given(route, OF_FORWARDING):
+        for key in ROUTE.given(route, FORWARDING_KEYS):
             at[key].refuse("has no effect with redirect or respond")
     url_keys = ("scheme", "host", "port", "path", "prefix")
     if route.HasField("redirect") and not _REDIRECT.given(route.redirect, url_keys):
@@ -260,7 +260,7 @@ ROUTE: CheckedTable = CheckedTable(
     ),
     Field("allow_http", "allow_http", Flag(), "Do not redirect HTTP to HTTPS"),
     Field("port", "port", PORT, "Another port of the service"),
-    *OF_ROUTE,
+    *ROUTE_PROTOCOL_FIELDS,
     TCP,
     Field(
         "backends",

@@ -11,7 +11,7 @@ from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_digest
 from proto.rules.container_rules import PROPAGATIONS, tmpfs_option_problem
 from spec import formatting, values
-from spec.kinds import Custom, Flag, Integer, Schema, Size, elements, entries, one_of, text_of, word_of
+from spec.kinds import Custom, Flag, Integer, Schema, Size, choice_schema, elements, entries, one_of, text_of
 from spec.problems import KeyPath
 from spec.table import EXTENSION, Field
 from spec.volumes.remote_options import shown_options
@@ -374,7 +374,7 @@ def _check_volume_names(context: Any, at: KeyPath) -> None:
 _MOUNT_SCHEMA: Schema = {
     "type": "object",
     "properties": {
-        "type": word_of([*KINDS]),
+        "type": choice_schema([*KINDS]),
         "source": {"type": "string"},
         "target": {"type": "string"},
         "read_only": Flag.schema,

@@ -11,7 +11,7 @@ from spec.problems import KeyPath
 from spec.rollout import JOBS
 from spec.volumes.backup_recipes import has_dump
 from spec.volumes.storage import fails_over
-from spec.zones import is_kept
+from spec.zones import stays_on_disconnect
 
 DUMP_OF_JOB = "is a job, and a dump needs a running task; remove x-fairway.backup from it to have the files copied"
 
@@ -23,7 +23,7 @@ def check_volume_users(app: AppSpec, at: KeyPath) -> None:
                 at[name].refuse(
                     f"has volumes of its own for each task, and {volume} is a volume of another app: leave external out"
                 )
-            if is_kept(spec) and fails_over(app.volumes[volume].storage):
+            if stays_on_disconnect(spec) and fails_over(app.volumes[volume].storage):
                 at[name]["x-fairway"]["on_disconnect"].refuse(why_not_kept(volume))
     for name, problem in backup_problems(app, is_shipped=False):
         at[name].refuse(problem)

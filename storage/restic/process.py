@@ -29,7 +29,7 @@ INCOMPLETE = 3  # exit code
 _LOCKED = 11  # exit code
 LINE_BYTES_MAX = 1 << 20
 ERRORS_MAX = 10_000  # per-file errors that are examined
-SAID_LINES_MAX = 20
+STDERR_LINES_MAX = 20
 MESSAGE_CHARACTERS_MAX = 300
 PIPE_BYTES = 1 << 20
 STOP_S_MAX = 15.0
@@ -82,7 +82,7 @@ class Outcome:
             cause = report.get("error")
             text = str(cause.get("message", "")) if isinstance(cause, dict) else ""
         elif text := str(report.get("message") or line.decode(errors="replace")).strip():
-            self.said = [*self.said[-SAID_LINES_MAX:], text]
+            self.said = [*self.said[-STDERR_LINES_MAX:], text]
         if text and not self.first and not text.startswith(_SSH_PREFIX):
             self.first = text
             self.complained.set()

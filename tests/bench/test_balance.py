@@ -52,7 +52,7 @@ def test_turns_are_as_long_for_each() -> None:
 
 
 def test_bars_are_judged_by_pairs_of_one_run() -> None:
-    found: balance.Found = {}
+    found: balance.Samples = {}
     for place in ("same host", "other host"):
         for name, figures in balance.FIGURES.items():
             for figure, _, more in figures:

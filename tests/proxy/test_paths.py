@@ -11,7 +11,7 @@ from urllib.parse import unquote
 
 import pytest
 
-from spec.http.paths import decided_as
+from spec.http.paths import routed_path
 from tests.proxy.wire import exchange, over_http2, request
 from tests.tiers import scaled
 
@@ -93,7 +93,7 @@ def test_no_spelling_gets_round_a_guard(lone, routes, closed):
         if isinstance(got := passed(lone, path), str):
             served += 1
             assert not [each for each in readings(got) if re.fullmatch(closed, each)], (path, got)
-            told = decided_as(stored, path.partition("?")[0])  # by `route test`
+            told = routed_path(stored, path.partition("?")[0])  # by `route test`
             assert re.sub("^//$", "/", told) == re.sub(r"\?.*|(?<=^/)/(\?.*)?$", "", got), path
     assert served > 20
 
@@ -105,7 +105,7 @@ def test_route_test_reads_dots_with_parameters_as_the_proxy_does(lone):
     wanted = {"/a/b/..;x/c": "/a/c", "/a/.;x/../c": "/c", "/a/%2e;x/../c": "/a/c", "/a/%2E%2e;x": "/a/..;x"}
     wanted |= {"/a/b\\..;x/c": "/a/b/..;x/c", "/a/b/..;x\\c/d": "/a/d"}
     assert {each: passed(lone, each) for each in wanted} == wanted
-    assert {each: decided_as(stored, each) for each in wanted} == wanted
+    assert {each: routed_path(stored, each) for each in wanted} == wanted
 
 
 def test_bytes_that_only_http2_carries_get_round_no_guard(lone):

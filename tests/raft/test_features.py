@@ -12,7 +12,7 @@ from proto.rules.levels import FEATURE_LEVEL
 from proto.store_pb2 import Transaction, TransactionResult
 from raft import snapshot as snapshots
 from raft.backup import backup_of, read_backup
-from raft.cluster_level import feature_level_of, raises_to, too_early
+from raft.cluster_level import feature_level_of, feature_level_problem, level_set_by
 from raft.database import FILE_NAME, open_database
 from raft.driver import Driver
 from raft.entry import transaction_command
@@ -128,12 +128,12 @@ def test_a_leader_proposes_nothing_that_the_cluster_is_not_ready_for() -> None:
     store = Store()
     store.apply(TransactionBuilder().create(cluster_at(1)).build("r1", "test", 1), 1)
     tenant = TransactionBuilder().create(objects.Tenant(meta=objects.Meta(id="t", name="t")))
-    assert too_early(store, tenant.build("r2", "test", 1)) == ""
-    assert "level 2, the cluster is at 1" in too_early(store, tenant.needs(2).build("r3", "test", 1))
+    assert feature_level_problem(store, tenant.build("r2", "test", 1)) == ""
+    assert "level 2, the cluster is at 1" in feature_level_problem(store, tenant.needs(2).build("r3", "test", 1))
     raising = TransactionBuilder().put(cluster_at(2)).extend(tenant).build("r4", "test", 1)
-    assert (raising.feature_level, raises_to(raising), too_early(store, raising)) == (2, 2, "")
+    assert (raising.feature_level, level_set_by(raising), feature_level_problem(store, raising)) == (2, 2, "")
     store.apply(raising, 2)
-    assert too_early(store, tenant.build("r5", "test", 1)) == ""
+    assert feature_level_problem(store, tenant.build("r5", "test", 1)) == ""
 
 
 def test_a_command_of_the_first_level_has_the_bytes_it_always_had() -> None:

@@ -21,7 +21,7 @@ import trio
 from raft.codec import encode, encode_hello, framed
 from raft.member import Ambiguous, Member, Unavailable
 from raft.messages import Append, AppendReply, StaleTerm, TakeOver, Vote, VoteRequest
-from raft.refusals import LINES_MINUTE_MAX, REMEMBERED_MAX, Newcomers, Refusals
+from raft.refusals import LINES_MINUTE_MAX, REMEMBERED_MAX, HandshakeLimiter, Refusals
 from tests.raft.certificates import Authority, NodeTls
 from tests.raft.members import LOOPBACK, STEADY, Cluster, cluster_of_three, until, write
 from tests.tiers import scaled
@@ -252,7 +252,7 @@ def test_refusals_are_said_once_a_minute_and_in_bounded_room() -> None:
 
 
 def test_one_address_cannot_take_all_the_room() -> None:
-    newcomers = Newcomers(2)
+    newcomers = HandshakeLimiter(2)
     assert [newcomers.enter("192.0.2.1") for _ in range(3)] == [True, True, False]
     assert newcomers.enter("192.0.2.2")
     newcomers.leave("192.0.2.1")

@@ -48,7 +48,7 @@ def test_it_tells_new_content_and_versions_and_pulls_nothing(single: Cluster, re
 def test_the_alert_outlasts_a_failing_registry_and_ends_with_a_deploy(
     single: Cluster, registries: Registries, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("AGAIN_S", "AGAIN_AFTER_FAILURE_S"):
+    for name in ("RECHECK_S", "RECHECK_AFTER_FAILURE_S"):
         monkeypatch.setattr(updates, name, 1.0)
 
     def firing() -> list[str]:

@@ -140,7 +140,7 @@ def test_first_files_and_project_files(disk, tmp_path):
         trio.run(lambda: volumes.prepare("task", "shop", needs, {"data": "v1"}, files={digest: unpacked}))  # noqa: B023
         disk.cut()
         assert texts(data) == {"sub/first": "of the image", **files}
-        assert following.begun_with(data).digest == digest
+        assert following.last_shipped_tree(data).digest == digest
 
 
 def test_a_moved_volume(disk, tmp_path):

@@ -34,7 +34,7 @@ from cli.failure import (
     CommandFailed,
 )
 from cli.losses import Warnings, confirm_losses, may_stop
-from cli.ownership import confirm_take_over, from_elsewhere, removed_services
+from cli.ownership import confirm_take_over, describe_take_over, removed_services
 from cli.printing import output
 from cli.progress.releases import follow_deploy
 from cli.regions import chosen_regions, in_region, list_regions, named_failures
@@ -74,7 +74,7 @@ def plan(options: argparse.Namespace) -> int:
     for wave, reply in zip(waves, plans, strict=True):
         print("\n  ".join([_heading(wave), *single.render_plan(wave.app, reply, output.colours(sys.stdout))]))
         if reply.other_project:
-            output.warn(f"{wave.region}: {from_elsewhere(wave.app, reply)}")
+            output.warn(f"{wave.region}: {describe_take_over(wave.app, reply)}")
         wave.warnings.show(reply)
     return EXIT_OK
 
@@ -150,8 +150,8 @@ def _prepare(options: argparse.Namespace, home: Cluster, waves: Sequence[Wave], 
                 require_loaded(home, wave.cluster, wave.region, wave.request.app, plan_reply)
             if plan_reply.other_project and not options.take_over:
                 confirm_take_over(wave.app, plan_reply)
-            single.require_known_losses(options, wave.cluster)
-            single.name_files(wave.project)
+            single.require_loss_reporting(options, wave.cluster)
+            single.print_files_read(wave.project)
             single.show_outline(plan_reply)
         wave.warnings.show(plan_reply)
         wave.request.take_over = options.take_over or plan_reply.other_project
@@ -180,7 +180,9 @@ def _deploy(options: argparse.Namespace, wave: Wave, timeout_ms: int, settle_ms:
     except KeyboardInterrupt:
         raise CommandFailed(operation, "interrupted", EXIT_INTERRUPTED) from None
     if reply.plan.other_project and not wave.request.take_over:
-        raise CommandFailed(operation, f"since it was planned, {from_elsewhere(wave.app, reply.plan)}", EXIT_OVERTAKEN)
+        raise CommandFailed(
+            operation, f"since it was planned, {describe_take_over(wave.app, reply.plan)}", EXIT_OVERTAKEN
+        )
     wave.reply = reply
     wave.state = "started"
     heading = f"Deploying {wave.app} in {wave.region}: {single.counts(reply.plan)}"
@@ -188,7 +190,7 @@ def _deploy(options: argparse.Namespace, wave: Wave, timeout_ms: int, settle_ms:
     wave.warnings.show(reply.plan)
     if options.detach:
         return
-    rollout = single.following_of(wave.request, reply, settle_ms)
+    rollout = single.rollout_to_follow(wave.request, reply, settle_ms)
     success_message = f"Deployed {wave.app} in {wave.region}"
     rolls_back = wave.request.app.roll_back_on_failure
     if follow_deploy(wave.cluster, rollout, reply, timeout_ms, stream, success_message, rolls_back) != EXIT_OK:

@@ -45,7 +45,7 @@ def status(options: argparse.Namespace) -> int:
     def show(name: str, cluster: Cluster) -> None:
         region_status = clusters.read_status(cluster)
         if options.output == "json":
-            json_items.append({"region": name, **clusters.plain_status(*region_status, None)})
+            json_items.append({"region": name, **clusters.status_as_json(*region_status, None)})
         else:
             print(f"{'' if name == names[0] else chr(10)}Region {name}:")
             clusters.print_status(options, *region_status, None)

@@ -6,7 +6,7 @@ import argparse
 import os
 import sys
 
-from cli.commands.tasks.exec import Session, find_task, given_environment
+from cli.commands.tasks.exec import Session, find_task, parse_environment
 from cli.connection import connect
 from cli.failure import EXIT_USAGE, CommandFailed
 from cli.pulling import describe_pull, pull
@@ -36,7 +36,7 @@ def debug(options: argparse.Namespace) -> int:
         command=command,
         tty=tty,
         stdin=stdin,
-        environment=given_environment("debug", options.env, tty),
+        environment=parse_environment("debug", options.env, tty),
         user=options.user,
         debug=host_pb2.DebugStart(image=image),
     )

@@ -49,14 +49,14 @@ def run(options: argparse.Namespace) -> int:
         command=command,
         tty=options.tty,
         stdin=options.interactive or is_given(options.no_TTY),
-        environment=given_environment("exec", options.env, options.tty),
+        environment=parse_environment("exec", options.env, options.tty),
         user=options.user,
         working_dir=options.workdir,
     )
     return Session(cluster, f"exec in {task.app}/{task.meta.name}", start, at_terminal=options.tty).run()
 
 
-def given_environment(operation: str, assignments: Sequence[str], tty: bool) -> dict[str, str]:
+def parse_environment(operation: str, assignments: Sequence[str], tty: bool) -> dict[str, str]:
     """Parses NAME=VALUE options into an environment, adding TERM if there is a terminal."""
     environment = {"TERM": os.environ.get("TERM", "xterm")} if tty else {}
     for text in assignments:

@@ -12,7 +12,7 @@ from typing import Any
 from cli.commands import standalone
 from cli.commands.inspect import fetch
 from cli.commands.undo import announce_removal, print_undo, warn_unless_kept
-from cli.commands.volumes.schedule_options import NEEDS_LEVEL, asked_policy
+from cli.commands.volumes.schedule_options import NEEDS_LEVEL, policy_from_options
 from cli.connection import Cluster, connect, feature_level_of
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
@@ -56,7 +56,7 @@ def _storage_from_options(options: argparse.Namespace, operation: str, driver_op
 
 def create(options: argparse.Namespace) -> int:
     storage = _storage_from_options(options, "create a volume", options.opt)
-    policy = asked_policy(options, "create a volume")
+    policy = policy_from_options(options, "create a volume")
     if policy.ByteSize() and not policy.target:
         raise CommandFailed("create a volume", "name the target of its backups with --backup-to", EXIT_USAGE)
     cluster = connect(options)

@@ -12,7 +12,7 @@ from spec.volumes.backups import POLICY
 NEEDS_LEVEL = "schedules of volumes outside Compose files"  # names the feature in the error for an older cluster
 
 
-def asked_policy(options: argparse.Namespace, operation: str) -> BackupPolicy:
+def policy_from_options(options: argparse.Namespace, operation: str) -> BackupPolicy:
     """Builds a backup policy with only the fields that the options set."""
     policy = BackupPolicy()
     key_path = KeyPath(Diagnostics())

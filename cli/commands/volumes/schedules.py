@@ -6,7 +6,7 @@ import argparse
 
 from cli.commands.inspect import fetch
 from cli.commands.volumes import backups
-from cli.commands.volumes.schedule_options import NEEDS_LEVEL, asked_policy
+from cli.commands.volumes.schedule_options import NEEDS_LEVEL, policy_from_options
 from cli.connection import connect
 from cli.failure import EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
@@ -31,7 +31,7 @@ def back_up(options: argparse.Namespace) -> int:
     if options.stop:
         request.stop_backups = True
     else:
-        request.backup.CopyFrom(asked_policy(options, operation))
+        request.backup.CopyFrom(policy_from_options(options, operation))
     cluster = connect(options)
     require_level(cluster, operation, RECOVERY_LEVEL, NEEDS_LEVEL)
     (volume,) = fetch(cluster, "volume", cluster.ask(operation).ChangeVolume(request).volume_id).volumes

@@ -15,7 +15,7 @@ from cli.compose.routes.traefik_rule import Match, matches_of
 from cli.compose.routes.traefik_services import balancer, balancer_keys, local, schemes
 from cli.compose.routes.traefik_tcp import tcp_routes
 from cli.compose.tree import Node, to_plain_values
-from spec.http.routes import MATCHING, OF_FORWARDING
+from spec.http.routes import FORWARDING_KEYS, MATCHING
 from spec.kinds import Integer
 
 MIDDLEWARES_MAX = 32  # per router, including those in chains
@@ -168,7 +168,7 @@ def _merge_chain(names: Source, chain: list[tuple[Source, Keys]], backend_keys: 
                 node = node_of(value, source.node.place)
                 keys[key] = _merge_values(keys[key], node, key, names) if keys.get(key) else node
         if keys.keys() & {"redirect", "respond"}:
-            return {key: value for key, value in keys.items() if key not in OF_FORWARDING}
+            return {key: value for key, value in keys.items() if key not in FORWARDING_KEYS}
     return keys
 
 

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 from cryptography import x509
 from google.protobuf.field_mask_pb2 import FieldMask
 
-from daemon.access.accounts import check_grant, settled_grant
+from daemon.access.accounts import check_grant, normalised_grant
 from daemon.access.oidc.claims import PLATFORMS
 from daemon.node.errors import Kind, Refused
 from daemon.node.identity.certificates import certificate_pem
@@ -138,7 +138,7 @@ def plan_create_rule(draft: Draft, rule: OidcRule) -> None:
         raise Refused("--claim needs a name and a pattern, such as ref_protected=true")
     if problem := _pipeline_problem(rule) if provider.kind in PLATFORMS else _login_problem(rule):
         raise Refused(f"rule {rule.meta.name} {problem}")
-    rule.grant.CopyFrom(settled_grant(store, rule.grant))
+    rule.grant.CopyFrom(normalised_grant(store, rule.grant))
     check_grant(store, rule.grant)
     if store.table(OidcRule).unique("name", rule.meta.name) is not None:
         raise Refused(f"there is a rule {rule.meta.name} already; remove it first", Kind.CONFLICT)

@@ -15,7 +15,7 @@ from daemon.agent.disconnected import pinned
 from daemon.agent.disconnected.contact import Contact
 from daemon.agent.disconnected.restarts import POLL_INTERVAL_S, restart_after, waits_for
 from daemon.node.host.view import HostView
-from daemon.state.tasks import Restart, alive, done_well, wanted
+from daemon.state.tasks import Restart, alive, is_completed, wanted
 from proto.objects_pb2 import TASK_STATE_RUNNING, Dependency, Endpoint, Task, TaskStatus
 
 NO_FILES = "only a voter has its secrets and configs"
@@ -84,7 +84,9 @@ class Boot:
     def _is_met(self, dependency: Dependency, endpoints: list[Endpoint], local_tasks: list[Task]) -> bool:
         """Returns whether the dependency is up on any host, or the task ran without it before."""
         local_replicas = [
-            task for task in local_tasks if task.service == dependency.service and wanted(task) and not done_well(task)
+            task
+            for task in local_tasks
+            if task.service == dependency.service and wanted(task) and not is_completed(task)
         ]
         needs_health = dependency.condition == dependency.CONDITION_HEALTHY
         if any(task.status.ready if needs_health else task.status.pid for task in filter(alive, local_replicas)):

@@ -35,7 +35,7 @@ from proto.zones_pb2 import ListReadyTasksReply, ListReadyTasksRequest
 
 logger = logging.getLogger(__name__)
 
-HOSTS_A_ROUND_MAX = 64
+HOSTS_PER_ROUND_MAX = 64
 ANSWER_S_MAX = 1.0
 MISSES_MAX = 2  # consecutive failed probes after which a host's endpoints are removed
 RETURN_S_MAX = 60.0  # how long endpoints that are marked as away are still probed once a leader is back
@@ -124,9 +124,9 @@ class EndpointMonitor:
             nodes = list(filter(None, map(self._view.node, sorted(node_ids - {self._node_id}))))
             nodes.sort(key=lambda node: (self._last_probe_s.get(node.meta.id, -math.inf), not self._is_same_zone(node)))
             async with trio.open_nursery() as nursery:
-                for node in nodes[:HOSTS_A_ROUND_MAX]:
+                for node in nodes[:HOSTS_PER_ROUND_MAX]:
                     self._last_probe_s[node.meta.id] = began_s
-                    nursery.start_soon(self._probe, node, len(nodes) > HOSTS_A_ROUND_MAX)
+                    nursery.start_soon(self._probe, node, len(nodes) > HOSTS_PER_ROUND_MAX)
             self._correct()
             await trio.sleep_until(began_s + self._contact.heartbeat_s)
 

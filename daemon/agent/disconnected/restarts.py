@@ -16,7 +16,7 @@ from daemon.node.host.view import HostView
 from daemon.state.services import is_ordered
 from daemon.state.tasks import Restart, alive, next_restart
 from proto import objects_pb2 as objects
-from spec.zones import is_kept
+from spec.zones import stays_on_disconnect
 
 TURN_WAIT_S_MAX = 120.0  # with a leader, a task that restarts waits for no dependency at all
 POLL_INTERVAL_S = 0.25
@@ -44,7 +44,7 @@ def waits_for(task: objects.Task, local_tasks: Iterable[objects.Task]) -> str:
 
 def _comes_up(task: objects.Task) -> bool:
     has_run = task.status.state == objects.TASK_STATE_RUNNING
-    return alive(task) and (is_kept(task.spec) or (has_run and may_be_pinned(task.spec)))
+    return alive(task) and (stays_on_disconnect(task.spec) or (has_run and may_be_pinned(task.spec)))
 
 
 def restart_after(

@@ -35,9 +35,9 @@ CHANGE_PAUSE_S = 0.1  # minimum pause between rounds that are triggered by task 
 CHANGE_PAUSE_PER_TASK_S = 0.005
 SLICE_PAUSE_S = 0.2  # between slices of measuring while there is no hurry
 QUOTA_POLL_S = 1.0  # while a task with a limit runs
-QUOTA_COST_TIMES = 20  # the pause after a quota measurement, as a multiple of its duration
+QUOTA_COST_FACTOR = 20  # the pause after a quota measurement, as a multiple of its duration
 REFRESH_S_MIN = 30.0  # this long after a full measurement, even a small change triggers another
-REFRESH_COST_TIMES = 200  # or this multiple of the measurement's duration, if that is longer
+REFRESH_COST_FACTOR = 200  # or this multiple of the measurement's duration, if that is longer
 LOCATE_INTERVAL_S = 60.0
 _WATCHED_KINDS = ("task", "volume", "tenant", "log")
 
@@ -169,8 +169,8 @@ class DiskGuard:
             return Amount(), math.inf
         step = pressure.step(system.usage_at_scan_start)
         now_s = trio.current_time()
-        refresh_s = system.scan_start_s + max(REFRESH_S_MIN, REFRESH_COST_TIMES * system.cost_s)
-        quota_s = system.scan_start_s + QUOTA_COST_TIMES * system.cost_s if self._has_limits() else math.inf
+        refresh_s = system.scan_start_s + max(REFRESH_S_MIN, REFRESH_COST_FACTOR * system.cost_s)
+        quota_s = system.scan_start_s + QUOTA_COST_FACTOR * system.cost_s if self._has_limits() else math.inf
         if now_s >= refresh_s:
             return step._replace(bytes=min(step.bytes, quota.REPORT_STEP_BYTES)), math.inf
         if now_s >= quota_s:

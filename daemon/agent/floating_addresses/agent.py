@@ -26,7 +26,7 @@ logger = logging.getLogger(__name__)
 POLL_INTERVAL_S = 0.25  # while an address is held
 ANNOUNCE_AFTER_S = (0.0, 0.3, 1.0, 3.0)  # an announcement may be lost
 OVERDUE_SHARE = 0.42  # fraction of the lease after which an acknowledgement is overdue, leaving time to probe
-ASKING_SHARE = 0.11  # fraction of the lease to wait for answers to the probes
+PROBE_SHARE = 0.11  # fraction of the lease to wait for answers to the probes
 # Consecutive connected rounds before a lapsed address is taken again: a single probe can miss its new holder while a
 # partition ends.
 RETAKE_ROUNDS_MIN = 3
@@ -112,7 +112,7 @@ class FloatingAgent:
     async def _renew_without_leader(self, failsafe: Failsafe) -> bool:
         """Renews or yields leases while acknowledgements are overdue, and returns whether one may have changed."""
         started_s = trio.current_time()
-        timeout_s = self._lease_s * ASKING_SHARE
+        timeout_s = self._lease_s * PROBE_SHARE
         overdue_s = started_s - self._lease_s * OVERDUE_SHARE
         if not self._renewed_s or (self._acknowledged_s is not None and self._acknowledged_s > overdue_s):
             self._connected_rounds = 0

@@ -42,7 +42,7 @@ NO_PROGRESS_WAIT_S_MAX = 900.0
 SAVE_S = 600.0
 ITEMS_LISTED_MAX = 1_000
 FAILURES_MAX = 20
-ALWAYS_ASKED = frozenset({"partial", "unpacked", "upload"})  # kinds that every manual collection removes
+MANUAL_COLLECTION_KINDS = frozenset({"partial", "unpacked", "upload"})  # kinds that every manual collection removes
 Failures = (RuntimeFailure, StorageFailure, OSError, Refused)
 
 
@@ -138,7 +138,7 @@ class GarbageCollector:
         leader has sent its state, and then removes only what is certainly unneeded. Raises Refused."""
         if not self._settled() and not alone:
             raise Refused("it has not heard from a leader yet", Kind.UNAVAILABLE)
-        requested_kinds = set(ALWAYS_ASKED)
+        requested_kinds = set(MANUAL_COLLECTION_KINDS)
         requested_kinds |= {kind for kind, wanted in (("log", request.logs), ("volume", request.volumes)) if wanted}
         reply = messages.CollectedGarbage()
         try:
@@ -185,7 +185,7 @@ class GarbageCollector:
         node_id = self._node_id
         nodes = self._hosts_up()
         digests = {image.manifest_digest for image in view.images}
-        spare = {digest for digest in digests if items_plan.others_that_keep(view.images, nodes, digest, node_id)}
+        spare = {digest for digest in digests if items_plan.other_retaining_hosts(view.images, nodes, digest, node_id)}
         return Need(self._images.needed(), spare, self._unused_unix_ms, self._in_use, self._settled(), view.images)
 
     def _hosts_up(self) -> set[str]:
@@ -264,7 +264,7 @@ class GarbageCollector:
             case "unpacked":
                 return await self._images.pack(item.id)
             case "image":
-                others = items_plan.others_that_keep(self._view.images, self._hosts_up(), item.id, self._node_id)
+                others = items_plan.other_retaining_hosts(self._view.images, self._hosts_up(), item.id, self._node_id)
                 if not others or not await self._images.give_up(item.id, others):
                     return False
             case "log":

@@ -149,7 +149,7 @@ def retaining_hosts(digest: str, holders: Iterable[str]) -> list[str]:
     return ranked[:COPIES_KEPT]
 
 
-def others_that_keep(images: Sequence[objects.Image], nodes: Collection[str], digest: str, own: str) -> list[str]:
+def other_retaining_hosts(images: Sequence[objects.Image], nodes: Collection[str], digest: str, own: str) -> list[str]:
     """Returns the hosts that keep an image in this host's place; none if this host must keep it or the cluster lacks
     it. `own` is this host's id.
 

@@ -20,7 +20,7 @@ from proto.process.grpc_trio import call
 from runtime.errors import Unavailable
 from runtime.images.manifests import Blob
 
-ASK_S_MAX = 2.0
+CALL_S_MAX = 2.0
 ASK_AGAIN_S = 1.0  # other hosts get blobs all the time while they fetch the same image
 SILENCE_S_MAX = 15.0  # longest pause in a download; the sender may be held up by its bandwidth
 BUSY_S_MAX = 1800.0  # longest wait while all hosts that have a blob are busy sending
@@ -134,7 +134,7 @@ class ImageSources:
         self._layers_by_host.pop(node.meta.id, None)
         self._silent.discard(node.meta.id)
         try:
-            reply = await call(stub.FindBlobs(request, timeout=ASK_S_MAX))
+            reply = await call(stub.FindBlobs(request, timeout=CALL_S_MAX))
         except grpc.aio.AioRpcError as error:
             if error.code() is not grpc.StatusCode.UNIMPLEMENTED:  # a host of an earlier version has all or nothing
                 self._silent.add(node.meta.id)
@@ -173,7 +173,7 @@ async def holds(view: HostView, peers: Peers, node_id: str, digests: Sequence[st
         return False
     stub: Any = peers.host(node_id, node.address, node.api_port)
     try:
-        reply = await call(stub.FindBlobs(host.FindBlobsRequest(digests=digests), timeout=ASK_S_MAX))
+        reply = await call(stub.FindBlobs(host.FindBlobsRequest(digests=digests), timeout=CALL_S_MAX))
     except grpc.aio.AioRpcError:
         return False
     return set(digests) <= set(reply.held)

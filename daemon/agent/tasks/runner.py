@@ -36,7 +36,7 @@ from proto.process.backoff import Backoff
 from proto.rules.primary import has_primary_probe, is_ready_for_clients
 from runtime.errors import RuntimeFailure
 from runtime.model import EXIT_CODE_UNKNOWN, ObservedContainer
-from spec.zones import is_kept
+from spec.zones import stays_on_disconnect
 
 logger = logging.getLogger(__name__)
 
@@ -147,8 +147,8 @@ class TaskRunner:
         self._ended_by_operator = False
         self._grace_ms = 0
         self._ends_with_host = False
-        self._restarts = restarts if is_kept(task.spec) else None
-        self._boot = None if is_kept(task.spec) else boot
+        self._restarts = restarts if stays_on_disconnect(task.spec) else None
+        self._boot = None if stays_on_disconnect(task.spec) else boot
         self._restart: Restart | None = None  # the pending restart
         self._attempt = task.attempt
         self._withdrawn = False

@@ -18,7 +18,7 @@ from proto.objects_pb2 import TASK_STATE_RUNNING, Volume
 from proto.process import clock
 from proto.process.signals import Signal
 from proto.storage_pb2 import Claim
-from spec.zones import is_kept
+from spec.zones import stays_on_disconnect
 from storage.errors import StorageFailure
 from storage.holds import Hold, Terms
 
@@ -42,7 +42,9 @@ class HostVolumes:
         """Mounts a volume for a task, until that task is cleaned up. Raises StorageFailure."""
         name = f"volume {volume.meta.name}"
         task = self.host.view.item(f"task/{task_id}")
-        restarts = task is not None and (is_kept(task.task.spec) or task.task.status.state == TASK_STATE_RUNNING)
+        restarts = task is not None and (
+            stays_on_disconnect(task.task.spec) or task.task.status.state == TASK_STATE_RUNNING
+        )
         if not self.host.view.complete and restarts and _stays_here(volume):
             self._from_saved[volume.meta.id] = volume
             self._changed.set()

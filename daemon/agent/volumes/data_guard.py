@@ -22,7 +22,7 @@ from proto.rules.levels import DATA_LEVEL
 from proto.storage_pb2 import VolumeReport
 from spec.volumes.storage import SEARCHING, describe_missing
 from spec.volumes.trash import is_named
-from spec.zones import is_kept
+from spec.zones import stays_on_disconnect
 from storage import replica
 from storage.errors import StorageFailure
 from storage.replica import Missing
@@ -92,7 +92,11 @@ class DataGuard:
     def _is_booting(self, task_id: str) -> bool:
         """Returns whether the host restarts a pinned task. That must fail rather than wait, as it counts as running."""
         item = self._host.view.item(f"task/{task_id}")
-        return item is not None and item.task.status.state == TASK_STATE_RUNNING and not is_kept(item.task.spec)
+        return (
+            item is not None
+            and item.task.status.state == TASK_STATE_RUNNING
+            and not stays_on_disconnect(item.task.spec)
+        )
 
     async def folder(self, volume: Volume) -> Path:
         """Returns the data folder of a volume without a claim. Raises Missing or StorageFailure."""

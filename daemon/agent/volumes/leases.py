@@ -23,7 +23,7 @@ from spec.formatting import duration_text
 from storage.holds import Hold, Successor, Terms
 
 RENEW_S_MAX = 1.0
-RENEWALS_A_LEASE_MIN = 6
+RENEWALS_PER_LEASE_MIN = 6
 LATE_RENEWALS = 2.5  # periods without an answer of the leader, before the successors are asked
 
 
@@ -39,7 +39,7 @@ class _Renewal:
 
     @property
     def period_s(self) -> float:
-        return min(self.lease_s / RENEWALS_A_LEASE_MIN, RENEW_S_MAX)
+        return min(self.lease_s / RENEWALS_PER_LEASE_MIN, RENEW_S_MAX)
 
 
 class LeasePlan:

@@ -9,7 +9,7 @@ from daemon.node.host.view import HostView
 from daemon.state.volumes import uses
 from proto.process import ticker
 from spec.volumes.trash import is_named
-from spec.zones import is_kept
+from spec.zones import stays_on_disconnect
 from storage.errors import StorageFailure
 from storage.volumes import LocalVolumes
 
@@ -23,7 +23,7 @@ async def watch_unchanged(volumes: LocalVolumes, view: HostView, reports: Report
     while True:
         try:
             # tasks with `on_disconnect: keep` go on writing on a lost host
-            kept_tasks = [task for task in view.tasks if is_kept(task.spec)]
+            kept_tasks = [task for task in view.tasks if stays_on_disconnect(task.spec)]
             plain_volumes = (
                 volume
                 for volume in filter(is_named, view.volumes)

@@ -26,7 +26,7 @@ from collections.abc import Container, Iterable
 from dataclasses import dataclass
 
 from daemon.leader.feature_level.plan import supported_level
-from daemon.leader.voters.successor import is_away_for_a_while, vote_successor
+from daemon.leader.voters.successor import is_temporarily_away, vote_successor
 from daemon.node.errors import Refused
 from daemon.state.draft import Draft
 from daemon.state.redundancy import REDUNDANT_VOTERS_MIN
@@ -231,5 +231,5 @@ def record_loan(draft: Draft, node_id: str) -> None:
     if feature_level_of(draft.store) < PATCHING_LEVEL or any(node.lent_vote for node in nodes):
         return
     for node in nodes:
-        if node.meta.id == node_id and is_away_for_a_while(node):
+        if node.meta.id == node_id and is_temporarily_away(node):
             draft.edit(node).lent_vote = True

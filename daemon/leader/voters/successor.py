@@ -43,7 +43,7 @@ def vote_successor(
     raise refusals[0]
 
 
-def is_away_for_a_while(node: objects.Node) -> bool:
+def is_temporarily_away(node: objects.Node) -> bool:
     """Returns whether the host is in maintenance or shutting down."""
     return is_temporarily_cordoned(node) or node.life.stop == objects.DaemonLife.STOP_HOST
 
@@ -61,7 +61,7 @@ def _refusal(leader: objects.Node, node: objects.Node, active_only: bool, level:
         )
     if supported_level(node.description) < level:
         return only_voter_refusal(leader, f"{name} is too old to take the vote; first run `fairway upgrade`")
-    if is_away_for_a_while(node):
+    if is_temporarily_away(node):
         problem = f"{name} is in maintenance or shutting down; wait until it is back"
         return only_voter_refusal(leader, problem, Kind.UNAVAILABLE)
     # A drained leader hands over to an active host, so the vote would come straight back.

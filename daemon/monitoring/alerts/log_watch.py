@@ -172,7 +172,7 @@ class LogWatch:
         gap_count = 0
         async for line in log:
             lines.append(line)
-            if log.more_at_hand:
+            if log.has_buffered_line:
                 continue
             hits, cpu_s = await trio.to_thread.run_sync(_match_lines, watched.matches, lines)
             now_s = clock.monotonic_s()

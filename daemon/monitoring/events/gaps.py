@@ -16,7 +16,7 @@ from proto.events_pb2 import ReadEventsReply, ReadEventsRequest, RevisionRange
 from proto.process.backoff import Backoff
 from proto.process.grpc_trio import call
 
-ASK_S_MAX = 5.0
+CALL_S_MAX = 5.0
 CATCH_UP_S = 8.0  # time for the other voters to catch up; what none has by then is lost
 RETRY_S_MIN = 1.0  # keep retrying: a voter that is down may be the only one that has the events
 RETRY_S_MAX = 600.0
@@ -63,7 +63,7 @@ async def _fill_some(voter: VoterContext, archive: EventArchive, node: objects.N
     if not (gaps := await archive.gaps()):
         return False
     request = ReadEventsRequest(wanted=[RevisionRange(after=after, until=until) for after, until in gaps])
-    reply: ReadEventsReply = await call(voter.host(node).ReadEvents(request, timeout=ASK_S_MAX))  # type: ignore[arg-type]
+    reply: ReadEventsReply = await call(voter.host(node).ReadEvents(request, timeout=CALL_S_MAX))  # type: ignore[arg-type]
     span = reply.covered.after, reply.covered.until
     if not any(after <= span[0] < span[1] <= until for after, until in gaps):
         return False

@@ -24,7 +24,7 @@ from daemon.state.constraints import unfit_reason
 from daemon.state.dependencies import all_dependencies, waits_for
 from daemon.state.migrations import CANCELLED, is_cancelled, is_migration
 from daemon.state.primaries import primaries, why_without_primary
-from daemon.state.releases import failed_and_taken_back
+from daemon.state.releases import failed_release_and_rollback
 from daemon.state.routes import has_routes
 from daemon.state.services import is_scaled_to_zero, volume_of
 from daemon.state.task_spec import spec_of
@@ -87,7 +87,7 @@ def _dependencies(service: objects.Service, context: HealthContext) -> Iterator[
 
 def _release_rollback(service: objects.Service, context: HealthContext) -> ServiceProblem | None:
     """Reports that the cluster took a release back, on one service of the app."""
-    if (releases := failed_and_taken_back(context.store, service.meta.tenant, service.app)) is None:
+    if (releases := failed_release_and_rollback(context.store, service.meta.tenant, service.app)) is None:
         return None
     failed, current = releases
     name = service.meta.name

@@ -9,7 +9,7 @@ from typing import Any
 
 from daemon.state.services import desired_running_count, is_job
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import alive, done_well, end_reason, ended, is_history, serving, succeeded, wanted
+from daemon.state.tasks import alive, end_reason, ended, is_completed, is_history, serving, succeeded, wanted
 from proto import objects_pb2 as objects
 from raft.store import Store
 
@@ -76,7 +76,7 @@ def tally_of(service: objects.Service, tasks: Sequence[objects.Task]) -> Tally:
                 continue
         tally.history_count += is_history(task)
         tally.troubled_count += bool(task_problem(task))
-        tally.completed += wanted(task) and done_well(task)
+        tally.completed += wanted(task) and is_completed(task)
     if tally.history_count and not is_job(service.spec):
         _count_restarts(tally, [task for task in tasks if task.generation == generation])
     return tally
@@ -113,4 +113,4 @@ def task_problem(task: objects.Task) -> str:
 def _has_failed(task: objects.Task) -> bool:
     if task.status.state != objects.TASK_STATE_EXITED:
         return task.status.state == objects.TASK_STATE_FAILED
-    return not (task.interrupted or done_well(task) or (is_job(spec_of(task)) and succeeded(task)))
+    return not (task.interrupted or is_completed(task) or (is_job(spec_of(task)) and succeeded(task)))

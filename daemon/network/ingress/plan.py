@@ -89,7 +89,7 @@ class ProxyView:
             ca_pem=bundle_of(cluster).decode(),
             zone=node.meta.labels.get(ZONE_LABEL, ""),
             tunnel_address=node.network.tunnel_address,
-            ipv6_prefix=cluster.network.ipv6_prefix if ipv6_support.is_there() else "",
+            ipv6_prefix=cluster.network.ipv6_prefix if ipv6_support.kernel_has_ipv6() else "",
             counters=self._counting_hosts(),
             members=http.members,
             allowed_calls=self._allowed_calls(),

@@ -19,7 +19,7 @@ from proto.process import clock, durable
 
 logger = logging.getLogger(__name__)
 
-ASK_S_MAX = 2.0
+FETCH_S_MAX = 2.0
 NAMES_AT_ONCE_MAX = 200
 IDENTITY_RENEWED_AFTER_S = 86_400
 IDENTITIES_KEPT_MAX = 1024
@@ -71,7 +71,7 @@ class ProxySecretCache:
         for source in self._sources():
             while names := self.outdated()[:NAMES_AT_ONCE_MAX]:
                 try:
-                    with trio.fail_after(ASK_S_MAX):
+                    with trio.fail_after(FETCH_S_MAX):
                         self._store(
                             await source(
                                 ReadProxySecretsRequest(secrets=[ProxySecret(**name._asdict()) for name in names])

@@ -56,7 +56,7 @@ def runtime_settings(config: Config) -> RuntimeSettings:
 def proxy_settings(config: Config) -> ProxySettings:
     """Returns the proxy's settings. Its folder is outside the daemon's, which only root may enter."""
     proxy = config.proxy
-    all_addresses = ("0.0.0.0", "::") if ipv6_support.is_there() else ("0.0.0.0",)  # noqa: S104 - as configured
+    all_addresses = ("0.0.0.0", "::") if ipv6_support.kernel_has_ipv6() else ("0.0.0.0",)  # noqa: S104 - as configured
     host_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     names = {field.name for field in dataclasses.fields(ProxySettings)}
     values = {name: value for name, value in dataclasses.asdict(proxy).items() if name in names}

@@ -15,7 +15,7 @@ import trio
 logger = logging.getLogger(__name__)
 
 SEND_S_MAX = 1.0
-ASK_S_MAX = 5.0
+CALL_S_MAX = 5.0
 UNINSTALLING = Path("/run/fairwayd.uninstalling")  # debian/prerm and install.sh write the daemon's process id here
 _FIRST_DESCRIPTOR = 3  # sd_listen_fds(3)
 
@@ -45,7 +45,7 @@ def booted_with_systemd() -> bool:
 async def is_shutting_down() -> bool:
     """Returns whether systemd reports that the host is shutting down, or False if unknown."""
     if booted_with_systemd():
-        with trio.move_on_after(ASK_S_MAX), contextlib.suppress(OSError):
+        with trio.move_on_after(CALL_S_MAX), contextlib.suppress(OSError):
             result = await trio.run_process(["systemctl", "is-system-running"], capture_stdout=True, check=False)
             return result.stdout.strip() == b"stopping"
     return False

@@ -33,7 +33,7 @@ logger = logging.getLogger(__name__)
 
 WAIT_S_MIN = 4.0  # between attempts while the host has no session
 WAIT_S_MAX = 16.0
-ASK_S_MAX = 5.0
+CALL_S_MAX = 5.0
 
 
 class RosterClient:
@@ -72,7 +72,7 @@ class RosterClient:
             backoff.increase()
             self._peer_addresses.learn_missing(self._stored_voters())
             voter_ids = [node.meta.id for node in self._peer_addresses.voters()]
-            with trio.move_on_after(ASK_S_MAX):
+            with trio.move_on_after(CALL_S_MAX):
                 async with trio.open_nursery() as nursery:
                     if trio.current_time() < self._operator_endpoints_until_s:
                         for endpoint in self._operator_endpoints:
@@ -94,7 +94,7 @@ class RosterClient:
         self._operator_endpoints = list(itertools.product(addresses, sorted(ports)))
         self._operator_endpoints_until_s = trio.current_time() + TRY_S_MAX
         self._answered = set()
-        with trio.move_on_after(0 if self._connected() else ASK_S_MAX):
+        with trio.move_on_after(0 if self._connected() else CALL_S_MAX):
             async with trio.open_nursery() as nursery:
                 for endpoint in self._operator_endpoints:
                     nursery.start_soon(self._ask, *endpoint, (), trio.CancelScope())

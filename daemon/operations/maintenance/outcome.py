@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from daemon.state.budget import budget_status
 from daemon.state.services import is_job
-from daemon.state.tasks import alive, done_well, serving, wanted
+from daemon.state.tasks import alive, is_completed, serving, wanted
 from daemon.state.tenants import isolated_tenant, name_in_cluster
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import HealthyCount, VerifyHostReply
@@ -60,7 +60,7 @@ def _healthy_count(tasks: Iterable[objects.Task]) -> int:
 
 
 def _is_healthy(task: objects.Task) -> bool:
-    return (serving(task) and task.status.health not in _FAILING) or (wanted(task) and done_well(task))
+    return (serving(task) and task.status.health not in _FAILING) or (wanted(task) and is_completed(task))
 
 
 def unpatched_reason(reply: VerifyHostReply) -> str:

@@ -47,7 +47,7 @@ from daemon.state.draft import Draft
 from daemon.state.images import is_fetching_images
 from daemon.state.services import is_job, slots_of
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import alive, done_well, gone, serving, settled, wanted
+from daemon.state.tasks import alive, gone, is_completed, serving, settled, wanted
 from daemon.state.tenants import isolated_tenant, name_in_cluster
 from proto import maintenance_pb2 as maintenance
 from proto import objects_pb2 as objects
@@ -348,7 +348,7 @@ class HostStepper:
             if tenant is not None and self._in_step_ms() >= drain_wait_ms(tenant):
                 continue
             slot_tasks = [task for task in tasks if task.slot == entry.slot and wanted(task)]
-            if not any(settled(task, self.draft.now_unix_ms) or done_well(task) for task in slot_tasks):
+            if not any(settled(task, self.draft.now_unix_ms) or is_completed(task) for task in slot_tasks):
                 reason = next((f": {task.status.message}" for task in slot_tasks if task.status.message), "")
                 name = in_tenant(f"{service.app}/{service.meta.name}.{entry.slot}", service.meta.tenant)
                 return Outcome(f"{name} is not ready yet{reason}")

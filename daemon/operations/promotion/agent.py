@@ -28,7 +28,7 @@ from proto.promotion_pb2 import ReadClusterKeyReply, ReadClusterKeyRequest
 
 logger = logging.getLogger(__name__)
 
-ASK_S_MAX = 5.0
+CALL_S_MAX = 5.0
 RETRY_S_MIN = 0.5
 RETRY_S_MAX = 10.0
 DEMOTED = (
@@ -126,7 +126,7 @@ class PromotionAgent:
             raise Refused("no leader is known", Kind.UNAVAILABLE)
         stub = self._peers.host(leader.node_id, leader.address, leader.api_port)
         try:
-            reply: ReadClusterKeyReply = await call(stub.ReadClusterKey(ReadClusterKeyRequest(), timeout=ASK_S_MAX))  # type: ignore[arg-type]
+            reply: ReadClusterKeyReply = await call(stub.ReadClusterKey(ReadClusterKeyRequest(), timeout=CALL_S_MAX))  # type: ignore[arg-type]
         except grpc.aio.AioRpcError as error:
             raise refusal(error, "the leader did not send the cluster key") from error
         return reply.cluster_key

@@ -31,7 +31,7 @@ logger = logging.getLogger(__name__)
 WAIT_S_MIN = 2.0  # between attempts while the host has no session
 WAIT_S_MAX = 16.0
 POLL_INTERVAL_S = 10.0  # between checks while it has a session
-ASK_S_MAX = 5.0
+CALL_S_MAX = 5.0
 ASKED_AT_ONCE_MAX = 7  # all hosts that vote, and two more
 
 
@@ -87,7 +87,7 @@ class CatchUp:
         endpoint = (address, node.join_port or self._usual_port)
         trusted = fingerprints(identity.ca_pem)
         try:
-            with trio.fail_after(ASK_S_MAX):
+            with trio.fail_after(CALL_S_MAX):
                 reply, greeting = await request_join_port(
                     *endpoint, trusted, request, clock.unix_ms(), self._sockets, self._is_behind
                 )

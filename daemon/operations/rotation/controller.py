@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 
 # After the last host is ready: proxies read their keys every two seconds, and calls that began earlier can end.
 SETTLE_S = 3.0
-ASK_S_MAX = 2.0
+CALL_S_MAX = 2.0
 ASKED_AT_ONCE_MAX = 32
 NAMES_MAX = 10  # host names shown per reason to wait
 
@@ -97,7 +97,7 @@ class RotationController:
         async with limiter:
             channel = self._voter.peers.channel(node.meta.id, node.address, node.api_port)
             try:
-                pending = (await relay(channel, host_method("CheckRotation"), self._step, timeout=ASK_S_MAX)).pending
+                pending = (await relay(channel, host_method("CheckRotation"), self._step, timeout=CALL_S_MAX)).pending
             except (grpc.aio.AioRpcError, Refused):
                 pending = "no answer"
         self._pending[node.meta.id] = pending

@@ -26,7 +26,7 @@ from spec.formatting import names_text
 
 logger = logging.getLogger(__name__)
 
-ASK_S_MAX = 2.0
+CALL_S_MAX = 2.0
 POLL_INTERVAL_S = 2.0
 REPAIRS_MAX = 3  # per process: a disk that keeps damaging the file must not be filled with copies
 
@@ -120,7 +120,7 @@ async def _ask_voters(parts: Parts) -> dict[str, RaftMember]:
     async def ask(voter: Leader) -> None:
         stub = parts.peers.host(voter.node_id, voter.address, voter.api_port)
         with contextlib.suppress(grpc.aio.AioRpcError):
-            read = stub.ReadRaft(ReadRaftRequest(), timeout=ASK_S_MAX, wait_for_ready=True)
+            read = stub.ReadRaft(ReadRaftRequest(), timeout=CALL_S_MAX, wait_for_ready=True)
             answers[voter.node_id] = await call(read)  # type: ignore[arg-type]
 
     await ask_each(parts.places.voters(), ask)

@@ -10,13 +10,13 @@ from daemon.agent.session.leader_search import Leader
 from daemon.node.host.view import HostView
 from daemon.server.assembly.parts import Parts
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import done_well, end_reason, ended, wanted
+from daemon.state.tasks import end_reason, ended, is_completed, wanted
 from daemon.state.tenants import name_in_cluster
 from proto.control_pb2 import Outage
 from proto.host_pb2 import FindLeaderRequest
 from proto.objects_pb2 import TASK_STATE_RUNNING, Task
 from proto.process.grpc_trio import call
-from spec.zones import is_kept
+from spec.zones import stays_on_disconnect
 
 ANSWER_S_MAX = 1.0
 _SILENCE = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
@@ -45,13 +45,13 @@ async def describe_outage(parts: Parts) -> Outage:
     for task in sorted(view.tasks, key=name_in_cluster):
         if parts.agent.runs(task.meta.id):
             outage.running_tasks.append(name_in_cluster(task))
-        elif wanted(task) and not done_well(task):
+        elif wanted(task) and not is_completed(task):
             outage.waiting_tasks.add(name=name_in_cluster(task), reason=_why_waiting(task, view))
     return outage
 
 
 def _why_waiting(task: Task, view: HostView) -> str:
-    if not (view.complete or is_kept(spec_of(task))) and (reason := obstacle(task, view)):
+    if not (view.complete or stays_on_disconnect(spec_of(task))) and (reason := obstacle(task, view)):
         return reason
     if ended(task):
         return f"only a leader can start it again; {end_reason(task)}"

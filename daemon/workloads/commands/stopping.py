@@ -12,7 +12,7 @@ from daemon.state.lookup import did_you_mean, find_app
 from daemon.state.releases import services_of, with_retiring
 from daemon.state.services import is_job
 from daemon.state.task_steps import stop_task
-from daemon.state.tasks import done_well, ended, kept, next_restart, wanted
+from daemon.state.tasks import ended, is_completed, kept, next_restart, wanted
 from proto.control_pb2 import ServicesRequest
 from proto.objects_pb2 import App, Service
 from proto.rules.levels import LIFE_CYCLE_LEVEL
@@ -41,7 +41,7 @@ def plan_start(draft: Draft, request: ServicesRequest) -> list[str]:
         if not is_job(service.spec):
             for task in draft.tasks_of(service.meta.id):
                 is_over = wanted(task) and ended(task) and not kept(task) and next_restart(task, 0) is None
-                if is_over and not (done_well(task) and is_awaited(service.meta.name, specs)):
+                if is_over and not (is_completed(task) and is_awaited(service.meta.name, specs)):
                     stop_task(draft, task, "")
                     draft.edit(service).stopped_generation = service.stopped_generation or service.generation
     return sorted({*start_with_dependencies(draft, services), *(service.meta.name for service in services)})

@@ -20,7 +20,7 @@ from daemon.state.releases import current_release, is_released, key_of, releases
 from daemon.state.services import is_job
 from daemon.state.stop_order import dependencies_of, needs_of
 from daemon.state.task_spec import named_mounts
-from daemon.state.tasks import assigned, data_mounts, done_well, ended, serving, wanted
+from daemon.state.tasks import assigned, data_mounts, ended, is_completed, serving, wanted
 from daemon.state.transitions import as_published, drop_empty_transition, drop_kept_version, in_transition, is_balanced
 from daemon.workloads.commands.services import mark_removing
 from daemon.workloads.deploy.switch import hold_ports, hold_routes
@@ -105,7 +105,7 @@ class Order:
         if release.state == Release.STATE_DONE or name not in self.named or name not in release.changed:
             return False
         current = (task for task in self.draft.tasks_of(service.meta.id) if task.generation == service.generation)
-        return name in self._unfinished or not any(serving(task) or done_well(task) for task in current)
+        return name in self._unfinished or not any(serving(task) or is_completed(task) for task in current)
 
     def _has_active_task(self, service: Service) -> bool:
         return any(assigned(task) and not ended(task) for task in self.draft.tasks_of(service.meta.id))
@@ -126,7 +126,7 @@ class Order:
             return False
         tasks = self.draft.tasks_of(service.meta.id)
         if runs_once(self.draft, service) or service.skipped:
-            has_failed = any(wanted(task) and ended(task) and not done_well(task) for task in tasks)
+            has_failed = any(wanted(task) and ended(task) and not is_completed(task) for task in tasks)
             return self._has_active_task(service) or (self.is_rollback and has_failed)  # for its log
         if service.spec.HasField("schedule"):
             return bool(self._starting) or (

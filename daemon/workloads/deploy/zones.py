@@ -16,7 +16,7 @@ from proto.rules.levels import SITES_LEVEL
 from raft.store import Store
 from spec.volumes.storage import fails_over
 from spec.volumes.users import why_not_kept
-from spec.zones import is_kept
+from spec.zones import stays_on_disconnect
 
 
 def zones_of_slots(counts: Mapping[str, int], before: Mapping[int, str]) -> list[str]:
@@ -62,7 +62,7 @@ def check_zones(store: Store, tenant: str, app: control.AppSpec) -> None:
         spec = app.services[name]
         if spec.on_disconnect or spec.zones.counts:
             require_level(store, SITES_LEVEL, "on_disconnect and replicas_per_zone")
-        if is_kept(spec):
+        if stays_on_disconnect(spec):
             for volume in named_volumes(spec):
                 stored = volume_of(store, tenant, app.name, spec, volume)
                 declared = (

@@ -32,8 +32,8 @@ if TYPE_CHECKING:
 
 CHECKS_AT_ONCE_MAX = 4  # per tenant
 CHECK_S_MAX = 120.0  # timeout for one image
-AGAIN_S = 86_400.0  # between two checks of an image for the outdated-image alert
-AGAIN_AFTER_FAILURE_S = 3_600.0
+RECHECK_S = 86_400.0  # between two checks of an image for the outdated-image alert
+RECHECK_AFTER_FAILURE_S = 3_600.0
 POLL_INTERVAL_S = 600.0
 
 T = TypeVar("T")
@@ -94,7 +94,7 @@ class ImageUpdates:
         images = set(running_images.values())
         self._checked = {key: last for key, last in self._checked.items() if key in images and last[1] > now_s}
         for key, update in (await self._check_all(images - self._checked.keys(), False)).items():
-            self._checked[key] = update, now_s + (AGAIN_AFTER_FAILURE_S if update.problem else AGAIN_S)
+            self._checked[key] = update, now_s + (RECHECK_AFTER_FAILURE_S if update.problem else RECHECK_S)
         self.of_services = {service_id: self._checked[key][0] for service_id, key in running_images.items()}
 
     async def _check_all(self, images: Iterable[_RunningImage], untrusted: bool) -> dict[_RunningImage, ImageUpdate]:

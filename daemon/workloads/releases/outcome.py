@@ -12,7 +12,7 @@ from daemon.state.draft import Draft
 from daemon.state.migrations import CANCELLED, has_completed_before, is_cancelled, may_be_step, ran_to_completion
 from daemon.state.releases import services_of
 from daemon.state.services import gets_traffic, is_global, is_job
-from daemon.state.tasks import age_key, done_well, end_reason, ended, kept, next_restart, serving, wanted
+from daemon.state.tasks import age_key, end_reason, ended, is_completed, kept, next_restart, serving, wanted
 from daemon.state.transitions import in_transition
 from proto import objects_pb2 as objects
 from proto.releases_pb2 import Release
@@ -98,7 +98,7 @@ def note_results(store: Store, app: objects.App, release: Release) -> None:
         for init, resolved in zip(released.spec.container.init_tasks, service.spec.container.init_tasks, strict=False):
             init.image_digest = init.image_digest or resolved.image_digest
         tasks = _current_tasks(store, service)
-        released.completed |= bool(tasks) and all(map(done_well, tasks))
+        released.completed |= bool(tasks) and all(map(is_completed, tasks))
 
 
 def _failed(message: str) -> Outcome:
@@ -207,7 +207,10 @@ class Judge:
         """Returns when the release was made, or when the last dependency completed or became ready."""
         others = filter(None, (self.services.get(dependency.service) for dependency in all_dependencies(service)))
         met = (
-            task for other in others for task in _current_tasks(self.store, other) if done_well(task) or serving(task)
+            task
+            for other in others
+            for task in _current_tasks(self.store, other)
+            if is_completed(task) or serving(task)
         )
         made_unix_ms = self.release.resumed_unix_ms or self.release.meta.created_unix_ms or self.now_unix_ms
         return max([made_unix_ms, self._migrated_unix_ms, *(task.meta.updated_unix_ms for task in met)])
@@ -226,7 +229,7 @@ class Judge:
         ended_tasks = [task for task in history if ended(task) and task.generation == service.generation]
         unhealthy = {task.slot for task in ended_tasks if task.status.health == objects.HEALTH_UNHEALTHY}
         for task in tasks:
-            if serving(task) or done_well(task) or kept(task):
+            if serving(task) or is_completed(task) or kept(task):
                 continue
             if task.status.spared and not ended(task):
                 return f"{task.meta.name}: {task.status.message}"
@@ -253,7 +256,7 @@ class Judge:
         return self.now_unix_ms - task.meta.updated_unix_ms < (PROGRESS_MS_MAX if is_patient else STEP_MS_MAX)
 
     def _has_started(self, service: objects.Service, task: objects.Task) -> bool:
-        if done_well(task) or kept(task):
+        if is_completed(task) or kept(task):
             return True
         if not serving(task) or is_awaited(service.meta.name, (other.spec for other in self.services.values())):
             return False

@@ -13,12 +13,12 @@ from net.desired_changes import DesiredIndex
 from net.dns import messages as message
 from net.dns.answers import ADDRESSES_PER_ANSWER_MAX, Answers, ForwardedQuery, Packets
 from net.dns.limits import (
-    MAKING_POINTS,
-    MAKING_SECONDS_MAX,
     POINTS_MAX,
     POINTS_PER_WINDOW,
+    UNCACHED_CPU_SECONDS_MAX,
+    UNCACHED_POINTS,
     WINDOW_SECONDS,
-    AskerState,
+    ClientState,
     Limits,
 )
 from net.model import DesiredNetwork, LocalTask
@@ -299,10 +299,10 @@ def test_a_policy_that_comes_or_goes_changes_what_was_ready() -> None:
 
 
 def test_an_asker_over_its_limit_waits_for_time_to_pass() -> None:
-    limits, asker = Limits(), AskerState(WEB)
+    limits, asker = Limits(), ClientState(WEB)
     limits.askers[0x0B01700A] = asker
     limits.turn(100.0)
-    assert sum(limits.may_make(asker) for _ in range(POINTS_MAX)) == POINTS_MAX // MAKING_POINTS
+    assert sum(limits.may_make(asker) for _ in range(POINTS_MAX)) == POINTS_MAX // UNCACHED_POINTS
     limits.turn(100.0 + WINDOW_SECONDS / 2)
     assert not limits.may_make(asker)
     limits.turn(100.0 + 1.5 * WINDOW_SECONDS)
@@ -313,7 +313,7 @@ def test_an_asker_over_its_limit_waits_for_time_to_pass() -> None:
 def test_all_askers_together_have_a_share_of_the_time() -> None:
     limits = Limits()
     limits.turn(100.0)
-    limits.made(MAKING_SECONDS_MAX + 0.01)
-    assert not limits.may_make(AskerState(WEB))
+    limits.made(UNCACHED_CPU_SECONDS_MAX + 0.01)
+    assert not limits.may_make(ClientState(WEB))
     limits.turn(100.0 + 1.5 * WINDOW_SECONDS)
-    assert limits.may_make(AskerState(WEB))
+    assert limits.may_make(ClientState(WEB))

@@ -23,7 +23,7 @@ from net.dns import tcp as dns_tcp
 from net.dns import udp as dns_udp
 from net.dns.answers import Answers
 from net.dns.forwarder import Upstream
-from net.dns.limits import MAKING_POINTS, POINTS_MAX
+from net.dns.limits import POINTS_MAX, UNCACHED_POINTS
 from net.dns.server import NameServer
 from net.model import Counters, DesiredNetwork
 from tests.net.dns.fake_server import FIRST, FakeServer, Reply, addresses, code, free_port, silence
@@ -217,7 +217,7 @@ def test_an_asker_over_its_limit_does_not_keep_others_from_answers(monkeypatch: 
     async def body() -> None:
         monkeypatch.setattr(dns_limits, "POINTS_PER_WINDOW", 1)  # or a slow asker is never over it
         async with serving() as served:
-            limit = POINTS_MAX // MAKING_POINTS
+            limit = POINTS_MAX // UNCACHED_POINTS
             flood = [
                 message.write_query(number, f"x{number}.missing.fairway.internal", 1) for number in range(2 * limit)
             ]

@@ -15,8 +15,8 @@ from net.model import DesiredNetwork, Encryption, Host
 from net.netlink.namespaces import within_namespace
 from net.probes.mtu import PathMtu
 from net.probes.mtu_plan import (
-    HOSTS_A_ROUND_MAX,
-    REDUCED_A_ROUND_MAX,
+    HOSTS_PER_ROUND_MAX,
+    REDUCED_PER_ROUND_MAX,
     largest_bytes,
     narrow_range,
     route_mtu_bytes,
@@ -71,9 +71,9 @@ def test_every_host_has_its_turn_and_a_round_costs_the_same_in_a_large_cluster(c
     hosts = many(count)
     reduced = {host.node_id for host in hosts[:100]}
     seen: set[str] = set()
-    for number in range(-(-count // HOSTS_A_ROUND_MAX)):
+    for number in range(-(-count // HOSTS_PER_ROUND_MAX)):
         chosen = sample(hosts, number, reduced)
-        assert len(chosen) <= HOSTS_A_ROUND_MAX + REDUCED_A_ROUND_MAX
+        assert len(chosen) <= HOSTS_PER_ROUND_MAX + REDUCED_PER_ROUND_MAX
         assert len({host.node_id for host in chosen}) == len(chosen)
         seen |= {host.node_id for host in chosen}
     assert seen == {host.node_id for host in hosts}

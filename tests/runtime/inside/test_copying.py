@@ -17,7 +17,7 @@ from proto.hands_pb2 import CopyFromReply, CopyFromRequest, CopySource, CopyTarg
 from proto.objects_pb2 import ContainerSpec
 from runtime.errors import InvalidRequest, NoSpace, NotFound, NotPossible, RuntimeFailure
 from runtime.inside.copying import COPIES_MAX, CopyRunner
-from runtime.inside.files import made_up_devices
+from runtime.inside.files import virtual_devices
 from runtime.model import LoadedImage, RuntimeSettings, TmpfsMount
 from runtime.runtime import Runtime
 from tests.runtime.conftest import drive, request_for
@@ -249,4 +249,4 @@ def test_file_systems_that_the_kernel_makes_up_are_known() -> None:
         "23 1 0:22 / /sys rw - sysfs sysfs rw\n"
         "24 1 253:1 / / rw shared:2 master:1 - ext4 /dev/root rw\n"
     )
-    assert made_up_devices(text) == {os.makedev(0, 21), os.makedev(0, 22)}
+    assert virtual_devices(text) == {os.makedev(0, 21), os.makedev(0, 22)}

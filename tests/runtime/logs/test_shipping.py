@@ -220,7 +220,7 @@ def test_otlp_collectors_get_records_again_after_they_were_busy(tmp_path: Path) 
 def test_a_receiver_that_is_away_gets_all_from_the_next_daemon_and_the_log_says_so(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(log_shipping, "SAY_S", 0.0)
+    monkeypatch.setattr(log_shipping, "NOTE_AFTER_S", 0.0)
     listener = socket.socket()
     listener.bind(("127.0.0.1", 0))  # nobody listens there, and nobody else can
     port = listener.getsockname()[1]

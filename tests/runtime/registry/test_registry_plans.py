@@ -6,7 +6,7 @@ import pytest
 
 from runtime.registry import retry_plan
 from runtime.registry.challenge import Challenge, find, parse_challenges
-from runtime.registry.retry_plan import ASKED_WAIT_S_MAX, TRIES_MAX, WAIT_S_MAX, repeat_after_s
+from runtime.registry.retry_plan import RETRY_AFTER_S_MAX, TRIES_MAX, WAIT_S_MAX, repeat_after_s
 from spec.registries import parse_mirror, registry_name
 
 
@@ -57,7 +57,7 @@ NOW = 1_700_000_000.0  # Tue, 14 Nov 2023 22:13:20 GMT
         (429, "7", 1, 7.0),
         (429, "Tue, 14 Nov 2023 22:13:50 GMT", 1, 30.0),
         (429, "Tue, 14 Nov 2023 22:00:00 GMT", 1, 0.0),
-        (429, str(int(ASKED_WAIT_S_MAX) + 1), 1, None),
+        (429, str(int(RETRY_AFTER_S_MAX) + 1), 1, None),
         (429, "nonsense", 1, retry_plan.WAIT_S_MIN),
         (502, "", TRIES_MAX, None),
         (404, "1", 1, None),

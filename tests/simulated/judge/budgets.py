@@ -15,7 +15,7 @@ from daemon.state.allocator import host_ports
 from daemon.state.migrations import CANCELLED
 from daemon.state.services import gets_traffic, is_global, is_job
 from daemon.state.task_spec import spec_of
-from daemon.state.tasks import alive, assigned, done_well, ended, has_local_data, named_volumes, serving, wanted
+from daemon.state.tasks import alive, assigned, ended, has_local_data, is_completed, named_volumes, serving, wanted
 from daemon.workloads.commands.restart import RESTARTED
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -44,7 +44,7 @@ class Decision:
         self.slots = self._slots()
         self.stopped = [task for task in self.after if task.meta.id in served and not wanted(task) and not ended(task)]
         covered = {task.slot for task in self.served_after}
-        covered |= {task.slot for task in self.after if wanted(task) and done_well(task)}
+        covered |= {task.slot for task in self.after if wanted(task) and is_completed(task)}
         # Ready tasks that are told to stop and leave their slot without one.
         self.taken = [task for task in self.stopped if task.slot in self.slots - covered]
         rollout = service.rollout
@@ -149,7 +149,7 @@ class Budgets:
         newest = {task.slot: task for task in sorted(filter(wanted, decision.after), key=lambda task: task.generation)}
         stopping = {task.slot for task in decision.after if assigned(task) and not ended(task)} - newest.keys()
         starting = {
-            slot for slot, task in newest.items() if not (decision.is_old(task) or serving(task) or done_well(task))
+            slot for slot, task in newest.items() if not (decision.is_old(task) or serving(task) or is_completed(task))
         }
         on_the_way = (stopping | starting) & decision.slots - set(service.rollout.failed_slots)
         if is_global(service.spec):

@@ -9,7 +9,7 @@ from daemon.state.tasks import age_key, serving, wanted
 from proto import objects_pb2 as objects
 from raft.store import Store
 from raft.watch import ChangeBatch
-from spec.zones import is_kept
+from spec.zones import stays_on_disconnect
 from tests.simulated.judge.record import Life, Record, Rule, changed, name_of
 
 
@@ -28,7 +28,7 @@ class Kept:
             if (
                 before
                 and task
-                and is_kept(spec_of(task))
+                and stays_on_disconnect(spec_of(task))
                 and serving(before)
                 and task.status.state == objects.TASK_STATE_LOST
             ):
@@ -40,14 +40,14 @@ class Kept:
             in_slot = (each for each in self._record.tasks_of(task.service_id) if each.slot == task.slot)
             had = [earlier.get(each.meta.id, each) for each in in_slot if each.meta.id not in created]
             had = list(filter(wanted, had))
-            if len(had) == 1 and is_kept(spec_of(had[0])) and had[0].absence.resumable:
+            if len(had) == 1 and stays_on_disconnect(spec_of(had[0])) and had[0].absence.resumable:
                 node = store.get(objects.Node, had[0].node_id)
                 stays = node and node.state == objects.NODE_STATE_DOWN and not node.cordons
                 self._record.check(Rule.KEPT, not stays, f"{name_of(task)} replaces the kept {name_of(had[0])}")
 
     def _observed(self, event: str, life: Life) -> None:
         if event == "started" and life.task.meta.id in self._served:
-            may_restart = is_kept(life.task.spec) or self._is_pinned(life)
+            may_restart = stays_on_disconnect(life.task.spec) or self._is_pinned(life)
             self._record.check(Rule.KEPT, may_restart, f"{life.name} starts a second time")
 
     def _is_pinned(self, life: Life) -> bool:

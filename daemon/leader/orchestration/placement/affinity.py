@@ -69,7 +69,7 @@ class AffinityRules:
         ]
         other_services = [tasks for tasks in self._tasks_by_service.values() if tasks is not service_tasks]
         self._watched = other_services + [guard.tasks for guard in guards]
-        self.about_itself = bool(self._own_affinities or self._per_node_max)
+        self.refers_to_own_service = bool(self._own_affinities or self._per_node_max)
 
     def version(self) -> tuple[int, ...]:
         """Returns a value that changes when a task is added to another service that these rules refer to."""

@@ -19,7 +19,7 @@ from daemon.state.pending_reasons import PER_NODE_MAX, Refusal
 from daemon.state.permissions import permissions_of, scope_on
 from daemon.state.rehearsal import is_rehearsal
 from daemon.state.services import hosts_of_slots, is_global, is_ordered, network_of
-from daemon.state.succession import succeed
+from daemon.state.succession import inherit_from_slot
 from daemon.state.task_revisions import set_init_digests
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive, assigned, gone, kept, named_volumes, resumable, serving, wanted
@@ -224,7 +224,7 @@ def assign(
     edited.devices.extend(devices)
     edited.shares_with = candidate.shares_with
     edited.inherits = inherited_owner(draft, task, node.meta.id)
-    succeed(draft, edited, candidate.image)
+    inherit_from_slot(draft, edited, candidate.image)
     hand_to(draft, task, candidate.image, node.meta.id)
     edited.image_digest = candidate.image.manifest_digest
     take_layer(draft, edited)

@@ -117,7 +117,7 @@ class Preemption:
             return None
         hosts = self._scheduler.hosts
         resources = spec_of(candidate.task).resources
-        fits = self._scheduler.fits_but_for_room(candidate)
+        fits = self._scheduler.fits_ignoring_room(candidate)
         fits &= (hosts.cpu_millis >= resources.cpu_reserved_millis) & (
             hosts.memory_bytes >= resources.memory_reserved_bytes
         )

@@ -157,7 +157,7 @@ class HostRanking:
         if (
             new_count > REFRESHED_MAX
             or version != self._rules_version
-            or (new_service_count > 1 and self._rules.about_itself)
+            or (new_service_count > 1 and self._rules.refers_to_own_service)
             or len(self._service_tasks.log) - self._service_tasks_at_build >= HEADROOM
         ):
             self._build()

@@ -165,7 +165,7 @@ class Scheduler:
         self._rankings.clear()  # they assume that free room only shrinks
         self._explanations.clear()
 
-    def fits_but_for_room(self, candidate: Candidate) -> Flags:
+    def fits_ignoring_room(self, candidate: Candidate) -> Flags:
         """Returns, by host, whether the task would fit if the tasks there freed their resources."""
         return self._fits(candidate, with_room=False)
 

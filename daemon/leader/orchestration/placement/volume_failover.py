@@ -327,7 +327,7 @@ class VolumePlacement:
             self._waiting.add(volume.meta.id)
             return None
         group = Group(draft, volume, self._nodes)
-        fits = [self._scheduler.fits_but_for_room(candidate) for candidate in self._candidates(group)]
+        fits = [self._scheduler.fits_ignoring_room(candidate) for candidate in self._candidates(group)]
         sibling_copy_hosts = {copy.node_id for other in group.volumes for copy in claims.retained_copies(other)}
         zones = {self._nodes[node_id].meta.labels.get(ZONE_LABEL) for node_id in used_hosts}
 

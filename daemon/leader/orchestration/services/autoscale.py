@@ -84,7 +84,7 @@ def needed_replicas(values: Sequence[float | None], target: float) -> int | None
     return current_count
 
 
-def ask(loads: Sequence[Load], current_count: int) -> Recommendation:
+def recommend_replicas(loads: Sequence[Load], current_count: int) -> Recommendation:
     """Returns the recommendation of all metrics together. If one is unknown, it is never below the current count."""
     needs = [(needed_replicas(load.values, load.measure.target), load) for load in loads]
     known_needs = [(tasks, load) for tasks, load in needs if tasks is not None]

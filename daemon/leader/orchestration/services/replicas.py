@@ -81,9 +81,9 @@ from daemon.state.tasks import (
     age_key,
     alive,
     assigned,
-    done_well,
     ended,
     has_local_mounts,
+    is_completed,
     may_stay_for_layer,
     named_volumes,
     serving,
@@ -349,7 +349,7 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
         newest = tasks[-1]
         if slots.current(newest):
             settle_unix_ms = settled_at_unix_ms(newest)
-            if not settled(newest, draft.now_unix_ms) and not done_well(newest) and slot not in skipped_slots:
+            if not settled(newest, draft.now_unix_ms) and not is_completed(newest) and slot not in skipped_slots:
                 unsettled += 1
                 if settle_unix_ms is not None:
                     draft.wake_at(settle_unix_ms)
@@ -449,7 +449,8 @@ def _counts(
     is_rollback = bool(slots.service.rollout.back_to)  # a rollback: its tasks have served before
     newest = [tasks[-1] for tasks in slots.wanted.values()]
     ready = slots.clean_fresh + sum(
-        slots.current(task) and (settled(task, draft.now_unix_ms) or done_well(task) or (is_rollback and serving(task)))
+        slots.current(task)
+        and (settled(task, draft.now_unix_ms) or is_completed(task) or (is_rollback and serving(task)))
         for task in newest
     )
     split = slots.service.traffic.generation if slots.service.HasField("traffic") else 0

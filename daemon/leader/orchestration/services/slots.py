@@ -12,7 +12,7 @@ from daemon.leader.orchestration.services.companions import may_have_ended_with_
 from daemon.leader.orchestration.services.rollout import RolloutLimits, limits_of_rollout
 from daemon.state.draft import Draft
 from daemon.state.services import kept_until_unix_ms
-from daemon.state.tasks import age_key, assigned, done_well, ended, serving, wanted
+from daemon.state.tasks import age_key, assigned, ended, is_completed, serving, wanted
 from proto import objects_pb2 as objects
 
 START_MS_USUAL = 30_000  # a new task that takes longer may never get ready
@@ -118,7 +118,7 @@ def _add_tasks(draft: Draft, slots: Slots, new_tasks: Iterable[objects.Task]) ->
         tasks.sort(key=lambda task: (task.generation, *age_key(task)))
         newest = tasks[-1]
         failed = newest.attempt > 0 or newest.status.state in (objects.TASK_STATE_FAILED, objects.TASK_STATE_EXITED)
-        if slots.current(newest) and not serving(newest) and not done_well(newest):
+        if slots.current(newest) and not serving(newest) and not is_completed(newest):
             late = draft.now_unix_ms - newest.meta.created_unix_ms >= START_MS_USUAL
             slots.halted |= failed
             slots.in_doubt |= failed or late or not slots.service.image_digest
@@ -127,5 +127,5 @@ def _add_tasks(draft: Draft, slots: Slots, new_tasks: Iterable[objects.Task]) ->
 def _has_failed(task: objects.Task) -> bool:
     """Returns whether the task failed or became unhealthy on its own, rather than being lost with its host."""
     if ended(task):
-        return task.status.state != objects.TASK_STATE_LOST and not task.status.end_unseen and not done_well(task)
+        return task.status.state != objects.TASK_STATE_LOST and not task.status.end_unseen and not is_completed(task)
     return task.status.health == objects.HEALTH_UNHEALTHY and not task.status.ready  # a ready one stays

@@ -13,7 +13,7 @@ from daemon.state.draft import Draft
 from daemon.state.services import is_job, is_ordered, is_scaled_to_zero
 from daemon.state.stop_order import waits_for_dependants
 from daemon.state.task_steps import mark_lost_tasks, stop_task
-from daemon.state.tasks import age_key, alive, assigned, done_well, ended, serving, wanted
+from daemon.state.tasks import age_key, alive, assigned, ended, is_completed, serving, wanted
 from proto.objects_pb2 import JobRun, Node, Service, Task
 
 SERVICE_STOPPED = "its service was stopped"
@@ -33,7 +33,7 @@ def stop_service(draft: Draft, service: Service, nodes: Mapping[str, Node]) -> N
         if draft.full:
             return
         if ended(task):
-            if not (is_job(service.spec) or done_well(task)):
+            if not (is_job(service.spec) or is_completed(task)):
                 _stop(draft, task)
         elif not assigned(task) or (not waits and task.slot >= lowest_slot_to_stop):
             _stop(draft, task)

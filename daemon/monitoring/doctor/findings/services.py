@@ -16,9 +16,9 @@ from daemon.state.tasks import (
     WINDOW_MS_DEFAULT,
     age_key,
     alive,
-    done_well,
     end_reason,
     ended,
+    is_completed,
     next_restart,
     ran_for_ms,
     succeeded,
@@ -104,12 +104,12 @@ class ServiceHealth:
 
     def _is_given_up(self, task: objects.Task) -> bool:
         """Returns whether the task has failed, and its restart policy allows no further attempt."""
-        has_failed = ended(task) and not done_well(task) and not is_disk_stopped(task)
+        has_failed = ended(task) and not is_completed(task) and not is_disk_stopped(task)
         return has_failed and next_restart(task, self.now_unix_ms) is None
 
     def completion(self) -> ServiceProblem | None:
         """Reports tasks that have exited with 0 and are not started again."""
-        done = [task for task in self.unready if done_well(task)]
+        done = [task for task in self.unready if is_completed(task)]
         if not done or is_job(self.service.spec):
             return None
         last = max(done, key=_end_unix_ms)

@@ -38,8 +38,8 @@ QUERIES_AT_ONCE_MAX = 8
 THREADS_MAX = 2 * AT_ONCE_MAX  # includes threads of abandoned orders that still wait for their hook
 POLL_INTERVAL_S = 10
 PUBLISH_S_MAX = 15.0  # the wait for all hosts to serve a challenge; the CA may never ask a host that does not
-ADVICE_MS_MIN = 60_000
-ADVICE_MS_MAX = 6 * 3_600_000
+RENEWAL_QUERY_MS_MIN = 60_000
+RENEWAL_QUERY_MS_MAX = 6 * 3_600_000
 Stored = TypeVar("Stored", Certificate, Issuer)
 _ORDERING = changes_to("certificates", "issuers", "clusters", "route_authorities")
 
@@ -234,8 +234,10 @@ class CertificateController:
             problem, wait_ms = _problem_of(error)
         now = clock.unix_ms()
         half_life_ms = plan.lifetime_unix_ms(certificate, 0.5)
-        next_query_ms = min(next_query_ms, now + ADVICE_MS_MAX, half_life_ms if half_life_ms > now else next_query_ms)
-        self._next_query_unix_ms[certificate.meta.id] = max(next_query_ms, now + ADVICE_MS_MIN, now + wait_ms)
+        next_query_ms = min(
+            next_query_ms, now + RENEWAL_QUERY_MS_MAX, half_life_ms if half_life_ms > now else next_query_ms
+        )
+        self._next_query_unix_ms[certificate.meta.id] = max(next_query_ms, now + RENEWAL_QUERY_MS_MIN, now + wait_ms)
         await self._change(certificate, record_info)
 
     async def _with_acme(self, work: Callable[[Any], Any]) -> Any:

@@ -10,7 +10,7 @@ from daemon.node.errors import Kind, Refused
 from proto.http_pb2 import Certificate
 from spec.http.routes import CLUSTER_ISSUER
 
-ORDERS_AN_HOUR_MAX = 20  # per isolated tenant and issuer; Let's Encrypt allows an account 300 in three hours
+ORDERS_PER_HOUR_MAX = 20  # per isolated tenant and issuer; Let's Encrypt allows an account 300 in three hours
 HOUR_MS = 3_600_000
 IN_LANE_MAX = 8  # concurrent orders per lane (tenant and issuer); wildcards wait for DNS and get their own lane
 SHARED_MAX = 32  # concurrent orders; the rest of AT_ONCE_MAX is reserved for idle lanes
@@ -60,7 +60,7 @@ class OrderScheduler:
                 continue
             if certificate.meta.tenant in isolated and certificate.issuer != CLUSTER_ISSUER:
                 times = self._ordered_unix_ms.setdefault((certificate.meta.tenant, certificate.issuer), [])
-                if len(times) >= ORDERS_AN_HOUR_MAX:
+                if len(times) >= ORDERS_PER_HOUR_MAX:
                     continue
                 times.append(now_unix_ms)
             lanes[_lane(certificate)] += 1

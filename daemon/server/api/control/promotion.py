@@ -12,7 +12,7 @@ from proto.objects_pb2 import Node
 from proto.process import grpc_trio
 from proto.promotion_pb2 import PromoteNodeReply, PromoteNodeRequest
 
-ASK_S_MAX = 2.0
+CALL_S_MAX = 2.0
 
 
 class ControlPromotion:
@@ -33,6 +33,6 @@ class ControlPromotion:
 
 async def _raft_status(call: Call, node: Node) -> RaftMember | None:
     try:
-        return await grpc_trio.call(call.host(node).ReadRaft(ReadRaftRequest(), timeout=ASK_S_MAX))  # type: ignore[arg-type]
+        return await grpc_trio.call(call.host(node).ReadRaft(ReadRaftRequest(), timeout=CALL_S_MAX))  # type: ignore[arg-type]
     except grpc.aio.AioRpcError:
         return None

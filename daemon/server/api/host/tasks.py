@@ -49,7 +49,7 @@ class TasksApi:
         async for line in log:
             chunk.lines.append(line)
             size_bytes += len(line.text)
-            if len(chunk.lines) >= LOG_LINES_MAX or size_bytes >= LOG_BYTES_MAX or not log.more_at_hand:
+            if len(chunk.lines) >= LOG_LINES_MAX or size_bytes >= LOG_BYTES_MAX or not log.has_buffered_line:
                 await send(chunk)
                 chunk = host.LogChunk(task_id=request.task_id, task_name=name)
                 size_bytes = 0

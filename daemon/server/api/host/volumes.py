@@ -12,7 +12,7 @@ from proto import shipped_pb2 as shipped
 from proto import storage_pb2 as storage
 from proto import volume_data_pb2 as volume_data
 from storage.errors import StorageFailure
-from storage.following import KEPT_TOLD_MAX
+from storage.following import KEPT_REPORTED_MAX
 from storage.volumes import LocalVolumes
 
 
@@ -62,4 +62,4 @@ class VolumesApi:
             conflicts = await self._volumes.compare(request.volume_id, request.tree)
         except (StorageFailure, OSError) as error:
             raise Refused(f"the volume cannot be read: {error}", Kind.NOT_POSSIBLE) from error
-        return shipped.VolumeDifferences(kept=conflicts[:KEPT_TOLD_MAX], kept_count=len(conflicts))
+        return shipped.VolumeDifferences(kept=conflicts[:KEPT_REPORTED_MAX], kept_count=len(conflicts))

@@ -10,7 +10,7 @@ import trio
 import trio.testing
 
 from daemon.leader.distribution.host_state import HostStates
-from daemon.network.ingress.certificates.order_shares import HOUR_MS, ORDERS_AN_HOUR_MAX, OrderScheduler
+from daemon.network.ingress.certificates.order_shares import HOUR_MS, ORDERS_PER_HOUR_MAX, OrderScheduler
 from daemon.network.ingress.certificates.plan import plan_certificates
 from daemon.network.ingress.listing import is_served_by_others, list_routes
 from daemon.network.ingress.plan import ProxyView
@@ -201,7 +201,7 @@ def test_one_tenant_cannot_use_up_the_orders_of_an_account():
     first = shares.take(due("red", 500) + renewal + due("blue", 1), {"red", "blue"}, 0)
     assert first[:2] == renewal + due("blue", 1)
     later = [each for second in range(99) for each in shares.take(due("red", 500), {"red"}, second * 1000)]
-    assert len(later) + 8 == ORDERS_AN_HOUR_MAX
+    assert len(later) + 8 == ORDERS_PER_HOUR_MAX
     assert all(shares.take(due("default", 500), {"red"}, 100_000) for _ in range(99))
     assert shares.take(due("red", 1), {"red"}, HOUR_MS)
 

@@ -158,7 +158,7 @@ def test_layers_below_containers_and_those_of_a_pull_in_progress_stay() -> None:
 def test_hosts_that_give_an_image_up_leave_two_that_keep_it(holders: set[str], digest: str) -> None:
     image = objects.Image(manifest_digest=digest, node_ids=sorted(holders))
     nodes = set("abcdef")
-    giving = {own for own in nodes if items_plan.others_that_keep([image], nodes, digest, own)}
+    giving = {own for own in nodes if items_plan.other_retaining_hosts([image], nodes, digest, own)}
     assert len(holders - giving) == min(2, len(holders))
 
 

@@ -38,7 +38,7 @@ class Logs:
 class Lines:
     """One line."""
 
-    more_at_hand = False
+    has_buffered_line = False
 
     async def __aiter__(self) -> AsyncIterator[host.LogLine]:
         yield host.LogLine(text=b"up")

@@ -16,9 +16,9 @@ from daemon.leader.orchestration.services.autoscale import (
     Decision,
     History,
     apply_decision,
-    ask,
     decide,
     needed_replicas,
+    recommend_replicas,
 )
 from daemon.leader.orchestration.services.autoscale_loads import Load, LoadSmoother, Measure, loads_of
 from daemon.leader.orchestration.services.canary import value_in
@@ -68,12 +68,12 @@ def test_what_a_load_asks_for(values: list[float | None], tasks: int | None) -> 
 
 
 def test_the_measure_that_asks_for_most_counts_and_an_unknown_one_keeps_what_there_is() -> None:
-    assert ask([load([10, 10]), load([50, 50])], 2).tasks == 10
-    assert ask([load([1, 1])], 2).tasks == 1
-    kept = ask([load([1, 1]), load([None, None], problem="GET :80/metrics: HTTP 404")], 2)
+    assert recommend_replicas([load([10, 10]), load([50, 50])], 2).tasks == 10
+    assert recommend_replicas([load([1, 1])], 2).tasks == 1
+    kept = recommend_replicas([load([1, 1]), load([None, None], problem="GET :80/metrics: HTTP 404")], 2)
     assert kept.tasks == 2 and "HTTP 404" in kept.because
-    assert ask([load([90, 90]), load([None, None])], 2).tasks == 18
-    assert ask([load([None])], 1).tasks is None
+    assert recommend_replicas([load([90, 90]), load([None, None])], 2).tasks == 18
+    assert recommend_replicas([load([None])], 1).tasks is None
 
 
 class Simulation:
@@ -92,7 +92,7 @@ class Simulation:
         values = [
             total / ready if age >= self.start_steps and known(slot) else None for slot, age in enumerate(self.ages)
         ]
-        asked = ask([load(values)], self.service.spec.replicas)
+        asked = recommend_replicas([load(values)], self.service.spec.replicas)
         self.history.note(
             self.now_ms, self.service.spec.replicas if asked.tasks is None else asked.tasks, STABILISATION_MS
         )
@@ -174,7 +174,7 @@ def test_a_load_that_comes_and_goes_is_followed_up_at_once_and_down_after_a_whil
 
 def test_a_bound_that_the_file_changed_counts_at_once_and_nothing_known_changes_nothing() -> None:
     history = History(0)
-    asked = ask([load([None])], 1)
+    asked = recommend_replicas([load([None])], 1)
     assert decide(service(3, 5, 1), asked, history, 0).replicas == 3
     assert decide(service(1, 5, 9), asked, history, 0).replicas == 5
     unknown = decide(service(1, 5, 1), asked, history, 0)
