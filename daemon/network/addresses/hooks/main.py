@@ -36,7 +36,8 @@ def run_verb(arguments: Sequence[str], variables: Mapping[str, str]) -> list[str
     provider: Provider = instance
     name = subject.removesuffix(".")
     if verb in ("present", "cleanup"):
-        challenges = importlib.import_module("daemon.network.addresses.hooks.challenges")  # slow to load
+        from daemon.network.addresses.hooks import challenges  # slow to load
+
         step = challenges.present if verb == "present" else challenges.clean_up
         step(provider, name, values[0], getattr(instance, "place", None))
         return []

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import importlib
 import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import trio
 
@@ -40,6 +39,7 @@ POLL_INTERVAL_S = 10
 PUBLISH_S_MAX = 15.0  # the wait for all hosts to serve a challenge; the CA may never ask a host that does not
 RENEWAL_QUERY_MS_MIN = 60_000
 RENEWAL_QUERY_MS_MAX = 6 * 3_600_000
+Result = TypeVar("Result")
 Stored = TypeVar("Stored", Certificate, Issuer)
 _ORDERING = changes_to("certificates", "issuers", "clusters", "route_authorities")
 
@@ -205,9 +205,13 @@ class CertificateController:
                 keys = await self._account_key(acme_issuer), unseal_field(identity, acme_issuer, "sealed_eab_key")
                 replaces = certificate.chain_pem if certificate.issued_by == origin else ""
                 env = unseal_field(identity, acme_issuer, "sealed_env")
-                chain, key = await self._with_acme(
-                    lambda acme: acme.order(acme_issuer, *keys, host, publish, replaces, env)
-                )
+
+                def order() -> tuple[bytes, bytes]:
+                    from daemon.network.ingress.certificates import acme_client
+
+                    return acme_client.order(acme_issuer, *keys, host, publish, replaces, env)
+
+                chain, key = await self._in_thread(order)
             await self._change(certificate, record_issued)
             logger.info("%s has issued a certificate for %s", certificate.issuer, host)
         except Exception as error:  # catch everything: repeating an order at once gets the account banned
@@ -225,11 +229,13 @@ class CertificateController:
             if latest.meta.version == certificate.meta.version:  # otherwise an order changed it meanwhile
                 plan.record_renewal_info(latest, renew_ms, problem, now)
 
+        def query() -> tuple[int | None, int]:
+            from daemon.network.ingress.certificates import acme_client
+
+            return acme_client.renewal_info(_require_issuer(issuer, certificate.issuer), certificate.chain_pem)
+
         try:
-            acme_issuer = _require_issuer(issuer, certificate.issuer)
-            renew_ms, next_query_ms = await self._with_acme(
-                lambda acme: acme.renewal_info(acme_issuer, certificate.chain_pem)
-            )
+            renew_ms, next_query_ms = await self._in_thread(query)
         except Exception as error:
             problem, wait_ms = _problem_of(error)
         now = clock.unix_ms()
@@ -240,13 +246,12 @@ class CertificateController:
         self._next_query_unix_ms[certificate.meta.id] = max(next_query_ms, now + RENEWAL_QUERY_MS_MIN, now + wait_ms)
         await self._change(certificate, record_info)
 
-    async def _with_acme(self, work: Callable[[Any], Any]) -> Any:
-        """Runs `work` and the slow import in a separate thread pool, so slow hooks cannot exhaust the daemon's."""
-        return await trio.to_thread.run_sync(
-            lambda: work(importlib.import_module(".acme_client", __package__)),
-            abandon_on_cancel=True,
-            limiter=self._threads,
-        )
+    async def _in_thread(self, work: Callable[[], Result]) -> Result:
+        """Runs `work` in a separate thread pool, so slow hooks cannot exhaust the daemon's.
+
+        The ACME client is slow to load, so `work` imports it.
+        """
+        return await trio.to_thread.run_sync(work, abandon_on_cancel=True, limiter=self._threads)
 
     async def _account_key(self, issuer: Issuer) -> bytes:
         def give_key(latest: Issuer) -> None:

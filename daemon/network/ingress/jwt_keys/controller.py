@@ -5,7 +5,6 @@ Runs on the leader.
 
 from __future__ import annotations
 
-import importlib
 import logging
 import subprocess
 from collections import Counter
@@ -165,7 +164,9 @@ async def fetch_keys(url: str, ca_pem: str, address_guard: Guard, use_proxy: boo
 
 
 def _usable(text: str) -> str:
-    return str(importlib.import_module(".public_keys", __package__).usable_keys(text))
+    from daemon.network.ingress.jwt_keys import public_keys  # slow to load
+
+    return public_keys.usable_keys(text)
 
 
 def check_with_envoy(keys: str, settings: ProxySettings) -> None:
