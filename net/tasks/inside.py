@@ -36,7 +36,7 @@ class InsideTasks:
             try:
                 lines = Path(f"/proc/{process_id}/net/{name}").read_text().splitlines()
             except FileNotFoundError:
-                if name == "sockstat6" and count:
+                if name == "sockstat6" and Path(f"/proc/{process_id}/net/sockstat").exists():
                     break  # a kernel without IPv6
                 return None
             except OSError:
