@@ -33,12 +33,11 @@ class Wire:
         self._holders = [subprocess.Popen(["unshare", "--net", "sleep", "infinity"]) for _ in range(2)]
         current_namespace = Path("/proc/self/ns/net").readlink()
         self.server, self.client = (Path(f"/proc/{holder.pid}/ns/net") for holder in self._holders)
-        for namespace in (self.server, self.client):
-            wait(
-                lambda namespace=namespace: namespace.readlink() != current_namespace,
-                "a network namespace",
-                READY_SECONDS_MAX,
-            )  # type: ignore[misc]
+        wait(
+            lambda: current_namespace not in (self.server.readlink(), self.client.readlink()),
+            "the network namespaces",
+            READY_SECONDS_MAX,
+        )
         client_pid = self._holders[1].pid
         pools = "10.112.0.0/13"
         _run(

@@ -76,7 +76,7 @@ class LineJoiner:
     @property
     def has_unfinished(self) -> bool:
         """Returns whether a line is waiting for its next record."""
-        return bool(self._begun)
+        return bool(self._partial_lines)
 
     def feed(self, record: bytes) -> list[LogLine]:
         """Returns the lines that this record completes, each with the time of its first record.
