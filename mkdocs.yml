@@ -132,6 +132,7 @@ nav:
           - reference/joining.md
           - reference/maintenance.md
           - reference/upgrade.md
+          - reference/upgrade-notes.md
           - reference/host-addresses.md
           - reference/repair.md
           - reference/raft.md

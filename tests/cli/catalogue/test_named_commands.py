@@ -15,7 +15,7 @@ NOT_OURS = {"rollout undo deployment"}  # the example of a command of another to
 
 def typed() -> Iterator[tuple[Path, str]]:
     pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
-    pages.remove(ROOT / "docs/reference/upgrade.md")  # it has commands for older clients
+    pages.remove(ROOT / "docs/reference/upgrade-notes.md")  # it has commands for older clients
     code = [path for folder in ("cli/commands", "daemon", "spec") for path in (ROOT / folder).rglob("*.py")]
     return ((path, words) for path in (*pages, *code) for words in TYPED.findall(path.read_text()))
 
