@@ -214,7 +214,9 @@ def test_a_service_names_its_full_volume_which_is_then_grown(admin: User, cluste
     admin.assert_accessible()
     admin.look("dark", PHONE)
     admin.assert_accessible()
-    expect(item(admin.go("/"), "What is wrong now", "cafe/db")).to_contain_text("because cafe/data")
+    expect(item(admin.go("/"), "What is wrong now", "cafe/db")).to_contain_text(
+        re.compile("^cafe/data.*Affectscafe/db")
+    )
 
     follow(page, "cafe/data")
     button(page, "Grow").click()

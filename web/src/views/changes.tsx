@@ -47,8 +47,9 @@ function Parts({ change }: { change: Change }) {
 
 function Line({ change }: { change: Change }) {
   const event = headline(change);
+  const [tone] = eventStatus(event);
   return (
-    <li class={event.warning ? "warn" : event.actor ? "info" : "idle"}>
+    <li class={tone === "idle" && event.actor ? "info" : tone}>
       <div>
         <Name href={subjectUrl(event)} text={event.subject} tenant={event.tenant} />{" "}
         <span class="muted">{what(event)}</span>

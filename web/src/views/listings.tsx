@@ -103,7 +103,8 @@ export function subjectUrl({ kind, action, subject, subjectId, tenant, app }: Ev
 }
 
 export function eventStatus({ kind, action, warning }: Event): Status {
-  return [warning ? "warn" : "idle", capital(`${kind === "node" ? "host" : kind} ${action.replaceAll("-", " ")}`)];
+  const isTrouble = warning || (kind === "alert" && action === "firing");
+  return [isTrouble ? "warn" : "idle", capital(`${kind === "node" ? "host" : kind} ${action.replaceAll("-", " ")}`)];
 }
 
 export const HOSTS: Listing<"node"> = {

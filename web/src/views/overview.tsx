@@ -8,13 +8,14 @@ import { Empty, Loaded } from "../components/states";
 import { ShortList } from "../components/table";
 import { Badge, type Status, Time, type Tone } from "../components/values";
 import { capital, count } from "../format";
-import { type Overview, type Problem, Problem_Kind } from "../gen/api_pb";
+import { HealthState, type Overview, type Problem, Problem_Kind } from "../gen/api_pb";
 import { links } from "../links";
 import { useStore } from "../store";
 import { firing } from "./alerts";
+import { beneath, type CauseGroup, groupByCause, problemKey, type Stated } from "./cause-groups";
 import { Changes } from "./changes";
 import { APPS, fullName, HOSTS, LogLink, Name } from "./listings";
-import { Explanation, problemUrl, type Stated } from "./problems";
+import { Affected, Explanation, problemUrl } from "./problems";
 import { Regions } from "./regions";
 import { HEALTH } from "./status";
 
@@ -39,34 +40,59 @@ function currentOf(problem: Problem): Stated {
   const { kind, id, tenant, app, message } = problem;
   const subjectKind = SUBJECT_KINDS[kind] ?? "service";
   const plain = { tenant, app, subject: fullName(problem), subjectKind, subjectId: id, reason: message };
-  return problem.current ?? { ...plain, advice: "", causes: [] };
+  return problem.current ?? { ...plain, name: "", state: HealthState.HEALTHY, advice: "", causes: [] };
 }
 
-function statusOf({ kind, current }: Problem): Status {
-  const [tone, text] = PROBLEMS[kind] ?? ["warn", capital(current?.name.replaceAll("-", " ") ?? "Problem")];
-  return [(current && HEALTH[current.state]?.[0]) ?? tone, text];
+function statusOf({ name, state }: Stated, entry?: Problem): Status {
+  const [tone, text] = (entry && PROBLEMS[entry.kind]) ?? ["warn", capital(name.replaceAll("-", " ") || "Problem")];
+  return [HEALTH[state]?.[0] ?? tone, text];
 }
 
-function Trouble({ problem }: { problem: Problem }) {
-  const { tenant, app, name, sinceUnixMs, taskId } = problem;
-  const [current, status] = [currentOf(problem), statusOf(problem)];
+function Actions({ entry }: { entry: Problem }) {
+  const { tenant, app, name, sinceUnixMs, taskId } = entry;
+  const { subject, subjectKind } = currentOf(entry);
   return (
-    <li class={`marked ${status[0]}`}>
+    <div class="toolbar">
+      {sinceUnixMs > 0 && <Time unixMs={sinceUnixMs} />}
+      <LogLink taskId={taskId} of={subject} />
+      {!taskId && subjectKind === "service" && (
+        <a class="button small" href={links.serviceTab(tenant, app, name, "why")}>
+          Why?
+        </a>
+      )}
+    </div>
+  );
+}
+
+/** A root cause has no `entry` if the overview lists another problem of its subject, or none. */
+function Trouble({ problem, entry }: { problem: Stated; entry?: Problem }) {
+  return (
+    <div>
       <div class="trouble-head">
         <div>
-          <Name href={problemUrl(current)} text={current.subject} tenant={tenant} /> <Badge status={status} />
+          <Name href={problemUrl(problem)} text={problem.subject} tenant={problem.tenant} />{" "}
+          <Badge status={statusOf(problem, entry)} />
         </div>
-        <div class="toolbar">
-          {sinceUnixMs > 0 && <Time unixMs={sinceUnixMs} />}
-          <LogLink taskId={taskId} of={current.subject} />
-          {!taskId && current.subjectKind === "service" && (
-            <a class="button small" href={links.serviceTab(tenant, app, name, "why")}>
-              Why?
-            </a>
-          )}
-        </div>
+        {entry && <Actions entry={entry} />}
       </div>
-      <Explanation problem={current} />
+      <Explanation problem={problem} />
+    </div>
+  );
+}
+
+function TroubleGroup({ group: { root, head, affected } }: { group: CauseGroup<Problem> }) {
+  const problem = head ? currentOf(head) : root;
+  const tones = [statusOf(problem, head), ...affected.map((entry) => statusOf(currentOf(entry), entry))].map(
+    ([tone]) => tone,
+  );
+  return (
+    <li class={`marked ${tones.includes("bad") ? "bad" : tones[0]}`}>
+      <Trouble problem={problem} entry={head} />
+      <Affected>
+        {affected.map((entry) => (
+          <Trouble key={problemKey(currentOf(entry))} problem={beneath(root, currentOf(entry))} entry={entry} />
+        ))}
+      </Affected>
     </li>
   );
 }
@@ -82,8 +108,8 @@ function Troubles({ problems, total }: { problems: Problem[]; total: number }) {
   }
   return (
     <ul class="feed troubles">
-      {problems.map((problem) => (
-        <Trouble key={`${problem.id}/${problem.current?.name}`} problem={problem} />
+      {groupByCause(problems, currentOf).map((group) => (
+        <TroubleGroup key={problemKey(group.root)} group={group} />
       ))}
       {total > problems.length && (
         <li>
@@ -152,7 +178,7 @@ function Summary({ overview, children }: { overview: Overview; children: Compone
             title="Alerts firing"
             tone={alerts?.length ? "bad" : alerts ? "ok" : "idle"}
           >
-            {alerts?.length ?? "–"}
+            {alerts?.length ?? <small>loading…</small>}
           </Tile>
         </div>
       )}

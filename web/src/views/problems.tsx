@@ -1,4 +1,5 @@
 // The cluster's problems, each with its causes and the next step, as `fairway why` has them.
+import type { ComponentChildren } from "preact";
 import { control, inTenant } from "../api/client";
 import { scope } from "../api/live";
 import { useQuery } from "../api/query";
@@ -6,13 +7,11 @@ import { Message, type Tone } from "../components/values";
 import { count } from "../format";
 import { type CurrentProblem, HealthState, type Summary } from "../gen/api_pb";
 import { links } from "../links";
+import { beneath, type CauseGroup, groupByCause, problemKey, type Stated, type Subject } from "./cause-groups";
 import { HEALTH } from "./status";
 
 const SHOWN_MAX = 5;
 const POLL_MS = 5000;
-
-type Subject = Pick<CurrentProblem, "tenant" | "app" | "subject" | "subjectKind" | "subjectId">;
-export type Stated = Subject & Pick<CurrentProblem, "reason" | "advice" | "causes">;
 
 export function problemUrl({ tenant, app, subject, subjectKind, subjectId }: Subject): string {
   if (subjectKind === "node") return links.host(subject);
@@ -47,7 +46,7 @@ export function Explanation({ problem, named = false }: { problem: Stated; named
         <Reason problem={problem} named={named} />
       </p>
       {problem.causes.map((cause) => (
-        <p key={`${cause.subjectId}/${cause.name}`} class="cause">
+        <p key={problemKey(cause)} class="cause">
           because <Reason problem={cause} named={cause.subjectId !== problem.subjectId} />
         </p>
       ))}
@@ -60,6 +59,16 @@ export function Explanation({ problem, named = false }: { problem: Stated; named
   );
 }
 
+/** Lists what a cause affects, beneath that cause. */
+export function Affected({ children }: { children: ComponentChildren[] }) {
+  return children.length ? (
+    <section class="affected">
+      <strong>Affects</strong>
+      {children}
+    </section>
+  ) : null;
+}
+
 export function ProblemNotice({ text, tone = "warn" }: { text: string; tone?: Tone }) {
   return text ? (
     <p class={`notice problem ${tone}`}>
@@ -68,12 +77,30 @@ export function ProblemNotice({ text, tone = "warn" }: { text: string; tone?: To
   ) : null;
 }
 
-/** Leaves out tasks that are only starting, and each problem that is told as the cause of another. */
+/** Leaves out tasks that are only starting, and each problem that is shown as the cause of another. */
 function effects(problems: CurrentProblem[]): CurrentProblem[] {
-  const key = ({ subjectId, name }: CurrentProblem) => `${subjectId}/${name}`;
   const real = problems.filter(({ state }) => state !== HealthState.STARTING);
-  const told = new Set(real.flatMap(({ causes }) => causes.map(key)));
-  return real.filter((problem) => !told.has(key(problem)));
+  const causes = new Set(real.flatMap((problem) => problem.causes.map(problemKey)));
+  return real.filter((problem) => !causes.has(problemKey(problem)));
+}
+
+/** Shows a single problem with its causes, or several problems beneath the cause that they share. */
+function Notice({ group: { root, head, affected }, pageId }: { group: CauseGroup<Stated>; pageId: string }) {
+  const problems = head ? [head, ...affected] : affected;
+  const first = problems.length === 1 ? (problems[0] ?? root) : (head ?? root);
+  const worst = Math.max(...problems.map(({ state }) => state)) as HealthState;
+  return (
+    <div class={`notice problem ${HEALTH[worst]?.[0] ?? "warn"}`}>
+      <Explanation problem={first} named={first.subjectId !== pageId} />
+      <Affected>
+        {affected
+          .filter((problem) => problem !== first)
+          .map((problem) => (
+            <Explanation key={problemKey(problem)} problem={beneath(root, problem)} named />
+          ))}
+      </Affected>
+    </div>
+  );
 }
 
 function Explained({ of: { id, problem, state } }: { of: Summary }) {
@@ -85,16 +112,14 @@ function Explained({ of: { id, problem, state } }: { of: Summary }) {
       version: problem,
     },
   );
-  const problems = effects((!error && data?.problems) || []);
-  if (!problems.length) return <ProblemNotice text={problem} tone={HEALTH[state]?.[0]} />;
+  const groups = groupByCause<Stated>(effects((!error && data?.problems) || []), (each) => each);
+  if (!groups.length) return <ProblemNotice text={problem} tone={HEALTH[state]?.[0]} />;
   return (
     <section class="stack" aria-label="Problems">
-      {problems.slice(0, SHOWN_MAX).map((each) => (
-        <div key={`${each.subjectId}/${each.name}`} class={`notice problem ${HEALTH[each.state]?.[0] ?? "warn"}`}>
-          <Explanation problem={each} named={each.subjectId !== id} />
-        </div>
+      {groups.slice(0, SHOWN_MAX).map((group) => (
+        <Notice key={problemKey(group.root)} group={group} pageId={id} />
       ))}
-      {problems.length > SHOWN_MAX && <p class="muted">And {count(problems.length - SHOWN_MAX, "more problem")}.</p>}
+      {groups.length > SHOWN_MAX && <p class="muted">And {count(groups.length - SHOWN_MAX, "more problem")}.</p>}
     </section>
   );
 }
