@@ -1,4 +1,4 @@
-"""Captures the IPv4 packets that leave a lab's sites, as seen on the simulated internet between them."""
+"""Captures the IPv4 packets that pass between the sites of a lab (a test cluster on one machine)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from proto.process.packet_filter import accept_only
 
 CAPTURED_BYTES_MAX = 512 << 20
 _BUFFER_BYTES = 64 << 20
-_QUIET_SECONDS = 0.05
+_READ_TIMEOUT_SECONDS = 0.05
 _ETH_P_IP = 0x0800
 _SO_RCVBUFFORCE = 33
 _SOL_PACKET = 263
@@ -30,7 +30,7 @@ class Packet:
     site: str  # the originating site
     source: str  # after NAT
     destination: str
-    protocol: str  # "tcp", "udp", "icmp", "fragment" (all but the first of a packet), or a number
+    protocol: str  # "tcp", "udp", "icmp", "fragment" (any fragment but the first), or the protocol's number
     source_port: int
     destination_port: int
     payload: bytes  # what follows the TCP or UDP header, or the IP header for other protocols
@@ -49,8 +49,12 @@ def parse(site: str, data: bytes) -> Packet:
 
 
 @contextlib.contextmanager
-def capture(core: ProcessMark, links: Mapping[str, str]) -> Iterator[list[Packet]]:
-    """Yields a list that fills with packets. `links` maps devices to sites. Raises LabError if it missed any."""
+def capture(internet: ProcessMark, links: Mapping[str, str]) -> Iterator[list[Packet]]:
+    """Yields a list that fills with the packets seen on the simulated internet between the sites.
+
+    `internet` is the process that holds its network namespace, and `links` maps the network devices there to site
+    names. Raises LabError if the kernel dropped any packet.
+    """
     packets: list[Packet] = []
     stop = threading.Event()
 
@@ -68,7 +72,7 @@ def capture(core: ProcessMark, links: Mapping[str, str]) -> Iterator[list[Packet
                 size += len(data)
         raise LabError(f"a capture holds at most {CAPTURED_BYTES_MAX >> 20} MiB")
 
-    with ThreadPoolExecutor(1) as thread, thread.submit(_open_tap, core).result() as tap:
+    with ThreadPoolExecutor(1) as thread, thread.submit(_open_tap, internet).result() as tap:
         reader_future = thread.submit(read, tap)
         try:
             yield packets
@@ -82,11 +86,11 @@ def capture(core: ProcessMark, links: Mapping[str, str]) -> Iterator[list[Packet
             raise LabError(f"the capture missed {missed} packets")
 
 
-def _open_tap(core: ProcessMark) -> socket.socket:
-    system_calls.enter_network(core.pid)
+def _open_tap(internet: ProcessMark) -> socket.socket:
+    system_calls.enter_network(internet.pid)
     tap = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(_ETH_P_IP))
     tap.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _BUFFER_BYTES)
-    tap.settimeout(_QUIET_SECONDS)
+    tap.settimeout(_READ_TIMEOUT_SECONDS)
     return tap
 
 

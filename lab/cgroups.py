@@ -1,4 +1,4 @@
-"""Manages the cgroups of a lab and its hosts in every hierarchy (v1 and v2)."""
+"""Manages the cgroups of a lab (a test cluster on one machine) and of its hosts, in cgroup v1 and v2."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ import signal
 import time
 from pathlib import Path
 
-CPU_WEIGHT_PER_HOST = 2  # a host weighs as much as two processes: fairwayd, and containerd with the tasks
+CPU_WEIGHT_PER_HOST = 2  # the CPU weight of two processes: one for fairwayd, one for containerd and the tasks
 CPU_PERIOD_US = 50_000
 CPU_MILLIS_MIN = 20  # the kernel accepts no quota below 1 ms
 _ROOT = Path("/sys/fs/cgroup")
 # The hierarchies that a host's daemons join. cpuset is left out because its CPUs and memory nodes must be set first,
 # which runc does itself.
-_JOINED = ("memory", "cpu", "cpuacct", "pids", "freezer", "unified", "systemd")
+_JOINED_HIERARCHIES = ("memory", "cpu", "cpuacct", "pids", "freezer", "unified", "systemd")
 _REMOVE_POLL_SECONDS = 0.02
 
 
@@ -42,9 +42,9 @@ def cgroup_parent(lab: str, host: str) -> str:
 
 
 def join(parent: str, pid: int) -> None:
-    """Moves a process into `parent`/system; a hierarchy that refuses is left alone."""
+    """Moves a process into `parent`/system. Skips any hierarchy in which that fails."""
     for root in hierarchies():
-        if root != _ROOT and root.name not in _JOINED:
+        if root != _ROOT and root.name not in _JOINED_HIERARCHIES:
             continue
         folder = root / parent.lstrip("/") / "system"
         with contextlib.suppress(OSError):
@@ -53,7 +53,7 @@ def join(parent: str, pid: int) -> None:
 
 
 def weigh(lab: str, processes: int) -> None:
-    """Gives a lab the CPU weight of `processes` processes. By default the whole lab counts as one."""
+    """Gives a lab the CPU weight of `processes` processes. By default, a whole lab has the weight of one."""
     for root in hierarchies():
         if root == _ROOT or root.name == "cpu":
             name, default = ("cpu.weight", 100) if root == _ROOT else ("cpu.shares", 1024)

@@ -1,8 +1,12 @@
-"""Provides the Lab class, which tests, benchmarks, the demo and `fairway lab` use.
+"""Provides the Lab class. A lab is a test cluster on one machine, with each host in its own namespaces.
+
+Tests, benchmarks, the demo and `fairway lab` use it:
 
     with Lab.make("shop", hosts=3) as lab:
         lab.run_in("host-1", ["fairway", "status"])
         lab.kill("host-2")
+
+"The machine" is the real computer. A "client" is an extra network namespace from which to send requests to the hosts.
 
 Methods block, and raise LabError with a message for users. Any process may call them, because the lab's state is in a
 file that one process at a time may change.
@@ -21,7 +25,7 @@ from types import TracebackType
 from typing import Any
 
 from lab import cgroups, disk, formation, neighbours, switch, trees
-from lab import host as hosts_on
+from lab import host as lab_host
 from lab import record as records
 from lab.layout import (
     DEFAULT_NAME,
@@ -42,15 +46,15 @@ from lab.sites import DELAY_MS_DEFAULT, DELAY_MS_MAX, FIRST_HOST, Site, check_si
 Progress = Callable[[str], None]
 
 
-def _silent(_: str) -> None:
+def _ignore_progress(_: str) -> None:
     pass
 
 
-def _build(folder: Path | None) -> str:
+def _source_tree_path(folder: Path | None) -> str:
     """Returns the source tree's absolute path, or "" for None. Raises LabError if it is not a source tree."""
     if folder is None:
         return ""
-    hosts_on.check_build(folder.absolute())
+    lab_host.check_build(folder.absolute())
     return str(folder.absolute())
 
 
@@ -60,7 +64,7 @@ class Lab(LabNetwork):
     def __init__(self, record: LabRecord, paths: LabPaths) -> None:
         super().__init__(record, paths)
         self.formed: formation.FormedCluster | None = None  # set only in the object that formed the cluster
-        self.regions: dict[str, formation.FormedCluster] = {}  # also set only there; `formed` is the first of them
+        self.regions: dict[str, formation.FormedCluster] = {}  # by region name; `formed` is the first of them
 
     @classmethod
     def make(
@@ -85,15 +89,16 @@ class Lab(LabNetwork):
         form: bool = True,
         keep_on_failure: bool = False,
         on_failure: Callable[[Lab], None] | None = None,
-        progress: Progress = _silent,
+        progress: Progress = _ignore_progress,
     ) -> Lab:
         """Starts `hosts` hosts, named host-1 and so on, and forms a cluster unless `form` is False.
 
         On failure, `on_failure` can inspect the lab, which is then removed unless `keep_on_failure` is set.
 
         `build` is another source tree for fairwayd, and `settings` has extra fairwayd.toml tables by host. `debian` is
-        a key of trees.RELEASES; by default hosts run the machine's system. `beside` lists other programs to run, from
-        neighbours.NEIGHBOURS. `disk_bytes` puts /var/lib/fairway on a disk that loses unsynced writes in a power cut.
+        the hosts' Debian release, such as "13"; by default they use the machine's own system. `beside` lists other
+        programs to run on each host, such as "docker" or "ufw". `disk_bytes` puts /var/lib/fairway on a disk that loses
+        unsynced writes in a power cut.
 
         No cluster is formed with `daemon_command`, which replaces fairwayd in the lab's own tests, with `bare`, which
         leaves Fairway uninstalled, or with `systemd`, which boots bare hosts under systemd.
@@ -196,14 +201,14 @@ class Lab(LabNetwork):
         return self._paths.socket(host)
 
     def build(self, host: str) -> Path | None:
-        """Returns the source tree that the host's fairwayd runs from, or None for this one."""
+        """Returns the source tree that the host's fairwayd runs from, or None for the one that runs this code."""
         self._reload()
         return Path(folder) if (folder := self._host(host).build) else None
 
     def process_ids(self, host: str) -> dict[str, int]:
         """Maps the host's running daemons, such as "fairwayd", to their PIDs on the machine."""
         self._reload()
-        return hosts_on.process_ids(self._paths, host, self._host(host))
+        return lab_host.process_ids(self._paths, host, self._host(host))
 
     # ---- running programs ------------------------------------------------------------------------
 
@@ -223,7 +228,7 @@ class Lab(LabNetwork):
         client = self._record.clients.get(name)
         if client is None:
             self._host(name)
-            return hosts_on.enter(self._record, name, list(argv), environment)
+            return lab_host.enter(self._record, name, list(argv), environment)
         if not alive(client.holder):
             raise LabError(f"client {name} is gone; make it again: fairway lab client {name}")
         assignments = [f"{key}={value}" for key, value in (environment or {}).items()]
@@ -271,26 +276,26 @@ class Lab(LabNetwork):
                 used_addresses = {entry.address for entry in record.hosts.values() if entry.site == site}
                 lan_addresses = (f"{self._site(site).lan_prefix}.{FIRST_HOST + n}" for n in range(HOST_COUNT_MAX))
                 address = next(candidate for candidate in lan_addresses if candidate not in used_addresses)
-            record.hosts[name] = HostRecord(number, address, build=_build(build), site=site)
-            hosts_on.prepare_disk(record, self._paths, name)
-            record.hosts[name].init = hosts_on.power_on(record, self._paths, name)
+            record.hosts[name] = HostRecord(number, address, build=_source_tree_path(build), site=site)
+            lab_host.prepare_disk(record, self._paths, name)
+            record.hosts[name].init = lab_host.power_on(record, self._paths, name)
             return name
 
     def remove_host(self, host: str) -> None:
         """Removes a host and its disk permanently. The cluster is not informed; `fairway host rm` does that."""
         with self._changing() as record:
             self._host(host)
-            hosts_on.power_off(record, self._paths, host)
+            lab_host.power_off(record, self._paths, host)
             disk.unmount(self._paths.disk(host))
             shutil.rmtree(self._paths.host_state(host), ignore_errors=True)
             shutil.rmtree(self._paths.host_run(host), ignore_errors=True)
             del record.hosts[host]
 
     def kill(self, host: str) -> None:
-        """Cuts the host's power: it falls silent, all its processes die at once, and /run is lost."""
+        """Cuts the host's power: it sends no more packets, all its processes die at once, and /run is lost."""
         with self._changing():
             entry = self._host(host)
-            hosts_on.power_off(self._record, self._paths, host)
+            lab_host.power_off(self._record, self._paths, host)
             entry.init = None
 
     def start(self, host: str) -> None:
@@ -299,33 +304,33 @@ class Lab(LabNetwork):
             entry = self._host(host)
             if entry.init is not None and alive(entry.init):
                 raise LabError(f"host {host} is on already")
-            hosts_on.power_off(self._record, self._paths, host)  # cleans up after an unclean shutdown
-            entry.init = hosts_on.power_on(self._record, self._paths, host)
+            lab_host.power_off(self._record, self._paths, host)  # cleans up after an unclean shutdown
+            entry.init = lab_host.power_on(self._record, self._paths, host)
 
     def reboot(self, host: str) -> None:
         """Power-cycles a host. One that is off stays off."""
         with self._changing():
             entry = self._host(host)
             if entry.init is not None:
-                hosts_on.power_off(self._record, self._paths, host)
-                entry.init = hosts_on.power_on(self._record, self._paths, host)
+                lab_host.power_off(self._record, self._paths, host)
+                entry.init = lab_host.power_on(self._record, self._paths, host)
 
     def pause(self, host: str) -> None:
-        """Stops the host's processes and drops its packets until `resume`. Its clocks go on."""
+        """Stops the host's processes and drops its packets until `resume`. Its clocks keep running."""
         with self._changing() as record:
             self._require_on(host)
-            hosts_on.set_paused(record, host, paused=True)
+            lab_host.set_paused(record, host, paused=True)
 
     def resume(self, host: str) -> None:
         with self._changing() as record:
             self._require_on(host)
-            hosts_on.set_paused(record, host, paused=False)
+            lab_host.set_paused(record, host, paused=False)
 
     def throttle(self, host: str, cpu_millis: int) -> None:
         """Limits the CPU of the host's daemons and tasks together, until its next boot. 0 lifts the limit."""
         with self._changing() as record:
             self._require_on(host)
-            hosts_on.throttle(record, host, cpu_millis)
+            lab_host.throttle(record, host, cpu_millis)
 
     def restart_daemon(self, host: str, program: str = "fairwayd", number: signal.Signals = signal.SIGKILL) -> int:
         """Signals one of the host's daemons, which its init then restarts. Returns the old PID on the machine."""
@@ -341,12 +346,15 @@ class Lab(LabNetwork):
         Like a package upgrade, it uses SIGTERM so that a leader can hand over.
         """
         with self._changing() as record:
-            self._host(host).build = _build(build)
-            hosts_on.write_setup(record, self._paths, host)
+            self._host(host).build = _source_tree_path(build)
+            lab_host.write_setup(record, self._paths, host)
         return self.restart_daemon(host, number=signal.SIGTERM)
 
     def change_address(self, host: str, old: str, new: str) -> None:
-        """Replaces a host's IPv4 address as an operator does by hand. `address` still returns the first one."""
+        """Replaces a host's IPv4 address as an operator does by hand.
+
+        The method `address` still returns the original address.
+        """
         script = f"ip address del {old}/24 dev eth0; ip address add {new}/24 dev eth0"
         _, gateway = self._record.plug(self._host(host).site)
         self.run_in(host, ["sh", "-ec", f"{script}; ip route replace default via {gateway}"])
@@ -354,7 +362,7 @@ class Lab(LabNetwork):
     def serve_page(self) -> str:
         """Starts `fairway ui`, which runs until the lab goes down. Returns its one-time link."""
         host = next(filter(self.is_on, self.hosts()))
-        command = [str(hosts_on.program_folder() / "fairway"), "--socket", str(self.socket(host)), "ui", "--no-browser"]
+        command = [str(lab_host.program_folder() / "fairway"), "--socket", str(self.socket(host)), "ui", "--no-browser"]
         log = self._paths.log(host, "ui")
         read_end, write_end = os.pipe()
         files = [
@@ -380,8 +388,8 @@ class Lab(LabNetwork):
             record = self._record
             for host, entry in record.hosts.items():
                 if entry.init is not None:
-                    hosts_on.lift_limits(record, host)
-                    hosts_on.end_processes(entry.init)
+                    lab_host.lift_limits(record, host)
+                    lab_host.end_processes(entry.init)
             for client in record.clients.values():
                 kill_and_wait(client.holder)
             routers = [site.router for site in record.sites.values()]
@@ -414,7 +422,7 @@ class Lab(LabNetwork):
         def check() -> None:
             for host in hosts:
                 if not self.is_on(host):
-                    raise LabError(f"host {host} ended: {hosts_on.tail(self._paths.host_state(host) / 'init.log', 5)}")
+                    raise LabError(f"host {host} ended: {lab_host.tail(self._paths.host_state(host) / 'init.log', 5)}")
 
         for region in dict.fromkeys(site.region for site in self.sites() if site.hosts) or [""]:
             joining_hosts = [self._joining_host(host) for host in self.hosts(region=region)]

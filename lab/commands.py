@@ -1,4 +1,4 @@
-"""Implements the subcommands of `fairway lab`."""
+"""Implements the subcommands of `fairway lab`, which runs a test cluster (a "lab") on one machine."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import sys
 import time
 from pathlib import Path
 
-from lab import host as hosts_on
+from lab import host as lab_host
 from lab import record as records
 from lab.cluster import Lab
 from lab.layout import DEFAULT_NAME, LabError
@@ -50,11 +50,11 @@ def up(arguments: argparse.Namespace) -> int:
     except LabError:
         if arguments.keep:
             print(
-                f"What was made is kept; remove it: fairway lab down{_option(arguments.name)}",
+                f"What was made is kept; remove it: fairway lab down{_name_option(arguments.name)}",
                 file=sys.stderr,
             )
         raise
-    option = _option(lab.name)
+    option = _name_option(lab.name)
     print(
         f"\nLab {lab.name!r} is up. Look around:\n"
         f"  fairway lab exec{option} host-1 -- fairway status\n"
@@ -68,12 +68,12 @@ def up(arguments: argparse.Namespace) -> int:
 def _print_log_tails(lab: Lab) -> None:
     for host in lab.hosts():
         for program in ("fairwayd", "containerd"):
-            text = hosts_on.tail(lab.paths.log(host, program), 12)
+            text = lab_host.tail(lab.paths.log(host, program), 12)
             if text:
                 print(f"\n--- {host}: the last of {program}'s log\n{text}", file=sys.stderr)
 
 
-def _option(name: str) -> str:
+def _name_option(name: str) -> str:
     return "" if name == DEFAULT_NAME else f" --name {name}"
 
 
@@ -97,7 +97,7 @@ def ls(_: argparse.Namespace) -> int:
 
 
 def status(arguments: argparse.Namespace) -> int:
-    """Prints the hosts and clients, with their daemons and network partitions."""
+    """Prints the hosts with their daemons and network partitions, and the clients (namespaces for sending load)."""
     lab = Lab.open(arguments.name)
     bridges = {port: bridge for bridge, ports in lab.partitions().items() for port in ports}
     print(f"{'HOST':12} {'ADDRESS':14} {'POWER':6} {'FAIRWAYD':>9} {'CONTAINERD':>11}  NETWORK")
@@ -148,7 +148,7 @@ def logs(arguments: argparse.Namespace) -> int:
     paths = {program: lab.paths.log(arguments.host, program) for program in programs}
     offsets = {}
     for program, path in paths.items():
-        text = hosts_on.tail(path, arguments.lines)
+        text = lab_host.tail(path, arguments.lines)
         offsets[program] = path.stat().st_size if path.exists() else 0
         for line in text.splitlines():
             print(f"{program:10} | {line}")
@@ -204,7 +204,7 @@ def pause(arguments: argparse.Namespace) -> int:
     lab = Lab.open(arguments.name)
     for host in arguments.hosts:
         lab.pause(host)
-        print(f"{host} is paused; end it: fairway lab resume{_option(lab.name)} {host}")
+        print(f"{host} is paused; end it: fairway lab resume{_name_option(lab.name)} {host}")
     return 0
 
 
@@ -244,7 +244,7 @@ def upgrade(arguments: argparse.Namespace) -> int:
 def partition(arguments: argparse.Namespace) -> int:
     lab = Lab.open(arguments.name)
     lab.partition(arguments.hosts)
-    print(f"cut off from all others: {', '.join(arguments.hosts)}; end it: fairway lab heal{_option(lab.name)}")
+    print(f"cut off from all others: {', '.join(arguments.hosts)}; end it: fairway lab heal{_name_option(lab.name)}")
     return 0
 
 
@@ -258,7 +258,7 @@ def cut(arguments: argparse.Namespace) -> int:
     lab = Lab.open(arguments.name)
     for site in arguments.sites:
         lab.cut(site)
-        print(f"site {site} is cut off; end it: fairway lab heal{_option(lab.name)} {site}")
+        print(f"site {site} is cut off; end it: fairway lab heal{_name_option(lab.name)} {site}")
     return 0
 
 
@@ -282,7 +282,7 @@ def client(arguments: argparse.Namespace) -> int:
         "it is on the internet" if lab.sites() and not site else f"the cluster's addresses lie behind {gateways}"
     )
     print(f"client {name} is at {lab.address(name)}; {route_text}")
-    print(f"use it: fairway lab exec{_option(lab.name)} {name} -- COMMAND")
+    print(f"use it: fairway lab exec{_name_option(lab.name)} {name} -- COMMAND")
     return 0
 
 

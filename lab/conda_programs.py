@@ -1,4 +1,4 @@
-"""Finds programs that Debian lacks on PATH or conda-forge, without installing them on the machine."""
+"""Provides programs that Debian does not package, from PATH or conda-forge, without installing them."""
 
 from __future__ import annotations
 

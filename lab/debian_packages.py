@@ -73,7 +73,7 @@ def _make_lists_current(packages: Sequence[str]) -> None:
 
 def _fetch_lists(suite: str, folder: Path) -> list[str]:
     """Fetches a release's package lists from the machine's mirror, and returns the options with which apt uses them."""
-    _make_lists_current(["hello"])  # apt names its mirrors only once it has lists
+    _make_lists_current(["hello"])  # `apt-get indextargets` shows mirrors only once package lists exist
     codename = platform.freedesktop_os_release().get("VERSION_CODENAME", "")
     mirrors = _run(["apt-get", "indextargets", "--format", "$(REPO_URI)", f"Codename: {codename}"], folder).split()
     if not mirrors:

@@ -1,7 +1,7 @@
-"""Emulates systemd's file descriptor store (sd_notify(3), FDSTORE) on lab hosts.
+"""Emulates systemd's file descriptor store (sd_notify(3), FDSTORE) for the init process of simulated hosts.
 
-Run as `python descriptor_store.py FD,... COMMAND...`, it renumbers the descriptors from 3 and executes the daemon
-(sd_listen_fds(3)). It uses only the standard library.
+When run as `python descriptor_store.py FD,... COMMAND...`, this file renumbers the descriptors from 3 and executes the
+daemon (sd_listen_fds(3)). It uses only the standard library.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import socket
 import sys
 from types import FrameType
 
-_FIRST = 3
+_FIRST_DESCRIPTOR = 3
 _MESSAGE_BYTES_MAX = 4096
 
 
@@ -27,7 +27,7 @@ class DescriptorStore:
         self._files: dict[str, int] = {}
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._socket.bind(path)
-        os.chmod(path, 0o600)  # noqa: PTH101 this process loads as little as it can
+        os.chmod(path, 0o600)  # noqa: PTH101 avoids importing pathlib, to keep this process small
         self._socket.setblocking(False)
         self._wakeup_reader, wakeup_writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.set_wakeup_fd(wakeup_writer, warn_on_full_buffer=False)
@@ -78,11 +78,11 @@ def _ignore_signal(_number: int, _frame: FrameType | None) -> None:
 
 
 def _exec_with_descriptors(files: list[int], command: list[str]) -> None:
-    first_free = _FIRST + len(files)
+    first_free = _FIRST_DESCRIPTOR + len(files)
     duplicates = [fcntl.fcntl(file, fcntl.F_DUPFD_CLOEXEC, first_free) for file in files]
     for file in files:
         os.close(file)
-    for number, file in enumerate(duplicates, _FIRST):
+    for number, file in enumerate(duplicates, _FIRST_DESCRIPTOR):
         os.dup2(file, number)
     os.environ |= {"LISTEN_FDS": str(len(files)), "LISTEN_PID": str(os.getpid())}
     os.execvp(command[0], command)  # noqa: S606 deliberately without a shell

@@ -53,7 +53,7 @@ def restart(folder: Path) -> None:
     if _image(folder).exists():
         unmount(folder)
         deadline = time.monotonic() + RELEASE_SECONDS_MAX
-        # A program that still has a file open keeps the stopped file system, which writes nothing.
+        # A program that still has a file open keeps the stopped file system alive. It can no longer write to the image.
         while _run("losetup", "--associated", _image(folder)) and time.monotonic() < deadline:
             time.sleep(0.02)
         _mount(folder)

@@ -1,4 +1,8 @@
-"""Forms a cluster from a lab's hosts, through the API that `fairway init` and `fairway join` use."""
+"""Forms a cluster from the hosts of a test lab, through the API that `fairway init` and `fairway join` use.
+
+Hosts may be spread over simulated sites. At a site of the kind HOME they are behind a home router, so other sites
+cannot connect to them.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +44,7 @@ class JoiningHost:
     socket: Path
     address: str
     zone: str = ""  # its site, in a lab that has sites
-    kind: str = PUBLIC
+    kind: str = PUBLIC  # the kind of its site
     public_address: str = ""  # the address that other sites see
 
     @property
@@ -115,7 +119,7 @@ def initialise(
 ) -> tuple[FormedCluster, str, str]:
     """Initialises a cluster, and returns it with the voter and worker tokens.
 
-    Without `network`, the underlay is trusted.
+    Without `network`, the subnet that connects the lab's hosts is marked as trusted.
     """
     request = control_pb2.InitialiseRequest(
         cluster_name=cluster,

@@ -1,4 +1,9 @@
-"""Configures a lab host and powers it on and off, pauses it or throttles it."""
+"""Configures a lab host and powers it on and off, pauses it or throttles it.
+
+A lab is a test cluster on one machine, with each host in its own namespaces. Its "switch" is the network namespace with
+the bridge that connects the hosts. A "bare" host starts without Fairway, so that tests can install it. `record.tree` is
+a folder with the hosts' Debian root file system, or empty if they use the machine's own.
+"""
 
 from __future__ import annotations
 
@@ -189,7 +194,7 @@ def power_off(record: LabRecord, paths: LabPaths, host: str) -> None:
     entry = record.hosts[host]
     if entry.init is not None:
         entry.power_cuts += 1
-        _set_silent(record, host, silent=True)  # otherwise its kernel would close the peers' connections
+        _set_dropping_packets(record, host, silent=True)  # otherwise its kernel would close the peers' connections
         lift_limits(record, host)
         end_processes(entry.init, lambda: disk.stop(paths.disk(host), commit_journal=entry.power_cuts % 2 == 1))
         disk.restart(paths.disk(host))
@@ -207,11 +212,11 @@ def set_paused(record: LabRecord, host: str, *, paused: bool) -> None:
 
     Its network is cut too, because its kernel is the machine's and keeps running.
     """
-    _set_silent(record, host, silent=paused)
+    _set_dropping_packets(record, host, silent=paused)
     try:
         cgroups.freeze(cgroups.cgroup_parent(record.name, host), frozen=paused)
     except OSError as error:
-        _set_silent(record, host, silent=record.hosts[host].paused)
+        _set_dropping_packets(record, host, silent=record.hosts[host].paused)
         raise LabError(f"cannot freeze or thaw {host}: {error}; the machine needs the cgroup freezer") from error
     record.hosts[host].paused = paused
 
@@ -240,7 +245,7 @@ def lift_limits(record: LabRecord, host: str) -> None:
     entry.cpu_millis_max = 0
 
 
-def _set_silent(record: LabRecord, host: str, *, silent: bool) -> None:
+def _set_dropping_packets(record: LabRecord, host: str, *, silent: bool) -> None:
     bridge_holder, _ = record.plug(record.hosts[host].site)
     if bridge_holder is not None and alive(bridge_holder):
         switch.set_silent(bridge_holder, host, silent=silent)

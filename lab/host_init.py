@@ -7,6 +7,8 @@ Restart=always.
 
 Killing it simulates a power cut, since the kernel kills the whole namespace. It uses only the standard library, to stay
 small.
+
+A lab is a test cluster on one machine. Here "the host" is one simulated host, and "the machine" is the real computer.
 """
 
 from __future__ import annotations
@@ -32,12 +34,12 @@ from lab.layout import SWITCH_ADDRESS
 _HYBRID_CONTROLLERS = Path("/sys/fs/cgroup/unified/cgroup.controllers")
 RESTART_SECONDS_MIN = 0.1
 RESTART_SECONDS_MAX = 5.0
-STEADY_SECONDS = 10.0  # a run longer than this resets the restart delay
+BACKOFF_RESET_SECONDS = 10.0  # a run longer than this resets the restart delay
 READY_SECONDS_MAX = 15.0
 LOG_BYTES_MAX = 64 << 20
 LOG_CHECK_SECONDS = 10.0
 NOTIFY_SOCKET = "/run/.notify"
-SETUP_FILE = "setup.json"  # beside the process file
+SETUP_FILE = "setup.json"  # in the same folder as `HostSetup.process_file`
 LAB_PROGRAMS = "/run/.lab-bin"  # first on a host's PATH
 _NEW_NAMESPACES = (
     system_calls.NEW_MOUNT | system_calls.NEW_UTS | system_calls.NEW_IPC | system_calls.NEW_PID | system_calls.NEW_NET
@@ -67,10 +69,10 @@ class HostSetup:
     binds: dict[str, str]  # path on the host -> folder on the machine
     daemons: list[DaemonSetup]
     process_file: str  # a file on the machine that maps daemon names to their PIDs in the host
-    tree: str = ""  # folder on the machine with the host's system; empty means the machine's own
+    tree: str = ""  # the host's root file system, as a folder on the machine; empty means the machine's own
     commands: list[list[str]] = field(default_factory=list)  # run at each start of the host, before its daemons
     on_reboot: list[str] = field(default_factory=list)  # run on the machine when the host asks for a reboot
-    systemd: bool = False  # boot the tree's systemd instead of running `daemons`
+    systemd: bool = False  # boot systemd from `tree` instead of running `daemons`
 
     def to_json(self) -> str:
         return json.dumps(dataclasses.asdict(self), indent=2)
@@ -200,7 +202,7 @@ def _mount_layers() -> None:
 
 
 def _mount_tree(setup: HostSetup) -> str:
-    """Mounts the host's Debian tree with a writable overlay on disk, and returns the mount point."""
+    """Mounts the host's root file system with a writable overlay on disk, and returns the mount point."""
     disk = Path(setup.process_file).with_name("disk")
     for folder in ("root", "upper", "work"):
         (disk / folder).mkdir(parents=True, exist_ok=True)
@@ -252,7 +254,7 @@ def _reload_setup(daemon: _Daemon, setup_file: Path) -> None:
 
 
 def _start(daemon: _Daemon, store: DescriptorStore) -> None:
-    store.read()  # messages from the previous run
+    store.read()  # handles the sd_notify messages that the daemon's previous process sent
     command = daemon.setup.command
     files: list[int] = []
     environment: dict[str, str] | None = None
@@ -283,7 +285,7 @@ def _on_daemon_exit(daemon: _Daemon) -> None:
     """Schedules a restart, backing off after repeated early exits."""
     daemon.process = None
     now = time.monotonic()
-    if now - daemon.started > STEADY_SECONDS:
+    if now - daemon.started > BACKOFF_RESET_SECONDS:
         daemon.delay_seconds = RESTART_SECONDS_MIN
     daemon.start_at = now + daemon.delay_seconds
     daemon.delay_seconds = min(daemon.delay_seconds * 2, RESTART_SECONDS_MAX)

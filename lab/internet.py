@@ -1,7 +1,10 @@
-"""Connects a lab's sites through one router each, with the switch acting as the internet.
+"""Connects the sites of a lab (a test cluster on one machine) through a simulated internet.
 
-A router is a network namespace with the site's LAN as a bridge, so hosts are plugged into it as into the switch. A
-packet is delayed once, by half the round trip, when it leaves its site.
+The internet is one network namespace, `core`, which is identified by the process that holds it. Each site has a router:
+a namespace with the site's LAN as a bridge, and an uplink to `core`. A NAT site's router translates each host's address
+one to one. A HOME site's router masquerades all hosts behind one address, and lets only replies in.
+
+A packet is delayed once, by half the round trip, when it leaves its site.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from lab.sites import HOME, NAT, public_prefix
 MTU_BYTES_MIN = 576
 MTU_BYTES_MAX = 1500
 _UPLINK = "wan"  # the uplink's device name in a router
-_TRANSIT_FIRST = 100  # uplinks use the address blocks from this number on
+_TRANSIT_FIRST = 100  # added to a site's number to get the number of its uplink's /24 subnet
 _DELAY_DEVICE = "delay"
 _DELAY_TABLE = 100
 _DELAY_QUEUE_PACKETS = 10000
@@ -26,12 +29,12 @@ _ROUTING = "cd /proc/sys/net/ipv4; echo 1 > ip_forward; echo 0 | tee conf/*/rp_f
 
 
 def link_name(site: SiteRecord) -> str:
-    """Returns the name of the site's uplink on the switch."""
+    """Returns the name of the site's uplink device in `core`."""
     return f"site.{site.number}"  # no host or client can have this name
 
 
 def wire(core: ProcessMark, site: SiteRecord) -> None:
-    """Turns the site's empty namespace into a router, and connects it to the switch `core`."""
+    """Turns the site's empty namespace into a router, and connects it to `core`."""
     link = link_name(site)
     block = f"{public_prefix(site.number)}.0/24"
     transit = public_prefix(site.number) if site.kind == HOME else public_prefix(_TRANSIT_FIRST + site.number)
@@ -91,7 +94,7 @@ def _nat_rules(site: SiteRecord) -> str:
 
 
 def delay(core: ProcessMark, sites: list[SiteRecord], round_trip_ms: int) -> ProcessMark | None:
-    """Delays packets that leave these sites. Returns the delay process if the kernel lacks netem."""
+    """Delays packets that leave these sites. If the kernel lacks netem, starts and returns a process that does so."""
     netem = f"tc qdisc add dev {_UPLINK} root netem delay {round_trip_ms * 500}us limit {_DELAY_QUEUE_PACKETS}".split()
     try:
         switch.output(sites[0].router, netem)
@@ -135,21 +138,21 @@ def set_mtu(core: ProcessMark, site: SiteRecord, mtu_bytes: int, silent: bool) -
             type filter hook output priority raw
             icmp type destination-unreachable icmp code frag-needed {site_match} drop
         }}"""
-        if silent:  # first, since a sender remembers a single such message for ten minutes
+        if silent:  # before the MTU changes, since a sender caches even one ICMP error for ten minutes
             _replace_table(holder, f"silent{site.number}", rules)
         switch.configure(holder, [f"link set {device} mtu {mtu_bytes}"])
         if not silent:
             _replace_table(holder, f"silent{site.number}", "")
 
 
-def renumber(site: SiteRecord, byte: int) -> None:
+def renumber(site: SiteRecord, last_octet: int) -> None:
     """Gives a home router another public address. The kernel forgets what was masqueraded with the old one."""
     prefix = public_prefix(site.number)
     switch.configure(
         site.router,
         [
             f"address del {prefix}.{site.router_byte}/24 dev {_UPLINK}",
-            f"address add {prefix}.{byte}/24 dev {_UPLINK}",
+            f"address add {prefix}.{last_octet}/24 dev {_UPLINK}",
             f"route replace default via {prefix}.1",
         ],
     )

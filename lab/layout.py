@@ -1,4 +1,8 @@
-"""Defines a lab's paths on the machine and its underlay addresses."""
+"""Defines the file paths and IP addresses of a lab (a test cluster on one machine).
+
+The underlay is the network that connects the lab's hosts. A client is an extra network namespace on it, from which
+tests send requests.
+"""
 
 from __future__ import annotations
 
@@ -7,8 +11,8 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-# Sockets and records belong in memory: in /run, or in /dev/shm if /run is on disk, as in a container. The path is short
-# because a Unix socket's path is limited to 107 bytes.
+# Sockets and lab.json belong in memory: in /run, or in /dev/shm if /run is on disk, as in a container. The path is
+# short because a Unix socket's path is limited to 107 bytes.
 RUN_ROOT = (Path("/run") if Path("/run").stat().st_dev != Path("/").stat().st_dev else Path("/dev/shm")) / "fairway-lab"  # noqa: S108
 STATE_ROOT = Path("/var/lib/fairway-lab")
 _SOURCE_TREE = Path(__file__).parent.parent
@@ -24,8 +28,8 @@ UNDERLAY_CIDR = "10.99.0.0/24"
 UNDERLAY_IPV6_CIDR = "fd10:99::/64"
 UNDERLAY_PREFIX_BITS = 24
 UNDERLAY_IPV6_PREFIX_BITS = 64
-SWITCH_ADDRESS = "10.99.0.1"  # the hosts' gateway and name server; it reports the outside as unreachable
-CLUSTER_POOLS = ("10.112.0.0/13", "10.120.0.0/16")  # fairwayd's defaults: hosts' blocks, VIPs
+SWITCH_ADDRESS = "10.99.0.1"  # the hosts' gateway and name server; nothing outside the lab is reachable through it
+CLUSTER_POOLS = ("10.112.0.0/13", "10.120.0.0/16")  # fairwayd's default ranges for tasks and for service VIPs
 
 _NAME = re.compile(rf"[a-z0-9][a-z0-9-]{{0,{NAME_LENGTH_MAX - 1}}}")
 

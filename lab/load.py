@@ -4,7 +4,8 @@ Time during which this process is starved of CPU does not count towards timeouts
 Requests missed in that time are not sent in a burst, which would overflow the server's queue.
 
 `python -m lab.load URL --rate 100 --seconds 30 --json` prints one JSON object when it finishes or receives SIGINT or
-SIGTERM. Run it in a lab's client: `fairway lab exec client -- .venv/bin/python -m lab.load ...`.
+SIGTERM. To run it in a client namespace of a test cluster: `fairway lab exec client -- .venv/bin/python -m lab.load
+...`.
 """
 
 from __future__ import annotations
@@ -26,8 +27,8 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 T = TypeVar("T")
-# Yields a socket and the event to wait for. A full event loop would take several times as much CPU away from the hosts
-# under test.
+# A generator-based coroutine that yields each socket and event to wait for. A full event loop would take several times
+# as much CPU away from the hosts under test.
 Steps = Generator[tuple[socket.socket, int], None, T]
 
 IN_FLIGHT_MAX = 2000
@@ -68,7 +69,7 @@ class LoadResult:
     failed: int = 0
     reasons: dict[str, int] = field(default_factory=dict)
     failures: list[Failure] = field(default_factory=list)  # the first FAILURES_KEPT_MAX
-    answers: dict[str, int] = field(default_factory=dict)  # body's first 200 characters -> count
+    answers: dict[str, int] = field(default_factory=dict)  # number of responses, by the first 200 bytes of the body
     longest_outage_seconds: float = 0.0
     longest_silence_seconds: float = 0.0  # the longest gap without a successful response
     failing_span_seconds: float = 0.0  # from the first failed request to the last, whatever was in between
@@ -240,7 +241,7 @@ class _Request:
     steps: Steps[bytes]
     sent_unix_seconds: float
     began_seconds: float  # on the monotonic clock
-    due_ran_seconds: float  # the value of `_InFlight._ran_seconds` at which it times out
+    deadline_seconds: float  # the value of `_InFlight._unstarved_seconds` at which it times out
 
 
 class _InFlight:
@@ -251,14 +252,14 @@ class _InFlight:
         self._timeout_seconds = timeout_seconds
         self._selector = selectors.DefaultSelector()
         self._sockets: dict[_Request, socket.socket] = {}  # the oldest first
-        self._ran_seconds = 0.0  # elapsed time, not counting CPU starvation
+        self._unstarved_seconds = 0.0  # elapsed time, not counting CPU starvation
         self._last_wait_seconds = time.monotonic()
 
     def __len__(self) -> int:
         return len(self._sockets)
 
     def add(self, steps: Steps[bytes]) -> None:
-        self._step(_Request(steps, time.time(), time.monotonic(), self._ran_seconds + self._timeout_seconds))
+        self._step(_Request(steps, time.time(), time.monotonic(), self._unstarved_seconds + self._timeout_seconds))
 
     def wait(self, seconds_max: float) -> None:
         """Waits at most one tick for socket events, then advances or expires requests."""
@@ -270,9 +271,9 @@ class _InFlight:
         self._last_wait_seconds = now
         starved = max(elapsed - _TICK_SECONDS - _LATE_SECONDS_MAX, 0.0)
         self._tally.result.slept_seconds += starved
-        self._ran_seconds += elapsed - starved
+        self._unstarved_seconds += elapsed - starved
         for request in list(
-            itertools.takewhile(lambda pending: pending.due_ran_seconds <= self._ran_seconds, self._sockets)
+            itertools.takewhile(lambda pending: pending.deadline_seconds <= self._unstarved_seconds, self._sockets)
         ):
             self._selector.unregister(self._sockets[request])
             request.steps.close()

@@ -1,4 +1,4 @@
-"""Checks that the machine can run a lab before anything is created."""
+"""Checks that this machine can run a lab (a test cluster in namespaces) before anything is created."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Parses the command line of `fairway lab`, which runs a test cluster on one machine."""
+"""Parses the command line of `fairway lab`, which runs a test cluster (a "lab") on one machine."""
 
 from __future__ import annotations
 
@@ -129,7 +129,10 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def default_name(verb: str) -> str:
-    """Returns the name of the only lab, or else DEFAULT_NAME, which `up` and `down` always use."""
+    """Returns the lab to use without --name: the only existing one, or else DEFAULT_NAME.
+
+    `up` and `down` always default to DEFAULT_NAME.
+    """
     names = records.names()
     return names[0] if len(names) == 1 and verb not in ("up", "down") else DEFAULT_NAME
 

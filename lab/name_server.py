@@ -1,7 +1,7 @@
-"""Serves DNS to a lab's hosts, as `python name_server.py ADDRESS`. It uses only the standard library.
+"""Serves DNS to the hosts of a lab (a test cluster on one machine). Run it as `python name_server.py ADDRESS`.
 
 A lab has no route to the outside, so the server answers every query with NXDOMAIN and forwards none. Its process also
-holds the network namespace of the lab's switch.
+keeps alive the network namespace of the bridge that connects the hosts. It uses only the standard library.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def answer(query: bytes) -> bytes:
 
 def _bound_socket(kind: socket.SocketKind, address: str) -> socket.socket:
     server = socket.socket(socket.AF_INET, kind)
-    server.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)  # the switch gets its address after this process has started
+    server.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)  # the bridge gets its address after this process has started
     server.bind((address, PORT))
     return server
 

@@ -1,4 +1,7 @@
-"""Defines the common server programs that `fairway lab up --beside` runs, as Debian would start them."""
+"""Defines the "neighbours": common server programs that can run beside Fairway on the hosts of a test cluster.
+
+`fairway lab up --beside` starts them as Debian would.
+"""
 
 from __future__ import annotations
 

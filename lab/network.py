@@ -1,4 +1,9 @@
-"""Manages a lab's network topology and injects network faults."""
+"""Manages the network topology of a lab (a test cluster on one machine), and injects network faults.
+
+The switch is the network namespace that connects the hosts. If the lab has sites, each one is behind a router, and the
+switch acts as the internet between the routers. The hosts of a "home" site share their router's public address. A
+client is an extra network namespace from which tests send requests. The record is the lab's saved state.
+"""
 
 from __future__ import annotations
 
@@ -144,9 +149,9 @@ class LabNetwork:
             entry = self._site(site)
             if entry.kind != HOME:
                 raise LabError(f"site {site} is of the kind {entry.kind}; only a home's address changes")
-            byte = FIRST_ROUTER_ADDRESS + (entry.router_byte + 1 - FIRST_ROUTER_ADDRESS) % _ROUTER_ADDRESS_COUNT
-            internet.renumber(entry, byte)
-            entry.router_byte = byte
+            last_octet = FIRST_ROUTER_ADDRESS + (entry.router_byte + 1 - FIRST_ROUTER_ADDRESS) % _ROUTER_ADDRESS_COUNT
+            internet.renumber(entry, last_octet)
+            entry.router_byte = last_octet
         return self.public_address(site)
 
     def set_mtu(self, mtu_bytes: int, site: str = "", *, silent: bool = False) -> None:

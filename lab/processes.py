@@ -65,7 +65,7 @@ def kill_and_wait(process: ProcessMark, timeout_seconds: float = 20.0, thaw: Seq
         if time.monotonic() > deadline:
             raise LabError(f"process {process.pid} does not end {timeout_seconds:.0f} s after SIGKILL")
         time.sleep(_GONE_POLL_SECONDS)
-    _thaw(thaw)  # a freeze may have been under way until the end
+    _thaw(thaw)  # the process may have frozen a file system just before it died
     with contextlib.suppress(ChildProcessError):
         os.waitpid(process.pid, os.WNOHANG)
 

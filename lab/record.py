@@ -1,4 +1,8 @@
-"""Stores a running lab's state in a JSON file that all commands share."""
+"""Stores the state of a running lab (a test cluster on one machine) in a JSON file that all commands share.
+
+A client is an extra network namespace from which tests
+send requests.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,7 @@ class HostRecord:
     number: int
     address: str
     init: ProcessMark | None = None  # None while powered off
-    build: str = ""  # source tree that its fairwayd runs from; empty means this one
+    build: str = ""  # source tree that its fairwayd runs from; empty means the one that runs this code
     power_cuts: int = 0
     site: str = ""
     paused: bool = False
@@ -33,18 +37,18 @@ class HostRecord:
 @dataclass
 class ClientRecord:
     address: str
-    holder: ProcessMark  # holds its network namespace
+    holder: ProcessMark  # the process that keeps its network namespace alive
     site: str = ""
 
 
 @dataclass
 class SiteRecord:
     number: int  # from 1
-    kind: str
+    kind: str  # "public", "nat" or "home"
     region: str
-    router: ProcessMark  # holds its network namespace
+    router: ProcessMark  # the process that keeps the router's network namespace alive
     router_byte: int = FIRST_ROUTER_ADDRESS  # last octet of the router's uplink address
-    cut: bool = False
+    cut: bool = False  # whether the uplink drops all packets
 
     @property
     def lan_prefix(self) -> str:
@@ -65,21 +69,21 @@ class LabRecord:
     daemon_command: list[str] = field(default_factory=list)  # empty means fairwayd
     host_cpu_millis: int = 4000
     host_memory_bytes: int = 4 << 30
-    switch: ProcessMark | None = None
-    page: ProcessMark | None = None  # `fairway ui`, on the machine's own loopback
+    switch: ProcessMark | None = None  # holds the namespace of the bridge that connects the hosts
+    page: ProcessMark | None = None  # the `fairway ui` process, which listens on the machine's loopback
     hosts: dict[str, HostRecord] = field(default_factory=dict)
     clients: dict[str, ClientRecord] = field(default_factory=dict)
-    partition_count: int = 0  # bridges made for partitions since the last heal
+    partition_count: int = 0  # number of bridges made for the current network partitions
     cluster_formed: bool = False
     ipv6_underlay: bool = False  # hosts reach each other by IPv6
-    tree: str = ""  # folder with the hosts' system; empty means the machine's own
-    beside: list[str] = field(default_factory=list)  # keys of neighbours.NEIGHBOURS
+    tree: str = ""  # folder with the hosts' root file system; empty means the machine's own
+    beside: list[str] = field(default_factory=list)  # other programs that run on each host, such as "docker"
     bare: bool = False  # hosts have no Fairway until it is installed there
     systemd: bool = False  # bare hosts use systemd as their init
     settings: dict[str, str] = field(default_factory=dict)  # by host, text appended to its fairwayd.toml
     disk_bytes: int = 0  # size of each host's own disk (disk.py); with 0, hosts use the machine's disk
     sites: dict[str, SiteRecord] = field(default_factory=dict)  # if empty, all hosts are on the switch
-    delay_line: ProcessMark | None = None
+    delay_line: ProcessMark | None = None  # the process that delays packets between sites, if netem is missing
 
     def plug(self, site: str) -> tuple[ProcessMark | None, str]:
         """Returns the router and gateway address of a site, or those of the switch if `site` is empty."""
@@ -109,20 +113,21 @@ def load(name: str) -> tuple[LabRecord, LabPaths]:
     except ValueError as error:
         raise LabError(f"{file} cannot be read ({error}); a reboot ends the lab and removes the file") from None
     record = LabRecord(**value)
-    record.switch = _mark(value["switch"])
-    record.page = _mark(value.get("page"))
+    record.switch = _process_from_json(value["switch"])
+    record.page = _process_from_json(value.get("page"))
     record.hosts = {
-        host: HostRecord(**{**entry, "init": _mark(entry["init"])}) for host, entry in value["hosts"].items()
+        host: HostRecord(**{**entry, "init": _process_from_json(entry["init"])})
+        for host, entry in value["hosts"].items()
     }
     record.clients = {
         client: ClientRecord(entry["address"], ProcessMark(**entry["holder"]), entry.get("site", ""))
         for client, entry in value["clients"].items()
     }
     record.sites = {
-        site: SiteRecord(**{**entry, "router": _mark(entry["router"])})
+        site: SiteRecord(**{**entry, "router": _process_from_json(entry["router"])})
         for site, entry in value.get("sites", {}).items()
     }
-    record.delay_line = _mark(value.get("delay_line"))
+    record.delay_line = _process_from_json(value.get("delay_line"))
     if record.boot_id != boot_id():
         record.switch = record.page = record.delay_line = None
         record.clients = {}
@@ -132,7 +137,7 @@ def load(name: str) -> tuple[LabRecord, LabPaths]:
     return record, LabPaths(RUN_ROOT / name, Path(record.state_folder))
 
 
-def _mark(value: dict[str, int] | None) -> ProcessMark | None:
+def _process_from_json(value: dict[str, int] | None) -> ProcessMark | None:
     return None if value is None else ProcessMark(**value)
 
 

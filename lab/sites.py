@@ -1,4 +1,4 @@
-"""Defines the kinds, command-line syntax and addresses of a lab's sites."""
+"""Defines the kinds, command-line syntax and addresses of sites in a lab (a test cluster on one machine)."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ from dataclasses import dataclass
 
 from lab.layout import HOST_COUNT_MAX, LabError, checked_name
 
-PUBLIC = "public"  # hosts have addresses of the lab's internet
+PUBLIC = "public"  # hosts have public addresses on the lab's simulated internet
 NAT = "nat"  # each host has a private address, and a public one that the router translates 1:1
 HOME = "home"  # hosts share the router's address, and only replies get in
 KINDS = (PUBLIC, NAT, HOME)
 SITE_COUNT_MAX = 20
 DELAY_MS_DEFAULT = 40  # round-trip time between two sites
 DELAY_MS_MAX = 2000
-# The last bytes of addresses in a site.
+# The last octet of the address of a site's first host, and of its first client (a namespace that sends requests).
 FIRST_HOST = 11
 FIRST_CLIENT = 201
 
-FIRST_ROUTER_ADDRESS = 2  # last byte of a home router's public address
+FIRST_ROUTER_ADDRESS = 2  # last octet of a home router's public address
 SYNTAX = "[REGION/]ZONE=KIND[:HOSTS]"
 _SITE = re.compile(r"(?:(?P<region>[^/=]+)/)?(?P<name>[^/=]+)=(?P<kind>[^:]+)(?::(?P<hosts>[0-9]{1,4}))?")
 
@@ -70,5 +70,5 @@ def public_prefix(number: int) -> str:
 
 
 def lan_prefix(kind: str, number: int) -> str:
-    """Returns the first three octets of a site's LAN. All home sites use the same, as real homes do."""
+    """Returns the first three octets of a site's LAN. All home sites use the same prefix, as real homes do."""
     return {PUBLIC: public_prefix(number), NAT: f"10.99.{number}", HOME: "192.168.1"}[kind]

@@ -1,8 +1,8 @@
-"""Builds a lab's underlay: a bridge in its own network namespace that connects the hosts and clients.
+"""Builds the virtual switch of a lab (a test cluster on one machine): a bridge in its own network namespace.
 
-One process holds each namespace. When it exits, the kernel removes the namespace's bridge, veth links and addresses. A
-partition moves the ports of the isolated hosts to a second bridge. Their links stay up but packets do not arrive, as
-when a cable between two switches breaks.
+Each namespace is kept alive by one process, its "holder". When that exits, the kernel
+removes the namespace's bridge, veth links and addresses. A partition moves the ports of the isolated hosts to a second
+bridge. Their links stay up but packets do not arrive, as when a cable between two switches breaks.
 """
 
 from __future__ import annotations
@@ -62,14 +62,14 @@ def start_lasting(command: Sequence[str], failure: str) -> ProcessMark:
         if not process.stdout.readline():
             process.kill()
             raise LabError(f"{failure}: {process.stderr.read().decode().strip()}")
-    # Suppress Popen's warning about a running child. The ProcessMark tracks it from here.
+    # Suppress Popen's warning about a running child. The caller tracks it by its PID from here on.
     process.returncode = 0
     return mark(process.pid)
 
 
 @contextlib.contextmanager
 def ended_on_failure(process: ProcessMark) -> Iterator[None]:
-    """Kills the process if the block fails. Use it until the process is in the lab's record."""
+    """Kills the process if the block fails. Use it until the process is saved in the lab's state for later cleanup."""
     try:
         yield
     except BaseException:
@@ -84,7 +84,8 @@ def _network_of(pid: str) -> str:
 def make_switch() -> ProcessMark:
     """Creates the switch's namespace, with a bridge, a name server and no route out of the lab."""
     server = [sys.executable, "-I", "-S", name_server.__file__, SWITCH_ADDRESS]
-    # In a namespace without any address, bind(2) takes every address for a broadcast and does not send from it.
+    # In a namespace without any address, bind(2) treats every address as a broadcast address, and the socket then does
+    # not send from it. So the loopback device comes up first.
     holder = hold_namespace(["sh", "-c", 'ip link set lo up && exec "$@"', "sh", *server])
     configure(
         holder,
@@ -106,7 +107,7 @@ def connect(switch: ProcessMark, peer: ProcessMark, name: str, address: str, gat
     The MAC address derives from the IP address, so it survives a power cut like a real card's. Otherwise peers would
     use a stale ARP entry for up to eight seconds (DELAY, then three probes).
 
-    With another `gateway`, `switch` is a site's router, which has no IPv6.
+    If `gateway` is not the default, `switch` is the router of a simulated site, which has no IPv6.
     """
     if gateway == SWITCH_ADDRESS:
         ipv4 = both_addresses(address)[0]

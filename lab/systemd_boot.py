@@ -1,7 +1,7 @@
-"""Boots systemd as a lab host's init, isolated from the machine.
+"""Boots systemd as the init of a lab host (a host simulated with namespaces), isolated from the real machine.
 
-systemd gets its own devices and cgroups. It can write only the kernel's network settings, and lacks the capabilities to
-reboot, load modules or set the clock. `systemctl poweroff` stops only the lab host.
+systemd gets its own devices and cgroups. Of the sysctls it can write only those for the network, and lacks the
+capabilities to reboot, load modules or set the clock. `systemctl poweroff` stops only the lab host.
 """
 
 from __future__ import annotations

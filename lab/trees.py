@@ -1,8 +1,9 @@
-"""Builds Debian root file systems ("trees") for lab hosts by installing real packages into a folder.
+"""Builds Debian root file systems ("trees") for the hosts of a lab, which is a test cluster on one machine.
 
-Each holds Fairway's dependencies and the programs of neighbours.py. The Python dependencies are both installed (for
-hosts that run this source tree) and kept as wheels (for `install.sh`, since a lab host has no network outside the lab).
-A tree is built once and never changed, because hosts write to overlay layers above it.
+Each is a folder with real packages installed: Fairway's dependencies, and programs such as Docker and ufw that may run
+beside it. The Python dependencies are both installed (for hosts that run this source tree) and kept as wheels (for
+`install.sh`, since a lab host has no network outside the lab). A tree is built once and never changed, because hosts
+write to overlay layers above it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Implements `fairway demo`, which deploys a shop on three local hosts, kills one and drains another."""
+"""Implements `fairway demo`, which deploys a shop on three local hosts, kills one and drains another.
+
+The hosts form a lab: a test cluster on this machine, with each host in its own namespaces.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,7 @@ import os
 import signal
 import sys
 
-from lab import host as hosts_on
+from lab import host as lab_host
 from lab import record as records
 from lab.cluster import Lab
 from lab.demo.screen import Screen
@@ -56,7 +59,10 @@ def main(down: bool, keep: bool, name: str = NAME) -> int:
 
 
 def _may_replace(name: str) -> bool:
-    """Asks whether to replace a lab. Without a terminal, allows only the demo's, since others may hold work."""
+    """Asks whether to replace a lab.
+
+    Without a terminal, allows that only for the demo's default lab, since another lab may hold the user's data.
+    """
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         return name == NAME
     try:
@@ -77,13 +83,13 @@ def _show_page(lab: Lab, screen: Screen) -> bool:
 def _show_logs(lab: Lab) -> None:
     with contextlib.suppress(LabError):
         for host in lab.hosts():
-            text = hosts_on.tail(lab.paths.log(host, "fairwayd"), 8)
+            text = lab_host.tail(lab.paths.log(host, "fairwayd"), 8)
             print(f"\n--- {host}: the last of fairwayd's log\n{text}", file=sys.stderr)
 
 
 def _suggest_commands(screen: Screen, name: str) -> None:
     screen.section("Your turn", "All of it is still running.")
-    fairway = str(hosts_on.program_folder() / "fairway")
+    fairway = str(lab_host.program_folder() / "fairway")
     for arguments in (
         f'eval "$({fairway} lab env --name {name})"',
         f"{fairway} ui",

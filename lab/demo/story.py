@@ -1,4 +1,4 @@
-"""Runs the steps of the demo in order."""
+"""Runs the steps of the demo in order, on a lab (a test cluster on one machine)."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ RATE_PER_SECOND = 50
 REPLACED_SECONDS_MAX = 30.0
 READY_SECONDS_MAX = 60.0
 COMMAND_SECONDS_MAX = 120.0
-STEADY_SECONDS = 2.0
+UNDISTURBED_LOAD_SECONDS = 2.0
 LOAD_SECONDS_MAX = 120.0
 _HERE = Path(__file__).parent
 _IMAGES = ("shop-web", "shop-api", "redis")
 
 
 class Story:
-    """Creates `lab` and runs the demo on it, collecting failed expectations in `shortcomings`."""
+    """Creates `lab` and runs the demo on it, collecting failed expectations in `failures`."""
 
     def __init__(self, screen: Screen, name: str = NAME) -> None:
         self._name = name
@@ -74,7 +74,7 @@ class Story:
         finally:
             observer.close()
 
-    # ---- chapters --------------------------------------------------------------------------------
+    # ---- demo steps -------------------------------------------------------------------------
 
     def _build_images(self) -> None:
         for name in _IMAGES:
@@ -127,7 +127,7 @@ class Story:
         lost_tasks = [task for task in observer.look().on_host(victim) if task.ready]
         load = self._start_load(lab, vip)
         try:
-            time.sleep(STEADY_SECONDS)
+            time.sleep(UNDISTURBED_LOAD_SECONDS)
             self._screen.command(["fairway", "lab", "kill", "--name", self._name, victim])
             start_time = time.monotonic()
             lab.kill(victim)
@@ -146,7 +146,7 @@ class Story:
             self._screen.done("every lost task runs again elsewhere and answers", seconds)
             if seconds > 8:
                 self._record_failure(f"the replacement took {seconds:.1f} s; 8 s are promised")
-            time.sleep(STEADY_SECONDS)
+            time.sleep(UNDISTURBED_LOAD_SECONDS)
         finally:
             result = self._end_load(load)
         self._show_tasks(state)
@@ -155,20 +155,20 @@ class Story:
         _, seconds = observer.wait(lambda state: state.hosts.get(victim, False), f"{victim} is back", READY_SECONDS_MAX)
         self._screen.done(f"{victim} has power again and came back by itself", seconds)
 
-    def _drain(self, lab: Lab, observer: Observer, host: str, vip: str, via: str) -> None:
+    def _drain(self, lab: Lab, observer: Observer, host: str, vip: str, api_host: str) -> None:
         self._screen.section(
             "A host is drained", "For maintenance, say: each replacement is ready before the old task stops."
         )
         load = self._start_load(lab, vip)
         try:
-            time.sleep(STEADY_SECONDS)
-            self._fairway(lab, via, ["node", "drain", host])
+            time.sleep(UNDISTURBED_LOAD_SECONDS)
+            self._fairway(lab, api_host, ["node", "drain", host])
             observer.wait(
                 lambda state: state.complete(without_host=host) and not state.on_host(host),
                 f"{host} has no task left",
                 READY_SECONDS_MAX,
             )
-            time.sleep(STEADY_SECONDS)
+            time.sleep(UNDISTURBED_LOAD_SECONDS)
         finally:
             result = self._end_load(load)
         self._show_load(result)
@@ -176,7 +176,7 @@ class Story:
             self._record_failure(f"{result['failed']} requests failed during the drain; none should")
         else:
             self._screen.done(f"{host} is empty, and no request failed")
-        self._fairway(lab, via, ["node", "activate", host])
+        self._fairway(lab, api_host, ["node", "activate", host])
 
     # ---- helpers ---------------------------------------------------------------------------------
 
