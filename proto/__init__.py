@@ -1,1 +1,1 @@
-"""Defines the objects and services, with their generated stubs. It imports no other package of Fairway."""
+"""Defines Fairway's protobuf messages and gRPC services. It imports no other package of Fairway."""

@@ -1,4 +1,4 @@
-"""Makes mypy report `task.spec` in code that reads the store, where that field is empty in most tasks."""
+"""Makes mypy report `task.spec` in code that reads tasks from the Raft store, where that field is mostly empty."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ from mypy.plugin import AttributeContext, Plugin
 from mypy.types import Type
 
 CHECKED = ("daemon/", "raft/")
-# These get their tasks from the leader, which fills in the spec. A module that imports the store is checked anyway.
+# Code in these paths gets its tasks from the leader, which fills in the spec. A module there that imports the store is
+# checked anyway.
 EXEMPT = (
     "daemon/agent/",
     "daemon/server/api/host/tasks.py",

@@ -2,6 +2,8 @@
 
 Each CA is signed ("endorsed") by its predecessor, so a client that trusts one can verify the later ones. They do not
 form an X.509 chain, because a CA's path length is 0.
+
+The list of CAs comes from the stored Cluster, or from the JoinGreeting that a host sends to a machine that joins.
 """
 
 from __future__ import annotations
@@ -19,13 +21,16 @@ from proto.host_pb2 import JoinGreeting
 from proto.nodes_pb2 import Cluster
 from proto.rotation_pb2 import Authority
 
-AUTHORITIES_MAX = 16  # the oldest are forgotten
+AUTHORITIES_MAX = 16  # beyond this many, a cluster drops the oldest CAs from its list
 SIGNATURES_KEPT_MAX = 4096  # results are cached, since a daemon checks the issuer of every caller's certificate
 _SIGNATURE = ec.ECDSA(hashes.SHA256())
 
 
 def authorities_of(source: Cluster | JoinGreeting) -> list[Authority]:
-    """Returns the CAs, oldest first. A cluster that has never replaced its CA lists none, and has only its first."""
+    """Returns the CAs, oldest first.
+
+    If the CA was never replaced, the list is unset and this returns the original CA.
+    """
     return list(source.authorities) or [Authority(certificate_pem=source.ca_certificate_pem, trusted=True)]
 
 
@@ -35,7 +40,7 @@ def bundle_of(source: Cluster | JoinGreeting) -> bytes:
 
 
 def ca_fingerprint(ca: x509.Certificate) -> bytes:
-    """Returns the SHA-256 of the certificate's DER encoding, which tokens carry."""
+    """Returns the SHA-256 of the certificate's DER encoding, which tokens include to pin the CA."""
     return hashlib.sha256(ca.public_bytes(serialization.Encoding.DER)).digest()
 
 
@@ -64,7 +69,7 @@ def _has_signed(ca: x509.Certificate, certificate: x509.Certificate) -> bool:
 
 
 def endorse(key: ec.EllipticCurvePrivateKey, successor: x509.Certificate) -> bytes:
-    return key.sign(_statement(successor), _SIGNATURE)
+    return key.sign(_signed_bytes(successor), _SIGNATURE)
 
 
 def verified_cas(source: Cluster | JoinGreeting, trusted_fingerprints: Collection[bytes]) -> list[x509.Certificate]:
@@ -89,11 +94,11 @@ def _endorses(ca: x509.Certificate | None, successor: x509.Certificate, endorsem
     if ca is None or not isinstance(key := ca.public_key(), ec.EllipticCurvePublicKey):
         return False
     try:
-        key.verify(endorsement, _statement(successor), _SIGNATURE)
+        key.verify(endorsement, _signed_bytes(successor), _SIGNATURE)
     except InvalidSignature:
         return False
     return True
 
 
-def _statement(successor: x509.Certificate) -> bytes:
+def _signed_bytes(successor: x509.Certificate) -> bytes:
     return b"fairway/ca-successor\0" + ca_fingerprint(successor)

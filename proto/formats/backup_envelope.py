@@ -5,6 +5,8 @@
     pieces                             AES-256-GCM of PIECE_BYTES each; the last one is shorter, and may be empty
 
 A piece's nonce is its number, so pieces cannot be reordered. A truncated file lacks the short last piece.
+
+The "seal" (BackupSeal) holds the parameters with which `sealing_key` is derived from the user's passphrase.
 """
 
 from __future__ import annotations

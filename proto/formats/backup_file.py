@@ -6,6 +6,9 @@
 The data pieces form one zlib stream (RFC 1950). It inflates to a snapshot stream: length-prefixed RaftSnapshotRecord
 messages. The end record holds the SHA-256 of all bytes before it, so truncation, a flipped bit or a swapped piece is
 detected before the file is used.
+
+The optional "files" records hold archives of project files: the files that apps mount from their Compose project's
+folder, which the cluster stores as images. `sealing_key` is the key derived from the backup's passphrase.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ from proto.raft_pb2 import RaftSnapshotHeader, RaftSnapshotRecord
 
 MAGIC = b"fairway backup\n"
 FORMAT = 1
-FILES_FORMAT = 2  # project files follow the state
+FILES_FORMAT = 2  # the format in which project files follow the snapshot stream
 RECORD_BYTES_MAX = 16 << 20
 DATA_BYTES_MAX = 4 << 30  # the largest uncompressed snapshot stream
 COMPRESSION_LEVEL = 6
@@ -68,7 +71,10 @@ class BackupWriter:
         return self._data(self._compress.flush())
 
     def files(self, name: str, piece: bytes) -> bytes:
-        """Returns the record for a piece of an archive. The first piece carries the image's name."""
+        """Returns the record for a piece of an archive.
+
+        Only the first piece has a `name`: that of the archived image.
+        """
         return self._record(BackupRecord(files=BackupFiles(name=name, data=piece)))
 
     def end(self) -> bytes:

@@ -65,7 +65,7 @@ def identify(package: Path) -> BuildId:
         try:
             build = _identify_debian_package(file) if file.read(len(DEB_MAGIC)) == DEB_MAGIC else _identify_wheel(file)
         except (ValueError, LookupError, EOFError, csv.Error, tarfile.TarError, zipfile.BadZipFile, zlib.error):
-            build = BuildId()  # hosts reject a damaged package; Python cannot read the Zstandard of older ones
+            build = BuildId()  # it is damaged (which hosts detect), or an older package compressed with Zstandard
     return build if _VERSION.fullmatch(build.version) else BuildId(version_in_name(package.name))
 
 

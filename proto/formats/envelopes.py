@@ -1,7 +1,8 @@
 """Encrypts one request and its reply between a client and the holder of a known key: X25519, HKDF, AES-GCM.
 
-Every host has a certificate that clients accept at a join port. The encryption keeps a worker that impersonates a join
-port from reading a token, using it for another key, or replying.
+An "envelope" is one encrypted message. Clients send their token to a voter's join port, where they accept the TLS
+certificate of any host in the cluster. So a worker could impersonate that port. The encryption keeps it from reading
+the token, using the token to get a certificate for another key, or forging a reply.
 """
 
 from __future__ import annotations

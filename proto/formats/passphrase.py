@@ -1,6 +1,7 @@
-"""Derives a key from a passphrase, and seals the cluster key with it for a backup.
+"""Derives a key from a backup's passphrase, and uses it to encrypt ("seal") the cluster's master key.
 
-Each guess costs about half a second and 128 MiB, with scrypt (RFC 7914) at N = 2^17, r = 8 and p = 1.
+A BackupSeal holds the salt, the scrypt parameters and the encrypted key. Each guess at the passphrase costs about half
+a second and 128 MiB, with scrypt (RFC 7914) at N = 2^17, r = 8 and p = 1.
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ SCRYPT_P = 1
 _FORMAT = b"\x01"
 _NONCE_BYTES = 12  # NIST SP 800-38D, section 8.2
 _TAG_BYTES = 16
-# The nonce ends in these bytes if the backup also has an HMAC. Changing the nonce takes the key, so nobody can pass the
-# backup off as one from an earlier version, which has no HMAC. Earlier versions can still open it.
+# The nonce ends in these bytes if the backup also has an HMAC. Changing the nonce requires the key, so nobody can pass
+# the backup off as one from an earlier version, which has no HMAC. Earlier versions can still open it.
 _AUTHENTICATES = b"HMAC"
 
 
 class WrongPassphrase(ValueError):
-    """Reports that a seal does not open, or that the passphrase is invalid."""
+    """Reports that a seal cannot be decrypted, or that the passphrase is invalid."""
 
 
 def passphrase_of(content: bytes) -> bytes:

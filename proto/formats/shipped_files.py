@@ -1,7 +1,8 @@
-"""Stores a project's files as a single-layer image, whose bytes are the same wherever it is packed.
+"""Stores the files that a Compose project mounts as a reproducible, single-layer OCI image.
 
-The layer is an uncompressed tar archive. Its entries are below `TOP`, sorted, and have the time 0; hosts give the files
-the time at which the image reached the cluster. Its platform is one on which no container can run.
+The layer is an uncompressed tar archive. Its entries are below `TOP`, sorted, and have an mtime of 0; hosts set the
+mtime to the time at which the image reached the cluster. The image names a made-up platform, so that no container can
+run from it.
 """
 
 from __future__ import annotations
@@ -11,12 +12,12 @@ import json
 import re
 import tarfile
 
-REPOSITORY = "fairway.internal/project-files"  # these images belong to services, not to users
+REPOSITORY = "fairway.internal/project-files"  # Fairway manages these images for services; users do not
 TOP = "files"
 OPERATING_SYSTEM = "fairway-files"
 ARCHITECTURE = "any"
-# Marks files that belong to the user who packed them. Hosts give them to the container's user. This is the largest
-# number that fits in a ustar header.
+# A placeholder uid and gid for files owned by the user who packed them. Hosts chown these to the container's user. This
+# is the largest number that fits in a ustar header.
 OWNER_ID = 0o7777777
 
 MOUNT_BYTES_MAX = 100 << 20

@@ -11,7 +11,7 @@ import struct
 import urllib.parse
 from collections.abc import Mapping
 
-# Each host's SELinux policy sets the first. xfs lists each ACL a second time under the other two.
+# security.selinux is set by each host's own policy. The SGI attributes are duplicates of the ACLs that xfs lists.
 _IGNORED_ATTRIBUTES = ("security.selinux", "trusted.SGI_ACL_FILE", "trusted.SGI_ACL_DEFAULT")
 _PREFIX = "SCHILY.xattr."
 _ACLS = {"SCHILY.acl.access": "system.posix_acl_access", "SCHILY.acl.default": "system.posix_acl_default"}

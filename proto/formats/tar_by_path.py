@@ -18,7 +18,7 @@ from proto.formats.tar_in import CHUNK_BYTES, SKIPPED_MAX, Incoming, entries, er
 from proto.formats.tar_out import DEPTH_MAX, in_chunks, packed_header
 from proto.rules.copy_rules import CopyRefused, parts_of, printable
 
-# On Windows these name another folder, a stream or a device.
+# File names that Windows would take for another folder, an alternate data stream or a device.
 _NOT_ON_WINDOWS = re.compile(
     r'(?is).*[\x00-\x1f<>:"\\|?*].*|.*[ .]|(con|prn|aux|nul|(com|lpt)\d|con(in|out)\$) *(\..*)?'
 )
@@ -60,7 +60,7 @@ def pack(path: Path, name: str, mode_of: Callable[[int], int]) -> Iterator[bytes
 
 @dataclass
 class Unpacking:
-    """Unpacks an archive like `tar_in.Unpacking`, except that all files belong to the current user."""
+    """Unpacks one archive into `folder`, and counts what it wrote. All files belong to the current user."""
 
     folder: Path
     windows_names: bool = sys.platform == "win32"
@@ -69,6 +69,7 @@ class Unpacking:
     skipped: list[str] = field(default_factory=list)
 
     def unpack(self, incoming: Incoming, first: str | None, name: str) -> None:
+        """Unpacks the stream, and renames the top entry `first` to `name`. If `first` is None, renames nothing."""
         try:
             with tarfile.open(fileobj=incoming, mode="r|", bufsize=CHUNK_BYTES) as archive:  # type: ignore[call-overload]
                 for entry in entries(archive):

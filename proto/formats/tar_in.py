@@ -49,7 +49,7 @@ class Unpacking:
     keep_special_bits: bool = False
     exact: bool = False
     needs_attributes: bool = True
-    before_file: Callable[[int], None] | None = None  # gets the size of each file without holes; may raise OSError
+    before_file: Callable[[int], None] | None = None  # called with the size of each non-sparse file; may raise OSError
     file_count: int = 0
     byte_count: int = 0
     skipped: list[str] = field(default_factory=list)
@@ -78,7 +78,7 @@ class Unpacking:
                         stored_bytes = sum(length for _, length in regions)
                         archive.offset = entry.offset_data + stored_bytes + -stored_bytes % tarfile.BLOCKSIZE
                 if self.exact:
-                    _check_rest(archive)
+                    _check_nothing_follows(archive)
             self._finish_folders([])
         except (tarfile.TarError, ValueError) as error:
             raise CopyRefused(f"this is no whole tar archive: {error}") from error
@@ -117,7 +117,7 @@ class Unpacking:
                 os.mkdir(parts[-1], 0o700, dir_fd=parent_folder)
             except FileExistsError:
                 os.close(self.open_folder(parts))  # raises NotADirectoryError if it is not a folder
-                if not self.exact:  # in exact mode, the archive has listed the folder after its contents
+                if not self.exact:  # with `exact`, it exists only because the archive lists it after its contents
                     return
         self._pending_folders.append((parts, entry))
 
@@ -253,7 +253,7 @@ class _StrictTarInfo(tarfile.TarInfo):
             raise tarfile.ReadError(f"{error} at byte {archive.offset}") from error
 
 
-def _check_rest(archive: tarfile.TarFile) -> None:
+def _check_nothing_follows(archive: tarfile.TarFile) -> None:
     """Reads past the end-of-archive block, and raises ReadError if more entries follow."""
     while block := _read(archive, tarfile.BLOCKSIZE):
         if block[_MAGIC] == b"ustar":

@@ -1,4 +1,8 @@
-"""Encodes tokens and invitations as text: `fairway-KIND-`, then a Ticket and its CRC-32 in base 32. Pure."""
+"""Encodes tickets as text: `fairway-KIND-`, then a Ticket message and its CRC-32 in base 32. Pure.
+
+A ticket is a string that a user pastes to get access to a cluster: an API token, an invitation, a login link, or a
+token for pairing regions.
+"""
 
 from __future__ import annotations
 
@@ -67,8 +71,8 @@ def digest(secret: bytes) -> bytes:
 def mask(value: bytes, secret_sha256: bytes, certificate_request_pem: bytes) -> bytes:
     """Masks or unmasks a secret, like the ClientProof of SCRAM (RFC 5802, section 3).
 
-    Any host of the cluster can impersonate a join port. A worker that does so learns nothing from the masked value, and
-    can use it only to get a certificate for the client's own key.
+    Clients redeem tickets at a voter's join port, which any host of the cluster can impersonate. A worker that does so
+    learns nothing from the masked value, and can use it only to get a certificate for the client's own key.
     """
     pad = hmac.digest(secret_sha256, certificate_request_pem, hashlib.sha256)
     return bytes(value_byte ^ pad_byte for value_byte, pad_byte in zip(value, pad, strict=False))

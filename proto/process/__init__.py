@@ -1,1 +1,1 @@
-"""Provides what all parts of a process share, such as the event loop with gRPC, the ticker and the umask."""
+"""Provides process-wide utilities, such as the event loop with gRPC, clocks, timers and the umask."""

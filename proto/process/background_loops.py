@@ -1,7 +1,7 @@
 """Restarts a background loop after an error, so that the daemon keeps running.
 
-Use it for loops that tasks can briefly do without. For those that own tasks, volumes or consensus, a new process is
-safer after an unexpected error.
+Use it for loops whose brief absence does not harm running containers. For loops that manage containers, volumes or
+Raft, restarting the whole process is safer after an unexpected error.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ BACK_OFF_S_MIN = 0.1
 BACK_OFF_S_MAX = 30.0
 STEADY_S = 120.0  # after this long without an error, earlier errors are forgotten
 
-_failing: dict[str, tuple[float, str]] = {}  # by name: the time of the first error, and the last error
+_failing: dict[str, tuple[float, str]] = {}  # by loop name: the time of the first error, and the last error
 
 
 async def keep_running(name: str, run: Callable[[], Awaitable[None]]) -> None:

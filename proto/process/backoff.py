@@ -6,11 +6,11 @@ from typing import Generic, TypeVar
 
 N = TypeVar("N", int, float)
 
-_DOUBLINGS_MAX = 32  # beyond every limit; keeps the number small
+_DOUBLINGS_MAX = 32  # enough to reach any `longest`; keeps the power of two small
 
 
 def delay_after(failures: int, first: N, longest: N) -> N:
-    """Returns the delay after so many failures in a row: `first` after one, and then twice as much each time."""
+    """Returns the delay after this many failures in a row: `first` after one, and then twice as much each time."""
     return min(first * (1 << min(max(failures - 1, 0), _DOUBLINGS_MAX)), longest)
 
 

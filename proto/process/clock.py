@@ -46,7 +46,7 @@ def monotonic_s() -> float:
 
 
 def boot_s() -> float:
-    """Returns the time for leases. It never jumps, and advances while the host is suspended."""
+    """Returns the time since boot, which leases use. It never jumps, and advances while the host is suspended."""
     return _current.get().boot_s()
 
 

@@ -1,4 +1,4 @@
-"""Limits concurrent work, and shares the limit fairly between groups."""
+"""Provides a semaphore whose permits ("slots") are shared fairly between groups of callers."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import trio
 
 
 class FairSlots:
-    """Gives each free slot to the waiting group that holds the fewest, and breaks ties round-robin.
+    """Gives each free slot to the waiting group that holds the fewest slots, and breaks ties round-robin.
 
     So one group's long queue delays another group by at most one piece of work.
     """

@@ -1,8 +1,10 @@
 """Runs a planner so that a fault affects only the object that causes it.
 
-A planner that handles objects one at a time uses `FaultBoundary`, or `RoundFaultBoundary` if it meets an object in
-several steps. One whose result another program accepts or refuses as a whole uses `PartFaultBoundary`. Either way,
-the object is named in `faults` and all other objects stay current.
+A planner computes what should happen to stored objects, such as services. A fault is an exception while it plans one
+object, whose id is `owner_id`. The fault is recorded in `faults`, and all other objects are still planned.
+
+A planner that handles objects one at a time uses `FaultBoundary`, or `RoundFaultBoundary` if it visits an object in
+several steps. A planner whose output another program accepts or refuses as a whole uses `PartFaultBoundary`.
 """
 
 from __future__ import annotations
@@ -32,11 +34,11 @@ class Rejected(Exception):
 
 
 class Inconclusive(Exception):
-    """Reports a failure that is no object's fault, such as a checker that does not start."""
+    """Reports a failure that is no object's fault, such as a validating program that does not start."""
 
 
 def describe(error: Exception) -> str:
-    """Describes an error. An unexpected one is given by its type and place, since its text may hold secrets."""
+    """Describes an error. An unexpected one is given by its type and source line, since its text may hold secrets."""
     first_error = innermost(error)
     return str(first_error)[:ERROR_CHARACTERS_MAX] if isinstance(first_error, Rejected) else kind_and_place(error)
 
@@ -102,18 +104,18 @@ class Part(NamedTuple):
 
 
 class PartFaultBoundary(FaultBoundary, Generic[Input]):
-    """Isolates the faults in a joint plan that must fail closed.
+    """Isolates the faults in a single plan that covers many objects and must fail closed.
 
-    A part that breaks the plan is replaced by the first of its `stand_ins` that works, or is left out. The caller plans
-    as usual, and calls `search` only after a failure and for a retry.
+    A part that breaks the plan is replaced by the first of its substitutes (`stand_ins`) that works, or is left out.
+    The caller plans as usual, and calls `search` only after a failure and for a retry.
 
-    The result depends only on the parts, so all hosts find the same one, also after a reboot.
+    The result depends only on the parts, so all hosts reach the same result, even after a reboot.
     """
 
     def __init__(self, planner: str, stand_ins: Callable[[Input], Iterable[Input]]) -> None:
         super().__init__(planner)
-        self._stand_ins = stand_ins
-        self._failed_parts: dict[Part, tuple[Input, Input | None, Exception]] = {}  # (input, stand-in, error)
+        self._substitutes_for = stand_ins
+        self._failed_parts: dict[Part, tuple[Input, Input | None, Exception]] = {}  # (input, substitute, error)
 
     def usable(self, parts: Mapping[Part, Input]) -> dict[Part, Input]:
         """Replaces or drops the parts that have failed. One that has changed since gets another chance.
@@ -132,8 +134,8 @@ class PartFaultBoundary(FaultBoundary, Generic[Input]):
     def search(self, parts: Mapping[Part, Input], attempt: Callable[[Mapping[Part, Input]], object]) -> bool:
         """Finds the parts that `attempt` fails with, and returns whether `usable` now has another result.
 
-        It adds the parts in their order, by bisection, so a part must come after those that it depends on. An error
-        without any part, or an `Inconclusive` one, is raised and changes nothing.
+        It adds the parts in their order, by bisection, so a part must come after those that it depends on. If `attempt`
+        fails even with no parts, or raises `Inconclusive`, that error propagates and nothing changes.
         """
         accepted: dict[Part, Input] = {}
         failed_parts: dict[Part, tuple[Input, Input | None, Exception]] = {}
@@ -155,10 +157,12 @@ class PartFaultBoundary(FaultBoundary, Generic[Input]):
                 bisect(batch[: len(batch) // 2])
                 bisect(batch[len(batch) // 2 :])
                 return
-            working_stand_ins = (
-                stand_in for stand_in in self._stand_ins(parts[batch[0]]) if try_parts({batch[0]: stand_in}) is None
+            working_substitutes = (
+                substitute
+                for substitute in self._substitutes_for(parts[batch[0]])
+                if try_parts({batch[0]: substitute}) is None
             )
-            failed_parts[batch[0]] = parts[batch[0]], next(working_stand_ins, None), error
+            failed_parts[batch[0]] = parts[batch[0]], next(working_substitutes, None), error
 
         if try_parts(parts) is not None:
             attempt({})

@@ -9,7 +9,7 @@ FREE_BYTES_MIN = 1 << 20  # with less, a disk counts as full
 
 
 def nearest_existing(folder: Path) -> Path:
-    """Returns the folder or its nearest existing ancestor, which is on the same file system as it will be."""
+    """Returns the folder or its nearest existing ancestor, on whose file system the folder would be created."""
     return next(path for path in (folder, *folder.parents) if path.exists())
 
 

@@ -59,7 +59,8 @@ async def call(awaitable: Awaitable[T], grace_s: float = 0.0) -> T:
     If the trio task is cancelled, this cancels the asyncio side after `grace_s`, and waits for it to end. Raises
     Aborted, or ConnectionAbortedError for a write to a stream that has already ended.
 
-    If trio runs without asyncio, as in a simulated cluster, so do the channels, and `awaitable` is awaited directly.
+    If trio runs without asyncio, as in tests with a simulated cluster, the gRPC channels are trio-based fakes, and
+    `awaitable` is awaited directly.
     """
     if not _asyncio_runs():
         return await awaitable
@@ -68,7 +69,7 @@ async def call(awaitable: Awaitable[T], grace_s: float = 0.0) -> T:
     raise_cancel: Callable[[], Any] | None = None
 
     def done(_: asyncio.Future[T]) -> None:
-        trio.lowlevel.reschedule(task)  # a host may call its guest's synchronous functions
+        trio.lowlevel.reschedule(task)  # in guest mode, asyncio may call trio's synchronous functions
 
     def abort(cancel: Callable[[], Any]) -> trio.lowlevel.Abort:
         nonlocal raise_cancel

@@ -24,7 +24,7 @@ _ANSWER_BYTES_MAX = 4096
 def reaches_this_host(text: str) -> bool:
     """Returns whether packets to a resolved address are delivered locally.
 
-    It sends none, and does not block. Raises OSError.
+    It sends no packet, and does not block. Raises OSError.
     """
     address = address_in(text)
     if address is None or address.is_loopback or address.is_unspecified:

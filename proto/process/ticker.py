@@ -1,4 +1,4 @@
-"""Aligns the loops that poll, so that they wake the process together.
+"""Aligns polling loops to common "ticks" (multiples of their period), so that they wake the process together.
 
 After a sleep the processor's caches are cold: waking up costs several times as much as a poll that finds nothing.
 """
@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import trio
 
-IDLE_INTERVAL_S = 10.0  # the period of a poll whose last round found nothing to watch closely
+IDLE_INTERVAL_S = 10.0  # the period for a loop that currently has no reason to poll more often
 
 
 def next_tick(period_s: float) -> float:
-    """Returns the next multiple of the period on trio's clock that is more than a tenth of it away."""
+    """Returns the next multiple of the period on trio's clock that is more than a tenth of a period away."""
     now = trio.current_time()
     return ((now + period_s / 10) // period_s + 1) * period_s if period_s > 0 else now
 

@@ -1,1 +1,1 @@
-"""Defines the rules that clients and daemons must agree on, besides the messages."""
+"""Defines the rules that clients and daemons must agree on, beyond the protobuf messages."""

@@ -1,4 +1,4 @@
-"""Defines the layout of Fairway's apt repository, for the release that writes it and the client that reads it."""
+"""Defines the layout of Fairway's apt repository, which the release scripts write and the client reads."""
 
 SUITE = "stable"
 COMPONENT = "main"

@@ -1,6 +1,7 @@
-"""Declares who may call each gRPC method of every service, with which right, and where it runs.
+"""Declares who may call each gRPC method, which access right (a Verb) they need, and which voter serves the call.
 
-daemon/node/rpc/access.py enforces who calls, and daemon/access/ the rights.
+An operator is any person or program that uses the API. daemon/node/rpc/access.py checks the kind of caller, and
+daemon/access/ checks an operator's rights.
 
 A method that is not here is refused to everybody, and `python -m proto.generate --check` names it.
 """
@@ -29,7 +30,7 @@ class Who(enum.Flag):
     ROOT = enum.auto()  # through the host's own Unix socket
     ROOT_OF_WORKER = enum.auto()  # through the Unix socket of a worker
     OPERATOR = enum.auto()  # a client with a certificate, or one whose call a voter has forwarded
-    VOTER = enum.auto()  # a host whose role lets it vote: it holds the whole state anyway
+    VOTER = enum.auto()  # a voter or learner; it is trusted, since it holds the whole cluster state anyway
     WORKER = enum.auto()
 
 
@@ -52,7 +53,7 @@ class ServedBy(enum.Enum):
     """Says which voter serves a method of Control."""
 
     LEADER = enum.auto()
-    CURRENT_VOTER = enum.auto()  # any up-to-date voter, so that a call about a running task outlasts the leader
+    CURRENT_VOTER = enum.auto()  # any up-to-date voter, so that a call such as Exec survives a change of leader
     ANY_VOTER = enum.auto()  # any voter, even if there is no leader
 
 
@@ -63,7 +64,7 @@ class Rule:
     verb: Verb = Verb.ADMIN
     scope: Scope = Scope.CLUSTER
     served_by: ServedBy = ServedBy.LEADER
-    level: int = 0  # the feature level that the cluster must have for it
+    level: int = 0  # the minimum feature level (the protocol version that all hosts support) for the method
     feature: str = ""  # a plural noun for the feature that needs that level
 
 
@@ -79,8 +80,9 @@ def _changes(verb: Verb, scope: Scope, names: str, served_by: ServedBy = ServedB
     return dict.fromkeys(names.split(), Rule(OPERATORS, True, verb, scope, served_by))
 
 
-# Service -> method. Whatever acts on tasks, volumes or the state of a host is for voters, which ask on behalf of
-# operators; a worker needs no more than its session, its certificate, images, and what its own tasks mount.
+# The rules, by gRPC service and method. Only voters may call the Host methods that act on tasks, volumes or a host's
+# state; they do so on behalf of operators. A worker may call only what it needs for its connection to the leader, its
+# certificate, images, and the mounts of its own tasks.
 METHODS: dict[str, dict[str, Rule]] = {
     "fairway.v1.Local": _same_rule(
         LOCAL_ROOT,
@@ -95,7 +97,7 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_reads(Verb.VIEW, Scope.OWN, "GetContext CheckTenants", ServedBy.ANY_VOTER),
         **_changes(Verb.VIEW, Scope.OWN, "RenewContext"),
         **_reads(Verb.VIEW, Scope.OWN, "ListRegions", ServedBy.CURRENT_VOTER),
-        **_reads(Verb.VIEW, Scope.OWN, "ExchangeReports"),  # refused to all but regions
+        **_reads(Verb.VIEW, Scope.OWN, "ExchangeReports"),  # only other regions may call this
         # Viewers
         **_reads(Verb.VIEW, Scope.TENANT, "WatchTasks Why ListEvents InspectImage ReadTraffic"),
         **_reads(Verb.VIEW, Scope.TENANT, "ListApps ListServices ListTasks Inspect ListAlerts", ServedBy.CURRENT_VOTER),
@@ -108,7 +110,8 @@ METHODS: dict[str, dict[str, Rule]] = {
         **_reads(Verb.VIEW, Scope.CLUSTER, "RaftStatus Doctor ReadMetrics", ServedBy.ANY_VOTER),
         # Deployers
         **_reads(Verb.DEPLOY, Scope.TENANT, "PlanApp CheckShipped CheckImages CheckServing"),
-        **_reads(Verb.DEPLOY, Scope.TENANT, "ListProcesses", ServedBy.CURRENT_VOTER),  # arguments hold passwords
+        # Command lines may hold passwords.
+        **_reads(Verb.DEPLOY, Scope.TENANT, "ListProcesses", ServedBy.CURRENT_VOTER),
         **_changes(Verb.DEPLOY, Scope.TENANT, "DeployApp RemoveApp ScaleService RemoveService SteerRollout"),
         **_changes(Verb.DEPLOY, Scope.TENANT, "RollBackApp RestartTasks TriggerJob LoadImage PullImage TagImage"),
         **_changes(Verb.DEPLOY, Scope.TENANT, "StopTask SignalTasks", ServedBy.CURRENT_VOTER),

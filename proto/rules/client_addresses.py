@@ -17,10 +17,10 @@ def own_address(node: objects.Node) -> str:
 
 
 def client_addresses(node: objects.Node) -> list[str]:
-    """Returns the address in the node's labels, if it has one, and then its own.
+    """Returns the address in the node's labels, if it has one, followed by the node's own address.
 
-    A host whose provider translates addresses does not know its public one. Clients inside the provider's network may
-    reach only the private one, so that stays in the list.
+    A host behind its provider's NAT does not know its public address. Clients inside the provider's network may reach
+    only the private one, so that stays in the list.
     """
     labels = node.meta.labels
     entries = (labels.get(CLIENT_ADDRESS_LABEL) or labels.get(INGRESS_ADDRESS_LABEL, "")).replace(",", " ").split()

@@ -67,12 +67,12 @@ _RESERVED_ANNOTATIONS = (
     "run.oci.",  # crun
     "io.katacontainers.",
     "dev.gvisor.",
-    "io.kubernetes.cri",  # both of the above, and CRI-O: the container's type
+    "io.kubernetes.cri",  # Kata, gVisor and CRI-O read the container's type from these
     "cdi.k8s.io/",  # devices
     "nvidia.cdi.k8s.io/",
 )
 _ANNOTATION = re.compile(r"[!-~]{1,253}")
-STORAGE_LEVEL_FILE_SYSTEMS = ("smb3", "ceph", "glusterfs")  # need feature level 4
+STORAGE_LEVEL_FILE_SYSTEMS = ("smb3", "ceph", "glusterfs")  # usable once every host has Fairway 0.3 (feature level 4)
 REMOTE_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", *STORAGE_LEVEL_FILE_SYSTEMS)
 # The propagation modes of a bind mount, as mount(8) names them.
 PROPAGATIONS = ("private", "rprivate", "slave", "rslave", "shared", "rshared")

@@ -33,7 +33,10 @@ def printable(text: str) -> str:
 
 @dataclass(frozen=True)
 class Goal:
-    """Names the existing `folder` for the entries, and the `name` that replaces the top entry's ("" strips it)."""
+    """Says where a copy goes: into the existing `folder`, with its top entry renamed to `name`.
+
+    An empty `name` drops the top entry, and copies only its contents.
+    """
 
     folder: str
     name: str
@@ -47,7 +50,8 @@ def takes_contents(source: str) -> bool:
 def goal_of(destination: str, present: DestinationState, name: str, folder: bool, contents: bool) -> Goal:
     """Returns where a copy goes. Raises CopyRefused.
 
-    `name`, `folder` and `contents` describe the source. `present` is what exists at `destination`.
+    `name` is the source's base name, `folder` says whether it is a folder, and `contents` whether only its contents are
+    copied. `present` is what exists at `destination`.
     """
     if present is DestinationState.FOLDER:
         return Goal(destination, "" if contents and folder else name)

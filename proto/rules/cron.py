@@ -57,7 +57,7 @@ class Cron:
     days: frozenset[int]
     months: frozenset[int]
     weekdays: frozenset[int]  # 0: Sunday
-    either_day: bool
+    either_day: bool  # both day fields are restricted, so a match of either one is enough
     by_time: bool
     zone: tzinfo
 
@@ -99,9 +99,9 @@ class Cron:
     def _matches(self, day: date) -> bool:
         if day.month not in self.months:
             return False
-        by_month = day.day in self.days
-        by_week = day.isoweekday() % 7 in self.weekdays
-        return by_month or by_week if self.either_day else by_month and by_week
+        matches_day_of_month = day.day in self.days
+        matches_weekday = day.isoweekday() % 7 in self.weekdays
+        return matches_day_of_month or matches_weekday if self.either_day else matches_day_of_month and matches_weekday
 
     def _first_run_on(self, day: date, after_ms: int) -> int | None:
         """Returns the day's first run time after `after_ms`."""

@@ -1,4 +1,4 @@
-"""Validates CDI device names and requests, for both the command line and the daemon."""
+"""Validates CDI (Container Device Interface) device names and requests, for both the command line and the daemon."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Formats a planner's fault for users, the same way everywhere."""
+"""Formats the error that kept one object, such as a service, from being planned. All outputs use this wording."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lists the metrics in the history, and their units."""
+"""Lists the metrics of which the cluster keeps a history, and their units, by the kind of object measured."""
 
 from __future__ import annotations
 

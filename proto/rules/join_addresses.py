@@ -1,4 +1,4 @@
-"""Validates the entries of `[join] addresses`, which tell a host where to look for its cluster. Pure."""
+"""Validates the setting `[join] addresses`, whose entries tell a host where to look for its cluster. Pure."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from proto.rules.addresses import split_host_port
 
-LAN = "lan"
+LAN = "lan"  # the entry that makes a host search its local network
 PROGRAM_PREFIX = "exec:"
 ENTRIES_MAX = 64
 TOKEN_FILE_DEFAULT = "/etc/fairway/join-token"  # noqa: S105 - a path

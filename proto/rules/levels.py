@@ -1,24 +1,29 @@
-"""Defines the feature levels. raft/features.py explains when a change needs a new one."""
+"""Defines the feature levels, which number the changes that older builds of Fairway cannot handle.
+
+A cluster uses a level's features only once every host supports that level. Each comment lists what its level added.
+raft/features.py explains when a change needs a new level.
+"""
 
 from __future__ import annotations
 
-WORKLOADS_LEVEL = 2  # new service kinds, which an older leader would run continuously; secrets and configs
+WORKLOADS_LEVEL = 2  # jobs and other new service kinds; secrets and configs
 COMPOSE_LEVEL = 3  # project files that are uploaded with a deploy, more Compose keys
-STORAGE_LEVEL = 4  # drivers, claims and copies of volumes
-DATA_LEVEL = 5  # hosts know which volumes have held data, and promise each other not to take one over
+STORAGE_LEVEL = 4  # volume drivers, storage pools and copies of volumes
+DATA_LEVEL = 5  # rules that protect a volume's data; leases that outlast the leader
 ACCESS_LEVEL = 6  # accounts, isolated tenants, the audit log, rotation of the CA and the cluster key
-MONITORING_LEVEL = 7  # alerts and their receivers, summaries of the history, new keys of routes, partial views
-SITES_LEVEL = 8  # public addresses, zones that may be cut off, the address of the cluster, regions, backups
-ISOLATION_LEVEL = 9  # faults of single objects, tasks that refer to a revision, quotas of stored bytes
-RECOVERY_LEVEL = 9  # histories and rehearsals, verified targets, dumps with files, drills
-RELEASES_LEVEL = 10  # releases of apps, previews, sealed variables, secrets as variables
-PRIMARY_LEVEL = 11  # primary probes
-TRACKING_LEVEL = 12  # copies of ext4 images
+MONITORING_LEVEL = 7  # alerts, summaries of past metrics, more route settings, hosts that know only some services
+SITES_LEVEL = 8  # public addresses, zones that may be cut off, floating addresses, regions, backups
+ISOLATION_LEVEL = 9  # a list of objects that cannot be planned, tasks that share their spec, storage quotas
+RECOVERY_LEVEL = 9  # rehearsals, verification of backup targets, restores of single files, drills
+RELEASES_LEVEL = 10  # releases of apps, previews, encrypted variables, secrets as variables
+PRIMARY_LEVEL = 11  # probes that tell which task of a service is the primary
+TRACKING_LEVEL = 12  # copies of volumes that are stored as ext4 disk images
 SLOT_RUNS_LEVEL = 12  # one-off tasks on the volumes of a chosen slot
-TRASH_LEVEL = 13  # the trash, anonymous volumes in the store, the age of data
-LIFE_CYCLE_LEVEL = 14  # host names of slots, silent ports, stopped services
-LAYER_LEVEL = 15  # writable layers that pass from task to task
-ORDER_LEVEL = 16  # the order of a release, held schedules, grants for previews
-STALL_LEVEL = 17  # lost tasks that stay until they are replaced, tasks that start without a leader
-PATCHING_LEVEL = 18  # built-in patching, the wanted build of a cluster
-FEATURE_LEVEL = 18
+TRASH_LEVEL = 13  # the trash, anonymous volumes that the cluster lists, renaming volumes
+LIFE_CYCLE_LEVEL = 14  # host names that outlast a task, ports on which a task need not listen, stopped services
+LAYER_LEVEL = 15  # a container's writable layer survives a restart of its task
+# Ordered rollout of a release's services, paused job schedules, grants limited to previews.
+ORDER_LEVEL = 16
+STALL_LEVEL = 17  # tasks of an unresponsive host stay until they are replaced; tasks start without a leader
+PATCHING_LEVEL = 18  # built-in updates of hosts' system packages; one build that all hosts should run
+FEATURE_LEVEL = 18  # the highest level that this build supports

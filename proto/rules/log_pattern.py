@@ -9,7 +9,7 @@ from typing import Any
 from proto.rules.regular_expressions import compile_re2
 
 PATTERN_BYTES_MAX = 4096
-PROGRAM_INSTRUCTIONS_MAX = 10_000  # the worst case costs this much for each byte of text
+PROGRAM_INSTRUCTIONS_MAX = 10_000  # in the worst case, RE2 runs every instruction for each byte of text
 PROGRAM_BYTES_MAX = 2 << 20
 MATCHES_MAX = 32  # in one line; finding all of them can take quadratic time
 
@@ -58,7 +58,7 @@ class LogPattern:
         if not match_spans:
             return None
         offsets = [offset for span in match_spans if span[0] < span[1] for offset in span]
-        return offsets if len(visible_text) == len(text) else _with_hidden(text, offsets)
+        return offsets if len(visible_text) == len(text) else _offsets_in_raw_text(text, offsets)
 
 
 def compile_regex(source: str, ignore_case: bool) -> Any:
@@ -96,7 +96,7 @@ def as_utf8(text: bytes) -> bytes:
     return text
 
 
-def _with_hidden(text: bytes, offsets: list[int]) -> list[int]:
+def _offsets_in_raw_text(text: bytes, offsets: list[int]) -> list[int]:
     """Maps alternating start and end offsets in the visible text to offsets in `text`."""
     hidden_matches = _HIDDEN.finditer(text)
     mapped_offsets = []

@@ -6,13 +6,17 @@ from collections import Counter
 
 from proto.host_pb2 import LogLine
 
-STREAMS_APART_MS_MAX = 60_000  # lines that were read together reach the file well within this time
+STREAMS_APART_MS_MAX = 60_000  # stdout and stderr are never this far out of order in a log file
 
 LINES_MAX = 1 << 62  # more than any log has
 
 
 class LogPlace:
-    """Tracks the newest timestamp of each stream. Lines that were read together share one, so it also counts them."""
+    """Tracks the newest timestamp of stdout and of stderr.
+
+    Lines that the host read from the container together share a timestamp, so it also counts the lines that have the
+    newest one.
+    """
 
     def __init__(self, *, of_tail: bool = False) -> None:
         """Starts tracking.
@@ -21,10 +25,11 @@ class LogPlace:
         timestamp.
         """
         self._of_tail = of_tail
-        self._oldest_ns: dict[bool, int] = {}  # by stream
+        self._oldest_ns: dict[bool, int] = {}  # by stream (True is stderr): the first timestamp read
         self._newest: dict[bool, tuple[int, int]] = {}  # by stream: the newest timestamp and its line count
         self._seen: dict[bool, tuple[int, int]] = {}  # the same, as of the last reconnection
-        self._repeated_counts: Counter[bool] = Counter()  # by stream: lines read again with that timestamp
+        # By stream: lines read again that have the timestamp in `_seen`.
+        self._repeated_counts: Counter[bool] = Counter()
 
     def begin_again(self) -> int | None:
         """Returns the Unix time in milliseconds from which to read the log again, or None if nothing was read."""

@@ -134,8 +134,8 @@ def host_resources(logging: _Logging) -> list[str]:
     """Lists the host resources that a task's log forwarding uses.
 
     These are the host's sockets and ports, its metadata service, and files that are read for the task. The journal and
-    the system log do not count, since every program may write to them. Only the host knows what a name resolves to, so
-    it checks that when it connects.
+    the system log do not count, since every program may write to them. Only the host knows what a DNS name resolves to,
+    so the host checks named receivers when it connects.
     """
     address = receiver_of(logging)
     options = logging.options

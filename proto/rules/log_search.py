@@ -1,4 +1,4 @@
-"""Checks a search of logs, the same way in the command line, on voters and on hosts. Pure."""
+"""Validates and compiles a log search. The command line and the daemons all use it. Pure."""
 
 from __future__ import annotations
 

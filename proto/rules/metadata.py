@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-REFUSAL_CODE = "fairway-code"  # trailer of every refusal by a daemon: a machine-readable reason
-REFUSED_KEY = "fairway-refused-key"  # trailer of a refusal about one Compose key: its path, as JSON
-TENANT = "fairway-tenant"  # the call's tenant; defaults to the caller's only one, or "default"
+REFUSAL_CODE = "fairway-code"  # gRPC trailer on every error that a daemon returns: a machine-readable reason
+REFUSED_KEY = "fairway-refused-key"  # gRPC trailer on an error about one Compose key: its path, as JSON
+TENANT = "fairway-tenant"  # the call's tenant; defaults to the caller's only tenant, or else "default"
 ALL_TENANTS = "*"  # as TENANT, in read-only calls: all tenants that the caller may see
 MISSING_RIGHT = "missing right"  # as REFUSAL_CODE: the caller needs another grant
 TOO_FAST = "too fast"  # as REFUSAL_CODE: the call did not begin, and may be sent again

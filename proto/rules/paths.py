@@ -19,14 +19,15 @@ ZONE_LABEL = "zone"
 # The second half of the benchmarking range (RFC 2544), and a ULA (RFC 4193). They never appear outside the tunnel.
 SITE_POOL = "198.19.0.0/16"
 SITE_POOL_IPV6 = "fdfa:6972:7761:7901::/112"
-# The first half is used inside the devices that encrypt between hosts. Encryption may be turned on at any time.
+# The first half of that range is used inside the WireGuard devices that encrypt traffic between hosts. It is always
+# reserved, since encryption may be turned on at any time.
 INNER_POOL = "198.18.0.0/16"
 INNER_POOL_IPV6 = "fdfa:6972:7761:7900::/112"
 SITE_PORT = 51873  # UDP
-UNREACHABLE = "unreachable"  # the condition of a host that the overlay does not reach; only the leader sets it
-AUTOMATIC = "auto"  # in place of a public address: the one that the join comes from
+UNREACHABLE = "unreachable"  # the node condition for a host that the overlay network does not reach; set by the leader
+AUTOMATIC = "auto"  # as a public address, it means the source address of the host's join request
 
-# (node id, private address) -> the address at which this host reaches that one.
+# Maps another host's node id and private address to the address at which this host reaches it.
 AddressOf = Callable[[str, str], str]
 
 
@@ -34,7 +35,7 @@ class Path(enum.Enum):
     DIRECT = "direct"  # to the private address
     PUBLIC = "public"  # through the tunnel, to the other host's public address
     DIALLED_IN = "dialled in"  # through the tunnel that the other host keeps open
-    RELAYED = "relayed"  # through the tunnels that both keep open to the relay
+    RELAYED = "relayed"  # through the tunnels that both keep open to a third host with a public address
 
 
 def as_given(_node_id: str, address: str) -> str:
@@ -72,7 +73,7 @@ def address_from(source: objects.Node | None, target: objects.Node, stretched: b
 def site_address(node: objects.Node) -> str:
     """Returns the host's address inside the tunnel.
 
-    It has the family of the private address, since a VXLAN device sends by only one family.
+    It has the family of the private address, since a VXLAN device uses either IPv4 or IPv6.
     """
     return _site_address(node.network.ordinal, site_pool(node.address))
 
@@ -91,7 +92,7 @@ def inner_pool_clash(name: str, address: str) -> str:
 
 
 def public_place(node: objects.Node) -> str:
-    """Formats the host's public address and optional port as operators write them."""
+    """Formats the host's public address and optional port as users write them."""
     return host_port_text(node.public_address, node.public_port) if node.public_port else node.public_address
 
 
@@ -105,6 +106,6 @@ def read_public_place(text: str) -> tuple[str, int]:
     return str(parse_address(match[1] or match[2])), int(match[3])
 
 
-@cache  # one for each ordinal
+@cache  # bounded, since `ordinal` is a host's number in the cluster
 def _site_address(ordinal: int, pool: str) -> str:
     return str(parse_address(pool.partition("/")[0]) + ordinal)

@@ -1,4 +1,7 @@
-"""Reads the role of a task whose service has a `primary` probe, for the daemon and its clients alike."""
+"""Reads the role of a task whose service has a `primary` probe, for the daemon and its clients alike.
+
+The probe tells which task of a service is the primary, as in a replicated database. The others are standbys.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,10 @@ def has_primary_probe(spec: ServiceSpec) -> bool:
 
 
 def is_primary(task: Task) -> bool:
-    """Returns whether the task runs and passes the probe. A lost task still has the last result in its status."""
+    """Returns whether the task runs and passes the probe.
+
+    The state matters because a task on a host that is down keeps its last probe result.
+    """
     return task.status.primary and task.status.state == TASK_STATE_RUNNING
 
 

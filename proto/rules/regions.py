@@ -10,7 +10,8 @@ GATEWAYS_MAX = 32
 INGRESS_ADDRESSES_MAX = 64
 
 _NAME = re.compile(r"[a-z](?:[a-z0-9-]{0,30}[a-z0-9])?")
-# A region's name ends the names of its services, and `all` stands for every region.
+# A region's name is the last label in the DNS names of its services, so common top-level domains are reserved. `all`
+# stands for every region.
 _RESERVED = ("all", "local", "localhost", "internal", "fairway", "arpa", "com", "net", "org")
 
 

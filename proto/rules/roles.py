@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 class Verb(enum.Enum):
-    """Names a permission. A role that has one also has all those before it."""
+    """Names an access right. A role that has one also has all those before it."""
 
     VIEW = "view"
     DEPLOY = "deploy"
@@ -26,7 +26,7 @@ ROLES: dict[str, frozenset[Verb]] = {
     "developer": frozenset({Verb.VIEW, Verb.DEPLOY, Verb.EXEC, Verb.MANAGE}),
     "admin": frozenset(Verb),
 }
-# In KIND/NAME of `auth can-i`: kinds whose objects may belong to a tenant rather than to one of its apps.
+# Kinds of objects that may belong to a tenant rather than to one of its apps, as `auth can-i` spells them in KIND/NAME.
 SHARED_KINDS = ("secret", "config", "volume", "network", "registry", "policy", "webhook", "image")
 _NAMES = dict(enumerate(ROLES, start=1))
 
@@ -37,7 +37,7 @@ def role_name(number: int) -> str:
 
 
 def verbs_of(number: int) -> frozenset[Verb]:
-    """Returns the permissions of a Role value."""
+    """Returns the access rights of a Role value."""
     return ROLES.get(role_name(number), frozenset())
 
 

@@ -1,4 +1,4 @@
-"""Numbers the runs of jobs, migrations and one-off tasks alike."""
+"""Tells which execution ("run") of a job, or of any other service that runs to completion, a task belongs to."""
 
 from __future__ import annotations
 

@@ -17,7 +17,8 @@ CLUSTER_WIDE = "fairway_(cluster_.+|service_tasks_.+|alerts_.+)"
 def query_parameters(path: str) -> tuple[dict[str, str], list[str]]:
     """Splits the query of a path into what service discovery can pass on, and the names of what it cannot.
 
-    A parameter becomes a label, so it has one value. One invalid name makes Prometheus 2 refuse the whole list.
+    Each parameter becomes a Prometheus label, so it can have only one value. One invalid label name makes Prometheus 2
+    refuse the whole list of targets.
     """
     passed = dict[str, str]()
     dropped = dict[str, None]()
