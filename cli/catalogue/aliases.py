@@ -25,7 +25,7 @@ ALIASES: Mapping[str, str] = {
     "restore": "cluster restore",
     "token": "host token",
 }
-# Aliases of verbs. Each works in every command family that has the current verb.
+# Aliases of verbs. Each works in every group of subcommands, such as `volume`, that has the verb it stands for.
 VERBS: Mapping[str, str] = {"inspect": "show", "list": "ls", "remove": "rm", "delete": "rm"}
 
 
@@ -33,7 +33,7 @@ def resolve(words: Sequence[str]) -> list[str]:
     """Returns the command line with any alias replaced by the command's current name."""
     arguments = _with_current_verb(words)
     if " ".join(arguments[:2]) in PATHS or arguments in (["config", "--help"], ["config", "-h"]):
-        return arguments  # `config` is also a family
+        return arguments  # `config` is an alias, but also has subcommands of its own
     for length in (2, 1):
         if name := ALIASES.get(" ".join(arguments[:length])):
             return _with_current_verb([*name.split(), *arguments[length:]])

@@ -44,7 +44,7 @@ _FILES_OR_SERVICES = (
     *COMPOSE[1:],
 )
 # Options that `deploy` and `plan` share, besides the files.
-_RELEASE = (
+_RELEASE_OPTIONS = (
     option(
         "--from-release",
         metavar="APP[:NUMBER]",
@@ -87,7 +87,7 @@ APPS: tuple[Command, ...] = (
             ),
             option("--no-build", dest="build", action="store_const", const="never", help="do not build images"),
             BUILDER,
-            *_RELEASE,
+            *_RELEASE_OPTIONS,
             option(
                 "-V",
                 "--renew-anon-volumes",
@@ -124,7 +124,7 @@ APPS: tuple[Command, ...] = (
         ("fairway plan compose.yaml", "fairway plan -f compose.yaml -f production.yaml"),
         (
             *_FILES_OR_SERVICES,
-            *_RELEASE,
+            *_RELEASE_OPTIONS,
             regions("deploy:plan", "plan for these regions, each with its compose.REGION.yaml"),
             OUTPUT,
         ),

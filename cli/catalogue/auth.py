@@ -5,7 +5,8 @@ from __future__ import annotations
 from cli.catalogue.command import OUTPUT, QUIET, Command, OneName, flag, option, repeatable
 from cli.catalogue.rotation import ROTATION
 
-ROLES = ("viewer", "deployer", "developer", "admin")  # copied from proto/rules/roles.py, so help need not import it
+# Copied from proto/rules/roles.py, so that printing help need not import that module.
+ROLES = ("viewer", "deployer", "developer", "admin")
 _ACCOUNTS = "cli.commands.auth.accounts:"
 _GRANTS = "cli.commands.auth.grants:"
 _OWN_ACCOUNT = "cli.commands.auth.own:"

@@ -29,7 +29,7 @@ class Command:
     """Describes a command.
 
     `path` is what the user types, such as "host ls". `run` is "module:function", imported only when the command runs.
-    `form` names a table of fields that become further options; see cli/catalogue/form_options.py.
+    `form` is the "module:NAME" of a table that declares an object's fields; each field becomes a further option.
     """
 
     path: str
@@ -38,7 +38,8 @@ class Command:
     examples: tuple[str, ...]
     options: tuple[Option, ...] = ()
     form: str = field(default="", kw_only=True)
-    method: str = field(default="", kw_only=True)  # the API method or permission verb that `auth can-i` checks
+    # The API method, or a right such as "admin", that `auth can-i` checks.
+    method: str = field(default="", kw_only=True)
     replaced_by: str = field(default="", kw_only=True)  # what to type instead; help omits a replaced command
 
     @property
@@ -91,7 +92,7 @@ def host_option(help: str) -> Option:
 
 
 def compatibility_flag(*names: str) -> Option:
-    """Returns a hidden flag that other tools have. It requests behaviour that is Fairway's default."""
+    """Returns a hidden flag for compatibility with Docker's tools. It asks for what Fairway does by default."""
     return Option(names, {"action": "store_true", "help": argparse.SUPPRESS})
 
 

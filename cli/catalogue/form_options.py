@@ -1,4 +1,7 @@
-"""Generates options from a command's form, which lists the fields of the object that it creates."""
+"""Generates a command's options from its "form": a table of the fields of the object that the command creates.
+
+Each field has a `kind`, which is its type. `Sealed` and `SealedLines` are secrets, which the cluster stores encrypted.
+"""
 
 from __future__ import annotations
 

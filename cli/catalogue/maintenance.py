@@ -1,4 +1,4 @@
-"""Declares the commands for rolling maintenance of hosts."""
+"""Declares the commands for rolling maintenance of hosts. A "run" is one pass over the hosts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Generates `create`, `ls`, `show` and `rm` for the object kinds that a form fully describes (spec/forms.py)."""
+"""Generates `create`, `ls`, `show` and `rm` for simple kinds of objects, such as webhooks and issuers.
+
+STORED describes each kind. Simple kinds have a `form`: a table of fields, from which the options of `create` are
+generated. A kind's `family` is the words that its commands begin with, such as "chaos fault".
+"""
 
 from __future__ import annotations
 
@@ -45,5 +49,5 @@ def _commands(kind: Stored) -> Iterator[Command]:
     )
 
 
-OBJECTS = tuple(command for row in STORED if row.form for command in _commands(row))
-OBJECT_FAMILIES = {row.family: row.about for row in STORED if row.form}
+OBJECTS = tuple(command for kind in STORED if kind.form for command in _commands(kind))
+OBJECT_FAMILIES = {kind.family: kind.about for kind in STORED if kind.form}

@@ -9,7 +9,7 @@ from cli.catalogue.families import LISTED
 from cli.failure import EXIT_STATUSES, OWN_EXIT_STATUS
 
 _USAGE = "usage: fairway [--context NAME | --socket PATH] [--tenant NAME] COMMAND ..."
-_EVERYDAY = "init deploy plan ls ps logs exec scale restart rollback down status why doctor ui"
+_EVERYDAY_COMMANDS = "init deploy plan ls ps logs exec scale restart rollback down status why doctor ui"
 _TOPICS = "host volume backup cluster secret image route alert auth"
 # The first word of every command, by the heading that it is listed under.
 GROUPS = {
@@ -42,7 +42,7 @@ def short_help() -> str:
         _USAGE,
         "",
         "Everyday commands:",
-        *_rows(_EVERYDAY.split()),
+        *_rows(_EVERYDAY_COMMANDS.split()),
         "",
         f"More by topic: {', '.join(_TOPICS.split())}",
         "",
@@ -63,7 +63,7 @@ def full_help() -> str:
 
 
 def paths_below(word: str) -> list[str]:
-    """Returns the commands that begin with `word`, with nested families last."""
+    """Returns the commands that begin with `word`, with deeper subcommands last."""
     return sorted((path for path in LISTED if path.split()[0] == word), key=lambda path: path.split()[:-1])
 
 

@@ -7,7 +7,7 @@ from cli.catalogue.command import OUTPUT, Command, Option, flag, host_option, op
 _MODULE = "cli.commands.allow:"
 _NODE = host_option("limit to this host (default: all hosts)")
 _APP = option("--app", metavar="APP[/SERVICE]", default="", help="limit to this app or service (default: all apps)")
-_ADMINS = flag("--admins-only", help="with --tenant: not for those who may only deploy or exec there")
+_ADMINS_ONLY = flag("--admins-only", help="with --tenant: not for those who may only deploy or exec there")
 _TARGET = option(
     "target", metavar="APP[/SERVICE]", nargs="?", default="", help="app or service to allow (default: all apps)"
 )
@@ -81,12 +81,12 @@ PERMISSIONS: tuple[Command, ...] = (
             f"{_MODULE}allow_value",
             help,
             examples,
-            (option("value", metavar=metavar), *extra_options, _APP, _ADMINS, _NODE, OUTPUT),
+            (option("value", metavar=metavar), *extra_options, _APP, _ADMINS_ONLY, _NODE, OUTPUT),
         )
         for kind, metavar, help, examples, extra_options in _KINDS_WITH_VALUE
     ),
     *(
-        Command(f"allow {kind}", f"{_MODULE}allow_target", help, (example,), (_TARGET, _ADMINS, _NODE, OUTPUT))
+        Command(f"allow {kind}", f"{_MODULE}allow_target", help, (example,), (_TARGET, _ADMINS_ONLY, _NODE, OUTPUT))
         for kind, help, example in _KINDS_WITH_TARGET
     ),
     Command(

@@ -1,4 +1,4 @@
-"""Writes the manual's command reference from the catalogue; `--check` only compares."""
+"""Generates the manual's command reference from the declared commands. `--check` only tests that it is current."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ from cli.catalogue.command import OUTPUT, QUIET, Command, flag, option, repeatab
 
 _REGIONS = "cli.commands.regions:"
 _NAME = option("name", metavar="REGION", help="name of the other region")
-_TERMS = (
+_PAIRING_OPTIONS = (
     option("--name", metavar="REGION", default="", help="name of this region (default: the cluster's name)"),
     option(
         "--role",
@@ -25,7 +25,7 @@ REGIONS: tuple[Command, ...] = (
         "Invite another cluster to pair with this one. Prints a command that works once, in that cluster.",
         ("fairway region invite --name eu", "fairway region invite --role deployer --tenant shop --valid 1h -q"),
         (
-            *_TERMS,
+            *_PAIRING_OPTIONS,
             option("--valid", metavar="DURATION", help="how long the token can be used (default 1d, at most 30d)"),
             flag("-q", "--quiet", help="print only the token"),
             OUTPUT,
@@ -36,7 +36,11 @@ REGIONS: tuple[Command, ...] = (
         f"{_REGIONS}join",
         "Pair this cluster with the one that made a token. Both remain clusters of their own.",
         ("fairway region join fairway-region-... --name us", "fairway region join - --role none < token.txt"),
-        (option("token", metavar="TOKEN", nargs="+", help="the token, or - for standard input"), *_TERMS, OUTPUT),
+        (
+            option("token", metavar="TOKEN", nargs="+", help="the token, or - for standard input"),
+            *_PAIRING_OPTIONS,
+            OUTPUT,
+        ),
     ),
     Command(
         "region ls",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from cli.catalogue.command import DETACH, OUTPUT, TIMEOUT, Command, flag, repeatable
 
 _MODULE = "cli.commands.auth.rotation:"
-_COMMON = (
+_SHARED_OPTIONS = (
     repeatable("--skip", metavar="HOST", help="do not wait for this host, which catches up later; may be repeated"),
     DETACH,
     TIMEOUT,
@@ -24,7 +24,7 @@ ROTATION: tuple[Command, ...] = (
                 help="a voter or a backup was stolen: also replace the cluster key and the CA of routes, "
                 "revoke all join tokens, and end all other operators' contexts",
             ),
-            *_COMMON,
+            *_SHARED_OPTIONS,
         ),
     ),
     Command(
@@ -32,7 +32,7 @@ ROTATION: tuple[Command, ...] = (
         f"{_MODULE}rotate_key",
         "Replace the cluster key and encrypt all stored secrets again, without an outage.",
         ("fairway cluster rotate-key",),
-        _COMMON,
+        _SHARED_OPTIONS,
     ),
     Command(
         "cluster rotation",

@@ -1,4 +1,4 @@
-"""Declares the commands for consensus, backups and disaster recovery."""
+"""Declares the commands for Raft, backups of the cluster's state, and disaster recovery."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Declares the command that upgrades Fairway itself: a maintenance run with fewer options."""
+"""Declares `upgrade`, which upgrades Fairway itself. It is a variant of `maintenance run` with fewer options."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Implements `version`, and starts the lab and its demo."""
+"""Implements `version`, and starts `lab` and `demo`, which run a test cluster on this machine."""
 
 from __future__ import annotations
 

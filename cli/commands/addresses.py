@@ -1,4 +1,7 @@
-"""Implements `network address ls`, which lists the cluster's addresses and the hosts that serve them."""
+"""Implements `network address ls`, which lists the cluster's public IP addresses and DNS names, with their hosts.
+
+An address's hook is the program that moves it or updates its DNS records.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +21,11 @@ def ls(options: argparse.Namespace) -> int:
 
 
 def _row(address: ClusterAddress) -> tuple[str, ...]:
+    """Returns an address's table row.
+
+    `status.held` means that the address is unused because the cluster is a rehearsal. `note_problem` is an error with
+    the TXT records of regions, and `dark_regions` are left out of the DNS name.
+    """
     status = address.status
     messages = [
         HELD_BACK if status.held else "" if status.hosts else "no host can serve it",

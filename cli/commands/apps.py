@@ -25,7 +25,8 @@ from proto.rules.metadata import ALL_TENANTS
 from proto.rules.primary import has_primary_probe, role_of
 from proto.rules.runs import run_number
 
-# The names are repeated from spec/alerts.py, which is slow to import.
+# Problems that `ps` already shows in its table or warnings. The names are repeated from spec/alerts.py, which is slow
+# to import.
 _PROBLEMS_VISIBLE_IN_LISTING = ("below-replicas", "planner-failing")
 
 
@@ -124,12 +125,13 @@ def _show_other_regions(options: argparse.Namespace, cluster: Cluster) -> None:
             show_tasks(options, listing)
 
 
-def _is_about_host(options: argparse.Namespace) -> bool:
+def _lists_whole_host(options: argparse.Namespace) -> bool:
+    """Returns whether the command lists all tasks of one host, whatever their app or tenant."""
     return bool(options.node) and not options.targets and not chosen_tenant(options)
 
 
 def connect_for_tasks(options: argparse.Namespace) -> Cluster:
-    return connect(options, all_tenants=_is_about_host(options))
+    return connect(options, all_tenants=_lists_whole_host(options))
 
 
 def find_tasks(options: argparse.Namespace, cluster: Cluster) -> Listing:
@@ -148,7 +150,7 @@ def find_tasks(options: argparse.Namespace, cluster: Cluster) -> Listing:
 
 def show_tasks(options: argparse.Namespace, listing: Listing) -> None:
     tasks, nodes, faults = listing
-    on_host = _is_about_host(options)
+    on_host = _lists_whole_host(options)
     show_tenants = options.all_tenants or any(task.meta.tenant not in ("", "default") for task in tasks if on_host)
     if wants_summary(options, len(tasks)):
         _summarise_tasks(tasks, tenants=show_tenants)

@@ -1,4 +1,7 @@
-"""Implements `cluster export`, `backup verify`, `cluster restore` and `raft recover`."""
+"""Implements `cluster export`, `backup verify`, `cluster restore` and `raft recover`.
+
+The "sealing key" is derived from the backup's passphrase. The "seal" holds the salt and parameters for that.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Implements `backup target`, `cluster backup`, and the repository forms of `backup verify` and `cluster restore`."""
+"""Implements `backup target`, `cluster backup`, and `backup verify` and `cluster restore` on restic repositories."""
 
 from __future__ import annotations
 

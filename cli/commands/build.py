@@ -1,4 +1,4 @@
-"""Implements `build`, which builds a Compose project's images with a builder on this machine."""
+"""Implements `build`, which builds a Compose project's images with Docker or a similar tool on this machine."""
 
 from __future__ import annotations
 

@@ -33,12 +33,12 @@ from spec.rehearsal import END_COMMAND
 MEMBERSHIP_SECONDS_MAX = 120.0
 SESSION_MS_MAX = 30_000
 TOKEN_CHARACTERS_MAX = 4096
-_NO_SESSION = (
+_LEADER_UNREACHABLE = (
     "the host has joined as {0}, but does not reach the leader: {1}.\n"
     "It keeps trying; see `fairway host check` on it. It must reach TCP 7443 at the voters' addresses in `fairway "
     "host ls` or, from another site, UDP 51873 at their public addresses"
 )
-_REMOVE_WORKER = ". To take it out, run `fairway leave --force` on it, and `fairway host rm {0}` in the cluster"
+_REMOVE_WORKER_ADVICE = ". To take it out, run `fairway leave --force` on it, and `fairway host rm {0}` in the cluster"
 
 
 def initialise_request(
@@ -109,7 +109,7 @@ def init(options: argparse.Namespace) -> int:
     request = initialise_request(options)
     reply = make_cluster(connect_local(options), request)
     context = "" if options.no_context else store_context(options.name, reply)
-    choices = describe_security_settings(options, request, reply)
+    security_lines = describe_security_settings(options, request, reply)
     if options.output == "json":
         output.print_json({**output.plain(reply), "context": context})
         return EXIT_OK
@@ -126,7 +126,7 @@ def init(options: argparse.Namespace) -> int:
         )
     else:
         print("To add a host, create a token for it: fairway host token create --role voter (or worker)")
-    print(*choices, sep="\n")
+    print(*security_lines, sep="\n")
     if options.public_address:
         print("Give each host its site too, with --label zone=NAME, and with --public-address if it has one.")
     if context:
@@ -181,17 +181,18 @@ def join(options: argparse.Namespace) -> int:
 
 
 def wait_for_leader(host: Cluster, operation: str) -> None:
-    """Waits until a host that has just joined has a session with the leader.
+    """Waits until a host that has just joined is connected to the leader.
 
     A successful join does not prove this, since a firewall may let through only the join port.
     """
     with waiting(host, operation, SESSION_MS_MAX, "The host has joined, and keeps trying to reach the leader.") as wait:
         for status in wait.poll(lambda: host.ask_local(operation).Status(control_pb2.LocalStatusRequest())):
-            if status.is_copy or status.phase == "removed":
+            is_cloned_host = status.is_copy  # another machine has this host's key
+            if is_cloned_host or status.phase == "removed":
                 raise CommandFailed(operation, status.message or "the host was removed from the cluster")
             if status.phase != "starting" and status.PART_LEADER_SESSION not in status.not_working:
                 return
-            problem = _NO_SESSION + _REMOVE_WORKER * (status.raft_role == "none")
+            problem = _LEADER_UNREACHABLE + _REMOVE_WORKER_ADVICE * (status.raft_role == "none")
             wait.unfinished = problem.format(status.node_name, status.message)
 
 
@@ -242,7 +243,7 @@ def status(options: argparse.Namespace) -> int:
 
 
 def _print_other_problems(cluster: Cluster, alerts: list[Alert]) -> None:
-    """Prints the problems that have no firing alert because they are new, planned or ignored."""
+    """Prints the problems that have no firing alert because they are too recent, expected, or set to be ignored."""
     problem_report = problems_if_known(cluster)
     alerted = {(alert.subject_id, alert.meta.name) for alert in alerts}
     if problem_report is not None and (
@@ -310,6 +311,8 @@ def _print_cluster(reply: control_pb2.GetClusterReply) -> None:
     down_hosts = [node.meta.name for node in reply.nodes if node.state == objects_pb2.NODE_STATE_DOWN]
     total = humanize.plural(len(reply.nodes), "host")
     voters = ", ".join(sorted(names.get(node_id, node_id) for node_id in reply.voters))
+    # After a restart of the whole cluster, the leader waits for hosts that are still down. `node.held` marks another
+    # wait, which happens when many hosts stop answering at once.
     awaited_hosts = [
         node.meta.name
         for node in reply.nodes

@@ -20,7 +20,11 @@ _KINDS_IN_TASK_LISTING = frozenset({"TASK", "SERVICE", "APP/SERVICE", "SERVICE="
 
 
 def complete(arguments: Sequence[str]) -> int:
-    """Prints one name per line. The `kinds` argument joins kinds from completion_facts.py with "|"."""
+    """Prints one name per line.
+
+    The `kinds` argument says which names, such as "APP|SERVICE". The kind "SERVICE=" means service names followed by
+    "=".
+    """
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     parser.add_argument("--context")
     parser.add_argument("--socket")

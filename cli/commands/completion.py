@@ -1,6 +1,9 @@
 """Implements `completion`, which generates scripts for bash, zsh and fish.
 
-The scripts embed each command's syntax (completion_facts.py) and fetch names from the cluster (complete.py).
+The scripts fetch names from the cluster (complete.py), and embed each command's syntax, which `facts` returns. Of a
+command's Facts, `below` are its subcommands, `words` the fixed choices for its arguments, `values` what each option
+takes, and `kinds` the kinds of objects that its arguments name. `runs_command` means that its remaining arguments are
+another command line.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ import shlex
 from cli.completion_facts import Facts, facts
 from cli.failure import EXIT_OK
 
-WORD = "__complete"  # main.py handles the scripts' call: fairway [--context NAME | --socket PATH] WORD KINDS
+WORD = "__complete"  # the hidden command that lists names: fairway [--context NAME | --socket PATH] WORD KINDS
 
 # Functions shared by bash and zsh that parse the words before the cursor. They must avoid the variable names
 # that zsh reserves (path, words, options, status).

@@ -31,7 +31,8 @@ def config(options: argparse.Namespace) -> int:
         keeps_variables=options.no_interpolate,
         checks=not options.no_consistency and not options.variables,
         services=() if options.quiet else names,
-        enabled=names if options.quiet else (),  # a deploy of some services checks the whole file too
+        # With --quiet, check the whole file, as a deploy of these services would.
+        enabled=names if options.quiet else (),
     )
     model = read_model([*files, *options.files], choices)
     if options.quiet:

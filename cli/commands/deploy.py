@@ -92,7 +92,7 @@ def deploy(options: argparse.Namespace) -> int:
 
 
 def require_loss_reporting(options: argparse.Namespace, cluster: Cluster) -> None:
-    """Refuses --stop-on-loss if the leader may be too old to report data loss."""
+    """Refuses --stop-on-loss if the leader's Fairway version may be too old to report data loss."""
     if options.stop_on_loss:
         require_levels(cluster, "deploy", [(LAYER_LEVEL, "deploys with --stop-on-loss")])
 
@@ -104,7 +104,7 @@ def print_files_read(project: Project) -> None:
 
 
 def show_outline(reply: control_pb2.PlanAppReply) -> None:
-    """Prints the changes without values, since the output of a deploy often ends up in a pipeline's log."""
+    """Prints the planned changes. Leaves out the settings' values, since this output often ends up in a CI log."""
     for line in _change_lines(reply, output.colours(sys.stderr), with_values=False):
         print(line, file=sys.stderr)
 
@@ -149,12 +149,12 @@ def prepare_images(
     *,
     leave_missing: bool = False,
 ) -> None:
-    """Builds and pulls what the deploy needs. The images of another app's release are in the cluster already."""
+    """Builds and pulls what the deploy needs. With --from-release, the images are in the cluster already."""
     name = request.app.name
     if request.HasField("from_release"):
         warn_of_other_options(project.model, request, cluster)
         return
-    if request.lifetime_ms:  # plan a preview first: a refused one would leave its images behind
+    if request.lifetime_ms:  # check a preview before building, since a refused one would leave its images behind
         preview_request = deepcopy(request)
         preview_request.images_to_build.extend(built_images(project.model, request.app).values())
         ask_for_plan(cluster, f"deploy {name}", project, preview_request)
@@ -194,7 +194,8 @@ def rollout_to_follow(
     """Returns the rollout to follow after a deploy."""
     name = request.app.name
     changed = {change.service for change in reply.plan.changes if change.action != control_pb2.ServiceChange.UNCHANGED}
-    # The verdict on the whole release may not apply if the caller deploys only some services or sets a settle time.
+    # `reply.verdict` is the leader's judgement of the whole release so far. It may not apply if the
+    # caller deploys only some services, or sets with --settle how long new tasks must stay ready.
     uses_verdict = settle_ms is None and set(reply.verdict.changed) <= request.app.services.keys()
     return FollowedRollout(
         f"deploy {name}",
@@ -204,7 +205,7 @@ def rollout_to_follow(
         frozenset(request.app.services),
         reply.app.generation,
         settle_ms / 1000 if settle_ms is not None else None,
-        reply.unproven,
+        reply.unproven,  # services to wait for too, since an earlier deploy has just changed them
         only_services=bool(request.only_services),
         verdict=reply.verdict if uses_verdict else Release(),
     )
@@ -256,7 +257,7 @@ def plan(options: argparse.Namespace) -> int:
 
 
 def require_supported(cluster: Cluster, operation: str, request: control_pb2.DeployAppRequest) -> None:
-    """Refuses a request with parts that a leader of an older build would ignore."""
+    """Refuses a request that uses features which the leader's older Fairway version would ignore."""
     app = request.app
     levels = [*levels_needed(app)]
     levels += [(RELEASES_LEVEL, "previews")] if request.lifetime_ms else []
@@ -314,10 +315,12 @@ def read_request(options: argparse.Namespace, region: str = "") -> tuple[Project
 def ship_files(
     cluster: Cluster, operation: str, project: Project, app: control_pb2.AppSpec, stream: TextIO, *, plan_only: bool
 ) -> None:
-    """Prepares the mounts of the project's own files, and prints how each one is handled."""
-    boundary = project.model.findings.boundary
-    report_outside_reads(cluster, operation, boundary)
-    lines, warnings = ship(cluster, operation, app, project.mounts, project.folder, boundary, plan_only=plan_only)
+    """Uploads the project's files that services mount, unless `plan_only`, and prints how each mount is handled."""
+    project_boundary = project.model.findings.boundary
+    report_outside_reads(cluster, operation, project_boundary)
+    lines, warnings = ship(
+        cluster, operation, app, project.mounts, project.folder, project_boundary, plan_only=plan_only
+    )
     for line in lines:
         print(line, file=stream)
     for warning in warnings:

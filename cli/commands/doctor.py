@@ -15,7 +15,8 @@ from cli.printing import humanize, output
 from cli.targets import resolve
 from proto import control_pb2, doctor_pb2
 
-# This check's findings are always shown, but never affect the exit status, since the distribution may have no fix.
+# The name of the check for security updates. Its findings are always shown, but never affect the exit status, since the
+# distribution may have no fix.
 SECURITY = "security"
 FIREWALL = "packet filters"
 CONTEXTS = "contexts"
@@ -91,7 +92,7 @@ def warn_about_host(host: Cluster) -> None:
     try:
         findings = _check(host).findings
     except CommandFailed:
-        return  # a daemon of 0.1.0 has no check; any other cause is reported by the call that follows
+        return  # version 0.1.0 lacks CheckHost; any other failure is reported by the `init` or `join` call
     for finding in findings:
         if finding.level != doctor_pb2.FINDING_LEVEL_INFO or (finding.check == FIREWALL and finding.advice):
             output.warn("; ".join(filter(None, (finding.message, finding.advice))))
@@ -135,7 +136,7 @@ def _print_findings(reply: doctor_pb2.DoctorReply, show_all: bool, show_notes: b
             print(f"{'':<8} {name}: and {count - SIMILAR_FINDINGS_MAX} more; --all shows them")
     if show_all:
         print(f"Looked at: {', '.join(reply.checks)}.")
-    silent = sorted(set(reply.hosts_asked) - set(reply.hosts_answered))
+    unresponsive_hosts = sorted(set(reply.hosts_asked) - set(reply.hosts_answered))
     answered = f"{humanize.plural(len(reply.hosts_answered), 'host')} answered"
     levels = Counter(level for level, _ in counts.elements())  # an identical finding on several hosts counts once
     error_count = levels[doctor_pb2.FINDING_LEVEL_ERROR]
@@ -145,8 +146,12 @@ def _print_findings(reply: doctor_pb2.DoctorReply, show_all: bool, show_notes: b
         if not error_count and not warning_count
         else f"{error_count} broken, {humanize.plural(warning_count, 'warning')}"
     )
-    names = ", ".join(silent) if len(silent) <= SIMILAR_FINDINGS_MAX else f"{len(silent)} hosts"
-    print(f"{summary}: {answered}{', silent: ' + names if silent else ''}.")
+    names = (
+        ", ".join(unresponsive_hosts)
+        if len(unresponsive_hosts) <= SIMILAR_FINDINGS_MAX
+        else f"{len(unresponsive_hosts)} hosts"
+    )
+    print(f"{summary}: {answered}{', silent: ' + names if unresponsive_hosts else ''}.")
     if reply.hosts_left_out:
         print(f"{reply.hosts_left_out} more were judged by their reports only; --all-hosts asks them too.")
 

@@ -38,38 +38,38 @@ def drain(options: argparse.Namespace) -> int:
         output.warn(interruption)
     if options.detach:
         return EXIT_OK
-    live = Live(sys.stderr if options.output == "json" else sys.stdout, gone=f"has left {node.meta.name}")
+    display = Live(sys.stderr if options.output == "json" else sys.stdout, gone=f"has left {node.meta.name}")
     started_s = time.monotonic()
     interrupt_note = f"The drain goes on; 'fairway host activate {node.meta.name}' stops it."
     with waiting(cluster, f"drain {node.meta.name}", timeout_ms, interrupt_note) as wait:
         try:
             wait.unfinished = f"tasks are left, and it continues: fairway ps --host {node.meta.name}"
-            _wait_until_empty(cluster, node, wait.deadline_s, live)
-            if node.description.HasField("storage"):  # an older build moves no volume
-                wait.until(lambda: not _moves_volumes(cluster, node))
+            _wait_until_empty(cluster, node, wait.deadline_s, display)
+            if node.description.HasField("storage"):  # older Fairway versions lack this field, and move no volumes
+                wait.until(lambda: not _is_moving_volumes(cluster, node))
             for app in sorted({service.app for service in reply.drained}):
                 wait.unfinished = f"replacements are not ready, and it continues: fairway ps {app}"
-                live = Live(live.stream)
+                display = Live(display.stream)
                 app_services = [service for service in reply.drained if service.app == app]
-                _wait_for_replacements(cluster, node, app_services, wait.deadline_s, live)
+                _wait_for_replacements(cluster, node, app_services, wait.deadline_s, display)
         except WaitedTooLong:
-            live.give_up()
+            display.give_up()
             raise
         if reply.moves_vote:
             wait.unfinished = "it still has its vote, and the drain continues: fairway raft status"
-            _wait_for_vote(wait, node, live)
-    print(f"Drained {node.meta.name} in {time.monotonic() - started_s:.1f}s.", file=live.stream)
+            _wait_for_vote(wait, node, display)
+    print(f"Drained {node.meta.name} in {time.monotonic() - started_s:.1f}s.", file=display.stream)
     return EXIT_OK
 
 
-def _wait_for_vote(wait: Wait, node: objects_pb2.Node, live: Live) -> None:
+def _wait_for_vote(wait: Wait, node: objects_pb2.Node, display: Live) -> None:
     """Waits until the drained host is no longer the cluster's only voter. Warns if that takes too long."""
     name = node.meta.name
     request = control_pb2.GetClusterRequest(brief=True)
     until_s = time.monotonic() + VOTE_WAIT_S_MAX
     for state in wait.poll(lambda: wait.cluster.read(f"drain {name}").GetCluster(request)):
         if node.meta.id not in state.voters:
-            print(f"Another host has taken the vote of {name}, and leads the cluster.", file=live.stream)
+            print(f"Another host has taken the vote of {name}, and leads the cluster.", file=display.stream)
             return
         if wanted_count(len(state.voters)) > 1:  # more hosts have joined
             return
@@ -81,7 +81,7 @@ def _wait_for_vote(wait: Wait, node: objects_pb2.Node, live: Live) -> None:
             return
 
 
-def _wait_until_empty(cluster: Cluster, node: objects_pb2.Node, until_s: float, live: Live) -> None:
+def _wait_until_empty(cluster: Cluster, node: objects_pb2.Node, until_s: float, display: Live) -> None:
     request = control_pb2.ListTasksRequest(node=node.meta.id)
     reasons_fetched_s = time.monotonic()
     reasons = dict[str, list[str]]()
@@ -91,7 +91,7 @@ def _wait_until_empty(cluster: Cluster, node: objects_pb2.Node, until_s: float, 
             reasons = _pending_reasons(cluster, reply.tasks)
             reasons_fetched_s = time.monotonic()
             progress = drain_progress(reply, node, reasons)
-        live.show(progress)
+        display.show(progress)
         if progress.done:
             return
 
@@ -101,17 +101,17 @@ def _wait_for_replacements(
     node: objects_pb2.Node,
     app_services: Sequence[control_pb2.DrainedService],
     until_s: float,
-    live: Live,
+    display: Live,
 ) -> None:
     """Waits for the replacements of one app's drained tasks.
 
-    Raises WaitedTooLong on timeout, or CommandFailed if a task that had to stop first fails on its new host.
+    Raises WaitedTooLong on timeout, or CommandFailed if a replacement fails after its old task had to stop first.
     """
     operation = f"drain {node.meta.name}"
     request = control_pb2.ListTasksRequest(app=app_services[0].app, all=True)
     try:
         for reply in watch_tasks(cluster, operation, request, until_s, REASONS_SECONDS):
-            live.show(progress := Progress(tuple(successor_line(service, reply) for service in app_services)))
+            display.show(progress := Progress(tuple(successor_line(service, reply) for service in app_services)))
             if progress.failed:
                 line = next(line for line in progress.lines if line.mark == "failed")
                 message = f"the host is empty, but {line.name} fails elsewhere: {'; '.join(line.reasons)}"
@@ -123,8 +123,11 @@ def _wait_for_replacements(
             raise
 
 
-def _moves_volumes(cluster: Cluster, node: objects_pb2.Node) -> bool:
-    """Returns whether the host still sends a volume's last changes, which it does after the tasks have stopped."""
+def _is_moving_volumes(cluster: Cluster, node: objects_pb2.Node) -> bool:
+    """Returns whether the host is still moving a volume away.
+
+    It sends the last changes after the tasks have stopped.
+    """
     return any(
         volume.node_id == node.meta.id and volume.HasField("move") for volume in fetch(cluster, "volume", "").volumes
     )

@@ -1,4 +1,8 @@
-"""Implements `network encryption status`, `set` and `rotate`."""
+"""Implements `network encryption status`, `set` and `rotate`.
+
+Each set of WireGuard keys has a number, its epoch. `state.sending` is the epoch with which hosts now encrypt, or 0 if
+encryption is off. `reply.settled` means that no change is in progress.
+"""
 
 from __future__ import annotations
 

@@ -39,9 +39,9 @@ def events(options: argparse.Namespace) -> int:
         return control.ListEvents(request)
 
     colour = output.colours(sys.stdout)
-    overlap: set[bytes] = set()  # events of the newest revision and time, which a new connection repeats
+    printed_events: set[bytes] = set()  # those of the newest revision, which a new connection sends again
     for event in follow(connect(options), "list events", invoke, again=request.follow):
-        if 0 < request.until_unix_ms < event.unix_ms:  # daemons before 0.6.0 send these
+        if 0 < request.until_unix_ms < event.unix_ms:  # daemons before 0.6.0 ignore `until_unix_ms`
             break
         if event.revision < last_revision:
             continue
@@ -49,10 +49,10 @@ def events(options: argparse.Namespace) -> int:
         if event.revision > last_revision:
             last_revision = event.revision
             request.since_unix_ms = max(1, event.unix_ms)
-            overlap.clear()
-        elif key in overlap:
+            printed_events.clear()
+        elif key in printed_events:
             continue
-        overlap.add(key)
+        printed_events.add(key)
         if options.output == "json":
             print(json.dumps(output.plain(event)), flush=True)
         else:

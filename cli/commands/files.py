@@ -1,4 +1,7 @@
-"""Implements `create`, `ls`, `inspect` and `rm` for secrets and configs, and `secret rotate`."""
+"""Implements `create`, `ls`, `inspect` and `rm` for secrets and configs, and `secret rotate`.
+
+The API calls both secrets and configs "files".
+"""
 
 from __future__ import annotations
 

@@ -14,7 +14,7 @@ from cli.printing import humanize, output
 from proto import control_pb2, garbage_pb2
 
 PRUNE_SECONDS_MAX = 330.0
-NAMES = {
+_KIND_LABELS = {
     "image": "Images",
     "unpacked": "Unpacked layers",
     "partial": "Parts of pulls",
@@ -44,7 +44,7 @@ def df(options: argparse.Namespace) -> int:
                 print()
                 now = time.time_ns() // 1_000_000
                 output.print_table(("KIND", "NAME", "SIZE", "UNUSED FOR", "KEPT BECAUSE"), item_rows(host.items, now))
-    return _warn_of_silent_hosts(reply.silent)
+    return _warn_of_unresponsive_hosts(reply.silent)
 
 
 def _disk_lines(host: garbage_pb2.HostSpace) -> list[str]:
@@ -64,7 +64,7 @@ def _kind_rows(kinds: Iterable[garbage_pb2.SpaceKind]) -> Iterable[Sequence[str]
     for kind in kinds:
         if kind.count or kind.kind in ("image", "log", "volume"):
             yield (
-                NAMES.get(kind.kind, kind.kind),
+                _KIND_LABELS.get(kind.kind, kind.kind),
                 str(kind.count),
                 str(kind.needed_count),
                 humanize.size(kind.size_bytes),
@@ -101,7 +101,7 @@ def prune(options: argparse.Namespace) -> int:
     if options.output == "json":
         output.print_items(reply.hosts)
         failed = any(host.failures for host in reply.hosts)
-        return _warn_of_silent_hosts(reply.silent) or (EXIT_FAILED if failed else EXIT_OK)
+        return _warn_of_unresponsive_hosts(reply.silent) or (EXIT_FAILED if failed else EXIT_OK)
     verb = "would free" if options.dry_run else "freed"
     failed = False
     for host in reply.hosts:
@@ -112,10 +112,10 @@ def prune(options: argparse.Namespace) -> int:
             print(f"{host.node}: {failure}", file=sys.stderr)
     total = sum(host.freed_bytes for host in reply.hosts)
     print(f"{verb.capitalize()} {humanize.size(total)} on {humanize.plural(len(reply.hosts), 'host')}")
-    return _warn_of_silent_hosts(reply.silent) or (EXIT_FAILED if failed else EXIT_OK)
+    return _warn_of_unresponsive_hosts(reply.silent) or (EXIT_FAILED if failed else EXIT_OK)
 
 
-def _warn_of_silent_hosts(warnings: Iterable[str]) -> int:
+def _warn_of_unresponsive_hosts(warnings: Iterable[str]) -> int:
     """Prints a warning for each host that did not answer, and returns the exit status."""
     code = EXIT_OK
     for warning in warnings:

@@ -11,7 +11,7 @@ import sys
 from cli.commands.tasks import attached_run
 from cli.commands.tasks.attached_run import EXIT_NOT_STARTED
 from cli.commands.tasks.exec import parse_environment
-from cli.commands.tasks.standard_input import is_given
+from cli.commands.tasks.standard_input import is_given as has_input_to_forward
 from cli.connection import Cluster, connect
 from cli.durations import option_duration_ms
 from cli.failure import (
@@ -38,7 +38,7 @@ from spec.container import STOP_GRACE_MS
 
 APP_PREFIX = "run-"
 IMAGE_SERVICE = "task"
-_SLOT = re.compile(r"(?P<service>.+)\.(?P<slot>[1-9][0-9]{0,8})")
+_SERVICE_AND_SLOT = re.compile(r"(?P<service>.+)\.(?P<slot>[1-9][0-9]{0,8})")
 
 
 def trigger(options: argparse.Namespace) -> int:
@@ -80,7 +80,7 @@ def trigger(options: argparse.Namespace) -> int:
 def run(options: argparse.Namespace) -> int:
     """Runs a one-off task and, unless detached, returns its exit status."""
     attached_run.check(options)
-    options.interactive = options.interactive or (not options.detach and is_given(options.no_TTY))
+    options.interactive = options.interactive or (not options.detach and has_input_to_forward(options.no_TTY))
     command = options.command[1:] if options.command[:1] == ["--"] else options.command
     cluster = connect(options)
     operation = f"run {options.target}"
@@ -101,7 +101,7 @@ def run(options: argparse.Namespace) -> int:
     if command:
         request.command.values.extend(command)
     is_service = _is_service(cluster, options.target)
-    slot_match = _SLOT.fullmatch(options.target)
+    slot_match = _SERVICE_AND_SLOT.fullmatch(options.target)
     if not is_service and slot_match and (is_service := _is_service(cluster, slot_match["service"])):
         require_level(cluster, operation, SLOT_RUNS_LEVEL, "runs on the volumes of one task")
         request.service = slot_match["service"]
@@ -162,7 +162,7 @@ def _is_service(cluster: Cluster, target: str) -> bool:
 
 
 def _run_image(cluster: Cluster, operation: str, app: str, request: control_pb2.RunOnceRequest) -> int:
-    """Deploys an app with a single job that runs the image, and returns the revision that created it."""
+    """Deploys an app with a single job that runs the image, and returns the store's revision after that change."""
     spec = objects_pb2.ServiceSpec(
         kind=objects_pb2.SERVICE_KIND_JOB, job=objects_pb2.Job(once=True), replicas=1, networks=["default"]
     )

@@ -1,4 +1,9 @@
-"""Implements the `maintenance` commands for runs and their schedules."""
+"""Implements the `maintenance` commands.
+
+A maintenance run does some work on the hosts a few at a time, such as running a script, rebooting or upgrading Fairway.
+A schedule starts runs in recurring time windows. A forecast says what a run would do on each host, and what would block
+it.
+"""
 
 from __future__ import annotations
 
@@ -161,7 +166,7 @@ def logs(options: argparse.Namespace) -> int:
 
 
 def pause(options: argparse.Namespace) -> int:
-    updated_run = _steer(connect(options, all_tenants=True), options, SteerMaintenanceRequest.VERB_PAUSE)
+    updated_run = _control_run(connect(options, all_tenants=True), options, SteerMaintenanceRequest.VERB_PAUSE)
     return output.print_result(
         options, updated_run, f"Paused {updated_run.meta.name}. Hosts that are in progress finish."
     )
@@ -169,7 +174,7 @@ def pause(options: argparse.Namespace) -> int:
 
 def resume(options: argparse.Namespace) -> int:
     cluster = connect(options, all_tenants=True)
-    updated_run = _steer(cluster, options, SteerMaintenanceRequest.VERB_RESUME)
+    updated_run = _control_run(cluster, options, SteerMaintenanceRequest.VERB_RESUME)
     message = f"Resumed {updated_run.meta.name}."
     return (
         output.print_result(options, updated_run, message)
@@ -180,12 +185,12 @@ def resume(options: argparse.Namespace) -> int:
 
 def skip(options: argparse.Namespace) -> int:
     cluster = connect(options, all_tenants=True)
-    updated_run = _steer(cluster, options, SteerMaintenanceRequest.VERB_SKIP, options.node)
+    updated_run = _control_run(cluster, options, SteerMaintenanceRequest.VERB_SKIP, options.node)
     return output.print_result(options, updated_run, f"Skipped {options.node}. {_summary(cluster, updated_run)}")
 
 
 def abort(options: argparse.Namespace) -> int:
-    updated_run = _steer(connect(options, all_tenants=True), options, SteerMaintenanceRequest.VERB_ABORT)
+    updated_run = _control_run(connect(options, all_tenants=True), options, SteerMaintenanceRequest.VERB_ABORT)
     return output.print_result(options, updated_run, f"Aborted {updated_run.meta.name} and removed its cordons.")
 
 
@@ -269,7 +274,7 @@ def _list_runs(cluster: Cluster, name: str) -> list[Maintenance]:
 
 
 def _find_run(cluster: Cluster, name: str) -> Maintenance:
-    """Returns the named run. Without a name, returns the only open run, or else the latest one."""
+    """Returns the named run. Without a name, returns the only unfinished run, or else the latest one."""
     runs = _list_runs(cluster, f"run-{name}" if name.isdecimal() else name)
     candidates = [run for run in runs if not rules.has_ended(run)] or runs[-1:]
     if not candidates:
@@ -279,9 +284,10 @@ def _find_run(cluster: Cluster, name: str) -> Maintenance:
     return candidates[0]
 
 
-def _steer(
+def _control_run(
     cluster: Cluster, options: argparse.Namespace, verb: SteerMaintenanceRequest.Verb.ValueType, host: str = ""
 ) -> Maintenance:
+    """Pauses, resumes or aborts a run, or makes it skip `host`. Returns the updated run."""
     current_run = _find_run(cluster, options.run_name)
     request = SteerMaintenanceRequest(run=current_run.meta.id, verb=verb, host=host)
     skip_newer_hosts(cluster, current_run, request)

@@ -76,7 +76,7 @@ def _write(options: argparse.Namespace, operation: str, apps: list[App], names: 
             _save(app_folder, contents[app.name])
         except OSError as error:
             raise CommandFailed(operation, f"{error.filename or app_folder}: {error.strerror or error}") from error
-        _check(app, app_folder)
+        _warn_if_not_deployable(app, app_folder)
         counts = (str(len(items)) for items in (app.services, app.copies, app.notes))
         rows.append((app.name, *counts, str(app_folder / move_plan.FILE)))
         report.append(
@@ -107,7 +107,7 @@ def _save(folder: Path, files: dict[str, tuple[bytes, int]]) -> None:
         durable.write(folder / name, content, mode & ~umask)
 
 
-def _check(app: App, folder: Path) -> None:
+def _warn_if_not_deployable(app: App, folder: Path) -> None:
     """Warns if `fairway deploy` would reject the app. Ignores config files that the user has yet to supply."""
     configs = {
         key: config if config["file"][2:] in app.files else {"content": "-"} for key, config in app.configs.items()

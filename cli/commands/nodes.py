@@ -104,6 +104,7 @@ def _message(node: objects_pb2.Node) -> str:
 
 def _format_cordons_and_conditions(node: objects_pb2.Node) -> str:
     """Formats a node's cordon reasons and conditions. Problems between hosts are left to `show` and `doctor`."""
+    # A cordon has a `holder` if a maintenance run set it. `owner` describes who set it.
     reasons = [cordon.owner if cordon.holder else cordon.reason for cordon in node.cordons]
     return "; ".join(
         [*filter(None, reasons), *(condition.kind for condition in node.conditions if not condition.node_id)]

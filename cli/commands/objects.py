@@ -1,4 +1,8 @@
-"""Implements `create`, `ls`, `inspect` and `rm` for the object kinds whose fields spec/forms.py declares."""
+"""Implements `create`, `ls`, `inspect` and `rm` for simple kinds of objects, such as webhooks and issuers.
+
+Each kind has a "form" (spec/forms.py), which declares its fields and how to parse and validate them. A `Sealed` field
+is a secret, which the cluster stores encrypted.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Implements `init HOST` and `host add`, which set up a cluster over ssh. Tokens are sent only inside API calls."""
+"""Implements `init HOST` and `host add`, which set up a cluster over ssh. Tokens are sent only inside API calls.
+
+A Server is a machine that is set up over ssh; `server.given` is its name as the user typed it. A Cluster is an API
+connection: `cluster` leads to the cluster, and `host` to the daemon of one server.
+"""
 
 from __future__ import annotations
 
@@ -71,10 +75,11 @@ def init(options: argparse.Namespace) -> int:
         server, *other_servers = servers
         host = connection_to(server)
         preflight.require_one_cluster(servers, connection_to, options.name)
-        # Scripts written before 0.10 name a single host that is installed from a package. Keep their defaults.
-        uses_new_defaults = server.built_here or bool(other_servers)
-        request = initialise_request(options, strict_by_default=uses_new_defaults)
-        request.suggested_address = server.address if uses_new_defaults and not options.public_address else ""
+        # Before version 0.10, `init` took only a single host and installed a prebuilt package on it. That usage keeps
+        # its old defaults, so that existing scripts behave the same.
+        uses_current_defaults = server.built_here or bool(other_servers)
+        request = initialise_request(options, strict_by_default=uses_current_defaults)
+        request.suggested_address = server.address if uses_current_defaults and not options.public_address else ""
         result = _create(host, server.given, request, options)
         result["nodes"] = []
         members = [server]
@@ -94,7 +99,7 @@ def init(options: argparse.Namespace) -> int:
         finally:
             if result["context"]:
                 context_name = _use_reachable_context(
-                    result["context"], members[: preflight.VOTERS_BY_DEFAULT_MAX], may_use_ssh=uses_new_defaults
+                    result["context"], members[: preflight.VOTERS_BY_DEFAULT_MAX], may_use_ssh=uses_current_defaults
                 )
                 _print_progress(options, f"Commands now go to the context {context_name}.")
     next_steps = "fairway status, fairway deploy" if other_servers else "fairway host add USER@HOST, fairway status"
@@ -142,7 +147,10 @@ def _create(
 
 
 def _warn_of_earlier_cluster(host: str, address: str) -> None:
-    """Warns if a context names the host, which may have been reinstalled or lack the disk with its state."""
+    """Warns if a stored context has the host's address, and so the host was in another cluster before.
+
+    It may have been reinstalled, or the disk with its state may not be mounted.
+    """
     with contextlib.suppress(CommandFailed):
         for context in contexts.read(contexts.folder_of(os.environ)).known.values():
             if address in context.addresses and len(context.addresses) > 1:

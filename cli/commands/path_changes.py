@@ -1,4 +1,7 @@
-"""Probes the new network paths before a change between sites, and reports which hosts it affects."""
+"""Checks a change of a host's zone or public address: probes the new network paths, and reports its effects.
+
+A cluster is "stretched" once a host has a public address. Its zones then reach each other through a tunnel.
+"""
 
 from __future__ import annotations
 
@@ -81,9 +84,11 @@ def _effects(state: GetClusterReply, name: str, address: str) -> list[str]:
             f"{names_text(remote_names, 'hosts', NAMES_SHOWN_MAX)} in other zones will reach {old_node.meta.name} "
             f"{route}, through the tunnel between sites; hosts of one network belong in one zone"
         )
-    pairs = [(old_node, new_node), *((node, node) for node in other_nodes)]
+    nodes_before_and_after = [(old_node, new_node), *((node, node) for node in other_nodes)]
     unreachable = (
-        old for old, new in pairs if address_from(None, old, was_stretched) and not address_from(None, new, stretched)
+        old
+        for old, new in nodes_before_and_after
+        if address_from(None, old, was_stretched) and not address_from(None, new, stretched)
     )
     if names := sorted(node.meta.name for node in unreachable):
         warnings.append(

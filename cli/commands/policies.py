@@ -23,8 +23,8 @@ from spec.exports import names_regions
 DENIALS_SHOWN_MAX = 10
 _FILE_BYTES_MAX = 1 << 20
 _PROTOCOLS = ("tcp", "udp", "sctp")
-_Action = control_pb2.PolicyChange
-_VERBS = {_Action.UNCHANGED: "unchanged", _Action.CREATE: "created", _Action.UPDATE: "updated"}
+_Change = control_pb2.PolicyChange
+_VERBS = {_Change.UNCHANGED: "unchanged", _Change.CREATE: "created", _Change.UPDATE: "updated"}
 
 
 def apply(options: argparse.Namespace) -> int:
@@ -120,8 +120,8 @@ def test(options: argparse.Namespace) -> int:
         print(output.paint("yes" if reply.allowed else "no", "green" if reply.allowed else "red", colours))
         for step in reply.steps:
             print(f"  {step.what:<8} {'yes' if step.allowed else 'no ':<4} {step.rule}")
-            if step.would:
-                print(f"  {'':<8} {'':<4} {output.paint('dry run: ' + step.would, 'yellow', colours)}")
+            if dry_run_verdict := step.would:
+                print(f"  {'':<8} {'':<4} {output.paint('dry run: ' + dry_run_verdict, 'yellow', colours)}")
     return EXIT_OK if reply.allowed else EXIT_FOUND_BROKEN
 
 

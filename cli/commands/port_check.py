@@ -1,4 +1,10 @@
-"""Refuses `init` and `host add` if a port that the new hosts need is closed or in use."""
+"""Refuses `init` and `host add` if a port that the new hosts need is closed or in use.
+
+It runs a probe script on each server over ssh. A Path is one port from one host to another. Its `need` is JOIN for the
+port through which a host joins, MEMBER for a port that an existing member's firewall opens only after the join, and
+OPTIONAL if the cluster works without it. The Contact is the host through which the others join. `server.given` is the
+server's name as the user typed it.
+"""
 
 from __future__ import annotations
 
@@ -71,11 +77,11 @@ def check_joining(newcomers: Sequence[Newcomer], cluster: Cluster, state: contro
     Raises CommandFailed if a required port is closed or in use.
     """
     leader = next((node for node in state.nodes if node.meta.id == state.leader_id), None)
-    stretched = is_stretched(state.cluster)
-    if not newcomers or leader is None or not (address := address_from(None, leader, stretched)):
+    has_sites = is_stretched(state.cluster)
+    if not newcomers or leader is None or not (address := address_from(None, leader, has_sites)):
         return
     peer = Peer(f"the leader {leader.meta.name}", address)
-    direct_ports = () if stretched else (leader.api_port, leader.raft_port)
+    direct_ports = () if has_sites else (leader.api_port, leader.raft_port)
     contact = Contact(peer, leader.join_port or ports.JOIN, *direct_ports)
     with contextlib.closing(Probes(len(newcomers))) as probes:
         _announce(newcomers)
@@ -141,7 +147,7 @@ def _closed_paths(probes: Probes, newcomers: Sequence[Newcomer], paths: Sequence
 
 
 def _may_have_firewall(cluster: Cluster, state: control_pb2.GetClusterReply, leader: objects_pb2.Node) -> bool:
-    """Returns whether the leader may have a firewall of its own, which admits a host once that has joined."""
+    """Returns whether the leader may have a firewall of its own, which admits a new host only after it has joined."""
     try:
         reply = cluster.read(_OPERATION).Doctor(doctor_pb2.DoctorRequest(hosts_max=len(state.voters)))
     except CommandFailed:

@@ -1,4 +1,8 @@
-"""Refuses, before `init HOST` and `host add` install anything, servers that could not form or join the cluster."""
+"""Checks that servers can form or join the cluster, before `init HOST` and `host add` install anything on them.
+
+`server.given` is a server's name as the user typed it. A Cluster is an API connection: `cluster` leads to the cluster,
+and `host` to the daemon of one server.
+"""
 
 from __future__ import annotations
 
@@ -62,7 +66,7 @@ def check_for_init(
     """Raises CommandFailed if the servers could not form one cluster."""
     require_free_names(servers, ())
     first = servers[0]
-    if first.is_installed:  # before installation, it is unknown whether it holds the state of the others' cluster
+    if first.is_installed:  # without a daemon, the first server cannot tell whether it is in the others' cluster
         require_one_cluster(servers, connection_to, options.name)
     if options.no_port_check:
         return
@@ -97,7 +101,8 @@ def check_for_add(
     if not options.replace:
         require_free_names(servers, state.nodes, options.name)
     if not options.no_port_check:
-        role = "worker" if options.replace else options.role  # a worker's ports are needed in either role
+        # The replaced host's role is unknown, so check the ports that both roles need.
+        role = "worker" if options.replace else options.role
         port_check.check_joining(_newcomers(non_members, len(voters_in(state)), role, options.address), cluster, state)
 
 

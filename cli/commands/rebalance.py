@@ -48,7 +48,8 @@ def _follow(cluster: Cluster, timeout_ms: int, planned_count: int, *, quiet: boo
             if state.moves > reported_count and not quiet:
                 reported_count = state.moves
                 print(f"{reported_count} of {max(planned_count, reported_count)} begun", flush=True)
-            if not state.asked:
+            is_running = state.asked
+            if not is_running:
                 break
     if not quiet:
         print(f"Rebalanced in {time.monotonic() - started_s:.1f}s.")
@@ -87,7 +88,7 @@ def _show(options: argparse.Namespace, reply: control_pb2.RebalanceReply) -> int
             f"automatically, when nothing has changed for {humanize.duration(settings.after_ms or _AFTER_MS_DEFAULT)}"
         )
     print(f"Tasks are moved {trigger}; at most {humanize.plural(moves, 'move')} a minute.")
-    if state.asked:
+    if state.asked:  # a rebalance that an operator started is still running
         print(f"Asked for now: {state.target or 'everything'}; {humanize.plural(state.moves, 'move')} begun so far.")
     return EXIT_OK
 

@@ -1,4 +1,4 @@
-"""Implements `region invite`, `join`, `ls`, `show`, `update` and `rm`."""
+"""Implements `region invite`, `join`, `ls`, `show`, `update` and `rm`, which pair this cluster with others."""
 
 from __future__ import annotations
 
@@ -117,7 +117,10 @@ def _connect_without_tenant(options: argparse.Namespace) -> Cluster:
 
 
 def _pairing_terms(cluster: Cluster, options: argparse.Namespace) -> api.PairingTerms:
-    """Builds the pairing terms from the options. Ignores FAIRWAY_TENANT, as all grants do."""
+    """Returns this region's name and addresses, and the role that the other region gets here.
+
+    Ignores FAIRWAY_TENANT, as all grants do.
+    """
     terms = api.PairingTerms(
         name=options.name, addresses=[parse_address("--address", address) for address in options.address]
     )

@@ -32,7 +32,7 @@ from proto.rules.levels import LAYER_LEVEL
 from spec.formatting import names_text
 from spec.volumes.trash import in_trash, matches_id
 
-MEASURED_S_MAX = 2.0  # how long `down` waits for hosts to report the size of trashed volumes
+SIZE_REPORT_WAIT_S_MAX = 2.0  # how long `down` waits for hosts to report the size of trashed volumes
 _ANONYMOUS_DATA_PREFIX = "Any data in its anonymous volumes will be"
 
 
@@ -129,7 +129,8 @@ def _is_another_project(cluster: Cluster, operation: str, project: Project) -> b
     request = control_pb2.DeployAppRequest(origin=origin_of(project.folder, project.named))
     request.app.name = project.spec.name
     request.app.tenant = project.spec.tenant
-    for name, spec in project.spec.services.items():  # images suffice, and other fields might be refused
+    # The check needs only the images; other fields might fail validation.
+    for name, spec in project.spec.services.items():
         request.app.services[name].container.image = spec.container.image
     try:
         reply = cluster.read(operation).PlanApp(request)
@@ -196,9 +197,10 @@ def down(options: argparse.Namespace) -> int:
 
 
 def _bind_mount_volumes(cluster: Cluster, operation: str, project: Project) -> list[str]:
-    """Returns the volumes that replace bind mounts, and warns that they are kept, as Compose keeps such data.
+    """Returns the volumes that Fairway created in place of the project's bind mounts.
 
-    Returns none for a preview, which keeps no data, or for a cluster that is too old to keep them.
+    Warns that `down --volumes` keeps them, as Compose keeps such data. Returns none for a preview, which keeps no data,
+    or for a cluster that is too old to keep them.
     """
     app = project.spec.name
     mount_sources = {mount.source for spec in project.spec.services.values() for mount in spec.container.mounts}
@@ -220,9 +222,12 @@ def _bind_mount_volumes(cluster: Cluster, operation: str, project: Project) -> l
 
 
 def _trashed_volumes(cluster: Cluster, app: str, trash_id: str) -> list[str]:
-    """Returns the volumes that a removal moved to the trash, after briefly waiting for hosts to drop unwritten ones."""
+    """Returns the volumes that a removal moved to the trash, once their hosts have reported their sizes.
+
+    Hosts drop the entries of volumes that were never written to, so this waits briefly for those reports.
+    """
     with contextlib.suppress(WaitedTooLong):
-        for trash in Wait(cluster, time.monotonic() + MEASURED_S_MAX).poll(lambda: list_trash(cluster, app)):
+        for trash in Wait(cluster, time.monotonic() + SIZE_REPORT_WAIT_S_MAX).poll(lambda: list_trash(cluster, app)):
             entries = [entry for entry in trash if matches_id(entry.id, trash_id)]
             if all(entry.HasField("size_bytes") for entry in entries):
                 break
@@ -234,6 +239,7 @@ def _volumes_left(
 ) -> list[str]:
     """Returns the volume names of an app that is down. Raises CommandFailed if the file declares none of them."""
     volumes = fetch(cluster, "volume", "").volumes
+    # `kept_until_unix_ms` is set for volumes in the trash. A `seeded` volume began with files of the project.
     remaining = [volume for volume in volumes if volume.app == spec.name and not volume.kept_until_unix_ms]
     remaining = [volume for volume in remaining if volume.meta.name not in kept_volumes]
     names = sorted(volume.meta.name for volume in remaining)

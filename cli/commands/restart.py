@@ -177,7 +177,7 @@ def _follow(cluster: Cluster, operation: str, reply: control_pb2.RestartReply, t
 
 
 def _has_ready_task(listing: control_pb2.ListTasksReply, name: str) -> bool:
-    """Returns whether the slot has a ready task that is meant to keep running."""
+    """Returns whether a task with this name, such as "web.2", is ready and is meant to keep running."""
     slot_tasks = [task for task in listing.tasks if task.meta.name == name]
     return any(task.status.ready and task.desired == objects_pb2.DESIRED_STATE_RUNNING for task in slot_tasks)
 
@@ -192,13 +192,13 @@ def stop(options: argparse.Namespace) -> int:
         raise CommandFailed("stop", "--time is for single tasks; services get their stop_grace_period", EXIT_USAGE)
     if not options.tasks:
         return stop_app(options)
-    if hasattr(options, "name") and not options.time and _means_services(options):
+    if hasattr(options, "name") and not options.time and _user_means_services(options):
         options.targets = options.tasks
         return stop_services(options)
     return _stop_tasks(options)
 
 
-def _means_services(options: argparse.Namespace) -> bool:
+def _user_means_services(options: argparse.Namespace) -> bool:
     """Asks whether the named services should stay stopped, as they would with Compose.
 
     Returns False without a terminal, because scripts rely on the task being replaced.

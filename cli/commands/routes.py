@@ -66,7 +66,7 @@ def test(options: argparse.Namespace) -> int:
     views = [view for view in views if not view.route.HasField("tcp")]
     path = routed_path([view.route for view in views], url.path or "/")
     request = Request(options.method.upper(), path or "", headers | {"x-forwarded-proto": url.scheme}, query)
-    skipped: list[dict[str, str]] = []
+    skipped_routes: list[dict[str, str]] = []
     matched_view = None
     outcome = f"404: no route of {views[0].host} matches" if views else "404: no route has this host name"
     if listing.served_by_others:
@@ -91,13 +91,13 @@ def test(options: argparse.Namespace) -> int:
             if not to_https and (rule := redirect_of(view.route, full_url)):
                 outcome = f"redirect to {rule.replacement}, since the URL matches {rule.pattern}"
             break
-        skipped.append({"route": view.name, "reason": reason})
+        skipped_routes.append({"route": view.name, "reason": reason})
     if options.output == "json":
         output.print_json(
-            {"route": matched_view and output.plain(matched_view), "outcome": outcome, "skipped": skipped}
+            {"route": matched_view and output.plain(matched_view), "outcome": outcome, "skipped": skipped_routes}
         )
     else:
-        _print_test(matched_view, outcome, skipped)
+        _print_test(matched_view, outcome, skipped_routes)
     return EXIT_OK if matched_view is not None else EXIT_FOUND_BROKEN
 
 

@@ -40,7 +40,8 @@ def _service_row(view: control_pb2.ServiceView) -> tuple[str, ...]:
     ports = ", ".join(format_port(port) for port in service.spec.ports if port.published)
     age = humanize.age(service.meta.updated_unix_ms, time.time_ns() // 1_000_000)
     tasks = "stopped" if service.stopped else f"{view.ready} ready, {format_desired_count(service.spec)}"
-    tasks += ", paused" * service.schedule_paused + ", to be removed" * service.transition.retiring
+    awaits_removal = service.transition.retiring  # the new release lacks it, but has not succeeded yet
+    tasks += ", paused" * service.schedule_paused + ", to be removed" * awaits_removal
     return full_name(view), tasks, service.spec.container.image, ports or "-", age
 
 
@@ -73,7 +74,7 @@ def history(options: argparse.Namespace) -> int:
 
 
 def _is_failing(task: objects_pb2.Task, service: objects_pb2.Service) -> bool:
-    """Returns whether the task is of the newest revision, follows a failed one, and is not ready yet."""
+    """Returns whether the task has the newest revision, replaces a task that failed, and is not ready yet."""
     is_newest = (task.service_id, task.generation) == (service.meta.id, service.generation)
     is_awaited = task.desired == objects_pb2.DESIRED_STATE_RUNNING and not task.status.ready
     return is_newest and is_awaited and bool(task.attempt) and not (is_job(service) or ended(task))
@@ -105,27 +106,29 @@ def rollback(options: argparse.Namespace) -> int:
     if number and not (number.isascii() and number.isdigit() and 0 < int(number) < 1 << 63):
         raise CommandFailed(f"roll back {options.service}", f"{number!r} is not the number of a revision")
     request = _Request(service=options.service, action=_Request.ROLL_BACK, to_revision=int(number or 0))
-    return _steer(options, request, "Rolled back")
+    return _send_rollout_action(options, request, "Rolled back")
 
 
 def abort(options: argparse.Namespace) -> int:
-    return _steer(options, _Request(service=options.service, action=_Request.ABORT), "Rolled back")
+    return _send_rollout_action(options, _Request(service=options.service, action=_Request.ABORT), "Rolled back")
 
 
 def promote(options: argparse.Namespace) -> int:
     request = _Request(service=options.service, action=_Request.PROMOTE, all_steps=options.all)
-    return _steer(options, request, "Promoted")
+    return _send_rollout_action(options, request, "Promoted")
 
 
 def resume(options: argparse.Namespace) -> int:
-    return _steer(options, _Request(service=options.service, action=_Request.RESUME), "Rolled out")
+    return _send_rollout_action(options, _Request(service=options.service, action=_Request.RESUME), "Rolled out")
 
 
 def pause(options: argparse.Namespace) -> int:
-    return _steer(options, _Request(service=options.service, action=_Request.PAUSE), "")
+    return _send_rollout_action(options, _Request(service=options.service, action=_Request.PAUSE), "")
 
 
-def _steer(options: argparse.Namespace, request: control_pb2.SteerRolloutRequest, success_prefix: str) -> int:
+def _send_rollout_action(
+    options: argparse.Namespace, request: control_pb2.SteerRolloutRequest, success_prefix: str
+) -> int:
     """Sends a rollout action and waits for its result.
 
     `success_prefix` begins the success message. If it is empty, this does not wait.

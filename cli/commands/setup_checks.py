@@ -1,4 +1,4 @@
-"""Compares the options of `init HOST` and `host add` with the cluster's actual state."""
+"""Waits for new voters after `init HOST` and `host add`, and reports options that an existing cluster ignores."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ VOTES_MS_MAX = 60_000
 
 
 def wait_for_votes(cluster: Cluster) -> None:
-    """Waits until the expected number of hosts vote. A host can join and still be unreachable for consensus."""
+    """Waits until the expected number of hosts are Raft voters.
+
+    A host can join although its Raft port is unreachable.
+    """
     operation = "give the new hosts their votes"
     interrupt_note = "The leader keeps trying; see `fairway raft status`"
     with waiting(cluster, operation, VOTES_MS_MAX, interrupt_note) as wait:
@@ -50,7 +53,7 @@ def cluster_differences(cluster: objects_pb2.Cluster, request: control_pb2.Initi
     for option, field in (("address-pool", "host_pool"), ("vip-pool", "vip_pool")):
         requested = getattr(request.network, field)
         actual = getattr(cluster.network, field)
-        if not requested or _contains(actual, requested):  # it may have grown since
+        if not requested or _contains(actual, requested):  # the pool may have been enlarged since the first `init`
             continue
         if _contains(requested, actual):
             yield f"the cluster has --{option} {actual}; `fairway network grow --{option} {requested}` changes that"

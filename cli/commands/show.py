@@ -90,7 +90,7 @@ def describe(view: control_pb2.ServiceView) -> list[tuple[str, str]]:
         f"{humanize.cores(resources.cpu_limit_millis)} cores" if resources.cpu_limit_millis else "",
         f"{humanize.size(resources.memory_limit_bytes)} memory" if resources.memory_limit_bytes else "",
     ]
-    reserved = [
+    reservations = [
         f"{humanize.cores(resources.cpu_reserved_millis)} cores" if resources.cpu_reserved_millis else "",
         f"{humanize.size(resources.memory_reserved_bytes)} memory" if resources.memory_reserved_bytes else "",
     ]
@@ -118,7 +118,7 @@ def describe(view: control_pb2.ServiceView) -> list[tuple[str, str]]:
         ("Isolation", container_text.format_isolation(container.isolation)),
         ("Sharing", container_text.format_sharing(container.sharing)),
         ("Limits", ", ".join(filter(None, limits))),
-        ("Reserved", ", ".join(filter(None, reserved))),
+        ("Reserved", ", ".join(filter(None, reservations))),
         ("Devices", format_requested_devices(resources)),
         ("Constraints", ", ".join(spec.constraints)),
         ("Priority", format_precedence(spec.precedence)),
@@ -192,6 +192,6 @@ def _format_endpoint(endpoint: objects_pb2.Endpoint, view: control_pb2.ServiceVi
 
 
 def _removal_note(service: objects_pb2.Service) -> str:
-    if service.transition.retiring:
+    if service.transition.retiring:  # the app's new release does not have this service
         return " (no longer in its app; removed when a release has worked)"
     return " (removing)" if service.removing else ""

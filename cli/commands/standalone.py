@@ -1,4 +1,7 @@
-"""Implements `create` and `rm` for volumes and networks that belong to no app."""
+"""Implements `create` and `rm` for standalone volumes and networks, which belong to no app.
+
+The API calls either kind a "part".
+"""
 
 from __future__ import annotations
 

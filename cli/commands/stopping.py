@@ -96,6 +96,7 @@ def follow_change(
     if options.detach:
         return EXIT_OK
     tasks = ListTasksRequest(app=app, all=True)
+    # `unproven` names the services to wait for, although their specification has not changed.
     rollout = FollowedRollout(
         f"{verb} {app}", tasks, revision, services=names, unproven=names, only_services=True, stops=is_stop
     )

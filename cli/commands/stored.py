@@ -16,7 +16,7 @@ from proto.storage_pb2 import VolumeProblem
 from spec.formatting import advice_in, bytes_text
 from spec.volumes.storage import format_driver, format_state, full_name
 
-Stored = TypeVar("Stored", objects_pb2.Volume, objects_pb2.Network)
+VolumeOrNetwork = TypeVar("Stored", objects_pb2.Volume, objects_pb2.Network)
 
 ADVICE_LINES_MAX = 10  # lines of advice printed below the table of volumes
 _ANONYMOUS_KEY = "@"  # marks the lookup key of a service's anonymous volumes
@@ -28,23 +28,26 @@ def ls_volumes(options: argparse.Namespace) -> int:
     volumes = _filter_by_app(fetch(cluster, "volume", "").volumes, options.app)
     as_table = not options.quiet and options.output != "json"
     hosts = {node.meta.id: node.meta.name for node in list_nodes(cluster)} if as_table else {}
-    users: dict[tuple[str, ...], list[str]] = {}
+    services_by_volume: dict[tuple[str, ...], list[str]] = {}
     views = list_services(cluster, "list volumes") if as_table else ()
     for service in (view.service for view in views):
-        users[service.meta.tenant, service.app, service.meta.name, _ANONYMOUS_KEY] = [service.meta.name]
+        services_by_volume[service.meta.tenant, service.app, service.meta.name, _ANONYMOUS_KEY] = [service.meta.name]
         for mount in service.spec.container.mounts:
             if mount.kind == objects_pb2.Mount.KIND_VOLUME:
                 external = service.spec.external_volumes.get(mount.source)
                 per_slot = service.spec.HasField("stateful") or service.spec.kind in _GLOBAL_KINDS
                 key = (external,) if external else (service.meta.tenant, service.app, mount.source + ".*" * per_slot)
-                users.setdefault(key, []).append(service.meta.name)
+                services_by_volume.setdefault(key, []).append(service.meta.name)
     now = time.time_ns() // 1_000_000
 
     def row(volume: objects_pb2.Volume) -> tuple[str, ...]:
         return (
             full_name(volume),
             hosts.get(volume.node_id, volume.node_id) or "-",
-            ", ".join(dict.fromkeys(name for key in _user_keys(volume) for name in users.get(key, []))) or "-",
+            ", ".join(
+                dict.fromkeys(name for key in _reference_keys(volume) for name in services_by_volume.get(key, []))
+            )
+            or "-",
             humanize.age(volume.meta.created_unix_ms, now),
             format_driver(volume.storage),
             bytes_text(volume.storage.size_bytes) if volume.storage.size_bytes else "-",
@@ -61,7 +64,7 @@ def ls_volumes(options: argparse.Namespace) -> int:
     return code
 
 
-def _user_keys(volume: objects_pb2.Volume) -> list[tuple[str, ...]]:
+def _reference_keys(volume: objects_pb2.Volume) -> list[tuple[str, ...]]:
     """Returns the keys by which services refer to a volume: its ID, its name, or NAME.* for per-slot volumes."""
     if volume.HasField("anonymous"):
         return [(volume.meta.tenant, volume.app, volume.anonymous.service, _ANONYMOUS_KEY)]
@@ -74,17 +77,17 @@ def ls_networks(options: argparse.Namespace) -> int:
     cluster = connect(options)
     networks = _filter_by_app(fetch(cluster, "network", "").networks, options.app)
     as_table = not options.quiet and options.output != "json"
-    users: dict[tuple[str, str, str], list[str]] = {}
+    services_by_network: dict[tuple[str, str, str], list[str]] = {}
     views = list_services(cluster, "list networks") if as_table else ()
     for service in (view.service for view in views):
         for name in service.spec.networks:
-            users.setdefault((service.meta.tenant, service.app, name), []).append(service.meta.name)
+            services_by_network.setdefault((service.meta.tenant, service.app, name), []).append(service.meta.name)
 
     def row(network: objects_pb2.Network) -> tuple[str, ...]:
         return (
             full_name(network),
             network.shared_name or f"{network.app}_{network.meta.name}",
-            ", ".join(users.get((network.meta.tenant, network.app, network.meta.name), [])) or "-",
+            ", ".join(services_by_network.get((network.meta.tenant, network.app, network.meta.name), [])) or "-",
             ", ".join(_network_options(network)) or "-",
         )
 
@@ -101,7 +104,7 @@ def _network_options(network: objects_pb2.Network) -> Iterator[str]:
         yield "IPv4 only"
 
 
-def _filter_by_app(items: Sequence[Stored], app: str) -> list[Stored]:
+def _filter_by_app(items: Sequence[VolumeOrNetwork], app: str) -> list[VolumeOrNetwork]:
     return sorted((item for item in items if app in ("", item.app)), key=lambda item: (item.app, item.meta.name))
 
 

@@ -1,4 +1,4 @@
-"""Implements `host token create`, `ls` and `revoke`."""
+"""Implements `host token create`, `ls` and `revoke`, which manage the tokens with which hosts join."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ def _needs_public_address(reply: control_pb2.GetClusterReply, request: control_p
     Workers never do: they connect outwards, even from behind a shared gateway. Raises CommandFailed if no host could
     join because the token lacks a zone.
     """
-    if not is_stretched(reply.cluster):
+    if not is_stretched(reply.cluster):  # the cluster does not span several sites
         return False
     zone = request.labels.get(ZONE_LABEL, "")
     voters = (node for node in reply.nodes if node.role == objects_pb2.NODE_ROLE_VOTER)
@@ -196,5 +196,5 @@ def _warn_of_hosts(cluster: Cluster, operation: str, name: str) -> None:
         if (token.meta.id.startswith(name) or token.meta.name == name) and token.used_count:
             nodes = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest()).nodes
             names = names_text(sorted(node.meta.name for node in nodes if node.meta.id in token.used_by), "hosts", 20)
-            if names or not token.used_by:  # a token without a limit does not record its hosts
+            if names or not token.used_by:  # a token without a limit on its uses does not record its hosts
                 output.warn(f"the hosts that joined with it stay in the cluster: {names or 'see `fairway host ls`'}")

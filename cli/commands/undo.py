@@ -20,7 +20,7 @@ from proto.trash_pb2 import ListTrashRequest, TrashEntry
 from spec.volumes.storage import CSI, DEFAULT_POOL, MEMORY, full_name
 from spec.volumes.trash import KEPT_DAYS, can_be_kept, in_trash, undo_command
 
-NEARLY_FULL_SHARE = 0.15
+FREE_SHARE_MIN = 0.15  # with less free space, a disk counts as nearly full
 
 
 def print_undo(trash_id: str, prefix: str = "The old data are") -> None:
@@ -32,7 +32,10 @@ def print_undo(trash_id: str, prefix: str = "The old data are") -> None:
 
 
 def announce_removal(options: argparse.Namespace, cluster: Cluster, operation: str, volumes: Sequence[Volume]) -> None:
-    """Names the data that the trash will not keep, and asks on a terminal. Raises CommandFailed if the answer is no."""
+    """Names the data that the trash will not keep, and asks for confirmation on a terminal.
+
+    Raises CommandFailed if the user declines.
+    """
     if not volumes:
         return
     has_trash = feature_level_of(cluster, operation) >= TRASH_LEVEL
@@ -46,7 +49,7 @@ def announce_removal(options: argparse.Namespace, cluster: Cluster, operation: s
     if node_pools:
         for node in list_nodes(cluster):
             for pool in node.description.storage.pools:
-                if (node.meta.id, pool.name) in node_pools and pool.free_bytes < NEARLY_FULL_SHARE * pool.size_bytes:
+                if (node.meta.id, pool.name) in node_pools and pool.free_bytes < FREE_SHARE_MIN * pool.size_bytes:
                     output.warn(f"the disk of {node.meta.name} is nearly full, so its trash may be emptied at once")
     if asks_first(options):
         confirm_deleting(operation, volumes, to_trash=len(trashable) == len(volumes))

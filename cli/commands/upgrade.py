@@ -1,4 +1,4 @@
-"""Implements `upgrade`, a maintenance run that installs a Fairway package on the hosts that lack its build."""
+"""Implements `upgrade`, which installs a Fairway package, host by host, on those that run another build."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ from spec.volumes.storage import slot_stem
 from spec.volumes.trash import undo_command
 
 _NAMES_SHOWN_MAX = 5
-_STOPS_IN_REASON_MAX = 3  # the reason itself names up to this many stopped tasks
+_PREEMPTED_IN_REASON_MAX = 3  # a task's `reason` already names up to this many of the tasks preempted for it
 
 
 def why(options: argparse.Namespace) -> int:
@@ -54,12 +54,15 @@ def why(options: argparse.Namespace) -> int:
     print_problems(problems)
     if problem_report is not None and problem_report.left_out_count:
         print(f"\n{humanize.plural(problem_report.left_out_count, 'more problem')} not shown; name an app or a host")
-    _print_left_behind(cluster, options.target)
+    _print_trashed_anonymous_volumes(cluster, options.target)
     return EXIT_OK
 
 
-def _print_left_behind(cluster: Cluster, target: str) -> None:
-    """Prints where the old data is for tasks that restarted with an empty anonymous volume."""
+def _print_trashed_anonymous_volumes(cluster: Cluster, target: str) -> None:
+    """Prints where the old data is for tasks that restarted with an empty anonymous volume.
+
+    Skips a trash entry once it is `reviewed`, which means that an operator has restored data of that volume since.
+    """
     entries: list[TrashEntry] = []
     with contextlib.suppress(CommandFailed):  # an older cluster has no trash
         if target:
@@ -95,8 +98,9 @@ def _print_tasks(target: str, reply: why_pb2.WhyReply) -> None:
 
 def _print_task(task: why_pb2.WhyTask) -> None:
     print(f"{_format_names(task.tasks)}: {_format_state(task)}" + (f": {task.reason}" if task.reason else ""))
-    if len(task.stops) > _STOPS_IN_REASON_MAX:
-        print(f"Tasks stopped for it: {', '.join(task.stops)}")
+    preempted_tasks = task.stops
+    if len(preempted_tasks) > _PREEMPTED_IN_REASON_MAX:
+        print(f"Tasks stopped for it: {', '.join(preempted_tasks)}")
     rows = [row for host in task.hosts for row in _rows(host)]
     if not rows:
         return

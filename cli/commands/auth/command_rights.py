@@ -10,7 +10,8 @@ from cli.failure import EXIT_USAGE, CommandFailed
 from cli.suggestions import close_matches
 from proto.rules.roles import SHARED_KINDS, Verb
 
-# Methods for command families and generated commands. A command without its own `method` uses its family's.
+# The API method (or the right "admin") for commands that declare no `method` in the command catalogue. A subcommand
+# that is not listed uses the entry of its parent command.
 _COMMANDS_BY_METHOD = {
     "ListApps": "secret ls, secret show, config ls, config show, webhook ls, webhook show, chaos fault ls, "
     "chaos fault show",
@@ -28,7 +29,8 @@ _COMMANDS_BY_METHOD = {
     "admin": "host, host token, cluster, quota, allow, tenant, network encryption, maintenance, raft, "
     "backup, signer, issuer, auth, network address, region",
 }
-# Methods whose objects belong to no app, with the object's kind where that is not the command's first word.
+# Methods whose objects belong to no app. Each maps to the object's kind, or to "" if the command's first word is the
+# kind.
 _TENANT_WIDE_METHODS = {
     "CreateFile": "",
     "CreatePart": "",
@@ -36,7 +38,7 @@ _TENANT_WIDE_METHODS = {
     "ApplyPolicies": "policy",
     "TestWebhooks": "webhook",
 }
-_OBJECT_FAMILIES = ("secret", "config", "volume", "network")
+_COMMANDS_NAMED_AFTER_KINDS = ("secret", "config", "volume", "network")
 _COMMANDS_WITHOUT_NETWORK = {f"network {word}" for word in ("address", "encryption", "grow", "policy", "trace")}
 _LOCAL_COMMANDS = ("host check", "cluster restore", "raft recover")  # these need root on the host rather than a grant
 ACTIONS = {
@@ -50,7 +52,8 @@ def action_of(arguments: Sequence[str]) -> tuple[str, str]:
     """Parses the arguments of `can-i` into the action and object of a CheckAccessRequest."""
     typed_words = " ".join(arguments).split()
     words = aliases.resolve(typed_words)
-    if words[:1] == ["render"]:  # `config` is an alias of `render`, which needs no right; assume the `config` family
+    # `config` is an alias of `render`, which needs no right; assume the `config` subcommands are meant.
+    if words[:1] == ["render"]:
         words = typed_words
     paths = {*ACTIONS, *PATHS}
     path_length = max((count for count in range(1, len(words) + 1) if " ".join(words[:count]) in paths), default=0)
@@ -68,10 +71,10 @@ def action_of(arguments: Sequence[str]) -> tuple[str, str]:
     if len(words) > path_length + 1:
         raise CommandFailed("auth can-i", "name at most one object", EXIT_USAGE)
     target = "".join(words[path_length:])
-    has_kind = words[0] in _OBJECT_FAMILIES and " ".join(words[:2]) not in _COMMANDS_WITHOUT_NETWORK
+    has_kind = words[0] in _COMMANDS_NAMED_AFTER_KINDS and " ".join(words[:2]) not in _COMMANDS_WITHOUT_NETWORK
     if actions[0] in _TENANT_WIDE_METHODS or words[:2] == ["webhook", "create"] or (target and has_kind):
         target = f"{_TENANT_WIDE_METHODS.get(actions[0]) or words[0]}/{target}"
-    elif actions[0] == "RunOnce" and (":" in target or "@" in target):  # an image runs as an app of its own
+    elif actions[0] == "RunOnce" and (":" in target or "@" in target):  # `fairway run IMAGE` creates a temporary app
         target = f"image/{target}"
     return actions[0], target
 

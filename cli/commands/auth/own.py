@@ -34,7 +34,8 @@ def accept(options: argparse.Namespace) -> int:
     saved_contexts = contexts.read(folder)
     if options.name:
         contexts.check_name(options.name)
-    # The invitation is bound to the first key that arrives, so the key must outlast a lost reply or a crash.
+    # The cluster binds the invitation to the first key that redeems it. So the key is saved first, for a retry after a
+    # lost reply or a crash.
     key_path = folder / f".invitation-{tickets.digest(ticket.secret).hex()[:16]}.key"
     key = _pending_key(key_path)
     try:

@@ -1,4 +1,4 @@
-"""Implements `auth provider` and `auth rule`."""
+"""Implements `auth provider` and `auth rule`, which manage OIDC identity providers and the roles of their users."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def update(options: argparse.Namespace) -> int:
     operation = f"update provider {options.name}"
     settings = _settings(options)
     if options.new_link:
-        settings["sealed_session_key"] = b""  # the leader chooses it
+        settings["sealed_session_key"] = b""  # asks the leader for a new key, which changes the login link
     if not settings:
         raise CommandFailed(operation, "give at least one setting to change", EXIT_USAGE)
     return _set(options, api.SetProviderRequest(provider=OidcProvider(**settings), update=settings), operation)

@@ -25,7 +25,8 @@ from proto.rules.roles import Verb
 def for_whole_command(options: argparse.Namespace, failure: CommandFailed) -> CommandFailed:
     """Returns an error that names the grant the whole command needs, or else `failure` unchanged.
 
-    A command whose arguments do not name the object to check sets `options.about` instead.
+    The object whose access is checked comes from the command's arguments. A command whose arguments do not name it puts
+    it in `options.about`.
     """
     cause: Any = failure.__cause__
     while isinstance(cause, CommandFailed):

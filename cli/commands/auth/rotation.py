@@ -1,4 +1,7 @@
-"""Implements `cluster rotate-ca`, `cluster rotate-key` and `cluster rotation`."""
+"""Implements `cluster rotate-ca`, `cluster rotate-key` and `cluster rotation`.
+
+A rotation replaces the cluster's CA, the cluster key that encrypts stored secrets, or both.
+"""
 
 from __future__ import annotations
 

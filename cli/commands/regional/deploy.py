@@ -1,4 +1,8 @@
-"""Implements `plan --regions` and `deploy --regions`. All regions are planned first, then deployed one at a time."""
+"""Implements `plan --regions` and `deploy --regions`. All regions are planned first, then deployed one at a time.
+
+The deploy to one region is a "wave". `home` is the connection to the user's own region, through which the others are
+reached. `single` is the module that deploys to a single cluster.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,8 @@ from cli.regions import chosen_regions, in_region, list_regions, named_failures
 from proto import control_pb2
 from proto.rules.levels import RELEASES_LEVEL
 
-_NO_ROLLBACK_EXIT_CODES = (EXIT_PAUSED, EXIT_REMOVED, EXIT_OVERTAKEN, EXIT_INTERRUPTED)  # the user decides
+# After these, it is up to the user whether to roll back.
+_NO_ROLLBACK_EXIT_CODES = (EXIT_PAUSED, EXIT_REMOVED, EXIT_OVERTAKEN, EXIT_INTERRUPTED)
 
 
 @dataclass
@@ -211,7 +216,7 @@ def _roll_back(waves: Sequence[Wave], exit_code: int, timeout_ms: int, stream: T
         if wave.rollback is None:
             continue
         if wave.reply is None:
-            if exit_code != EXIT_FAILED:  # not a refusal, so the request may have arrived
+            if exit_code != EXIT_FAILED:  # the region did not reject the request, so it may have begun the deploy
                 complete = False
                 output.warn(f"{wave.region}: it is not known whether the deploy began there; it was not rolled back")
             continue

@@ -1,4 +1,8 @@
-"""Checks that loaded and built images are present and identical across regions."""
+"""Checks that loaded and built images are present and identical across regions.
+
+The home region is the one that the command is connected to. A loaded image came from `fairway image load` rather than
+from a registry.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Implements `ps` and `status` across several regions."""
+"""Implements `ps` and `status` across several regions.
+
+`home` is the connection to the user's own region, through which the others are reached.
+"""
 
 from __future__ import annotations
 

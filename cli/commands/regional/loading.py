@@ -23,8 +23,8 @@ def load(options: argparse.Namespace) -> int:
     if options.from_containerd:
         raise CommandFailed(operation, "--regions needs an archive, not --from-containerd", EXIT_USAGE)
     warn_of_containerd_options(options)
-    home = connect(options)
-    regions = list_regions(home)
+    own_region = connect(options)
+    regions = list_regions(own_region)
     names = chosen_regions(options.regions, regions)
     json_items: list[dict[str, Any]] = []
     with contextlib.ExitStack() as stack:
@@ -37,7 +37,7 @@ def load(options: argparse.Namespace) -> int:
             except OSError as error:
                 raise CommandFailed(operation, f"cannot keep a copy in {tempfile.gettempdir()}: {error}") from error
         for name in names:
-            with in_region(home, name, regions) as cluster, named_failures(name):
+            with in_region(own_region, name, regions) as cluster, named_failures(name):
                 reply = image_archives.load(
                     cluster, operation, lambda: file_chunks(file), LoadImageRequest(name=options.name)
                 )

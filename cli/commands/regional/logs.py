@@ -21,20 +21,20 @@ QUEUED_CHUNKS_MAX = 16
 
 def logs(options: argparse.Namespace) -> int:
     """Prints the logs of each region in turn, or of all regions concurrently with --follow."""
-    home = connect(options)
-    options.targets = resolve_all(home, "logs", options.targets)
+    own_region = connect(options)
+    options.targets = resolve_all(own_region, "logs", options.targets)
     if not options.targets:  # the current folder's app may run only in other regions
-        options.targets = [app] if (app := app_here()) else or_app_here(home, "logs", [])
+        options.targets = [app] if (app := app_here()) else or_app_here(own_region, "logs", [])
     log_request(options)
-    regions = list_regions(home)
+    regions = list_regions(own_region)
     names = chosen_regions(options.regions, regions)
     printers = {name: Printer(options, name) for name in names}
     failures: dict[str, CommandFailed] = {}
     results: queue.Queue[tuple[str, Lines | Exception | None]] = queue.Queue(QUEUED_CHUNKS_MAX)
 
     def read(name: str, on_lines: Callable[[Lines], None]) -> None:
-        with reading_region(home, name, regions) as cluster:
-            if cluster is not home:
+        with reading_region(own_region, name, regions) as cluster:
+            if cluster is not own_region:
                 list_regions(cluster)  # check that the region answers, since the log stream has no timeout
             for lines in read_lines(options, cluster, log_request(options)):
                 on_lines(lines)

@@ -36,7 +36,7 @@ def services_of(cluster: Cluster, app: str) -> dict[str, Service]:
 
 @dataclass
 class RegionRollback:
-    """Records an app's state before a deploy, so that it can be restored. `left` lists what could not be undone."""
+    """Records an app's state before a deploy, so that it can be restored. `problems` lists what could not be undone."""
 
     cluster: Cluster
     region: str
@@ -45,7 +45,7 @@ class RegionRollback:
     left: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        self.before = services_of(self.cluster, self.app)
+        self.before = services_of(self.cluster, self.app)  # the services before the deploy, by name
         self._release = fetch(self.cluster, "app", self.app).apps[0].release if self.before else 0
         self._reply: control_pb2.DeployAppReply | None = None
         self._restored: dict[str, int] = {}  # service name -> store revision at which it was rolled back
@@ -62,7 +62,7 @@ class RegionRollback:
         self.left += [f"volume {name} keeps its new settings" for name in deploy_reply.plan.volumes_changed]
 
     def wait(self, timeout_ms: int) -> None:
-        """Waits until the earlier versions run. Raises KeyboardInterrupt if the wait is interrupted."""
+        """Waits until the services run their earlier versions. Raises KeyboardInterrupt if the wait is interrupted."""
         try:
             if self._reply is not None:
                 heading = f"Rolling back {self.app} in {self.region} to release {self._reply.back_to}."
@@ -95,12 +95,14 @@ class RegionRollback:
             change.service for change in deploy_reply.plan.changes if change.replicas_before != change.replicas_after
         }
         for name, service in services_of(self.cluster, self.app).items():
-            if name in scaled and name in self.before and not (service.skipped or is_job(service)):
+            was_not_run = service.skipped  # the rollback restored this version of the service without running it
+            if name in scaled and name in self.before and not (was_not_run or is_job(service)):
                 _restore_scale(self.cluster, self.before[name], service)  # releases do not record `fairway scale`
 
     def _restore_services(self, deploy_reply: control_pb2.DeployAppReply) -> None:
         """Undoes each service's change separately, for a new app or a cluster that is too old for releases."""
         current = services_of(self.cluster, self.app)
+        # `deployed` is the number of the app's deploy that last changed the service.
         if any(service.deployed > deploy_reply.app.generation for service in current.values()):
             self.left.append(f"{self.app} has been deployed again since, and stays as it is")
             return
@@ -153,6 +155,9 @@ def _restore_scale(cluster: Cluster, previous: Service, service: Service) -> Ser
 
 
 def _differences(previous: Service, service: Service) -> list[str]:
-    """Returns the spec fields that still differ. Revisions omit settings that need no new tasks, so those remain."""
+    """Returns the spec fields that still differ after a rollback.
+
+    A rollback does not restore settings that apply without new tasks, because a service's revisions do not record them.
+    """
     names = (field.name for field in previous.spec.DESCRIPTOR.fields)
     return [name for name in names if getattr(previous.spec, name) != getattr(service.spec, name)]

@@ -17,7 +17,7 @@ from cli.progress.tasks import WaitedTooLong, watch_tasks
 from proto import control_pb2, host_pb2, objects_pb2
 
 EXIT_NOT_STARTED = 125  # the task could not be started; `docker run` uses the same status
-_FOREVER_S = 10 * 365 * 86_400.0
+_NO_TIMEOUT_S = 10 * 365 * 86_400.0
 
 
 def check(options: argparse.Namespace) -> None:
@@ -37,7 +37,7 @@ def attach(options: argparse.Namespace, cluster: Cluster, operation: str, app: s
     The task does not start until this command attaches, and it ends when this command does.
     """
     timeout_ms = option_duration_ms("--timeout", options.timeout) if options.timeout else 0
-    deadline_s = time.monotonic() + (timeout_ms / 1000 or _FOREVER_S)
+    deadline_s = time.monotonic() + (timeout_ms / 1000 or _NO_TIMEOUT_S)
     timeout_error = CommandFailed(
         operation, f"not done after {humanize.exact_duration(timeout_ms)}; it is stopped", EXIT_TIMED_OUT
     )

@@ -1,4 +1,7 @@
-"""Implements `chaos kill`, `partition`, `cpu` and `disk`. An experiment stops when its API call ends."""
+"""Implements `chaos kill`, `partition`, `cpu` and `disk`.
+
+Each injects a fault into a service's tasks. The cluster removes the fault when the command's API call ends.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ from spec.values import size_bytes
 
 CHECK_INTERVAL_S = 1.0
 CHECK_S_MAX = 5.0
-OVERTIME_S_MAX = 60.0  # how long the call may outlast the fault and the recovery
+OVERTIME_S_MAX = 60.0  # added to the fault's duration and the recovery time to get the call's timeout
 
 
 def kill(options: argparse.Namespace) -> int:
@@ -109,7 +112,7 @@ def _run_check(command: str | None) -> str:
     if not command:
         return ""
     devnull = subprocess.DEVNULL
-    # The command is the operator's own. Windows has no process groups, and ignores that option.
+    # A shell is safe here, since the user gave the command. Windows ignores `process_group`.
     with subprocess.Popen(command, shell=True, stdin=devnull, stdout=devnull, process_group=0) as process:  # noqa: S602
         try:
             code = process.wait(CHECK_S_MAX)

@@ -23,7 +23,7 @@ from proto.formats.tar_in import Unpacking
 from proto.formats.tar_out import CHUNK_BYTES, Packing
 from proto.rules.copy_rules import CopyRefused, DestinationState, Goal, goal_of, takes_contents
 
-STREAM = "-"
+STREAM = "-"  # as a path: a tar archive on standard input or output
 
 
 @dataclass(frozen=True)
@@ -149,25 +149,25 @@ class _Download:
                 return ""
             if Path(path).is_symlink():
                 path = Path(path).resolve().as_posix()
-            goal = goal_of(
+            resolved = goal_of(
                 path,
                 _destination_state(path),
                 first_reply.source.name,
                 first_reply.source.folder,
                 takes_contents(source.path),
             )
-            unpacker = self._make_unpacker(goal)
-            unpacker.unpack(_ReplyReader(replies), first_reply.source.name, goal.name)
+            unpacker = self._make_unpacker(resolved)
+            unpacker.unpack(_ReplyReader(replies), first_reply.source.name, resolved.name)
         for name in unpacker.skipped:
             output.warn(f"{name} was skipped: it is a device")
         return f"Copied {_format_amount(unpacker.file_count, unpacker.byte_count)} to {path}"
 
-    def _make_unpacker(self, goal: Goal) -> Unpacking | tar_by_path.Unpacking:
+    def _make_unpacker(self, resolved: Goal) -> Unpacking | tar_by_path.Unpacking:
         if not hasattr(os, "O_PATH"):
-            return tar_by_path.Unpacking(Path(goal.folder))
+            return tar_by_path.Unpacking(Path(resolved.folder))
 
         def open_folder(parts: Sequence[str]) -> int:
-            folder = os.open(goal.folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+            folder = os.open(resolved.folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             for part in parts:  # do not follow symlinks: they may have come from the container
                 parent = folder
                 try:

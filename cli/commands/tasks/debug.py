@@ -1,4 +1,4 @@
-"""Implements `debug`, which runs a toolbox container that shares a task's network and process namespaces."""
+"""Implements `debug`, which runs a container of debugging tools that shares a task's network and process namespaces."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ IMAGE_DEFAULT = "busybox:latest"
 
 
 def debug(options: argparse.Namespace) -> int:
-    """Runs the toolbox until its command exits or the user leaves, and returns the exit status."""
+    """Runs the container until its command exits or the user detaches, and returns the exit status."""
     command = options.command[1:] if options.command[:1] == ["--"] else options.command
     image = options.image or os.environ.get(IMAGE_VARIABLE) or IMAGE_DEFAULT
     if options.tty and not sys.stdin.isatty():

@@ -13,7 +13,7 @@ import threading
 from collections.abc import Collection, Iterator, Sequence
 
 from cli import system, terminal
-from cli.commands.tasks.standard_input import is_given
+from cli.commands.tasks.standard_input import is_given as has_input_to_forward
 from cli.connection import Cluster, connect
 from cli.failure import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output
@@ -22,7 +22,7 @@ from cli.targets import resolve
 from proto import control_pb2, host_pb2, objects_pb2
 from spec.formatting import several_apps_text
 
-ENDED_S_MAX = 10.0  # exit this long after SIGTERM or SIGHUP, even if the remote process keeps running
+TERMINATION_WAIT_S_MAX = 10.0  # exit this long after SIGTERM or SIGHUP, even if the remote process keeps running
 INTERRUPTS_TO_DETACH = 3  # Ctrl-C presses that detach without a terminal, in case the process ignores SIGINT
 _STOP = 0  # not a real signal: written to the signal pipe to stop the thread that sends input
 _TERMINATING_SIGNALS = system.signals("SIGTERM", "SIGHUP")
@@ -48,7 +48,7 @@ def run(options: argparse.Namespace) -> int:
         task_id=task.meta.id,
         command=command,
         tty=options.tty,
-        stdin=options.interactive or is_given(options.no_TTY),
+        stdin=options.interactive or has_input_to_forward(options.no_TTY),
         environment=parse_environment("exec", options.env, options.tty),
         user=options.user,
         working_dir=options.workdir,
@@ -80,10 +80,10 @@ def find_task(cluster: Cluster, target: str, operation: str = "") -> objects_pb2
 def choose_task(
     operation: str, name: str, tasks: list[objects_pb2.Task], service_ids: Collection[str] = ()
 ) -> objects_pb2.Task:
-    """Returns a running task that matches `name`, preferring ready tasks, then the primary, then the lowest slot.
+    """Returns a running task that matches `name`, preferring ready tasks, then a primary, then the lowest slot.
 
-    `service_ids` holds the IDs of services with this `container_name`, which apply only if nothing else matches. Raises
-    CommandFailed if no running task matches, or if the name occurs in several apps.
+    `service_ids` holds the IDs of services whose `container_name` is `name`. Their tasks are used only if nothing else
+    matches. Raises CommandFailed if no running task matches, or if the name occurs in several apps.
     """
     matching = [
         task
@@ -237,7 +237,7 @@ class Session:
             self.leave(128 + number)
             return
         if number in _TERMINATING_SIGNALS:  # a container's PID 1 often ignores these
-            timer = threading.Timer(ENDED_S_MAX, self.leave, [128 + number])
+            timer = threading.Timer(TERMINATION_WAIT_S_MAX, self.leave, [128 + number])
             timer.daemon = True
             timer.start()
         if number == signal.SIGINT:

@@ -19,14 +19,14 @@ from cli.targets import resolve_all
 from proto import history_pb2 as history
 from proto.rules.history import UNITS
 
-POINTS = 150
+POINTS = 150  # samples requested for each series
 JSON_POINTS = 300
-LINES_MAX = 1_000
-PIPE_COLUMNS = 110
+LINES_MAX = 1_000  # a "line" of the reply holds the series of one service, host, route or volume
+PIPE_COLUMNS = 110  # width of the table if the output is not a terminal
 SPARKLINE_COLUMNS_MIN = 8
 SPARKLINE_COLUMNS_MAX = 60
 _NUMBERS_COLUMNS = 21  # width of a metric's mean and maximum, including padding
-_DEFAULT_METRICS = ["cpu", "memory"]  # default table columns for the kinds that have these and further metrics
+_DEFAULT_METRICS = ["cpu", "memory"]  # default table columns for services, slots and hosts
 _FORMATTERS: dict[str, Callable[[float], str]] = {
     "cores": lambda value: f"{100 * value:.1f}%",
     "bytes": lambda value: humanize.size(round(value)),

@@ -148,7 +148,7 @@ class Printer:
         self._colours = {stream: output.colours(stream) for stream in (sys.stdout, sys.stderr)}
         self._fields = [name for name in options.fields.split(",") if name]
         self._filters = [log_fields.parse_filter(text) for text in options.where]
-        self._in_group = False
+        self._in_group = False  # whether a group of matches and context lines has been printed; "--" separates groups
         self._terminals = {stream: stream.isatty() for stream in (sys.stdout, sys.stderr)}
         # Maps (app, task name) to the ID of the first task printed under that name, and whether it had ended.
         self._first_tasks: dict[tuple[str, str], tuple[str, bool]] = {}
@@ -185,7 +185,7 @@ class Printer:
         # Add the "ended" label only on a terminal, since scripts parse the task name prefix.
         labelled = chunk.task_ended and self._terminals[stream] and not _is_named_by_id(options.targets, chunk)
         if line.unix_ns and not self._terminals[stream]:
-            self._warn_of_ended(chunk)
+            self._warn_of_ended_tasks(chunk)
         if self._region or labelled or not _is_one_task(options.targets, chunk):
             name = f"{chunk.app}/{chunk.task_name}" if len(options.targets) > 1 else chunk.task_name
             name = f"{self._region}: {name}" if self._region else name
@@ -200,7 +200,7 @@ class Printer:
         if is_error:
             stream.buffer.flush()
 
-    def _warn_of_ended(self, chunk: host_pb2.LogChunk) -> None:
+    def _warn_of_ended_tasks(self, chunk: host_pb2.LogChunk) -> None:
         """Warns once when an ended task and another one have been printed under the same name."""
         if self._warned_of_ended:
             return

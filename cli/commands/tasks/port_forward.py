@@ -50,7 +50,7 @@ def port_forward(options: argparse.Namespace) -> int:
         cluster = stack.enter_context(contextlib.closing(connect(options)))
         operation = f"forward to {options.target}"
         options.target = resolve(cluster, operation, options.target)
-        _require_right(cluster, operation, find_task(cluster, options.target, operation).meta.id)
+        _require_access(cluster, operation, find_task(cluster, options.target, operation).meta.id)
         selector = stack.enter_context(selectors.DefaultSelector())
         for port in ports:
             listener = stack.enter_context(_listen(options.address, port))
@@ -67,8 +67,8 @@ def port_forward(options: argparse.Namespace) -> int:
         raise connections.refusal
 
 
-def _require_right(cluster: Cluster, operation: str, task_id: str) -> None:
-    """Checks the caller's access up front, so that the command does not appear to work until the first connection."""
+def _require_access(cluster: Cluster, operation: str, task_id: str) -> None:
+    """Checks the caller's access up front, since otherwise a refusal would show only at the first connection."""
     request = CheckAccessRequest(action="Forward", tenant=cluster.tenant, object=task_id)
     try:
         reply = cluster.read(operation).CheckAccess(request)

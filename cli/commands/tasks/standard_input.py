@@ -21,8 +21,9 @@ _LOOP = re.compile(rb"\|\s*while\s.{0,80}\bread\b")
 def is_given(with_no_tty: bool) -> bool:
     """Returns whether standard input is a file or pipe that is meant for this command.
 
-    Inherited input may feed a loop in the calling script, whose lines must not be consumed. Compose's -T settles
-    ambiguous cases. Warns when it withholds input that the command may need.
+    Inherited input may feed a loop in the calling script, whose lines must not be consumed. `with_no_tty` is Compose's
+    -T option, which counts as a request for the input in ambiguous cases. Warns when it withholds input that the
+    command may need.
     """
     with suppress(OSError, ValueError, AttributeError):  # there is no standard input
         descriptor = sys.stdin.fileno()
@@ -35,12 +36,12 @@ def is_given(with_no_tty: bool) -> bool:
         if is_file:
             if not (offset_bytes := os.lseek(descriptor, 0, os.SEEK_CUR)):
                 return True
-            may_be_missed = with_no_tty and offset_bytes < info.st_size
+            may_be_needed = with_no_tty and offset_bytes < info.st_size
         elif with_no_tty and not _feeds_loop(info):
             return True
         else:
-            may_be_missed = _has_data(descriptor)
-        if may_be_missed:
+            may_be_needed = _has_data(descriptor)
+        if may_be_needed:
             output.warn("the command does not get standard input; add -i if it should")
     return False
 

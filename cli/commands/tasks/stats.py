@@ -62,7 +62,7 @@ def stats(options: argparse.Namespace) -> int:
             screen.show(
                 output.table(HEADINGS, rows(previous_usages, sample.tasks), output.terminal_columns(sys.stdout))
             )
-        for warning in sample.silent:
+        for warning in sample.silent:  # one for each host that did not answer
             output.warn(warning)
         if options.no_stream:
             return EXIT_OK

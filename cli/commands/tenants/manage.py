@@ -30,9 +30,9 @@ def create(options: argparse.Namespace) -> int:
     request = _request(options, operation)
     reply = _connect(options, operation, request).ask(operation, repeatable=True).CreateTenant(request)
     name = options.name
-    if reply.adoption:
+    if isolation_changes := reply.adoption:  # set if the tenant existed, but was not isolated
         heading = f"Tenant {name} exists and {'would be' if options.dry_run else 'is now'} isolated:"
-        text = "\n".join([heading, *(f"  - {line}" for line in reply.adoption)])
+        text = "\n".join([heading, *(f"  - {line}" for line in isolation_changes)])
     elif options.dry_run:
         text = f"Tenant {name} would be created."
     else:

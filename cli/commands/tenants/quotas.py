@@ -25,7 +25,7 @@ def change(options: argparse.Namespace) -> int:
     for field in QUOTA.fields:
         text = getattr(options, field.key.replace("-", "_"))
         if text == "none":
-            request.unbound.append(field.target)
+            request.unbound.append(field.target)  # makes this field unlimited
         elif text:
             try:
                 setattr(request.quota, field.target, field.kind.parse(text))
@@ -46,7 +46,7 @@ def require_known_limits(cluster: Cluster, operation: str, quota: objects_pb2.Qu
     """Raises CommandFailed if hosts with an older build would ignore one of the quota's limits."""
     if needs_isolation_level(quota):
         require_level(cluster, operation, ISOLATION_LEVEL, "limits on stored or written bytes")
-    if quota.HasField("backup_bytes"):  # an older leader would not refuse it
+    if quota.HasField("backup_bytes"):  # an older leader would accept this limit without enforcing it
         nodes = cluster.read(operation).ListNodes(control_pb2.ListNodesRequest()).nodes
         feature = objects_pb2.BUILD_FEATURE_BACKUP_QUOTA
         if old_hosts := sorted(

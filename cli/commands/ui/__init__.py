@@ -1,1 +1,1 @@
-"""Implements `fairway ui`, which gives the web gateway the CLI's connections and credentials."""
+"""Implements `fairway ui`, which serves Fairway's web page with the CLI's connections and credentials."""

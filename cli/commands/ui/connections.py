@@ -1,4 +1,4 @@
-"""Provides the web gateway with cluster connections for a context, a token or a login."""
+"""Provides the web page's server (the gateway) with cluster connections for a context, a token or a login."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from web.failure import Failure, unauthenticated
 
 @contextlib.contextmanager
 def as_failures() -> Iterator[None]:
-    """Converts CommandFailed to a gateway Failure. Unless the cluster is unreachable, it blames the credentials."""
+    """Converts CommandFailed to a gateway Failure: UNAVAILABLE if unreachable, and otherwise UNAUTHENTICATED."""
     try:
         yield
     except CommandFailed as failure:
@@ -29,7 +29,7 @@ def as_failures() -> Iterator[None]:
 
 
 class ClusterConnection:
-    """Implements web.upstream.Connection on top of a Cluster."""
+    """Adapts the CLI's API connection (a Cluster) to the gateway's interface, web.upstream.Connection."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -46,6 +46,7 @@ class ClusterConnection:
         return self._cluster.has_leader()
 
     def successor(self, *, failed: bool) -> ClusterConnection:
+        """Returns a new connection to replace this one. If `failed`, it tries the current voter last."""
         return ClusterConnection(self._cluster.successor(failed=failed))
 
     def close(self) -> None:

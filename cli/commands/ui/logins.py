@@ -1,4 +1,4 @@
-"""Logs a web session in at an OIDC provider. The key, certificate and refresh token stay in memory."""
+"""Logs a user of the web page in at an OIDC provider. The key, certificate and refresh token stay in memory."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class BrowserLogin:
     """Implements web.team.Login, and supplies the session's certificates once the user has logged in."""
 
     def __init__(self, link: Callable[[], Ticket]) -> None:
-        """Starts the login. `link` returns the provider's link with the current voters and CA.
+        """Starts the login. `link` returns the login link, which names the provider, the voters and the CA.
 
         Raises Failure if the login cannot be started.
         """
@@ -35,7 +35,7 @@ class BrowserLogin:
         self.code = device.user_code
         self.interval_s = device.interval_s
         self.addresses: list[str] = []
-        self._answer: Answer | None = None
+        self._answer: Answer | None = None  # the cluster's reply with the certificate, once the user has logged in
         self._answered_s = 0.0
         self._session: OidcSession | None = None
         self._lock = threading.Lock()
@@ -52,7 +52,7 @@ class BrowserLogin:
     def current(self, *, outdated: bool = False) -> tuple[list[str], dict[str, bytes]]:
         """Returns the addresses and credentials. Raises CommandFailed if a required refresh fails.
 
-        As with a context, the certificate is refreshed once half of its lifetime has passed.
+        The certificate is refreshed once half of its lifetime has passed, or if the caller says that it is `outdated`.
         """
         with self._lock:
             assert self._answer is not None

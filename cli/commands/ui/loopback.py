@@ -26,7 +26,7 @@ from web.files import Files
 from web.loopback import ADDRESS, LoopbackSite
 from web.upstream import Upstream
 
-PORT_DEFAULT = 7480  # a fixed port keeps bookmarks and the page's settings
+PORT_DEFAULT = 7480  # with a fixed port, bookmarks and the page's settings in the browser stay valid
 _OPERATION = "open the web page"
 
 
@@ -87,8 +87,9 @@ async def _serve(site: LoopbackSite, listener: socket.socket, caller: str, opens
 def _open_browser(site: LoopbackSite) -> None:
     is_linux = sys.platform == "linux"
     has_screen = not is_linux or any(os.environ.get(name) for name in ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER"))
-    runs_here = is_linux and "WSL_DISTRO_NAME" not in os.environ  # the browser is a local process with a user ID
-    link = site.new_link({os.getuid(), int(os.environ.get("SUDO_UID") or os.getuid())} if runs_here else ())
+    # If the browser is a local Linux process, the one-time link can be limited to this user's ID.
+    browser_is_local = is_linux and "WSL_DISTRO_NAME" not in os.environ
+    link = site.new_link({os.getuid(), int(os.environ.get("SUDO_UID") or os.getuid())} if browser_is_local else ())
 
     def start() -> None:
         if not has_screen or not webbrowser.open(link):  # without a screen, a text browser would take the terminal

@@ -20,7 +20,7 @@ from spec.http.service import WEB_PAGE_CONDITION
 
 
 def enable(options: argparse.Namespace) -> int:
-    """Enables the route. Omitted options keep their values, so a new name does not open the page to all addresses."""
+    """Enables the route. Omitted options keep their values, so changing the host name keeps --allow-from."""
     cluster = connect(options, all_tenants=True)
     operation = "enable the web page"
     require_level(cluster, operation, MONITORING_LEVEL, "web pages behind a route")

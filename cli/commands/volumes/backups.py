@@ -1,4 +1,9 @@
-"""Implements `volume backup`, `volume restore`, `backup ls` and `backup rm`."""
+"""Implements `volume backup`, `volume restore`, `backup ls` and `backup rm`.
+
+A "run" is one backup or restore in progress. As in restic, the API calls a stored backup a "snapshot";
+`options.snapshot` is a volume snapshot instead. A "history" is one line of a cluster's backups: a cluster that was
+restored begins a new one.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +25,7 @@ from spec.volumes.backups import ID_CHARACTERS, KIND_LABELS, LIVE, ORIGINAL, des
 from spec.volumes.storage import MEMORY
 
 LIST_SECONDS_MAX = 600.0
-LEADERLESS_SECONDS_MAX = 120.0
+LEADERLESS_SECONDS_MAX = 120.0  # how long to keep waiting while the cluster has no leader
 LINE_EVERY_SECONDS = 30.0  # interval between progress lines without a terminal
 PRUNE_SECONDS_MAX = 86_400.0
 _MISSING_SOURCE_MESSAGE = "name a volume with --volume, or a target with --from for the state of the cluster"

@@ -91,12 +91,12 @@ def remove(options: argparse.Namespace) -> int:
         )
         print(name)
         print_undo(reply.trash_id, "Its data are")
-    _warn_of_slots(cluster, options.names)
+    _warn_of_remaining_slot_volumes(cluster, options.names)
     return EXIT_OK
 
 
-def _warn_of_slots(cluster: Cluster, names: Sequence[str]) -> None:
-    """Warns that the removed volumes' per-task volumes remain, since those hold the data."""
+def _warn_of_remaining_slot_volumes(cluster: Cluster, names: Sequence[str]) -> None:
+    """Warns if per-slot volumes, such as `data.2`, remain after `data` was removed. They hold the actual data."""
     try:
         remaining = [full_name(volume) for volume in fetch(cluster, "volume", "").volumes if not volume.removing]
     except CommandFailed:  # the removal has succeeded all the same
@@ -178,7 +178,7 @@ def _clone_step_by_step(options: argparse.Namespace) -> Volume:
         return _change(options, "clone", _is_settled, clone=options.name, from_snapshot=name)
     finally:
         try:
-            _remove_snapshot(options, name, for_good=True)
+            _remove_snapshot(options, name, skip_trash=True)
         except CommandFailed:
             output.warn(f"remove the snapshot later: fairway volume snapshot --rm {options.volume} {name}")
 
@@ -221,19 +221,24 @@ def adopt(options: argparse.Namespace) -> int:
 
 
 def _take_snapshot(options: argparse.Namespace, name: str) -> Volume:
+    """Takes a snapshot, and waits until it exists, which is when it has a `handle` from the volume's driver."""
     return _change(
         options, "snapshot", lambda volume: all(snapshot.handle for snapshot in volume.snapshots), snapshot=name
     )
 
 
-def _remove_snapshot(options: argparse.Namespace, name: str, for_good: bool = False) -> Volume:
+def _remove_snapshot(options: argparse.Namespace, name: str, skip_trash: bool = False) -> Volume:
     def is_gone(volume: Volume) -> bool:
         return all(snapshot.name != name for snapshot in volume.snapshots)
 
-    return _change(options, "remove a snapshot of", is_gone, remove_snapshot=name, force=for_good)
+    return _change(options, "remove a snapshot of", is_gone, remove_snapshot=name, force=skip_trash)
 
 
 def _is_settled(volume: Volume) -> bool:
+    """Returns whether the volume is not being created on a host or moved.
+
+    Its `claim` is a host's right to write to it.
+    """
     return not volume.HasField("claim") or (volume.claim.state == Claim.STATE_ACTIVE and not volume.HasField("move"))
 
 

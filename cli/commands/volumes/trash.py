@@ -108,6 +108,7 @@ def _follow(
     """Waits for the volumes and prints the result. Returns whether to print how to recover the replaced data."""
 
     def is_done(volume: Volume) -> bool:
+        # `refill` is set while data from the trash are on their way into the volume.
         return not (volume.HasField("refill") or volume.HasField("restore"))
 
     for warning in reply.warnings:

@@ -1,4 +1,4 @@
-"""Implements `volume why` and `volume pools`."""
+"""Implements `volume why`, and `volume pools`, which lists the folders and devices in which hosts store volumes."""
 
 from __future__ import annotations
 
