@@ -15,7 +15,7 @@ from web.methods import REQUEST_BYTES_MAX, Method
 from web.request import COMPRESSED_BYTES_MIN, JSON, Request, compressed, compressor, decompressed
 from web.upstream import Call, Upstream, in_thread
 
-UNARY_S_DEFAULT = 600.0  # `stop` answers when the task has ended
+UNARY_S_DEFAULT = 600.0  # long, because the call of `fairway stop` returns only when the task has ended
 ON_LOOP_BYTES_MAX = 16 << 10  # larger messages are converted in a thread
 _PROTO = "application/proto"
 _STREAM_PROTO = "application/connect+proto"

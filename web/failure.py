@@ -43,7 +43,7 @@ class Failure(Exception):
     def of(cls, error: grpc.RpcError) -> Failure:
         call: Any = error  # grpcio's errors are also calls, but its type hints omit that
         refusal = next((str(value) for key, value in call.trailing_metadata() or () if key == REFUSAL_CODE), "")
-        if call.code() == StatusCode.CANCELLED:  # not by the client, which would no longer be listening
+        if call.code() == StatusCode.CANCELLED:  # the daemon cancelled it; a client that did would not get this
             return cls(StatusCode.UNAVAILABLE, "the connection to the cluster was lost")
         code = StatusCode.UNAUTHENTICATED if refusal in (REVOKED, EXPIRED) else call.code()
         return cls(code, call.details() or code.value[1], refusal=refusal)

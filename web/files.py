@@ -1,4 +1,4 @@
-"""Serves the page's built files."""
+"""Serves the web page's static files."""
 
 from __future__ import annotations
 
@@ -65,6 +65,8 @@ class Files:
             for path in self._folder.rglob("*"):
                 if path.is_file() and (mtime_ns := path.stat().st_mtime_ns) != self._mtimes_ns.get(path):
                     content = path.read_bytes()
-                    tag = f'W/"{hashlib.sha256(content).hexdigest()[:32]}"'
-                    self._files[path.relative_to(self._folder).as_posix()] = _File(content, compressed(content, 6), tag)
+                    etag = f'W/"{hashlib.sha256(content).hexdigest()[:32]}"'
+                    self._files[path.relative_to(self._folder).as_posix()] = _File(
+                        content, compressed(content, 6), etag
+                    )
                     self._mtimes_ns[path] = mtime_ns

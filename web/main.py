@@ -1,6 +1,6 @@
 """Runs the process that a voter starts for `fairway ui enable`; see daemon/server/web_page/process.py.
 
-The daemon writes the settings to standard input as WebPageOrder messages ("orders"), one per line in hexadecimal.
+The daemon writes the settings to standard input as WebPageOrder messages, one per line in hexadecimal.
 """
 
 from __future__ import annotations
@@ -26,67 +26,67 @@ from web import server
 from web.files import Files
 from web.team import TeamSite
 
-IP_FREEBIND = 15  # a Linux socket option; the tunnel's address may appear later
+IP_FREEBIND = 15  # a Linux socket option that allows binding to an address that the host does not have yet
 OPEN_FILES_MAX = 16_384
 
 
 class _Credentials:
-    """Implements web.team.Credentials with the daemon's latest order."""
+    """Implements web.team.Credentials with the daemon's latest settings."""
 
-    def __init__(self, order: WebPageOrder) -> None:
-        self.order = order
+    def __init__(self, settings: WebPageOrder) -> None:
+        self.settings = settings
 
     @property
     def cluster_name(self) -> str:
-        return self.order.cluster_name
+        return self.settings.cluster_name
 
     @property
     def providers(self) -> list[str]:
-        return [link.oidc.provider for link in self.order.logins]
+        return [link.oidc.provider for link in self.settings.logins]
 
     def with_token(self, text: str) -> ClusterConnection:
-        return with_token(self.order.voters, text)
+        return with_token(self.settings.voters, text)
 
     def begin_login(self, provider: str) -> BrowserLogin:
         return BrowserLogin(partial(self._link, provider))
 
     def _link(self, provider: str) -> Ticket:
-        for link in self.order.logins:
+        for link in self.settings.logins:
             if link.oidc.provider == provider:
-                return Ticket(addresses=self.order.voters, ca_sha256=link.ca_sha256, oidc=link.oidc)
+                return Ticket(addresses=self.settings.voters, ca_sha256=link.ca_sha256, oidc=link.oidc)
         raise CommandFailed("", "the cluster has no such provider")
 
 
 def main() -> None:
     logging.basicConfig(format="fairway-ui: %(message)s")
-    order = _next_order()
+    settings = _read_settings()
     files = Files()
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.minimum_version = ssl.TLSVersion.TLSv1_3
-    _give_up_root(order.user_id)
-    _load_identity(tls, order.identity_pem)
+    _give_up_root(settings.user_id)
+    _load_identity(tls, settings.identity_pem)
     listener = socket.socket()
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     listener.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
     try:
-        listener.bind((order.address, order.port))
+        listener.bind((settings.address, settings.port))
     except OSError as error:
-        sys.exit(f"fairway-ui: cannot listen on {order.address}:{order.port}: {error.strerror}")
-    credentials = _Credentials(order)
+        sys.exit(f"fairway-ui: cannot listen on {settings.address}:{settings.port}: {error.strerror}")
+    credentials = _Credentials(settings)
 
-    def follow(token: trio.lowlevel.TrioToken) -> None:
+    def reload_settings(token: trio.lowlevel.TrioToken) -> None:
         while True:
-            credentials.order = _next_order()
-            token.run_sync_soon(_load_identity, tls, credentials.order.identity_pem)
+            credentials.settings = _read_settings()
+            token.run_sync_soon(_load_identity, tls, credentials.settings.identity_pem)
 
     async def serve() -> None:
-        threading.Thread(target=follow, args=(trio.lowlevel.current_trio_token(),), daemon=True).start()
-        await server.serve(TeamSite(order.host, credentials), files, listener, tls)
+        threading.Thread(target=reload_settings, args=(trio.lowlevel.current_trio_token(),), daemon=True).start()
+        await server.serve(TeamSite(settings.host, credentials), files, listener, tls)
 
     trio.run(serve)
 
 
-def _next_order() -> WebPageOrder:
+def _read_settings() -> WebPageOrder:
     if not (line := sys.stdin.readline()).endswith("\n"):
         os._exit(0)  # the daemon has ended
     return WebPageOrder.FromString(bytes.fromhex(line))

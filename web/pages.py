@@ -39,10 +39,10 @@ code { font: .9em ui-monospace, monospace }
 
 
 def next_path(text: str) -> str:
-    """Returns the path to open after signing in, which is always a view of this site."""
+    """Returns the path to open after signing in, which is always a page of this site."""
     path = quote(text.partition("#")[0], safe="/?&=%:@+,;*", errors="replace")
-    is_view = re.match(r"/(?!/|auth/)", path) and len(path) <= NEXT_CHARACTERS_MAX
-    return path if is_view else "/"
+    is_own_page = re.match(r"/(?!/|auth/)", path) and len(path) <= NEXT_CHARACTERS_MAX
+    return path if is_own_page else "/"
 
 
 async def show(

@@ -30,9 +30,8 @@ def _content_security_policy(style: str, ancestors: str) -> str:
     )
 
 
-SHELL_HEADERS = {
-    "content-security-policy": _content_security_policy("'self' 'unsafe-inline'", "'self'")
-}  # xterm.js writes styles
+# For the page with a task's terminal, where xterm.js writes inline styles.
+SHELL_HEADERS = {"content-security-policy": _content_security_policy("'self' 'unsafe-inline'", "'self'")}
 _DEFAULT_HEADERS = {
     "content-security-policy": _content_security_policy("'self'", "'none'"),
     "cross-origin-opener-policy": "same-origin",

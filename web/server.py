@@ -45,7 +45,7 @@ class Gateway:
         self, scope: Event, receive: Callable[[], Awaitable[Event]], send: Callable[[Event], Awaitable[None]]
     ) -> None:
         request = Request(scope, receive, send)
-        with contextlib.suppress(Disconnected, h11.LocalProtocolError):  # hypercorn has refused it already
+        with contextlib.suppress(Disconnected, h11.LocalProtocolError):  # hypercorn has already refused the request
             try:
                 self._check_origin(request)
                 await (self._call(request) if request.path.startswith(methods.PREFIX) else self._page(request))

@@ -21,7 +21,7 @@ def now_s() -> float:
 
 @dataclass
 class Session:
-    upstream: Upstream
+    upstream: Upstream  # the session's connection to the cluster
     owner: str = ""  # the account
     key: str = field(default="", repr=False)  # the page must send it with the cookie
     log_out: Callable[[], None] = lambda: None  # logs out at the provider; blocks

@@ -21,7 +21,7 @@ from web.upstream import Call, Connection, Upstream, in_thread
 
 BEARER_S_MAX = float("inf")  # the longest life of a bearer token's cached connection
 BEARER_IDLE_S_MAX = 300.0  # how long that connection may stay unused
-SIGN_INS_AT_ONCE_MAX = 16  # each takes a connection to the join port
+SIGN_INS_AT_ONCE_MAX = 16  # each takes a connection to a voter
 WAITING_MAX = 512  # queued or running sign-ins, in total
 CLIENT_WAITING_MAX = 64  # queued or running sign-ins of one client
 SIGN_IN_S_MAX = 60.0
@@ -107,7 +107,7 @@ class Site(abc.ABC):
         await request.respond(303, {"location": location, **self.cookie(secret)})
 
     async def _bearer(self, request: Request, token: str) -> Session:
-        while (first_call := self._first_calls.get(token)) is not None:  # a script's parallel calls share one exchange
+        while (first_call := self._first_calls.get(token)) is not None:  # a script's parallel calls share one sign-in
             await first_call.wait()
         if (session := self._bearer_sessions.find(token)) is None:
             self._first_calls[token] = trio.Event()
@@ -119,8 +119,8 @@ class Site(abc.ABC):
         return session
 
     @contextlib.asynccontextmanager
-    async def _turn(self, request: Request) -> AsyncIterator[None]:
-        """Waits for a sign-in slot, which limits the cluster calls that strangers can cause. Raises Failure."""
+    async def _sign_in_slot(self, request: Request) -> AsyncIterator[None]:
+        """Waits for a sign-in slot, which limits the cluster calls of anonymous clients. Raises Failure."""
         client = self.client_of(request)
         if self._waiting.total() >= WAITING_MAX or self._waiting[client] >= CLIENT_WAITING_MAX:
             raise exhausted("too many sign-ins at once; try again")
@@ -139,7 +139,7 @@ class Site(abc.ABC):
             session.owner = GetCallerReply.FromString(reply).actor
 
         try:
-            async with self._turn(request):
+            async with self._sign_in_slot(request):
                 call = Call(method_at("/fairway.v1.Control/GetCaller"), timeout_s=SIGN_IN_S_MAX)
                 await session.upstream.call(call, b"", record_owner)
         except BaseException:

@@ -1,4 +1,7 @@
-"""Serves the page behind a route. People sign in with a token or by OIDC; the process has no rights of its own."""
+"""Serves the page to a team, behind a route of the cluster's proxy.
+
+People sign in with a token or by OIDC. The process has no rights of its own.
+"""
 
 from __future__ import annotations
 
@@ -112,7 +115,7 @@ class TeamSite(Site):
         self._make_room()
         # Reuse a login that another tab has started with this provider.
         if secret not in self._pending or self._pending[secret].provider != provider:
-            async with self._turn(request):
+            async with self._sign_in_slot(request):
                 login = await in_thread(self._credentials.begin_login, provider)
             self._pending[secret := new_secret()] = _PendingLogin(login, provider, self.client_of(request))
         location = f"{_WAIT_PATH}?{urlencode({'next': next_path})}"
@@ -132,7 +135,7 @@ class TeamSite(Site):
             pending.is_polling = True
             still_pending = False
             try:
-                async with self._turn(request):
+                async with self._sign_in_slot(request):
                     connection = await in_thread(login.poll)
                 if connection is not None:
                     session = await self._verified(request, connection)

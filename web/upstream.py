@@ -23,7 +23,7 @@ CALLS_MAX = 100  # concurrent calls of one identity
 THREADS_MAX = 2000  # each stream has one
 ATTEMPTS_MAX = 3
 RATE_LIMITED_S_MAX = 30.0  # how long a rate-limited call is retried
-UNCHECKED_S_MAX = 2.0  # after this long, the voter is checked before a call
+UNCHECKED_S_MAX = 2.0  # if the last check of the voter is older, it is checked before a call
 WATCH_INTERVAL_S = 5.0  # between checks while calls are open: a host without power closes no connection
 MISSED_CHECKS_MAX = 2  # after this many unanswered checks in a row, the voter's streams are closed
 CONNECTION_S_MAX = 120.0  # older connections get no new calls; connecting renews the certificate and the list of voters
@@ -95,14 +95,14 @@ class Upstream:
         self._closed = True
         for scope in self._calls:
             scope.cancel()
-        self._retire()
+        self._stop_using_connection()
 
     async def call(
         self, call: Call, request: bytes | Iterator[bytes], deliver: Callable[[bytes], Awaitable[None]]
     ) -> None:
         """Makes a call, and passes each reply to `deliver`. Raises Failure.
 
-        It retries a call that did not begin, and a read that has had no reply yet.
+        It retries a call that was refused before it began, and a read-only call that has had no reply yet.
         """
         delivered = False
 
@@ -180,7 +180,7 @@ class Upstream:
             await self._check(active, WATCH_INTERVAL_S)
             if active is not self._active or self._is_old(active):
                 with contextlib.suppress(Failure):
-                    await self._current()  # a login that is not refreshed ends its streams
+                    await self._current()  # reconnecting refreshes an OIDC login, whose expiry would end the stream
 
     async def _check(self, active: _OpenConnection, unchecked_s_max: float) -> None:
         if trio.current_time() - active.checked_s < unchecked_s_max:
@@ -211,11 +211,11 @@ class Upstream:
             if (active := self._active) is not None and not active.failed:
                 await self._check(active, UNCHECKED_S_MAX)
             if active is not None and (active.failed or self._is_old(active)):
-                self._retire()
+                self._stop_using_connection()
             if self._active is None and not self._closed:
                 await self._open()
             if self._closed:
-                self._retire()
+                self._stop_using_connection()
             if self._active is None:
                 raise _session_ended()
             return self._active
@@ -232,7 +232,7 @@ class Upstream:
     def _is_old(self, active: _OpenConnection) -> bool:
         return not active.connection.is_tunnel and trio.current_time() - active.opened_s > CONNECTION_S_MAX
 
-    def _retire(self) -> None:
+    def _stop_using_connection(self) -> None:
         """Stops using the connection for new calls. Its open calls continue."""
         active = self._active
         self._active = None

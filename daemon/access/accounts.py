@@ -1,4 +1,10 @@
-"""Plans changes to accounts and their grants. Pure."""
+"""Plans changes to accounts and their grants. Pure.
+
+An operator is an admin whose certificate root on a voter has issued, so it works without a stored account. The first
+operator is the admin that is created with the cluster. A pipeline is a CI job that logs in by OIDC. A ticket is the
+content of a token or invitation: the voters' addresses, the CA's fingerprint and a secret. Clients exchange it for a
+certificate at a voter's join port.
+"""
 
 from __future__ import annotations
 
@@ -39,9 +45,9 @@ INVITATION_VALID_MS_DEFAULT = 72 * HOUR_MS
 VALID_MS_MAX = 10 * 365 * 24 * HOUR_MS
 ACCOUNTS_PER_KIND_MAX = 2_000  # so that pipelines cannot crowd out people
 GRANTS_MAX = 64  # per account
-USES_MAX = 64  # per grant
+USES_MAX = 64  # per grant; a use names a secret, volume or other object that the grant's app may use
 DOMAINS_MAX = 64  # per grant
-LISTED_AFTER_END_MS = 30 * 24 * HOUR_MS
+LISTED_AFTER_END_MS = 30 * 24 * HOUR_MS  # how long an expired or revoked account is kept
 PIPELINE_LISTED_AFTER_END_MS = HOUR_MS
 PRUNE_BATCH_MAX = 200
 NAMES_SHOWN_MAX = 10
@@ -59,7 +65,7 @@ def redacted(account: Account) -> Account:
 
 
 def list_accounts_redacted(store: Store) -> list[Account]:
-    """Returns all accounts without their secrets. The first admin is listed even if it has no stored account."""
+    """Returns all accounts without their secrets. The first operator is listed even without a stored account."""
     accounts = [*store.table(Account)]
     if store.table(Account).unique("name", FIRST_OPERATOR) is None:
         accounts.append(_unrecorded_operator(store, FIRST_OPERATOR))
@@ -69,7 +75,7 @@ def list_accounts_redacted(store: Store) -> list[Account]:
 def find_account(store: Store, text: str, *, any_operator: bool = False) -> Account:
     """Finds an account by NAME, KIND/NAME or id.
 
-    The first admin is found even without a stored account, and so is any operator/NAME if `any_operator` is set. The
+    The first operator is found even without a stored account, and so is any operator/NAME if `any_operator` is set. The
     result then has no id.
     """
     table = store.table(Account)
@@ -393,7 +399,10 @@ def plan_revoke(draft: Draft, request: api.RevokeAccountRequest, actor: str, rev
 
 
 def plan_prune(draft: Draft) -> None:
-    """Deletes accounts that ended long ago, and revocations of accounts that have expired in every backup too."""
+    """Deletes accounts that expired or were revoked long ago.
+
+    Also deletes the revocations of accounts that have expired, and so would be unusable even if a backup restored them.
+    """
     prunable: list[Account | Revocation] = [
         account for account in draft.store.table(Account) if _is_prunable(account, draft.now_unix_ms)
     ]
@@ -402,8 +411,8 @@ def plan_prune(draft: Draft) -> None:
         for revocation in draft.store.table(Revocation)
         if 0 < revocation.expires_unix_ms < draft.now_unix_ms - LISTED_AFTER_END_MS
     ]
-    for account in prunable[:PRUNE_BATCH_MAX]:
-        draft.delete(account)
+    for entry in prunable[:PRUNE_BATCH_MAX]:
+        draft.delete(entry)
 
 
 def _is_prunable(account: Account, now_unix_ms: int) -> bool:
@@ -411,6 +420,6 @@ def _is_prunable(account: Account, now_unix_ms: int) -> bool:
     if account.kind == Account.KIND_OPERATOR or (
         account.kind in _OIDC_KINDS and (account.revoked_unix_ms or granted_by_admin)
     ):
-        return False  # the next login must find it
+        return False  # the next login needs the account's revocation or the grants that an admin gave it
     retention_ms = PIPELINE_LISTED_AFTER_END_MS if account.kind == Account.KIND_PIPELINE else LISTED_AFTER_END_MS
     return 0 < (account.revoked_unix_ms or ends_unix_ms(account)) < now_unix_ms - retention_ms

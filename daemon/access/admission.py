@@ -1,4 +1,9 @@
-"""Decides whether a caller may call a method, and in which tenants the call acts. Pure."""
+"""Decides whether a caller may call a method, and in which tenants the call acts. Pure.
+
+A verb is a kind of right, such as VIEW or DEPLOY. A method's `Rule` names the verb that it needs, and its scope: the
+whole cluster, one tenant, or (`Scope.OWN`) whatever the caller has access to. An isolated tenant is separated from the
+others: a caller with cluster-wide rights reaches it only by asking for it.
+"""
 
 from __future__ import annotations
 

@@ -17,8 +17,11 @@ _WITH_CREATOR = frozenset(kind_of_message(kind).table for kind in COMMANDS)
 
 
 def set_actor(builder: TransactionBuilder, store: Store, actor: str, peer: PeerIdentity | None) -> None:
-    """Records the actor in new service revisions (for `service history`) and in the objects that `auth revoke`
-    lists."""
+    """Records the actor in new service revisions, and in the objects that `auth revoke` lists.
+
+    `service history` shows the actor of a revision. A rollout or release that may be rolled back automatically also
+    gets the caller's identity as its author, with whose rights the leader then rolls it back.
+    """
     author = Author(kind=peer.kind.value, name=peer.name, on_behalf=peer.on_behalf) if peer is not None else None
     for change in builder.changes(store.get, ("services",)):
         before = cast(Service | None, change.before)

@@ -32,7 +32,7 @@ R = TypeVar("R")
 
 
 class Auditor(Protocol):
-    """Records one call (daemon/access/audit/calls.py)."""
+    """Writes the audit record of one call (daemon/access/audit/calls.py)."""
 
     def with_record(self, call: Call, builder: TransactionBuilder, store: Store) -> TransactionBuilder: ...
 
@@ -45,8 +45,8 @@ class Call(VoterContext):
 
     method: Method
     caller: Caller
-    meter: Meter
-    named_tenant: str = ""
+    meter: Meter  # charges the call to the caller's rate limits
+    named_tenant: str = ""  # the tenant that the request names, if any
     auditor: Auditor | None = None
     handler: Callable[..., Any] | None = None  # overrides the method's usual handler
 
@@ -72,7 +72,7 @@ class Call(VoterContext):
 
     @property
     def is_for_tenant(self) -> bool:
-        """Returns whether what the call creates serves only its tenant, rather than the cluster."""
+        """Returns whether the objects that the call creates are for its tenant only, rather than for the cluster."""
         return self.access.tenant_scoped or not self.access.rights.is_admin
 
     def in_tenant(self, tenant: str) -> Call:
@@ -89,7 +89,7 @@ class Call(VoterContext):
         return await super().current_store()
 
     def require_entry(self, task: objects.Task, debug: bool = False) -> objects.Task:
-        """Returns the task if the caller may run something in it or read from it. Raises Refused."""
+        """Returns the task if the caller may enter it, as by exec or cp. Raises Refused."""
         check_entry(self.member.store, self.access.rights, task, debug)
         return task
 
@@ -102,14 +102,17 @@ class Call(VoterContext):
             raise self.access.rights.refusal(Verb.DEPLOY, self.tenant, app)
 
     async def commit(self, plan: Plan[R], request_id: str = "") -> R:
-        """Does what `Writer.commit` does, with the caller's view and rights."""
+        """Runs `plan` on the objects that the caller may see, checks its changes, and commits them."""
         return await self.leading().writer.commit(plan, self, request_id)
 
     async def commit_with_revision(self, plan: Plan[R], request_id: str = "") -> tuple[R, int]:
         return await self.leading().writer.commit_with_revision(plan, self, request_id)
 
     async def change_own_account(self, plan: Plan[None]) -> None:
-        """Commits bookkeeping that needs no right: `plan` gets the whole store, and its writes are not checked."""
+        """Commits an update of the caller's own account, for which it needs no right.
+
+        `plan` gets the whole store, and its writes are not checked.
+        """
 
         def unless_revoked(draft: Draft) -> None:
             rights_of(draft.store, self.caller.peer, clock.unix_ms())

@@ -1,4 +1,7 @@
-"""Answers `auth can-i` by the rules that decide real calls. Pure."""
+"""Answers `auth can-i` by the rules that decide real calls. Pure.
+
+A verb is a kind of right, such as VIEW or DEPLOY. To enter a task is to run something in it or read from it.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,7 @@ def check_access(store: Store, rights: Rights, request: CheckAccessRequest) -> C
 
 
 def _admit(store: Store, rights: Rights, rule: Rule, request: CheckAccessRequest) -> Access:
-    """Calls `admit`, and refines its refusal, which can only guess the app."""
+    """Calls `admit`. Its refusal can only guess the app, so this raises a more exact one for the requested object."""
     try:
         return admit(store, rights, rule, request.tenant)
     except Refused as refused:

@@ -1,4 +1,7 @@
-"""Decides whether, when and for how long client certificates are renewed, and records accounts' keys. Pure."""
+"""Decides whether, when and for how long client certificates are renewed, and records accounts' keys. Pure.
+
+An operator is an admin whose certificate root on a voter has issued, so it may have no stored account.
+"""
 
 from __future__ import annotations
 
@@ -24,8 +27,8 @@ from raft.store import Store
 
 DAY_MS = 86_400_000
 RENEW_EVERY_MS = 30 * DAY_MS  # early, so that a context survives eleven months without use
-GAIN_MS_MIN = 60_000
-KEYS_MAX = 16
+GAIN_MS_MIN = 60_000  # a renewal must extend the certificate's validity by more than this
+KEYS_MAX = 16  # public keys recorded per account
 
 
 def renewed_end_unix_ms(account: Account | None, now_unix_ms: int) -> int | None:
@@ -63,10 +66,10 @@ def knows_key(account: Account, key: PublicKey) -> bool:
 
 
 def is_unrecorded(store: Store, peer: PeerIdentity, key: PublicKey) -> bool:
-    """Returns whether a renewal would record the key, which a CA rotation needs.
+    """Returns whether the key has yet to be recorded in an account, which a renewal does and a CA rotation needs.
 
-    That applies to the first operator, to an operator whose voter was lost before it recorded the key, and to any key
-    that is newer than a restored backup.
+    That applies to the cluster's first operator, to an operator whose issuing voter was lost before it recorded the
+    key, and to any key that is newer than a restored backup.
     """
     if feature_level_of(store) < ACCESS_LEVEL:
         return False
@@ -82,7 +85,7 @@ def plan_new_key(draft: Draft, peer: PeerIdentity, key: PublicKey) -> None:
     if (account := account_of(draft.store, peer)) is None:
         return
     account = _with_key(account, public_key_sha256(key))
-    if account.invitation_expires_unix_ms:  # it was accepted after the backup that this state comes from
+    if account.invitation_expires_unix_ms:  # the invitation was accepted after the restored backup was made
         account.public_key_sha256 = public_key_sha256(key)
         account.invitation_expires_unix_ms = 0
     draft.update(account)

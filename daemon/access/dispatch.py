@@ -32,14 +32,14 @@ Around = Callable[[Call, Any], contextlib.AbstractAsyncContextManager[tuple[Call
 
 
 def wrap_handlers(
-    voter: VoterContext, handlers: Mapping[str, Callable[..., Any]], around: Sequence[Around]
+    voter: VoterContext, handlers: Mapping[str, Callable[..., Any]], interceptors: Sequence[Around]
 ) -> dict[str, Callable[..., Any]]:
     """Returns a wrapped handler for each method of Control, by Python name. Handlers get a `Call`, not the `Caller`."""
     methods = map(Method.of, CONTROL.methods)
     limits = Limits()
     gate = BusyGate(voter)
     return {
-        method.python_name: partial(_serve, voter, limits, gate, method, handlers[method.python_name], around)
+        method.python_name: partial(_serve, voter, limits, gate, method, handlers[method.python_name], interceptors)
         for method in methods
     }
 
@@ -57,7 +57,7 @@ async def _serve(
 ) -> Any:
     async with contextlib.AsyncExitStack() as stack:
         meter = await stack.enter_async_context(limits.metered(voter.store, method, caller))
-        await gate.admit(method, meter.share)
+        await gate.admit(method, meter.share)  # `share` is the tenant or caller that the call is charged to
         if method.descriptor.client_streaming:
             request = partial(_receive, meter, request)
         else:
@@ -70,7 +70,7 @@ async def _serve(
             call, request = replacement or (call, request)
         access = call.access
         check_filter(access, request)
-        if method.rule.level and call.handler is None:  # another region has its own feature level
+        if method.rule.level and call.handler is None:  # a call for another region is checked there
             require_level(await call.current_store(), method.rule.level, method.rule.feature)
         try:
             reply = await (call.handler or handler)(request, call, *(partial(_send, call, sender) for sender in send))
@@ -92,14 +92,15 @@ async def _serve(
 
 
 def _qualify_request_id(request: Any, caller: Caller) -> None:
-    """Prefixes the request id, so that two accounts or tenants that both choose `build-1` do not look like a repeat.
+    """Prefixes the request id, so that two accounts or tenants that both choose `build-1` do not look like a retry.
 
-    Calls that older builds accept keep their ids, since a repeat may reach one of those.
+    A call with neither an account nor a tenant keeps its id: older versions accept such calls, and a retry may reach a
+    voter that runs one.
     """
     account = caller.peer.name if caller.peer is not None and caller.has_account else ""
     if getattr(request, "request_id", "") and (account or caller.tenant):
         prefix = id_of(f"{account}/{caller.tenant}")
-        request.request_id = prefix + request.request_id.removeprefix(prefix)  # it may be forwarded to a new leader
+        request.request_id = prefix + request.request_id.removeprefix(prefix)  # a forwarded call has the prefix already
 
 
 async def _receive(meter: Meter, receive: Receive) -> Any:
@@ -115,7 +116,7 @@ async def _send(call: Call, send: Send, message: Any) -> None:
 
 
 def _unseal_variables(call: Call, reply: Any) -> None:
-    """Unseals the variables in a reply. Those that the caller may not read have already been removed from it."""
+    """Decrypts the environment variables in a reply. Those that the caller may not read were already removed."""
     if isinstance(reply, Message) and is_sealed(reply):
         open_variables(call.member.store, call.identity, reply)
         mark_unreadable(reply)

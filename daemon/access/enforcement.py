@@ -1,6 +1,7 @@
 """Makes a loss of rights take effect within seconds.
 
-It ends open streams, and refuses accounts on a voter that cannot tell whether they were revoked.
+It ends open streams, and refuses accounts on a voter that cannot tell whether they were revoked. Operators are exempt
+from the latter: they are admins whose certificates root on a voter has issued, and need no account.
 """
 
 from __future__ import annotations
@@ -24,8 +25,8 @@ from proto.process import clock
 from proto.rules.callers import ServedBy
 
 STALE_S_MAX = 4.5  # how stale the store may get before accounts' streams are ended; outlasts an election
-ADMITTING_STALE_S_MAX = 1.0  # how stale the store may be when a call with limited rights begins
-CONFIRM_S_MAX = 1.0
+ADMITTING_STALE_S_MAX = 1.0  # how stale the store may be when an account's call begins
+CONFIRM_S_MAX = 1.0  # timeout for confirming with the leader that the store is up to date
 POLL_INTERVAL_S = 0.25
 
 LEADER_UNREACHABLE = (
@@ -48,10 +49,11 @@ class Enforcement:
         self._streams: dict[_Stream, None] = {}
         self._opened = trio.Event()
         self._confirming = trio.Lock()
-        self._confirmed_s = -math.inf  # the store holds all that was committed before this
+        self._confirmed_s = -math.inf  # the store holds every change that was committed before this time
 
     @contextlib.asynccontextmanager
     async def around(self, call: Call, _request: Any) -> AsyncIterator[None]:
+        """Wraps a call, as an interceptor. Refuses a revoked caller, and registers a stream for later checks."""
         if (peer := call.caller.peer) is None:
             yield
             return

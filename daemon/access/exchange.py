@@ -1,4 +1,7 @@
-"""Exchanges a proof of identity from the join port for a certificate, on the leader."""
+"""Exchanges a client's proof of identity, such as a token, for a certificate. Runs on the leader.
+
+The requests arrive at a voter's join port, which accepts clients that have no certificate yet.
+"""
 
 from __future__ import annotations
 
@@ -29,13 +32,13 @@ from proto.process import clock
 from proto.rules.metadata import EXPIRED, REVOKED
 from raft.store import Store
 
-# On the leader: checks one kind of proof from a client at this address. Raises Refused.
+# Checks one kind of proof and returns the reply. The second argument is the client's address. Raises Refused.
 Exchange = Callable[[ExchangeRequest, str], Awaitable[ExchangeReply]]
 
 logger = logging.getLogger(__name__)
 
 SHORT_CERTIFICATE_MS = HOUR_MS
-REGION_CERTIFICATE_MS = 30 * DAY_MS  # each exchange is written to the audit log
+REGION_CERTIFICATE_MS = 30 * DAY_MS  # long, because each exchange is written to the audit log
 EXCHANGES_PER_SECOND_MAX = 20  # per account; each command that uses a token makes one
 _TRACKED_ACCOUNTS_MAX = 1024
 
@@ -48,7 +51,10 @@ def requested_key(request: ExchangeRequest) -> keys.PublicKey:
 
 
 def credential(store: Store, identity: Identity, account: Account, key: keys.PublicKey, now_unix_ms: int) -> Credential:
-    """Signs a certificate that never outlasts the account. Only a token's certificate expires earlier than it must."""
+    """Signs a certificate that never outlasts the account.
+
+    A token's certificate is short-lived. Other accounts get the longest validity that their kind allows.
+    """
     end_unix_ms = renewed_end_unix_ms(account, now_unix_ms) or account.expires_unix_ms
     if account.kind == Account.KIND_REGION:
         end_unix_ms = end_unix_ms or now_unix_ms + REGION_CERTIFICATE_MS

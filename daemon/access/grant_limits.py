@@ -100,14 +100,16 @@ class _ChangedApp:
 
     def _name_problems(self, grant: Grant) -> Iterator[str]:
         for change in self._changes:
-            used = use_name(change.after)
-            kind, _, name = used.partition("/")
-            if used in ("", use_name(change.before), *grant.uses) or name.startswith(f"{self._app}_"):
+            object_name = use_name(change.after)
+            kind, _, name = object_name.partition("/")
+            if object_name in ("", use_name(change.before), *grant.uses) or name.startswith(f"{self._app}_"):
                 continue
-            if (grant.previews or grant.domains or self._is_of_other_app(name)) and not self._has_version(change.after):
+            if (grant.previews or grant.domains or self._is_of_other_app(name)) and not self._owns_latest_version(
+                change.after
+            ):
                 yield (
                     f"may not name a {kind} {name}, which another app could take for its own; "
-                    f"leave `name` out, or ask an admin to add `--use {used}` to the grant"
+                    f"leave `name` out, or ask an admin to add `--use {object_name}` to the grant"
                 )
 
     def _is_of_other_app(self, name: str) -> bool:
@@ -118,7 +120,8 @@ class _ChangedApp:
             for app in (name[:index] for index, character in enumerate(name) if character == "_")
         )
 
-    def _has_version(self, stored: Any) -> bool:
+    def _owns_latest_version(self, stored: Any) -> bool:
+        """Returns whether the object is a secret or config whose latest stored version belongs to this app."""
         if not isinstance(stored, objects.TaskFile):
             return False
         versions = self._store.table(objects.TaskFile).by("name", (self._tenant, stored.kind, stored.meta.name))

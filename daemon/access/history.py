@@ -19,7 +19,10 @@ ASKED_TENANT = "asked_tenant"  # details key for the tenant that a call named, i
 
 
 def may_see_event(store: Store, access: Access, event: objects.Event) -> bool:
-    """Returns whether the call may see an event. Cluster events need a cluster-wide grant, and no tenant named."""
+    """Returns whether the call may see an event.
+
+    An event of the cluster itself needs a cluster-wide grant, and a call that is not limited to one tenant.
+    """
     owner = owner_of_event(event)
     if owner is not Owner.TENANT:
         return not access.tenant_scoped and access.rights.has(Verb.ADMIN if owner is Owner.ADMINS else Verb.VIEW)
@@ -28,7 +31,7 @@ def may_see_event(store: Store, access: Access, event: objects.Event) -> bool:
 
 
 def may_see_record(store: Store, access: Access, record: AuditRecord) -> bool:
-    """Returns whether the call may see a record. A cluster admin who names no tenant sees all, even isolated ones."""
+    """Returns whether the call may see a record. A cluster admin who names no tenant sees those of all tenants."""
     tenant = record.meta.tenant
     if access.rights.is_admin:
         return not access.tenant_scoped or access.tenant in (tenant, record.details.get(ASKED_TENANT))

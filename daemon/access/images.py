@@ -1,4 +1,9 @@
-"""Applies a caller's rights to images and registries. Pure."""
+"""Applies a caller's rights to images and registries. Pure.
+
+An `Importer` describes a caller who stores images. Its scopes are the namespaces that get them: an app's, an isolated
+tenant's, or SHARED, which all other tenants use. Project files are the local files that a deploy uploads for its
+mounts; they are stored as images too.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lists what an account has created that still lets somebody in or sends data out. Pure."""
+"""Lists the objects that outlive the revoked account that created them, and give access or send out data. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Checks and records what the leader does on somebody's behalf, as if they had asked for it now."""
+"""Authorises and audits a change that the leader makes on somebody's behalf, such as an automatic rollback.
+
+The change is checked as if that person had asked for it now. A `Cause` names the person, the app and the action.
+"""
 
 from __future__ import annotations
 
@@ -26,11 +29,11 @@ def admit(draft: Draft, cause: Cause, plan: Plan[object]) -> None:
     """Runs the plan and adds an audit record, or raises Refused before any change."""
     store = draft.store
     tenant = cause.tenant
-    trial = draft.scratch()
-    plan(trial)
+    trial_draft = draft.scratch()
+    plan(trial_draft)
     is_isolated = isolated_tenant(store, tenant) is not None
     access = Access(_rights_now(store, cause), Verb.DEPLOY, tenant, tenant_scoped=True, isolated=is_isolated)
-    check_writes(store, access, trial.builder().changes(store.get))
+    check_writes(store, access, trial_draft.builder().changes(store.get))
     earlier_change_ids = {change.id for change in draft.builder().changes(store.get)}
     plan(draft)
     if feature_level_of(store) >= ACCESS_LEVEL:

@@ -1,6 +1,7 @@
 """Admits few calls while the leader is busy, so that it can catch up. The others are told to try again.
 
-A tenant that makes few calls has a lane of its own, so that another tenant's flood does not hold up its deploy.
+Tenants that make few calls ("light" tenants) have a separate rate limit, so that another tenant's flood does not hold
+up their deploys.
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ from proto.rules.metadata import TOO_FAST
 
 CALLS_PER_SECOND_WHILE_BUSY = 2  # for admins together, and the same again for all other callers together
 BURST_S = 2.0
-LIGHT_CALLS_PER_SECOND = 1  # per tenant, in the lane for tenants that make few calls ("light" tenants)
+LIGHT_CALLS_PER_SECOND = 1  # for each light tenant
 LIGHT_BURST_S = 20.0
-LIGHT_TENANTS_AT_ONCE = 4  # that lane has capacity for this many tenants
+LIGHT_TENANTS_AT_ONCE = 4  # all light tenants together may make this many times the calls of one
 WAIT_S_MAX = 2.0
-REFUSAL_PAUSE_S_MIN = 1.0  # clients call again as soon as they are refused
+REFUSAL_PAUSE_S_MIN = 1.0  # a refusal is delayed, because clients call again as soon as they get it
 REFUSAL_PAUSE_S_MAX = 3.0
 PAUSING_MAX = 1_024  # calls that may pause before their refusal; further ones are refused at once
 BUSY = "the leader is busy and has not begun this call; try again in a few seconds"
@@ -41,20 +42,20 @@ class BusyGate:
         self._voter = voter
         self._admin_bucket = LeakyBucket(BURST_S)
         self._non_admin_bucket = LeakyBucket(BURST_S)
-        self._share_buckets: dict[str, LeakyBucket] = {}
+        self._group_buckets: dict[str, LeakyBucket] = {}
         self._light_bucket = LeakyBucket(LIGHT_BURST_S)
         self._pausing_count = 0
 
-    async def admit(self, method: Method, share: str) -> None:
+    async def admit(self, method: Method, group: str) -> None:
         """Waits until a call may begin, or raises Refused (EXHAUSTED).
 
-        `share` is `Meter.share`: the group that the call is charged to, or empty for admins.
+        `group` names the tenant or caller that the call is charged to, and is empty for admins.
         """
         if method.is_stream or method.descriptor.name in ALWAYS_ADMITTED or not self._is_busy():
             return
-        if share and self._passes_as_light(share):
+        if group and self._passes_as_light(group):
             return
-        bucket = self._non_admin_bucket if share else self._admin_bucket
+        bucket = self._non_admin_bucket if group else self._admin_bucket
         if bucket.paid_until_s <= trio.current_time() + WAIT_S_MAX:
             await trio.sleep_until(bucket.charge(1 / CALLS_PER_SECOND_WHILE_BUSY))
             return
@@ -67,16 +68,16 @@ class BusyGate:
         if self._is_busy():
             raise Refused(BUSY, Kind.EXHAUSTED, TOO_FAST)
 
-    def _passes_as_light(self, share: str) -> bool:
+    def _passes_as_light(self, group: str) -> bool:
         now_s = trio.current_time()
         if self._light_bucket.paid_until_s >= now_s:
             return False
-        if share not in self._share_buckets:
-            self._share_buckets = {key: bucket for key, bucket in self._share_buckets.items() if not bucket.is_idle}
-        share_bucket = self._share_buckets.setdefault(share, LeakyBucket(LIGHT_BURST_S))
-        if share_bucket.paid_until_s >= now_s:
+        if group not in self._group_buckets:
+            self._group_buckets = {key: bucket for key, bucket in self._group_buckets.items() if not bucket.is_idle}
+        group_bucket = self._group_buckets.setdefault(group, LeakyBucket(LIGHT_BURST_S))
+        if group_bucket.paid_until_s >= now_s:
             return False
-        share_bucket.charge(1 / LIGHT_CALLS_PER_SECOND)
+        group_bucket.charge(1 / LIGHT_CALLS_PER_SECOND)
         self._light_bucket.charge(1 / (LIGHT_CALLS_PER_SECOND * LIGHT_TENANTS_AT_ONCE))
         return True
 

@@ -1,7 +1,9 @@
 """Keeps limited callers (non-admins) out of services with more host access than an admin has delegated. Pure.
 
 Whoever can change what a service runs, or run something in it, has all its permissions. An admin who allowed one for
-their own deploys has not agreed to that, so only permissions that were given to the tenant by name count here.
+their own deploys has not agreed to that. So only delegated permissions count here: those that name the tenant.
+
+To enter a task is to run something in it or read from it, as by exec or cp.
 """
 
 from __future__ import annotations
@@ -101,7 +103,11 @@ def check_entry(store: Store, rights: Rights, task: objects.Task, debug: bool) -
 
 
 def strictness_warnings(store: Store, grants: Sequence[Grant]) -> list[str]:
-    """Returns what changes for non-isolated tenants when an account gets these grants, which `store` still lacks."""
+    """Returns warnings for the tenants that become strict when an account gets these grants.
+
+    A tenant is strict, so that more kinds of host access need a permission, once it is isolated or a non-admin may
+    deploy to it. `store` does not hold the grants yet.
+    """
     store = unfiltered(store)
     deployable_tenants = deployed_to(grants)
     strictness = Strictness(store)
@@ -118,13 +124,14 @@ def strictness_warnings(store: Store, grants: Sequence[Grant]) -> list[str]:
         )
         if blocked := [service for service in services if _needs_permission(store, service)]:
             warnings.append(f"the next deploy of {_names(blocked)} needs permissions; `fairway plan` says which")
-        if closed := [
+        # Non-admins are locked out of these services.
+        if locked := [
             service
             for service in services
             if _missing_permissions(store, service, deployed_specs(store, _requester_for(service)))
         ]:
             warnings.append(
-                f"only admins of the cluster can change or enter {_names(closed)}, which may use more of the host than "
+                f"only admins of the cluster can change or enter {_names(locked)}, which may use more of the host than "
                 f"other tasks; `fairway allow ... --tenant {name}` opens a service to the others"
             )
     return warnings
@@ -172,7 +179,10 @@ def _requirements(store: Store, requester: Requester, spec: objects.ServiceSpec,
 
 
 def _missing_permissions(store: Store, service: objects.Service, specs: Specs) -> list[Requirement]:
-    """Returns the undelegated permissions on any host that the scheduler, which counts all permissions, may choose."""
+    """Returns the permissions that the service needs and that are not delegated.
+
+    It checks every host that the scheduler may choose. The scheduler also counts permissions that are not delegated.
+    """
     requester = _requester_for(service)
     spec = service.spec
     requirements = list(_requirements(store, requester, spec, specs))

@@ -1,4 +1,4 @@
-"""Bounds the calls and streams of each limited caller and of each tenant, so that none of them starves the others.
+"""Limits the calls and streams of each non-admin caller and of each tenant, so that none of them starves the others.
 
 One thread serves all callers. Whoever is above the rate is slowed down rather than refused, since a client that is
 refused at once only calls again sooner.
@@ -51,7 +51,7 @@ class _Budget:
     calls_per_second: float = 0.0
     streams_max: int = 0
     streams: float = 0
-    users: int = 0
+    users: int = 0  # calls in progress
     bucket: LeakyBucket = field(default_factory=lambda: LeakyBucket(BURST_S))
     changing: trio.Lock = field(default_factory=trio.Lock)
 
@@ -93,7 +93,7 @@ class Meter:
 
     @property
     def share(self) -> str:
-        """Returns the widest group that the call is charged to."""
+        """Returns the owner of the call's widest budget: its tenant or else its caller. It is empty for an admin."""
         return self.budgets[-1].owner if self.budgets else ""
 
     @contextlib.contextmanager

@@ -105,7 +105,7 @@ def for_tenants(store: Store, stored: Any, rights: Rights) -> Any:
         node.description.ClearField("listeners")
         if node.description.storage.unused:
             node.description.storage.ClearField("unused")
-        if not rights.has_within(Verb.VIEW, DEFAULT_TENANT):  # a host's permissions do not apply to isolated tenants
+        if not rights.has_within(Verb.VIEW, DEFAULT_TENANT):  # isolated tenants cannot use a host's own permissions
             node.description.permissions.Clear()
         node.closed_to[:] = [tenant for tenant in stored.closed_to if rights.has_within(Verb.VIEW, tenant)]
         node.reserved_for[:] = [

@@ -1,6 +1,8 @@
 """Caches on disk the revocations that this host has received.
 
-They survive leaving the cluster, joining it and a restore, and are sent back to a leader that lacks them.
+The cache survives when the host leaves or joins the cluster, and when the cluster is restored from a backup. The host
+sends revocations back to a leader that lacks them. The view is the part of the cluster's state that the leader sends to
+this host.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ from proto.process.grpc_trio import call
 logger = logging.getLogger(__name__)
 
 RETRY_S = 2.0
-RETURN_S_MAX = 15.0
+RETURN_S_MAX = 15.0  # timeout for sending revocations back to the leader
 _VIEW_ITEM_KIND = "revocation"
 
 
@@ -61,8 +63,8 @@ class RevocationCache:
         while True:
             self._changed = changed = trio.Event()
             saved = await self._save()
-            returned = await self._return_missing(peers, leader())
-            with trio.move_on_after(float("inf") if saved and returned else RETRY_S):
+            sent_back = await self._send_back_missing(peers, leader())
+            with trio.move_on_after(float("inf") if saved and sent_back else RETRY_S):
                 await changed.wait()
 
     async def _save(self) -> bool:
@@ -85,7 +87,7 @@ class RevocationCache:
     def _importance(revocation: Revocation) -> tuple[bool, bool, int]:
         return is_of_operator(revocation), not _has_expired(revocation), revocation.meta.created_unix_ms
 
-    async def _return_missing(self, peers: Peers, leader: Leader | None) -> bool:
+    async def _send_back_missing(self, peers: Peers, leader: Leader | None) -> bool:
         if not self._view.complete:
             return True
         reported = {item.revocation.meta.id for _, item in self._view.items_of(_VIEW_ITEM_KIND)}

@@ -1,7 +1,9 @@
-"""Stores revocations, and decides which of those that hosts send back are accepted. Pure.
+"""Stores revocations, and checks those that hosts send back to a leader that was restored from a backup. Pure.
 
-A revocation carries a proof that only voters can make, so a worker can send back the revocations that it received
-but cannot invent any.
+A revocation carries a proof that only voters can make, so a worker can send back the revocations that it received but
+cannot invent any.
+
+An operator is an admin whose certificate root on a voter has issued.
 """
 
 from __future__ import annotations
@@ -31,8 +33,11 @@ _NAME_CHARACTERS_MAX = 300
 
 
 def revocation_key(store: Store, identity: Identity) -> bytes:
-    """Returns the key for the proofs, which is the same in every backup: it is derived from the first cluster key,
-    and stored when that is replaced. Raises Refused on a worker."""
+    """Returns the key for the proofs. Raises Refused on a worker.
+
+    The key is the same in every backup: it is derived from the cluster's first encryption key, and is stored when that
+    key is replaced.
+    """
     cluster = cluster_of(store)
     cluster_key = cluster_key_for(store, identity)
     if cluster.revocation_key_sealed:
@@ -96,7 +101,7 @@ def plan_restore_revocations(draft: Draft, returned: Iterable[Revocation], trust
         elif identifier == revocation_id(PeerIdentity(PeerKind.OPERATOR, name)):
             account = Account(meta=objects.Meta(name=name), kind=Account.KIND_OPERATOR)
         else:
-            continue  # created after the backup, so nothing was revived
+            continue  # the account was created after the backup, so the restore did not bring it back
         draft.create(_revocation(account, key, bans))
         actors.append(actor_of(account))
     return actors

@@ -1,4 +1,8 @@
-"""Derives a caller's rights from its account. Pure."""
+"""Derives a caller's rights from its account. Pure.
+
+A verb is a kind of right, such as VIEW or DEPLOY; each role has a set of them. An actor is a caller's name, as in the
+audit log. An operator is an admin whose certificate root on a voter has issued, and who needs no account.
+"""
 
 from __future__ import annotations
 
@@ -108,7 +112,10 @@ def actor_in_call(account: Account, peer: PeerIdentity) -> str:
 
 
 def behalf_of(actor: str, grants: Sequence[Grant]) -> OnBehalf:
-    """Describes a caller to another region. A region that does not know a grant's limits does not see the grant."""
+    """Describes a caller to another region.
+
+    Grants with limits go into a separate field, so that an older region, which cannot enforce them, ignores them.
+    """
     behalf = OnBehalf(actor=actor)
     for grant in grants:
         (behalf.limited_grants if grant.previews or grant.domains else behalf.grants).append(grant)

@@ -1,6 +1,9 @@
 """Refuses a change that goes beyond what its tenant or its app is granted. Pure; raises Refused.
 
 A service or volume may keep what it already has, so that withdrawing a grant blocks no unrelated deploy.
+
+A tenant's grants are the resources that an admin lets it use, such as storage pools and priorities. An isolated tenant
+is one that an admin has separated from the others with `fairway tenant create`.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ def check_tenant_limits(store: Store, access: Access, changes: Sequence[Change])
         stored = change.after or change.before
         if stored is not None and owner_of(stored) is Owner.TENANT:
             by_tenant.setdefault(tenant_of(stored), []).append(change)
-    limited = not access.rights.is_admin
+    is_non_admin = not access.rights.is_admin
     for name, tenant_changes in by_tenant.items():
         tenant = store.table(objects.Tenant).unique("name", name)
         check_grant_limits(store, access, name, tenant_changes)
@@ -44,10 +47,10 @@ def check_tenant_limits(store: Store, access: Access, changes: Sequence[Change])
             isinstance(change.after or change.before, objects.Tenant) for change in tenant_changes
         ):
             continue
-        if limited:
+        if is_non_admin:
             _check_references(store, access, tenant_changes)
             check_privileged_changes(store, access.rights, tenant_changes)
-        if limited or tenant.isolated:
+        if is_non_admin or tenant.isolated:
             for change in tenant_changes:
                 for problem in _beyond_grants(tenant, change.before, change.after):
                     raise Refused(problem, Kind.DENIED)

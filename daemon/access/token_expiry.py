@@ -1,4 +1,4 @@
-"""Decides when to warn that a program's token expires, for the cluster and for the token's user. Pure."""
+"""Decides when to warn admins, and the token's user, that a token is about to expire. Pure."""
 
 from __future__ import annotations
 

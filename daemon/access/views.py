@@ -1,4 +1,7 @@
-"""Filters the store down to what a call may see. Pure."""
+"""Filters the store down to what a call may see. Pure.
+
+A verb is the kind of right that the call needs, such as VIEW or DEPLOY.
+"""
 
 from __future__ import annotations
 
@@ -32,8 +35,11 @@ def summary_view(store: Store, access: Access) -> Store:
 
 
 def planning_view(store: Store, access: Access) -> Store:
-    """Returns a view of the call's tenants in full, since a change to one app may affect the others. Lookups find
-    only what the caller may read, and writes.py refuses what it may not change."""
+    """Returns the view on which a change is planned.
+
+    It holds all objects of the call's tenants, since a change to one app may affect the others. Lookups by name find
+    only what the caller may read, and writes.py refuses what the caller may not change.
+    """
     if access.sees_everything:
         return store
     return StoreView(store, partial(_in_tenants, access), named=reading_view(store, access))

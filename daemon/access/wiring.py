@@ -1,4 +1,7 @@
-"""Declares the loops and handlers of accounts, logins and the audit log."""
+"""Declares the loops and handlers of accounts, logins and the audit log.
+
+Each function gets the daemon's components (`Parts`), and yields `Feature` objects that list what to run and serve.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ def audit(parts: Parts) -> Iterator[Feature]:
     if voter_parts is not None:
         voter = voter_parts.context
         index = voter_parts.audit_index
-        retention = RetentionController(voter, index)  # it must notice a jump of the clock between terms
+        retention = RetentionController(voter, index)  # outlives Raft terms, to notice clock jumps between them
         yield Feature(
             background_loops={"audit records": voter_parts.audit.run, "audit index": index.run},
             leader_loops=lambda _: [retention.loop(), AuditSender(voter, index).loop()],

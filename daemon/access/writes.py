@@ -1,4 +1,8 @@
-"""Refuses a change that goes beyond what its call may reach. Pure."""
+"""Refuses a change that exceeds the caller's rights. Pure.
+
+A verb is a kind of right, such as DEPLOY or MANAGE. A `Lease` object reserves a resource, such as an address, for its
+holder.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +47,7 @@ def check_action(access: Access, subjects: Iterable[Any]) -> None:
 def _check_rights(store: Store, access: Access, changes: Iterable[Change]) -> None:
     view = planning_view(store, access)
     for change in changes:
-        # This needs an admin of the whole cluster, because a helper program runs as root.
+        # Some changes of registries and images need a cluster admin: a credential helper, for example, runs as root.
         if images.needs_admin(change) and not access.rights.is_admin:
             raise access.rights.refusal(Verb.ADMIN)
         if isinstance(change.before, objects.Lease):

@@ -33,7 +33,7 @@ OPERATION_BYTES_MAX = 192  # overhead of one operation in a transaction, in addi
 RECORD_BYTES_MAX = 16 << 10
 
 _RIGHTS_CODES = (MISSING_RIGHT, REVOKED, EXPIRED)
-_UNRECORDED = ("GetContext",)  # every command calls this first; its real call is then refused for the same reason
+_UNRECORDED = ("GetContext",)  # precedes each command's real call, whose refusal is recorded instead
 NOT_STORED = "the audit log cannot be written"
 
 
@@ -65,12 +65,12 @@ class _CallAudit:
         self._receive: Receive | None = request if call.method.descriptor.client_streaming else None
         self._description: AuditRecord | None = None
         self._request = None if self._receive is not None else request
-        self._acted = False
+        self._action_recorded = False  # whether `record_action` was called
         self._planned_record_ids: list[str] = []  # ids of records that were planned, and may have been committed
         self._oversized_record: AuditRecord | None = None  # a record that did not fit into its transaction
         request_id = getattr(self._request, "request_id", "")
         leading = call.leadership.current
-        self._is_repeat = leading is not None and leading.writer.has_committed(request_id)
+        self._is_retry = leading is not None and leading.writer.has_committed(request_id)
         if call.method.rule.verb is not Verb.VIEW and self._request is not None:
             self._describe()  # before the handler changes the request
 
@@ -91,14 +91,14 @@ class _CallAudit:
         describe_changes(record, changes, call.method.rule.scope)
         size_bytes = builder.size_bytes + len(builder) * OPERATION_BYTES_MAX + RECORD_BYTES_MAX
         if len(builder) + 2 > OPERATIONS_MAX or size_bytes > call.member.settings.transaction_bytes_max:
-            self._oversized_record = record  # the writer may add an operation too
+            self._oversized_record = record  # the 2 operations are the record and one that the writer may add
             return builder
         self._planned_record_ids.append(record.meta.id)
         return builder.create(record)
 
     async def record_action(self, call: Call, subjects: Sequence[Any]) -> None:
         self._call = call
-        self._acted = True
+        self._action_recorded = True
         if is_dry_run(self._request):
             return
         record = self._record()
@@ -111,7 +111,9 @@ class _CallAudit:
 
     async def ended(self) -> None:
         """Records a successful call. A method that may change something leaves a record even if it wrote nothing."""
-        needs_no_record = self._acted or self._planned_record_ids or self._is_repeat or is_dry_run(self._request)
+        needs_no_record = (
+            self._action_recorded or self._planned_record_ids or self._is_retry or is_dry_run(self._request)
+        )
         if self._oversized_record is not None or (self._call.method.rule.mutates and not needs_no_record):
             record = self._oversized_record or self._record()
             self._oversized_record = None
@@ -139,11 +141,15 @@ class _CallAudit:
             self._recorder.add(self._oversized_record)
 
     def _is_failure(self) -> bool:
-        """Returns whether the call failed before it did anything, and would otherwise have left a record."""
+        """Returns whether the call failed before it did anything, and would have been recorded on success."""
         rule = self._call.method.rule
         table = self._call.member.store.table(AuditRecord)
         is_audited = (rule.mutates or rule.verb not in (Verb.VIEW, Verb.DEPLOY)) and not is_dry_run(self._request)
-        return is_audited and not self._acted and not any(record_id in table for record_id in self._planned_record_ids)
+        return (
+            is_audited
+            and not self._action_recorded
+            and not any(record_id in table for record_id in self._planned_record_ids)
+        )
 
     def _describe(self) -> AuditRecord:
         self._description = AuditRecord(action=self._call.method.python_name.replace("_", "-"))

@@ -26,7 +26,7 @@ DETAILS_MAX = 16
 VALUES_MAX = 8  # values recorded per repeated field
 DEPTH_MAX = 4
 
-# The first of these that a request has is its target.
+# The first of these fields that is set in a request gives the record's target.
 _TARGET_FIELDS = (
     *("target", "task_id", "service", "volume", "image", "registry", "policy", "run", "run_id", "app", "app.name"),
     *("name", "node", "part.name", "schedule.meta.name", "provider.meta.name", "rule.meta.name", "tenant"),
@@ -90,8 +90,8 @@ def describe_changes(record: AuditRecord, changes: Iterable[Change], scope: Scop
     Leases and revisions are omitted and tasks come last, because they are side effects.
     """
     relevant_changes = (change for change in changes if change.table not in ("leases", TASK_REVISIONS))
-    ordered_changes = sorted(relevant_changes, key=lambda entry: entry.table == "tasks")
-    describe_objects(record, [entry.after or entry.before for entry in ordered_changes], scope)
+    ordered_changes = sorted(relevant_changes, key=lambda change: change.table == "tasks")
+    describe_objects(record, [change.after or change.before for change in ordered_changes], scope)
     for subject, change in zip(record.objects, ordered_changes, strict=False):
         subject.change = format_change(change)
 

@@ -1,4 +1,4 @@
-"""Records who got a certificate at the join port, and who was refused one."""
+"""Audits the exchange of credentials for certificates: who got a certificate, and who was refused one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Folds a flood of audit records into a few summary records, each with a count. Pure."""
+"""Folds a flood of audit records into a few summary records, each with a count. Pure.
+
+To fold a record is to count it in a summary instead of storing it.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from proto.audit_pb2 import AuditRecord
 WINDOW_S = 60.0
 REPEATS_MAX = 5  # identical calls per window that are stored individually
 REFUSALS_MAX = 30  # refusals per actor and window that are stored individually; the same limit applies to failures
-VARIOUS = "various"  # the action in a summary of the refusals beyond that
+VARIOUS = "various"  # the action in the summary of an actor's refusals beyond REFUSALS_MAX
 
 
 class Folding:

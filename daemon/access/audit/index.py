@@ -1,6 +1,7 @@
 """Keeps an ordered index of the audit records in a voter's store.
 
-Their table is never iterated, so it keeps them serialised (raft/table.py), which takes a fraction of the memory.
+The index avoids iterating over the audit table, so the table can keep its records serialised (raft/table.py), which
+takes a fraction of the memory.
 """
 
 from __future__ import annotations
@@ -38,23 +39,23 @@ class AuditIndex:
     def __init__(self, store: Store) -> None:
         self.store = store
         self._revision = -1
-        self._followed = Signal()
+        self._updated = Signal()
         self.entries: list[Entry] = []
         self.size_bytes = 0
         self.added = Signal()
 
     async def run(self) -> None:
-        """Follows the store until cancelled."""
+        """Applies the store's changes to the index until cancelled."""
         async with self.store.watch() as batches:
-            self._follow(ChangeBatch(self.store.revision, resync=True))
+            self._apply(ChangeBatch(self.store.revision, resync=True))
             async for batch in batches:
-                self._follow(batch)
+                self._apply(batch)
 
     async def catch_up(self) -> None:
         """Waits until the index has reached the store's current revision."""
         revision = self.store.revision
         while self._revision < revision:
-            await self._followed.next.wait()
+            await self._updated.next.wait()
 
     def has_more(self, revision: int) -> bool:
         return bool(self.entries) and self.entries[-1].revision > revision
@@ -73,7 +74,7 @@ class AuditIndex:
                 page.records.append(record)
         return page
 
-    def _follow(self, batch: ChangeBatch) -> None:
+    def _apply(self, batch: ChangeBatch) -> None:
         if batch.resync:
             records = self.store.table(AuditRecord).held()
             self.entries = []
@@ -87,7 +88,7 @@ class AuditIndex:
                 self.size_bytes = sum(entry.size_bytes for entry in self.entries)
             self._append(cast(AuditRecord, change.after) for change in changes if change.after is not None)
             self._revision = batch.revision
-        self._followed.set()
+        self._updated.set()
 
     def _append(self, records: Iterable[AuditRecord]) -> None:
         if new_entries := sorted(map(_entry, records)):

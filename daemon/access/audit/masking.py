@@ -66,7 +66,7 @@ def safe_command(command: Sequence[str]) -> list[str]:
             masked.append(name[0] + MASK)
         else:
             masked.append(safe_text(argument, remaining_bytes))
-        remaining_bytes -= max(len(masked[-1].encode()), len(argument) // 16)  # a masked argument was searched too
+        remaining_bytes -= max(len(masked[-1].encode()), len(argument) // 16)  # masking costs time too
         previous = argument
     return masked
 

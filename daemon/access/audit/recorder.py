@@ -1,4 +1,7 @@
-"""Stores the records that are not part of a change, from any voter."""
+"""Stores the audit records that are not written in the transaction of a change. Runs on every voter.
+
+During a flood, similar records are folded: they are counted in one summary record per time window.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,8 @@ WAITING_MAX = 2_000  # records
 BATCH_RECORDS_MAX = 50  # records in one transaction
 TRY_S_MAX = 5.0
 RETRY_S = 0.5
-FULL_DISK_BYTES_MAX = 256 << 10  # the records' share of the store's disk reserve; the rest is for changes like `rm`
+# Records may use this much of the space that the store reserves for a full disk. The rest is for changes like `rm`.
+FULL_DISK_BYTES_MAX = 256 << 10
 
 
 def is_recording(store: Store) -> bool:
@@ -98,7 +102,10 @@ class Recorder:
         self._queue_or_fold(record)
 
     async def store(self, record: AuditRecord, wait_s_max: float) -> bool:
-        """Returns whether the record was stored in time. A folded repeat waits for the records queued before it."""
+        """Queues the record, and returns whether it was stored in time.
+
+        For a record that is folded into a summary, this waits for the records that were queued before it.
+        """
         pending = self._queue_or_fold(record)
         if pending is None:
             return True

@@ -95,7 +95,7 @@ def matches(pattern: str, text: str) -> bool:
 
 def matching_rules(provider: OidcProvider, rules: Iterable[OidcRule], claims: Claims) -> list[OidcRule]:
     platform = PLATFORMS.get(provider.kind)
-    matched_rules = [rule for rule in rules if _meets(provider, rule, claims)]
+    matched_rules = [rule for rule in rules if _matches_rule(provider, rule, claims)]
     if platform is None or _text(claims, platform.trigger_claim) in platform.triggers:
         return matched_rules
     return [rule for rule in matched_rules if platform.trigger_claim in rule.claims]
@@ -110,7 +110,7 @@ def mismatch(provider: OidcProvider, rules: Iterable[OidcRule], claims: Claims) 
         summary = ", ".join(
             f"{key} {quote_untrusted(value)}" for key, value in {**job, platform.trigger_claim: trigger}.items()
         )
-        if any(_meets(provider, rule, claims) for rule in rules):
+        if any(_matches_rule(provider, rule, claims) for rule in rules):
             return (
                 f"this job ({summary}) may run code from a fork; it matches only a rule of provider {name} "
                 f"that has --claim {platform.trigger_claim}=..."
@@ -154,7 +154,7 @@ def quote_untrusted(value: object) -> str:
     return repr(str(value)[:200])
 
 
-def _meets(provider: OidcProvider, rule: OidcRule, claims: Claims) -> bool:
+def _matches_rule(provider: OidcProvider, rule: OidcRule, claims: Claims) -> bool:
     if provider.kind in PLATFORMS:
         for field, value in job_of(provider, claims).items():
             if (pattern := getattr(rule, field)) and not (value and matches(pattern, value)):

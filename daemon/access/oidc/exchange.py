@@ -1,4 +1,8 @@
-"""Handles OIDC logins from the join port on the leader. It is stateless, so a login survives a change of leader."""
+"""Handles the steps of OIDC logins on the leader. It is stateless, so a login survives a change of leader.
+
+The client has a login link, which names the provider and holds a public key. Each step and its reply travel in an
+envelope, a message that is encrypted with the help of that key. To seal is to encrypt.
+"""
 
 from __future__ import annotations
 

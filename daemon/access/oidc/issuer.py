@@ -49,11 +49,11 @@ class Issuer:
         self._cache: _Discovered | None = None
         self._fetching = trio.Lock()
         self._failure: Refused | None = None
-        self._failed_s = self._missed_s = -math.inf
+        self._failed_s = self._unknown_key_s = -math.inf
         self._requests_in_flight = 0
 
     async def check(self) -> None:
-        """Checks that the provider has the endpoints that its kind needs."""
+        """Checks that the provider is reachable and, if it is for logins, has the endpoints of the device flow."""
         await self._discover()
         if self.provider.kind == OidcProvider.KIND_LOGIN:
             await self._endpoint("device_authorization_endpoint")
@@ -65,7 +65,7 @@ class Issuer:
 
         claims: Claims | None = signatures.verified_claims(token, (await self._discover()).keys)
         if claims is None:
-            claims = signatures.verified_claims(token, (await self._discover(key_missed=True)).keys)
+            claims = signatures.verified_claims(token, (await self._discover(key_unknown=True)).keys)
         if claims is None:
             if self._failure is not None:
                 raise Refused(self._failure.message, Kind.UNAVAILABLE)
@@ -182,18 +182,18 @@ class Issuer:
             raise self._unusable(f"its {name} is a loopback address")
         return url
 
-    async def _discover(self, key_missed: bool = False) -> _Discovered:
+    async def _discover(self, key_unknown: bool = False) -> _Discovered:
         """Returns the provider's configuration and keys.
 
         Only one caller fetches them at a time, and callers that can use the cache do not wait for it.
         """
-        if not key_missed and (cached := self._cached_within(STALE_S_MAX if self._fetching.locked() else FRESH_S)):
+        if not key_unknown and (cached := self._cached_within(STALE_S_MAX if self._fetching.locked() else FRESH_S)):
             return cached
         async with self._fetching:
             now_s = trio.current_time()
-            due = now_s - self._missed_s >= REFETCH_S_MIN if key_missed else self._cached_within(FRESH_S) is None
+            due = now_s - self._unknown_key_s >= REFETCH_S_MIN if key_unknown else self._cached_within(FRESH_S) is None
             if due and now_s - self._failed_s >= REFETCH_S_MIN:
-                self._missed_s = now_s if key_missed else self._missed_s
+                self._unknown_key_s = now_s if key_unknown else self._unknown_key_s
                 try:
                     self._cache = await self._fetch()
                     self._failure = None

@@ -1,4 +1,4 @@
-"""Builds the link with which clients log in at a provider. It holds no secret."""
+"""Builds a provider's login link, which tells clients how to reach the cluster and log in. It holds no secret."""
 
 from __future__ import annotations
 

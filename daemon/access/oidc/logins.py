@@ -1,4 +1,7 @@
-"""Creates or extends the account for a verified token. Pure."""
+"""Creates or extends the account for a verified token. Pure.
+
+A provider's rules map the token's claims to grants. To extend an account is to postpone its expiry.
+"""
 
 from __future__ import annotations
 
@@ -31,15 +34,15 @@ def wanted_claims(store: Store, provider: OidcProvider) -> list[str]:
     return sorted(wanted | ({"email_verified"} if "email" in wanted else set()))
 
 
-def plan_login(draft: Draft, verified_by: OidcProvider, claims: Claims) -> Account | Refused:
+def plan_login(draft: Draft, verifying_provider: OidcProvider, claims: Claims) -> Account | Refused:
     """Creates or extends the account. A person who no longer matches any rule is refused and loses the rules' grants.
 
     Jobs with the same subject can match different rules, because GitHub's subject names the environment instead of the
     branch. Each set of rules gets its own account, so that no job has another's grants.
     """
     store = draft.store
-    provider = find_provider(store, verified_by.meta.name)
-    if provider != verified_by:
+    provider = find_provider(store, verifying_provider.meta.name)
+    if provider != verifying_provider:
         raise Refused(f"provider {provider.meta.name} was changed meanwhile; try again", Kind.UNAVAILABLE)
     identity = OidcIdentity(issuer=provider.issuer, subject=claims["sub"], provider_id=provider.meta.id)
     subject_accounts = [

@@ -1,4 +1,8 @@
-"""Creates, changes and removes identity providers and their rules. Pure."""
+"""Creates, changes and removes identity providers and their rules. Pure.
+
+A rule gives a grant to the people or CI pipelines whose tokens match it. Fields named `sealed_*` are encrypted in the
+store; `complete` and `updated` get them decrypted.
+"""
 
 from __future__ import annotations
 
@@ -173,7 +177,10 @@ def rule_ids(account: Account) -> set[str]:
 
 
 def without_rules(account: Account, ids: Collection[str], now_unix_ms: int) -> Account:
-    """Returns a copy without these rules' grants. With no rule left it expires, whatever an admin has granted it."""
+    """Returns a copy of the account without these rules' grants.
+
+    An account that has no grant from any rule left expires, even if an admin has given it other grants.
+    """
     after = deepcopy(account)
     del after.grants[:]
     after.grants.extend(grant for grant in account.grants if grant.rule_id not in ids)

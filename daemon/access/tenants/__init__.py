@@ -1,1 +1,1 @@
-"""Creates, adopts, changes and removes tenants. daemon/access/ enforces what they are granted."""
+"""Creates, isolates, changes and removes tenants. daemon/access/ enforces their limits."""

@@ -1,4 +1,8 @@
-"""Computes the grants and permissions that keep an existing tenant's apps running once it is isolated. Pure."""
+"""Computes the grants and permissions that keep an existing tenant's apps running once it is isolated. Pure.
+
+An isolated tenant is separated from the others, and may use only the domains, ports, pools and other resources that it
+is granted. Isolating a tenant that already has apps is called adoption.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,9 @@
 """Refuses grants that overlap another tenant's, and warns admins about other effects of a grant. Pure.
 
 Only admins of the cluster read these messages, so they name the other tenant.
+
+A tenant's grants are the resources that it may use, such as domains and ports. Its pool is the set of hosts that may
+run its tasks.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Implements `fairway tenant create`, `update`, `ls` and `rm`. Pure; raises Refused."""
+"""Implements `fairway tenant create`, `update`, `ls` and `rm`. Pure; raises Refused.
+
+An isolated tenant is separated from the others, and may use only the domains, backup targets and other resources that
+it is granted.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +63,7 @@ NAMES_SHOWN_MAX = 10
 
 
 def plan_create_tenant(draft: Draft, request: SetTenantRequest, actor: str) -> SetTenantReply:
-    """Creates an isolated tenant, or isolates an existing one, which the reply calls adoption."""
+    """Creates an isolated tenant, or isolates an existing one. The reply's `adoption` lists the effects."""
     store = draft.store
     name = request.name
     table = store.table(objects.Tenant)
@@ -160,20 +164,20 @@ def _apply(request: SetTenantRequest, tenant: objects.Tenant) -> None:
             entries.extend(entry for entry in _entries(field, request.set) if entry not in entries)
         elif any(field.name == name for field, _ in requested.ListFields()):
             setattr(message, name, getattr(requested, name))
-    findings = Diagnostics()
+    diagnostics = Diagnostics()
     check_written_quota(tenant)
-    SETTINGS.check(tenant, KeyPath(findings))
-    if findings.problems:
-        raise Refused("; ".join(map(str, findings.problems)))
+    SETTINGS.check(tenant, KeyPath(diagnostics))
+    if diagnostics.problems:
+        raise Refused("; ".join(map(str, diagnostics.problems)))
 
 
 def _entries(field: Field, tenant: objects.Tenant) -> list[str]:
     """Returns the entries of a list field in canonical form, whichever client sent them."""
     parsed = objects.Tenant()
-    findings = Diagnostics()
-    field.kind.fill(list(getattr(tenant, field.target)), parsed, field.target, KeyPath(findings)[field.key])
-    if findings.problems:
-        raise Refused("; ".join(map(str, findings.problems)))
+    diagnostics = Diagnostics()
+    field.kind.fill(list(getattr(tenant, field.target)), parsed, field.target, KeyPath(diagnostics)[field.key])
+    if diagnostics.problems:
+        raise Refused("; ".join(map(str, diagnostics.problems)))
     return list(getattr(parsed, field.target))
 
 
@@ -238,7 +242,7 @@ def plan_remove_tenant(draft: Draft, name: str) -> RemoveTenantReply:
     def note(label: str, count: int) -> None:
         reply.removed.extend([f"{label}: {count}"] if count else [])
 
-    for volume in map(draft.edit, owned.all(objects.Volume)):  # its trash stays until it expires, for admins only
+    for volume in map(draft.edit, owned.all(objects.Volume)):  # they are in the trash; only admins see them now
         volume.meta.tenant = DEFAULT_TENANT
         volume.trash.foreign = True
         volume.settings.ClearField("backup")
@@ -289,8 +293,11 @@ def _removal_blockers(owned: TenantObjects, name: str) -> Iterator[str]:
 
 
 def _foreign_policy_blockers(store: Store, name: str) -> Iterator[str]:
-    """Yields a problem for each policy of another tenant that names this one. It would admit a later tenant of this
-    name, and removing a peer from a rule can widen the rule."""
+    """Yields a problem for each policy of another tenant that names this one.
+
+    Such a policy would admit a later tenant of this name. It cannot be edited automatically, because removing a peer
+    from a rule can widen the rule.
+    """
     owners: list[tuple[str, Any, Any]] = [("policy", policy, policy) for policy in store.table(objects.Policy)]
     owners += [("the policy of service", service, service.spec.policy) for service in store.table(objects.Service)]
     for label, owner, policy in owners:

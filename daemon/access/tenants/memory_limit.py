@@ -15,7 +15,7 @@ from spec.tenants import STRICT_MEMORY_BYTES_MIN, STRICT_TASK_MEMORY_BYTES
 def limit_memory(store: Store, tenant: objects.Tenant, cleared: Container[str], has_services: bool) -> list[str]:
     """Sets the limits in place, and returns messages for the admin.
 
-    `cleared` names the settings that the admin has chosen, even as `none`. A tenant that has services gets no
+    `cleared` names the settings that the admin has set, even if to `none`. A tenant that has services gets no
     default, since their next deploy could run out of memory.
     """
     name = tenant.meta.name

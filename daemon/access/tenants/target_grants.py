@@ -2,6 +2,9 @@
 
 The grants are stored only in `BackupTarget.tenants`, so they are deleted with the target. `Tenant.backup_targets`
 carries them in requests and replies.
+
+In `BackupTarget.tenants`, NOT_ISOLATED stands for all tenants that are not isolated from the others, and so does an
+empty list. NOBODY marks a target that no tenant may use.
 """
 
 from __future__ import annotations
@@ -36,8 +39,8 @@ def explicitly_granted_targets(store: Store, tenant: str) -> list[str]:
 
 def grant_target(store: Store, target: BackupTarget, tenants: Iterable[str]) -> None:
     """Grants the target to these tenants, in place. Its current users keep their access."""
-    everybody = [NOT_ISOLATED] if feature_level_of(store) >= RECOVERY_LEVEL else _not_isolated(store)
-    target.tenants[:] = sorted({*(target.tenants or everybody), *tenants} - {NOBODY})
+    non_isolated = [NOT_ISOLATED] if feature_level_of(store) >= RECOVERY_LEVEL else _not_isolated(store)
+    target.tenants[:] = sorted({*(target.tenants or non_isolated), *tenants} - {NOBODY})
 
 
 def plan_grants(draft: Draft, tenant: Tenant, target_names: Iterable[str]) -> None:

@@ -14,7 +14,11 @@ from spec.audit import AGE_MS_DEFAULT, BYTES_DEFAULT
 FILL_AFTER_TRIM = 0.9  # fraction of the size limit, so that a full log is not trimmed again for every new record
 
 # The space is shared equally among tenants, then between allowed and other calls, then among actors.
-_SHARES: Sequence[Callable[[Entry], Hashable]] = (attrgetter("tenant"), attrgetter("allowed"), attrgetter("actor"))
+_GROUPING_KEYS: Sequence[Callable[[Entry], Hashable]] = (
+    attrgetter("tenant"),
+    attrgetter("allowed"),
+    attrgetter("actor"),
+)
 
 
 def retention_of(store: Store) -> AuditRetention:
@@ -27,31 +31,31 @@ def retention_of(store: Store) -> AuditRetention:
 def to_delete(entries: Sequence[Entry], oldest_unix_ms: int, bytes_max: int) -> list[Entry]:
     """Returns the entries to delete. `entries` must be sorted oldest first.
 
-    All expired entries are deleted. If the log is still too large, owners that use more than an equal share of it lose
-    their oldest entries.
+    All expired entries are deleted. If the log is still too large, the tenants and actors that use more than an equal
+    share of it lose their oldest entries.
     """
     expired = [entry for entry in entries if entry.unix_ms < oldest_unix_ms]
     recent = [entry for entry in entries if entry.unix_ms >= oldest_unix_ms]
     if _size(recent) <= bytes_max:
         return expired
-    return [*expired, *_excess_entries(recent, int(bytes_max * FILL_AFTER_TRIM), _SHARES)]
+    return [*expired, *_excess_entries(recent, int(bytes_max * FILL_AFTER_TRIM), _GROUPING_KEYS)]
 
 
 def _excess_entries(
-    entries: Sequence[Entry], room_bytes: int, shares: Sequence[Callable[[Entry], Hashable]]
+    entries: Sequence[Entry], available_bytes: int, grouping_keys: Sequence[Callable[[Entry], Hashable]]
 ) -> Iterator[Entry]:
-    if not shares:
+    if not grouping_keys:
         for entry in reversed(entries):
-            room_bytes -= entry.size_bytes
-            if room_bytes < 0:
+            available_bytes -= entry.size_bytes
+            if available_bytes < 0:
                 yield entry
         return
     groups: dict[Hashable, list[Entry]] = {}
     for entry in entries:
-        groups.setdefault(shares[0](entry), []).append(entry)
+        groups.setdefault(grouping_keys[0](entry), []).append(entry)
     for index, group in enumerate(sorted(groups.values(), key=_size)):
-        excess = list(_excess_entries(group, room_bytes // (len(groups) - index), shares[1:]))
-        room_bytes -= _size(group) - _size(excess)
+        excess = list(_excess_entries(group, available_bytes // (len(groups) - index), grouping_keys[1:]))
+        available_bytes -= _size(group) - _size(excess)
         yield from excess
 
 
