@@ -1,4 +1,7 @@
-"""Builds the argument parser from the command catalogue."""
+"""Builds the argument parser from the command catalogue.
+
+A command's path is its words, such as "host ls". A family is a command that has subcommands, such as "host".
+"""
 
 from __future__ import annotations
 
@@ -57,7 +60,7 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     Exits with status 2 on a usage error, and with 0 after --help.
     """
     global_options, compose_options, words = _split(arguments)
-    if compose_options and words[:1] == ["rm"]:  # its own -f would skip the question
+    if compose_options and words[:1] == ["rm"]:  # after `rm`, -f means --force and would skip the confirmation
         _fail(f"rm takes no {compose_options[0]} before it; type: fairway rm APP/SERVICE")
     project_options = (
         _chosen_project(compose_options) if compose_options and _COMMANDS_WITHOUT_FILE.intersection(words[:1]) else None
@@ -173,7 +176,7 @@ def build(words: frozenset[str], alone: str = "") -> argparse.ArgumentParser:
     """
     formatter_class: Any = argparse.RawDescriptionHelpFormatter
     parser = _Parser(prog="fairway", allow_abbrev=False)
-    _add_connection(parser, None)
+    _add_connection_options(parser, None)
     parser.set_defaults(parser=parser)
     subparsers = parser.add_subparsers(prog="fairway", metavar="COMMAND", help=argparse.SUPPRESS)
     families: dict[str, Any] = {"": subparsers}
@@ -218,11 +221,11 @@ def _add_command(subparsers: Any, word: str, command: Command, formatter_class: 
         if option.also:
             hidden = {"dest": action.dest, "help": argparse.SUPPRESS, "default": argparse.SUPPRESS, "required": False}
             parser.add_argument(*option.also, **{**option.settings, **hidden})
-    _add_connection(parser, argparse.SUPPRESS)
+    _add_connection_options(parser, argparse.SUPPRESS)
     parser.set_defaults(run=command.run, parser=parser, command_words=command.path.split())
 
 
-def _add_connection(parser: argparse.ArgumentParser, default: Any) -> None:
+def _add_connection_options(parser: argparse.ArgumentParser, default: Any) -> None:
     # Subcommands pass SUPPRESS as the default, so that they do not overwrite a value given before the command.
     group = parser.add_argument_group("connection")
     group.add_argument(

@@ -38,7 +38,7 @@ def cloud_config(
     If `install` is empty, the machine image must include Fairway. `public` gives the host a public address.
     """
     settings = f'[join]\naddresses = {_toml_array(list(addresses))}\ntoken_file = "{TOKEN_FILE_DEFAULT}"\n'
-    if voter and LAN in addresses:
+    if voter and LAN in addresses:  # LAN stands for discovery of voters on the local network
         settings += "announce = true\n"
     if public:
         settings += f'[host]\npublic_address = "{AUTOMATIC}"\n'

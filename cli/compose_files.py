@@ -28,7 +28,7 @@ def read_model(paths: Sequence[str], choices: model.Choices) -> model.Model:
 
 
 def read_project(options: argparse.Namespace, region: str = "", services: Sequence[str] = ()) -> project.Project:
-    """Loads the project that the command's COMPOSE options select, and prints any warnings.
+    """Loads the project that the command's Compose options select, and prints any warnings.
 
     `services` are the positional arguments that are not files.
     """
@@ -43,12 +43,12 @@ def read_project(options: argparse.Namespace, region: str = "", services: Sequen
     )
     paths = [*(name for name in options.file if name not in services), *options.files]
     loaded = _print_warnings(_read(lambda: project.load(paths, os.environ, choices)))
-    options.about = loaded.spec.name
+    options.about = loaded.spec.name  # the app that the command acts on
     return loaded
 
 
 def files_here() -> tuple[Sequence[str], model.Choices]:
-    """Returns the files and settings given before the command. If there are none, the current folder applies."""
+    """Returns the Compose files and options given before the command. Without any, the current folder is searched."""
     if (options := CHOSEN_PROJECT.get()) is None:
         return [], model.Choices()
     return options.files, model.Choices(

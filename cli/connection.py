@@ -1,6 +1,7 @@
 """Connects to a cluster, makes API calls, and turns their failures into readable errors.
 
-An endpoint is one of a target's `endpoints`: a Unix socket path, a host:port address or an ssh:// URL.
+A `Target` says where to connect. Each of its endpoints is a Unix socket path, a host:port address or an ssh:// URL.
+The Control API serves the whole cluster, and the Local API only one host.
 """
 
 from __future__ import annotations
@@ -283,9 +284,8 @@ class Cluster:
         if target.folder is not None and target.pem:
             with contextlib.suppress(CommandFailed):
                 latest_target = stored_target(contexts.read(target.folder), target.context)
-                if not set(latest_target.addresses).isdisjoint(
-                    target.addresses
-                ):  # else the name means another cluster now
+                is_same_cluster = not set(latest_target.addresses).isdisjoint(target.addresses)
+                if is_same_cluster:  # the context's name may have been reused for another cluster
                     self.target = replace(target, addresses=latest_target.addresses, pem=latest_target.pem)
 
     def _control(self, channel: grpc.Channel) -> ControlStub:
@@ -499,7 +499,8 @@ def feature_level_of(cluster: Cluster, operation: str) -> int:
 def require_levels(cluster: Cluster, operation: str, needed: Sequence[tuple[int, str]]) -> None:
     """Raises CommandFailed if the cluster is below a needed feature level.
 
-    Each level is paired with the name of the feature, as a plural noun for the message.
+    The feature level is a version number that says which features all hosts support. In `needed`, each level is paired
+    with the name of the feature, as a plural noun for the message.
     """
     cluster_level = feature_level_of(cluster, operation) if needed else 0
     for level, feature in needed:

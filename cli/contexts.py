@@ -205,11 +205,13 @@ def append_address(contexts: Contexts, name: str, address: str) -> None:
             _write(latest.folder, latest.current, {**latest.known, name: extended})
 
 
-def learn_addresses(folder: Path, name: str, used: Mapping[str, bytes], working: str, voters: Sequence[str]) -> None:
-    """Moves the address `working` to the front, adds new voters and drops former ones.
+def learn_addresses(
+    folder: Path, name: str, used_pem: Mapping[str, bytes], working_address: str, voters: Sequence[str]
+) -> None:
+    """Moves `working_address` to the front, adds new voters and drops former ones.
 
-    `working` is always kept, because this machine may be unable to reach the voters' new addresses. `used` holds the
-    PEM data with which the connection was made.
+    `working_address` is always kept, because this machine may be unable to reach the voters' new addresses. `used_pem`
+    holds the PEM data with which the connection was made.
     """
     voters = list(voters[:VOTERS_MAX])
 
@@ -218,10 +220,12 @@ def learn_addresses(folder: Path, name: str, used: Mapping[str, bytes], working:
         context = contexts.find(name)
         old_voters = voters_of(contexts, context)
         candidates = dict.fromkeys(
-            [*(address for address in context.addresses if address == working), *context.addresses, *voters]
+            [*(address for address in context.addresses if address == working_address), *context.addresses, *voters]
         )
         addresses = [
-            address for address in candidates if address in voters or address not in old_voters or address == working
+            address
+            for address in candidates
+            if address in voters or address not in old_voters or address == working_address
         ]
         return replace(context, addresses=addresses), addresses != context.addresses or old_voters != voters
 
@@ -229,7 +233,7 @@ def learn_addresses(folder: Path, name: str, used: Mapping[str, bytes], working:
         return
     with _edit_contexts(folder) as latest:
         context = plan_update(latest)[0]
-        if read_pem(latest, context)["ca"] == used["ca"]:  # else the name may now stand for another cluster
+        if read_pem(latest, context)["ca"] == used_pem["ca"]:  # else the name may now stand for another cluster
             _write(folder, latest.current, {**latest.known, name: context})
             _write_voters(latest, context, voters)
 
@@ -287,15 +291,20 @@ def replace_pem(contexts: Contexts, context: Context, pem: Mapping[str, bytes]) 
         _finish_replacing(contexts, context, pem)
 
 
-def renew_pem(folder: Path, name: str, new: Mapping[str, bytes], used: Mapping[str, bytes] | None = None) -> None:
-    """Replaces some of a context's PEM files. With `used`, only if no other command has renewed them since."""
+def renew_pem(
+    folder: Path, name: str, new_pem: Mapping[str, bytes], used_pem: Mapping[str, bytes] | None = None
+) -> None:
+    """Replaces some of a context's PEM files.
+
+    If `used_pem` is given, the files are replaced only if the stored certificate is still the one in it.
+    """
     require_renewable(folder, name)
     with locked(folder):
         contexts = read(folder)
         context = contexts.find(name)
         stored_pem = read_pem(contexts, context)
-        if used is None or stored_pem["certificate"] == used["certificate"]:
-            replace_pem(contexts, context, {**stored_pem, **new})
+        if used_pem is None or stored_pem["certificate"] == used_pem["certificate"]:
+            replace_pem(contexts, context, {**stored_pem, **new_pem})
 
 
 def _read_pending_pem(contexts: Contexts, context: Context) -> dict[str, bytes]:

@@ -1,4 +1,7 @@
-"""Finds the project files in the current folder that differ from those of a deployed service."""
+"""Finds the project files in the current folder that differ from those of a deployed service.
+
+A deploy uploads ("ships") the local files that a service mounts, and the service records their digests.
+"""
 
 from __future__ import annotations
 

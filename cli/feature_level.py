@@ -1,4 +1,7 @@
-"""Rejects requests that an older cluster would silently ignore."""
+"""Rejects requests that an older cluster would silently ignore.
+
+The feature level is a version number that says which features all hosts of the cluster support.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Warns about what a deploy would remove, and lets the user or --stop-on-loss cancel it."""
+"""Warns about what a deploy would remove, and lets the user or --stop-on-loss cancel it.
+
+A loss is something that the deployed app has and the new version lacks, such as data or a domain.
+"""
 
 from __future__ import annotations
 
@@ -51,6 +54,7 @@ def settle_commit_order(plan: PlanAppReply, folder: Path) -> None:
 
 
 def may_stop(options: argparse.Namespace) -> bool:
+    """Returns whether a loss may cancel the deploy, because of --stop-on-loss or the user's answer."""
     return options.stop_on_loss or asks_first(options)
 
 

@@ -21,7 +21,10 @@ _WITH_SCHEME = re.compile(r"[a-z0-9+.-]+://(?:[^@/]*@)?(?P<host>[^/:]*)(?::\d+)?
 
 
 def origin_of(folder: Path, named: bool, machine_id: Path = Path("/etc/machine-id")) -> objects_pb2.Origin:
-    """Returns the origin of the project in `folder`. `named` means that its name was set, not taken from the folder."""
+    """Returns the fingerprints of the project in `folder`.
+
+    `named` means that the project's name was set explicitly, not taken from the folder.
+    """
     machine = _read_text(machine_id).strip()
     origin = objects_pb2.Origin(named=named, machine=_fingerprint("machine", machine) if machine else "")
     resolved = folder.resolve()
@@ -32,7 +35,7 @@ def origin_of(folder: Path, named: bool, machine_id: Path = Path("/etc/machine-i
         origin.repositories.extend(_fingerprint("repository", remote) for remote in remotes)
         origin.folders.extend(_fingerprint("folder", remote, subfolder) for remote in remotes)
         return origin
-    # Include the unresolved path: a link to the current release keeps its name while its target changes.
+    # Include the unresolved path: a symlink such as /srv/app/current keeps its name while its target changes.
     paths = dict.fromkeys([str(resolved), str(folder.absolute())])
     origin.folders.extend(_fingerprint("place", machine, path) for path in paths)
     return origin

@@ -82,7 +82,7 @@ def summaries(problems: Iterable[CurrentProblem]) -> list[str]:
 
 
 def warn_of_causes(problems: Iterable[CurrentProblem], service_ids: Container[str]) -> None:
-    """Warns once of each root cause of these services' problems, with its next step."""
+    """Warns once of each root cause of these services' problems, with advice."""
     roots = (problem.causes[-1] for problem in problems if problem.subject_id in service_ids and problem.causes)
     external_causes = {(root.subject_id, root.name): root for root in roots if root.subject_id not in service_ids}
     for root in [*external_causes.values()][:CAUSES_MAX]:

@@ -1,4 +1,7 @@
-"""Asks the cluster to pull images, and shows the progress of each layer."""
+"""Asks the cluster to pull images, and shows the progress of each layer.
+
+To refresh an image is to pull it again although the cluster has it. A progress line is "going" until it is "done".
+"""
 
 from __future__ import annotations
 
@@ -49,7 +52,7 @@ def pull_for(
     """Pulls the services' images before a deploy, each once.
 
     A failed refresh is an error. Failing to pull a missing image is only a warning unless `required` is set: the tasks
-    wait, and the leader retries. `policy` overwrites the services' pull policies. `leave_missing` leaves missing images
+    wait, and the leader retries. `policy` overrides the services' pull policies. `leave_missing` leaves missing images
     for the leader to pull later. `built` lists locally built images, which are never pulled.
     """
     refresh_by_image: dict[str, bool] = {}
@@ -93,6 +96,6 @@ def _progress_line(image: str, reply: control_pb2.PullImageReply) -> tuple[Line]
 def _layer_line(layer: control_pb2.LayerProgress) -> Line:
     name = layer.digest.removeprefix("sha256:")[:DIGEST_LENGTH]
     size = humanize.size(layer.size_bytes)
-    if layer.here:
+    if layer.here:  # downloaded and verified
         return Line(name, "done", size)
     return Line(name, "going", f"{humanize.size(layer.done_bytes)} of {size}")

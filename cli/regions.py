@@ -20,7 +20,7 @@ READ_SECONDS_MAX = 4.0  # timeout of each call that a listing makes to another r
 
 
 def list_regions(cluster: Cluster) -> ListRegionsReply:
-    """Lists the paired regions, or none if the daemon is too old for regions.
+    """Lists the linked regions, or none if the daemon is too old for regions.
 
     The call omits the command's tenant, which may exist only in another region.
     """
@@ -59,7 +59,10 @@ def chosen_regions(text: str, listing: ListRegionsReply) -> list[str]:
 
 @contextlib.contextmanager
 def named_failures(region: str) -> Iterator[None]:
-    """Prefixes errors with the region. Drops their cause, since permission advice would be for the local region."""
+    """Prefixes errors with the region's name.
+
+    It drops their `__cause__`, from which advice on missing rights would be derived for the wrong region.
+    """
     try:
         yield
     except CommandFailed as failure:
@@ -94,7 +97,10 @@ def in_region(cluster: Cluster, name: str, listing: ListRegionsReply | None = No
 
 @contextlib.contextmanager
 def reading_region(cluster: Cluster, name: str, listing: ListRegionsReply) -> Iterator[Cluster]:
-    """Works like `in_region`, but for listings: it has a short timeout, and fails at once for a silent region."""
+    """Works like `in_region`, but for listings.
+
+    It has a short timeout, and fails at once for a region that is known not to answer.
+    """
     if any(region.meta.name == name and region.state == Region.STATE_SILENT for region in listing.regions):
         raise CommandFailed("", f"region {name} does not answer", EXIT_UNREACHABLE)
     with in_region(cluster, name, listing) as connection:
@@ -114,7 +120,7 @@ def about_region(name: str, failure: CommandFailed) -> str:
 
 
 def peers_if_known(cluster: Cluster) -> ListRegionsReply:
-    """Returns the paired regions, or an empty reply on failure, for output in which they are optional."""
+    """Returns the linked regions, or an empty reply on failure, for output in which they are optional."""
     try:
         return list_regions(cluster)
     except CommandFailed:

@@ -1,4 +1,7 @@
-"""Resolves the apps and services that a command acts on, by name or from the current folder's Compose file."""
+"""Resolves the apps and services that a command acts on, by name or from the current folder's Compose file.
+
+In function names, "here" refers to the Compose file that is selected by the current folder or by Compose options.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Chooses the image for a service with `build`, so that it never silently runs code from other sources. Pure."""
+"""Chooses the image for a service with `build`, so that it never silently runs code from other source files. Pure.
+
+An `ImageBuild` says what an image was built from: its `sources` and `options` are fingerprints of the source files and
+of the build options, and `by_deploy` is false if `fairway build` built it.
+"""
 
 from __future__ import annotations
 
@@ -57,9 +61,8 @@ def choose(
         mismatch = f"image {name} was built by `fairway build` from other files than those here"
         if may_build():
             return Choice(None, f"{mismatch}, so it is built again; `fairway deploy --no-build` takes it as it is")
-        if not (
-            named_image.build.commit and local_build.commit
-        ):  # a job that only deploys may lack files that the build had
+        # Without commits to compare, use the image: a CI job that only deploys may lack files that the build had.
+        if not (named_image.build.commit and local_build.commit):
             return Choice(named_image, mismatch)
     if running_image is None:
         return Choice()

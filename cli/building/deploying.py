@@ -1,4 +1,4 @@
-"""Provides the images of an app's services with `build` before a deploy: finds, pulls or builds each."""
+"""Finds, pulls or builds the image of each service that has a `build` section, before a deploy."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class _Needs:
     images: dict[str, str]  # image names by service
     forced: list[str] = field(default_factory=list)  # must be built whatever the cluster has
     missing: list[str] = field(default_factory=list)  # the cluster has no image of the name
-    foreign: list[str] = field(default_factory=list)  # the cluster's image was built from other sources
+    foreign: list[str] = field(default_factory=list)  # the cluster's image was built from other source files
 
 
 def built_images(model: Model, app: control_pb2.AppSpec) -> dict[str, str]:
@@ -58,7 +58,7 @@ def provide_images(
     builder_name: str = "",
     pulls: bool = False,
 ) -> frozenset[str]:
-    """Builds the required images, sets their digests in the request, and returns those that must not be pulled.
+    """Builds the required images, sets their digests in the request, and returns the names that must not be pulled.
 
     A service with both `image` and `build` uses the registry if that has the image, or if nothing can be built. `pulls`
     stands for `--pull always`.

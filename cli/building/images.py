@@ -41,22 +41,22 @@ class Order:
     variables: Mapping[str, str] | None = None
 
 
-def build(builder: Builder, order: Order, stream: TextIO) -> str:
+def build(builder: Builder, spec: Order, stream: TextIO) -> str:
     """Builds the image and returns the builder's reference to it. Output goes to `stream`. Raises CommandFailed."""
     with tempfile.TemporaryDirectory(prefix="fairway-build-") as folder:
         id_file = Path(folder, "id")
         command = [builder.program, *(["buildx"] if builder.kind.value.endswith("buildx") else []), "build"]
-        command += ["--tag", order.image, *order.options]
+        command += ["--tag", spec.image, *spec.options]
         command += ["--load"] if builder.kind.value.endswith("buildx") else []
         command += [] if builder.is_docker else ["--iidfile", str(id_file)]
-        code = _run_builder([*command, order.context], order, stream)
+        code = _run_builder([*command, spec.context], spec, stream)
         if code != 0:
-            raise CommandFailed(f"build {order.image}", f"{builder.kind.value} failed (exit code {code}); see above")
+            raise CommandFailed(f"build {spec.image}", f"{builder.kind.value} failed (exit code {code}); see above")
         # Without a tag, `docker save` would export every tag of the repository.
-        return with_tag(order.image) if builder.is_docker else id_file.read_text().strip()
+        return with_tag(spec.image) if builder.is_docker else id_file.read_text().strip()
 
 
-def _run_builder(command: Sequence[str], order: Order, stream: TextIO) -> int:
+def _run_builder(command: Sequence[str], spec: Order, stream: TextIO) -> int:
     """Runs the builder and returns its exit code. Output goes to `stream`, live if that has a file descriptor."""
     try:
         descriptor: int | None = stream.fileno()
@@ -66,38 +66,38 @@ def _run_builder(command: Sequence[str], order: Order, stream: TextIO) -> int:
     try:
         result = subprocess.run(
             command,
-            input=order.dockerfile.encode(),
+            input=spec.dockerfile.encode(),
             stdout=subprocess.PIPE if descriptor is None else descriptor,
             stderr=subprocess.STDOUT,
-            env={**without_tokens(os.environ), **(order.variables or {})},
+            env={**without_tokens(os.environ), **(spec.variables or {})},
             check=False,
         )
     except OSError as error:
-        raise CommandFailed(f"build {order.image}", f"{command[0]}: {error.strerror or error}") from error
+        raise CommandFailed(f"build {spec.image}", f"{command[0]}: {error.strerror or error}") from error
     if descriptor is None:
         stream.write(result.stdout.decode(errors="replace"))
     return result.returncode
 
 
 def load(
-    builder: Builder, order: Order, reference: str, build_info: ImageBuild, cluster: Cluster, stream: TextIO
+    builder: Builder, spec: Order, reference: str, build_info: ImageBuild, cluster: Cluster, stream: TextIO
 ) -> str:
     """Loads the built image, unless the cluster already has it, and returns its digest. Raises CommandFailed."""
-    existing = inspect_image(cluster, order.image, build_info.app)
+    existing = inspect_image(cluster, spec.image, build_info.app)
     if existing is not None and _image_id(builder, reference) == hashlib.sha256(existing.config).hexdigest():
-        print(f"{order.image} has not changed", file=stream)
+        print(f"{spec.image} has not changed", file=stream)
         digest = existing.image.manifest_digest
-        _tag(cluster, digest, order.image, build_info)  # it may have been built for another app
+        _tag(cluster, digest, spec.image, build_info)  # it may have been built for another app
     else:
-        operation = f"load the image {order.image}"
-        first_message = LoadImageRequest(name=order.image, build=build_info)
+        operation = f"load the image {spec.image}"
+        first_message = LoadImageRequest(name=spec.image, build=build_info)
         first_message.app = build_info.app
         (image, *_) = image_archives.load(
             cluster, operation, lambda: _archive(builder, reference, operation), first_message
         ).images
         print(f"Loaded {image.meta.name} ({humanize.size(image.size_bytes)}, {image.manifest_digest})", file=stream)
         digest = image.manifest_digest
-    for name in order.further_names:
+    for name in spec.further_names:
         _tag(cluster, digest, name, build_info)
     return str(digest)
 

@@ -121,7 +121,7 @@ def _bare_flag(flag: str) -> Write:
     return lambda _value, _builder, _references: [flag]
 
 
-def _equals(flag: str) -> Write:
+def _flag_with_equals(flag: str) -> Write:
     return lambda value, _builder, _references: [f"{flag}={value}"]
 
 
@@ -198,7 +198,7 @@ _KEYS: dict[str, tuple[tuple[Kind, ...], Write]] = {
     "additional_contexts": ((Kind.BUILDX, *_PODMAN_AND_BUILDAH), _contexts),
     "isolation": ((Kind.DOCKER, *_PODMAN_AND_BUILDAH), _flag_with_value("--isolation")),
     "entitlements": ((Kind.BUILDX,), _flag_per_value("--allow")),
-    "provenance": ((Kind.BUILDX,), _equals("--provenance")),
-    "sbom": ((Kind.BUILDX,), _equals("--sbom")),
+    "provenance": ((Kind.BUILDX,), _flag_with_equals("--provenance")),
+    "sbom": ((Kind.BUILDX,), _flag_with_equals("--sbom")),
     "privileged": ((), _bare_flag("")),
 }

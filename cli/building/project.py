@@ -35,7 +35,7 @@ class BuildFlags:
     no_cache: bool = False
     pull: bool = False  # pull newer versions of the base images
     arguments: Sequence[str] = ()  # NAME=VALUE; a bare NAME takes its value from the environment
-    by_deploy: bool = False
+    by_deploy: bool = False  # the build is part of a deploy, rather than of `fairway build`
     for_preview: bool = False
 
 
@@ -59,8 +59,10 @@ def describe_build(model: Model, service: str, app: str) -> ImageBuild:
 
 
 def _read_check(model: Model, service: str) -> Callable[[Path], None]:
+    """Returns a function that raises an OSError for a path that the service's build may not read."""
     path = ("services", service, "build")
-    boundary = model.findings.boundary.quiet()  # only a build reports what it reads outside the project
+    # Use a copy of the boundary check, because only a real build reports its reads outside the project.
+    boundary = model.findings.boundary.quiet()
 
     def check(file_path: Path) -> None:
         boundary.check(file_path, model.findings.key(model.place(path), path), filtered=True)
@@ -86,7 +88,7 @@ def build(
     references = BuildReferences(_secrets(model), names)
     build_order = list(dict.fromkeys(_dependency_order(build_sections, services)))
     architectures = _architectures(cluster) if build_order else frozenset()
-    orders: dict[str, images.Order] = {}
+    specs: dict[str, images.Order] = {}
     fingerprints: dict[str, str] = {}  # hashes of the build options, including those from the command line
     problems: list[tuple[tuple[str, ...], str]] = []
     for name in build_order:
@@ -113,7 +115,7 @@ def build(
                 model.findings.boundary.check(file, model.findings.key(model.place(path), path), filtered=True)
             except Forbidden as error:
                 problems.append((path, f"{file} cannot be read: {error.strerror}"))
-        orders[name] = images.Order(
+        specs[name] = images.Order(
             names[name],
             context,
             options,
@@ -126,18 +128,18 @@ def build(
     except ComposeRefused as refusal:
         raise CommandFailed("", str(refusal)) from refusal
     report_outside_reads(cluster, f"build {app or model.name}", model.findings.boundary)
-    finished_orders: list[images.Order] = []
+    finished_specs: list[images.Order] = []
     digests: dict[str, str] = {}
-    for name, order in orders.items():
-        if order not in finished_orders:  # several services may have identical builds
-            print(f"Building {order.image} with {builder.kind.value}", file=stream)
+    for name, spec in specs.items():
+        if spec not in finished_specs:  # several services may have identical builds
+            print(f"Building {spec.image} with {builder.kind.value}", file=stream)
             build_info = describe_build(model, name, app or model.name)
             build_info.by_deploy = flags.by_deploy
             build_info.for_preview = flags.for_preview
             build_info.options = fingerprints[name]
-            reference = images.build(builder, order, stream)
-            digests[order.image] = images.load(builder, order, reference, build_info, cluster, stream)
-            finished_orders.append(order)
+            reference = images.build(builder, spec, stream)
+            digests[spec.image] = images.load(builder, spec, reference, build_info, cluster, stream)
+            finished_specs.append(spec)
     return digests
 
 
@@ -181,7 +183,9 @@ def _architectures(cluster: Cluster) -> frozenset[str]:
     return frozenset(view.node.description.architecture for view in reply.nodes) - {""}
 
 
-def platform_options(service: Mapping[str, Any], section: Mapping[str, Any], hosts: Collection[str]) -> list[str]:
+def platform_options(
+    service: Mapping[str, Any], section: Mapping[str, Any], architectures: Collection[str]
+) -> list[str]:
     """Returns the --platform option that the hosts need, if any.
 
     The cluster stores an image for only one platform. Raises NotSupported.
@@ -190,15 +194,15 @@ def platform_options(service: Mapping[str, Any], section: Mapping[str, Any], hos
     target_platform = str(service.get("platform") or "")
     if not target_platform and allowed_platforms:
         target_platform = next(
-            (name for name in allowed_platforms if name.split("/")[1:2] and name.split("/")[1] in hosts), ""
+            (name for name in allowed_platforms if name.split("/")[1:2] and name.split("/")[1] in architectures), ""
         )
         if not target_platform:
-            host_architectures = ", ".join(sorted(hosts))
+            host_architectures = ", ".join(sorted(architectures))
             raise NotSupported(
                 "platforms",
                 f"no host is one of {', '.join(allowed_platforms)}; the hosts are linux/{host_architectures}",
             )
     local_architecture = ARCHITECTURES.get(platform.machine(), platform.machine())
-    if not target_platform and hosts and local_architecture not in hosts:
-        target_platform = f"linux/{min(hosts)}"
+    if not target_platform and architectures and local_architecture not in architectures:
+        target_platform = f"linux/{min(architectures)}"
     return ["--platform", target_platform] if target_platform else []

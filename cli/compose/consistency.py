@@ -1,4 +1,7 @@
-"""Checks that the parts of a Compose project agree with each other, and that every reference is defined."""
+"""Checks that the parts of a Compose project agree with each other, and that every reference is defined.
+
+`findings` collects the errors and warnings. A node's `place` is its file and line, and a `Path` is a path of keys.
+"""
 
 from __future__ import annotations
 
@@ -159,8 +162,8 @@ def _check_cycles(services: Mapping[str, Node], findings: Findings) -> None:
 def used_parts(root: Node) -> Node:
     """Returns `root` without the networks, volumes, configs and secrets that no service uses.
 
-    A volume that may replace a local path is kept if it has a backup schedule, because only a deploy knows how the path
-    is mounted.
+    A deploy may turn a mount of a local path into a volume. A volume with such a name is kept if it has a backup
+    schedule, because it is not known yet whether it will be mounted.
     """
     used_names: dict[str, set[str]] = {kind: set() for kind in ("networks", "volumes", "configs", "secrets")}
     for service in root.entries("services").values():

@@ -1,4 +1,7 @@
-"""Explains what each key of a Compose project means on a cluster, using the tables in `spec/`."""
+"""Explains what each key of a Compose project means on a cluster, using the tables in `spec/`.
+
+A table lists the supported keys of a service, network or volume, each with its description.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Finds a project's files, folder and variables the way Compose does."""
+"""Finds a project's files, folder and variables the way Compose does.
+
+`findings` collects errors and warnings, and its `boundary` limits which files the project may read.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Collects the errors and warnings in a project's files with their locations, to report them all at once."""
+"""Collects the errors and warnings in a project's files with their locations, to report them all at once.
+
+A `Place` is a file and line, and a `Path` is a path of keys. The boundary limits which files the project may read.
+"""
 
 from __future__ import annotations
 

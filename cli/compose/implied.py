@@ -136,9 +136,8 @@ def resolve_environment(service: Node, name: str, variables: Mapping[str, str], 
     if files is not None:
         entries = {}
         for index, file in enumerate(files.value):
-            overrides = {
-                key: str(node.value) for key, node in entries.items()
-            }  # earlier files win, unlike in env files
+            # In interpolation, the values from earlier label files take precedence, unlike those from env files.
+            overrides = {key: str(node.value) for key, node in entries.items()}
             entry = Node({"path": file}, file.place)
             entries |= _read_env_file(entry, (*path, "label_file", index), overrides, {}, findings)
         service = _with_pairs(service, "labels", {**entries, **service.entries("labels")}, files.place)

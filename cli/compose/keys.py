@@ -1,6 +1,10 @@
 """Maps every Compose key to its shape, which determines how the value is parsed, merged and printed.
 
 https://github.com/compose-spec/compose-spec/blob/main/spec.md
+
+The shapes are defined in shapes.py. Those that end in _SET are printed even if they are false or 0. `short` expands a
+key's short form, `always` holds defaults that are always printed, `identity` tells which list items are duplicates, and
+`replaces` makes a later file replace a value instead of merging with it.
 """
 
 from __future__ import annotations

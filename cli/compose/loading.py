@@ -38,7 +38,7 @@ class File:
 class Level:
     """Holds the context shared by the top-level files, or by the files of one `include`.
 
-    `trail` lists the files that include them.
+    `trail` is the chain of files whose `include` led to them.
     """
 
     folder: str

@@ -1,6 +1,6 @@
 """Collects mounts of local paths, such as `./conf:/etc/app`, with their `x-fairway.mounts` settings.
 
-cli/shipping decides what they become on the cluster.
+cli/shipping decides whether each becomes a set of uploaded files or a volume.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from spec.problems import Diagnostics, KeyPath
 _CHOICES = Word({choice.value: choice for choice in Choice})
 
 
-def collect(app: control_pb2.AppSpec, model: Model, findings: Diagnostics) -> Iterator[LocalMount]:
-    """Yields the local mounts of all services, and reports invalid `x-fairway.mounts` entries to `findings`."""
-    binds = {(str(path[1]), mount.target): path for path, mount in findings.binds}
+def collect(app: control_pb2.AppSpec, model: Model, diagnostics: Diagnostics) -> Iterator[LocalMount]:
+    """Yields the local mounts of all services, and reports invalid `x-fairway.mounts` entries to `diagnostics`."""
+    binds = {(str(path[1]), mount.target): path for path, mount in diagnostics.binds}
     for name, service in model.data["services"].items():
-        choices = _choices(service, KeyPath(findings, ("services", name, "x-fairway", "mounts")))
+        choices = _choices(service, KeyPath(diagnostics, ("services", name, "x-fairway", "mounts")))
         for index, mount in enumerate(app.services[name].container.mounts):
             choice = choices.pop(mount.target, None)
             path = binds.get((name, mount.target))
@@ -52,13 +52,16 @@ def collect(app: control_pb2.AppSpec, model: Model, findings: Diagnostics) -> It
 
 
 def settle_schedules(
-    app: control_pb2.AppSpec, mounts: Sequence[LocalMount], model: Model, findings: Diagnostics
+    app: control_pb2.AppSpec, mounts: Sequence[LocalMount], model: Model, diagnostics: Diagnostics
 ) -> None:
-    """Removes unmounted volumes, keeping only the backup schedules of those that may replace one of `mounts`."""
+    """Removes the volumes that no service mounts.
+
+    A volume that a deploy may create for one of the local `mounts` stays, but with only its backup schedule.
+    """
     folder = Path(model.folder)
     names = {volume_name(mount.path, mount.written, folder, file=file) for mount in mounts for file in (False, True)}
     for name in unmounted_volumes(app):
-        key_path = KeyPath(findings, ("volumes", name))
+        key_path = KeyPath(diagnostics, ("volumes", name))
         volume = app.volumes[name]
         if name not in names:
             key_path["x-fairway"]["backup"].warn(f"{UNMOUNTED}; `fairway plan` shows the volumes that stand for paths")

@@ -66,7 +66,7 @@ class Model:
     # separately because an included file may have its own variables.
     values: Mapping[Path, str]
     tree: Node
-    findings: Findings
+    findings: Findings  # the errors and warnings so far
 
     @cached_property
     def data(self) -> dict[str, Any]:

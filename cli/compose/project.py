@@ -87,9 +87,9 @@ def _project(loaded: Model, diagnostics: Diagnostics | None = None) -> Project:
     if not diagnostics.problems:  # else a mount may be missing only because it could not be read
         settle_schedules(app, mounts, loaded, diagnostics)
     for name, network in app.networks.items():
-        if network.ipv6_wanted_line:  # clusters that reject IPv6 report this line
+        if network.ipv6_wanted_line:  # the line of `enable_ipv6`, which a cluster without IPv6 names in its error
             network.ipv6_wanted_line = loaded.place(("networks", name, "enable_ipv6")).line
-    if loaded.hidden and not app.services:
+    if loaded.hidden and not app.services:  # every service is disabled by its profiles
         names = ", ".join(sorted({profile for profiles in loaded.hidden.values() for profile in profiles}))
         loaded.refuse([(("services",), f"has profiles on every service; choose one with --profile: {names}")])
     problems = diagnostics.problems

@@ -133,7 +133,7 @@ class Converted(_Scalar):
         return None if self.zero is not None and node.value == self.zero else node
 
 
-def _flag(value: object) -> bool:
+def _to_boolean(value: object) -> bool:
     return Flag().parse(str(value))
 
 
@@ -161,8 +161,8 @@ def _duration(value: object) -> str:
 
 
 # The _SET variants keep false and 0 in the output, because those differ from an unset value.
-FLAG = Converted(_flag, False)
-FLAG_SET = Converted(_flag)
+FLAG = Converted(_to_boolean, False)
+FLAG_SET = Converted(_to_boolean)
 WHOLE = Converted(_to_integer, 0)
 WHOLE_SET = Converted(_to_integer)
 NUMBER = Converted(_number, 0)

@@ -1,4 +1,8 @@
-"""Defines the shapes of keys that have special rules, such as ports, mounts and extra hosts."""
+"""Defines the shapes of keys that have special rules, such as ports, mounts and extra hosts.
+
+A shape is a type of value. `read` parses it, `merged` merges it over the value from an earlier file, and `printed`
+returns it as `docker compose config` prints it.
+"""
 
 from __future__ import annotations
 

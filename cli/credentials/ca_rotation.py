@@ -1,4 +1,8 @@
-"""Updates a stored context when the cluster's CA rotates. Its key stays, since the new CA signs only known keys."""
+"""Updates a stored context when the cluster's CA rotates.
+
+The context keeps its key, since the new CA signs only keys that the cluster knows. A voter's join port accepts clients
+that have no valid certificate.
+"""
 
 from __future__ import annotations
 

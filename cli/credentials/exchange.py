@@ -1,4 +1,8 @@
-"""Exchanges a token, an invitation or another credential for a certificate, at any voter's join port."""
+"""Exchanges a token, an invitation or another credential for a certificate, at any voter's join port.
+
+The join port accepts clients that have no certificate yet. A ticket is the decoded content of a token or invitation:
+the voters' addresses, the CA's fingerprint and a secret.
+"""
 
 from __future__ import annotations
 

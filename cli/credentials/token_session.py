@@ -1,4 +1,7 @@
-"""Authenticates with FAIRWAY_TOKEN. The key and certificate stay in memory."""
+"""Authenticates with FAIRWAY_TOKEN. The key and certificate stay in memory.
+
+A ticket is the decoded content of the token. A `patient` exchange retries while the cluster is busy or has no leader.
+"""
 
 from __future__ import annotations
 

@@ -33,7 +33,7 @@ class App:
     secrets: dict[str, Part] = field(default_factory=dict)
     files: dict[str, bytes] = field(default_factory=dict)
     variables: dict[str, str] = field(default_factory=dict)  # secret values extracted from the services' settings
-    preparations: dict[str, list[str]] = field(default_factory=dict)  # commands by purpose, run before the stop
+    preparations: dict[str, list[str]] = field(default_factory=dict)  # by purpose; run before the old app stops
     stops: list[str] = field(default_factory=list)  # commands that stop the old app
     copies: list[Copy] = field(default_factory=list)
     folders: dict[str, str] = field(default_factory=dict)  # "HOST:PATH" -> the volume that replaces the folder

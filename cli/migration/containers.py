@@ -1,6 +1,7 @@
 """Converts the running Compose containers on one Docker host into apps, omitting their images' defaults.
 
-https://docs.docker.com/reference/api/engine/version/v1.41/#tag/Container has the fields.
+https://docs.docker.com/reference/api/engine/version/v1.41/#tag/Container has the fields. Throughout, `key` is a
+service's name in the generated Compose file.
 """
 
 from __future__ import annotations

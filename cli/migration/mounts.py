@@ -35,7 +35,7 @@ class DataHost:
     """Identifies the host that has the data, and wraps commands to run there."""
 
     host: str
-    here: bool  # whether this is the queried host, where the user runs the commands
+    here: bool  # whether this is the host whose Docker is read, where the user runs the commands
     readable: bool = False  # whether this process can inspect its files
 
     def run(self, command: str) -> str:
@@ -83,7 +83,7 @@ def bind(
 
 
 def allow(app: App, arguments: str) -> None:
-    """Adds a command of `fairway allow` to the plan."""
+    """Adds a `fairway allow` command to the app's migration steps."""
     app.prepare("Permissions on the hosts", f"fairway allow {arguments}")
 
 

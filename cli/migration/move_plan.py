@@ -9,8 +9,11 @@ from cli.migration.app import App
 FILE = "MOVE.md"
 
 
-def page(app: App, host: str, hidden: bool) -> str:
-    """Returns the plan to run on the host `host`. `hidden` means that `app.variables` are not written to `.env`."""
+def page(app: App, host: str, omits_secrets: bool) -> str:
+    """Returns the plan to run on `host`.
+
+    `omits_secrets` means that the secret values in `app.variables` are not written to `.env`.
+    """
     lines = [
         f"# Move {app.name} to Fairway",
         "",
@@ -21,7 +24,7 @@ def page(app: App, host: str, hidden: bool) -> str:
         "",
         "The old app keeps running during these steps.",
         *(_needs(app)),
-        *(_variables(app, hidden)),
+        *(_variables(app, omits_secrets)),
     ]
     for purpose, commands in app.preparations.items():
         lines += ["", f"{purpose}:", "", *_commands(commands)]
@@ -66,11 +69,11 @@ def _needs(app: App) -> Iterable[str]:
         yield f"It uses networks or volumes of {', '.join(sorted(app.needs))}, which has to be moved first."
 
 
-def _variables(app: App, hidden: bool) -> Iterable[str]:
+def _variables(app: App, omits_secrets: bool) -> Iterable[str]:
     if app.variables:
         yield ""
         names = ", ".join(f"`{name}`" for name in sorted(app.variables))
-        if hidden:
+        if omits_secrets:
             yield f"Write the values of {names} to `.env` as NAME=value, or run the import with `--with-secrets`."
         else:
             yield f"`.env` holds the values of {names}. Keep it out of version control."

@@ -1,6 +1,7 @@
 """Converts Docker Swarm services into apps: one per stack, and one per standalone service.
 
-https://docs.docker.com/reference/api/engine/version/v1.41/#tag/Service has the fields.
+https://docs.docker.com/reference/api/engine/version/v1.41/#tag/Service has the fields. In the converter, `key` is a
+service's name in the generated Compose file.
 """
 
 from __future__ import annotations
@@ -71,7 +72,7 @@ class _Converter:
         self._digests = digests
         self._hosts = {node["ID"]: node["Description"]["Hostname"] for node in swarm.nodes}
         self._local_node_id = swarm.info["Swarm"]["NodeID"]
-        self._network_names = {network["Id"]: network for network in swarm.networks}
+        self._network_by_id = {network["Id"]: network for network in swarm.networks}
         self._configs = {config["ID"]: config["Spec"] for config in swarm.configs}
         self._registry_images = {
             tag for image in swarm.images if image.get("RepoDigests") for tag in image["RepoTags"] or ()
@@ -97,7 +98,7 @@ class _Converter:
 
     def _network_entries(self, spec: Part) -> Iterator[Part]:
         for target in spec["TaskTemplate"].get("Networks") or spec.get("Networks") or ():
-            network = self._network_names.get(target["Target"])
+            network = self._network_by_id.get(target["Target"])
             if network is not None and not network.get("Ingress"):
                 yield network | {"Aliases": target.get("Aliases") or []}
 
@@ -304,8 +305,8 @@ class _Converter:
     def _add_image_transfer(self, app: App, image: str, service: Part) -> None:
         """Adds a step that copies the image from a Docker host, if it did not come from a registry."""
         tagged = image if ":" in image.rpartition("/")[2] else f"{image}:latest"
-        digest = "@sha256:" in service["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"]
-        if digest or tagged in self._registry_images:
+        has_digest = "@sha256:" in service["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"]
+        if has_digest or tagged in self._registry_images:
             return
         data_host, _ = self._data_host(service)
         if tagged in self._local_images:

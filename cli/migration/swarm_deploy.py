@@ -13,7 +13,7 @@ PREFIXES = ("com.docker.stack.",)
 
 
 def deploy_of(app: App, key: str, spec: Part, nodes: Iterable[Part]) -> Part:
-    """Returns the service's `deploy` section. `nodes` are the Swarm's nodes."""
+    """Returns the service's `deploy` section. `key` is its name in the Compose file, and `nodes` are the Swarm's."""
     deploy: Part = {}
     mode = spec["Mode"]
     task = spec["TaskTemplate"]

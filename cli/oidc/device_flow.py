@@ -1,4 +1,8 @@
-"""Logs in a user with the device authorization grant (RFC 8628)."""
+"""Logs in a user with the device authorization grant (RFC 8628).
+
+The client talks to the cluster, which talks to the provider. `link` holds the cluster's addresses and names the
+provider.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Logs in a pipeline with the ID token that its CI system issues."""
+"""Logs in a pipeline with the ID token that its CI system issues.
+
+`link` is the decoded login link, which holds the cluster's addresses and names the OIDC provider.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +43,8 @@ class PipelineSession(TokenSession):
     def _exchange(self, ticket: Ticket, patient: bool) -> Answer:
         try:
             return log_in(self.variable, ticket, self._key, self._environment).answer
-        except CommandFailed as failure:  # the job's token may expire long before the certificate that it got
+        except CommandFailed as failure:  # the job's ID token may expire long before its certificate
+            # `patient` is false while the certificate is still valid. The caller then keeps it after EXIT_UNREACHABLE.
             raise failure if patient else CommandFailed("", str(failure), EXIT_UNREACHABLE) from None
 
 

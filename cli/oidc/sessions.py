@@ -1,4 +1,7 @@
-"""Stores a context's OIDC login beside its PEM files, and uses it to refresh the certificate."""
+"""Stores a context's OIDC login beside its PEM files, and uses it to refresh the certificate.
+
+A login holds its link (the cluster's addresses and the provider's name) and its session (the encrypted refresh token).
+"""
 
 from __future__ import annotations
 
@@ -73,6 +76,7 @@ def refresh(folder: Path, name: str, *, early: bool = False) -> None:
 
 
 def _refresh(stored_contexts: contexts.Contexts, name: str, login: StoredLogin, patient: bool) -> None:
+    """Gets and stores a new certificate. If `patient`, it retries while the cluster is busy or has no leader."""
     if not login.HasField("session"):
         raise CommandFailed("", "its provider gave no refresh token")
     from cli.oidc.steps import take_step  # cryptography and ssl are slow to import

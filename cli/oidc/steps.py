@@ -1,4 +1,8 @@
-"""Performs one step of an OIDC login at any voter's join port."""
+"""Performs one step of an OIDC login at a voter's join port, which accepts clients without a certificate.
+
+The login link holds the voters' addresses, the provider's name and a public key. The step and its reply travel in
+envelopes: messages that are encrypted with the help of that key.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,10 @@ def parse_link(source: str, text: str) -> Ticket:
 
 
 def take_step(operation: str, link: Ticket, step: OidcStep, key: keys.PrivateKey, *, patient: bool = True) -> Result:
-    """Sends a login step, which may yield a certificate for `key`. Raises CommandFailed if no valid reply arrives."""
+    """Sends a login step, which may yield a certificate for `key`. Raises CommandFailed if no valid reply arrives.
+
+    If `patient`, it retries while the cluster is busy or has no leader.
+    """
     secret = secrets.token_bytes(32)
     request_pem = keys.certificate_request_pem(key)
     try:

@@ -14,13 +14,13 @@ HEADINGS = ("DEVICE", "SHARED", "PROPERTIES", "HELD BY")
 def rows(node: objects_pb2.Node, tasks: Iterable[objects_pb2.Task]) -> list[tuple[str, str, str, str]]:
     """Returns a row for each of the host's devices, then for each missing device that a task still holds.
 
-    Names that refer to the same hardware show the same holders.
+    A device's `units` are its physical parts. Devices that share a unit are the same hardware, and show the same tasks.
     """
     holders: dict[str, list[str]] = {}
     missing_devices: dict[str, list[str]] = {}
     present = {(device.kind, device.name) for device in node.description.devices}
     for task in tasks:
-        if task.node_id == node.meta.id and task.address:  # a task without an address has released everything
+        if task.node_id == node.meta.id and task.address:  # a task releases its devices with its address
             name = in_tenant(f"{task.app}/{task.meta.name}", task.meta.tenant)
             for assigned_device in task.devices:
                 for unit in assigned_device.units:

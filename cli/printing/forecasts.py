@@ -1,4 +1,7 @@
-"""Formats what a maintenance run would do to each host."""
+"""Formats what a maintenance run would do to each host.
+
+A maintenance run works through hosts to update or reboot them. A forecast is the result of its dry run for one host.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ def forecast_lines(
     hosts: Sequence[HostForecast], spec: MaintenanceSpec, changes: Mapping[str, str] | None = None
 ) -> Iterator[str]:
     """Yields the lines of a forecast. `changes` describes what an upgrade does to each host, by its name."""
-    if hosts and _may_not_drain(spec):
+    if hosts and _may_skip_drain(spec):
         yield "Tasks keep running unless their host needs a reboot. If it does:"
     for host in hosts:
         change = f"{changes[host.name]}; " if changes else ""
@@ -34,7 +37,7 @@ def dry_run_ending(hosts: Sequence[HostForecast]) -> str:
 
 
 def warn_of_forecast(hosts: Iterable[HostForecast], spec: MaintenanceSpec) -> None:
-    condition = ", if it needs a reboot" if _may_not_drain(spec) else ""
+    condition = ", if it needs a reboot" if _may_skip_drain(spec) else ""
     for host in hosts:
         for text in _warnings_of(host):
             output.warn(f"{host.name}{condition}: {text}")
@@ -44,5 +47,5 @@ def _warnings_of(host: HostForecast) -> list[str]:
     return [*host.interruptions, *(f"blocked: {obstacle}" for obstacle in host.obstacles)]
 
 
-def _may_not_drain(spec: MaintenanceSpec) -> bool:
+def _may_skip_drain(spec: MaintenanceSpec) -> bool:
     return drains_only_for_reboot(spec) and not spec.reboot

@@ -45,14 +45,17 @@ def format_run(run: objects_pb2.JobRun, now_unix_ms: int) -> str:
 
 
 def format_schedule(service: objects_pb2.Service, held: bool = False) -> str:
-    """Formats a schedule, such as "0 3 * * * (Europe/Berlin), next at 2026-03-02T03:00:00.000+0100"."""
+    """Formats a schedule, such as "0 3 * * * (Europe/Berlin), next at 2026-03-02T03:00:00.000+0100".
+
+    `held` means that the job does not run because the cluster is a rehearsal.
+    """
     schedule = service.spec.schedule
     next_run = (
         f"next at {humanize.timestamp(service.next_run_unix_ms)}" if service.next_run_unix_ms else "no next run yet"
     )
     if service.schedule_paused:
         next_run = f"paused until `fairway service resume {service.app}/{service.meta.name}`"
-    elif service.transition.HasField("kept_generation"):
+    elif service.transition.HasField("kept_generation"):  # during a release, it runs this older revision; 0: none
         next_run = "on its previous version" if service.transition.kept_generation else "held"
         next_run += " until the release has started"
     return f"{schedule.cron} ({schedule.time_zone or 'UTC'}), {HELD_BACK if held else next_run}"
@@ -61,11 +64,15 @@ def format_schedule(service: objects_pb2.Service, held: bool = False) -> str:
 def run_progress(
     service: objects_pb2.Service, tasks: Sequence[objects_pb2.Task], number: int = 0
 ) -> tuple[str, str, tuple[str, ...]]:
-    """Returns the state ("done", "going" or "failed"), summary and failure reasons of the run from `find_run`."""
+    """Returns the state, summary and failure reasons of the run from `find_run`.
+
+    The state is "done", "going" (in progress) or "failed".
+    """
     run = find_run(service, number)
     if run is None:
         if service.spec.HasField("schedule") and not number:
             return "done", format_schedule(service), ()
+        # `skipped` means that a rollback restored this revision without running the job again.
         return ("done", "not run again", ()) if service.skipped and not number else ("going", "not begun yet", ())
     text = f"{run.succeeded}/{run.wanted} completed"
     if run.outcome == objects_pb2.JobRun.OUTCOME_SUCCEEDED:

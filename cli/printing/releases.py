@@ -26,6 +26,7 @@ def format_commit(release: Release) -> str:
 
 
 def describe_change(release: Release) -> str:
+    """Describes a release: the release that it restored or took its images from, and its commit or changed services."""
     source = release.images_from
     origin = (
         f"back to {release.back_to}" if release.back_to else f"from {source.app}:{source.number}" * bool(source.app)

@@ -29,6 +29,6 @@ def format_rollout(service: objects_pb2.Service) -> str:
     rollout = service.rollout
     if rollout.generation != service.generation or rollout.state in (_Rollout.STATE_UNSPECIFIED, _Rollout.STATE_DONE):
         return "current"
-    if rollout.state == _Rollout.STATE_GOING:
+    if rollout.state == _Rollout.STATE_GOING:  # in progress; `back_to` is the revision that a rollback restores
         return "rolling back" if rollout.back_to else "rolling out"
     return humanize.enum(_Rollout.State.DESCRIPTOR, rollout.state)

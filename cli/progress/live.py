@@ -18,7 +18,10 @@ REFRESH_INTERVAL_S = 5.0  # refresh this often even without changes, so that a l
 
 
 class Live:
-    """Writes progress to `stream`, redrawing it in place on a terminal. See `ProgressLog` for `gone`."""
+    """Writes progress to `stream`, redrawing it in place on a terminal.
+
+    In a pipe, `gone` is the text that is printed for an entry that has disappeared.
+    """
 
     def __init__(self, stream: TextIO, gone: str = "gone") -> None:
         self.stream = stream

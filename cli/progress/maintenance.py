@@ -1,4 +1,7 @@
-"""Follows a maintenance run: its hosts and steps, and what its commands print."""
+"""Follows a maintenance run: its hosts and steps, and what its commands print.
+
+A maintenance run works through hosts to update or reboot them.
+"""
 
 from __future__ import annotations
 
@@ -42,16 +45,18 @@ class Outputs:
         self._cluster = cluster
         self._run_id = run.meta.id
         self._offsets: dict[str, int] = {}
-        self._complete: dict[str, MaintenanceHost] = {}  # each host's state when its output was last read to the end
+        self._state_when_read: dict[
+            str, MaintenanceHost
+        ] = {}  # each host's state when its output was last read to the end
 
     def pass_over(self, host: MaintenanceHost) -> None:
         """Skips a host's output until its state changes."""
-        self._complete[host.node_id] = host
+        self._state_when_read[host.node_id] = host
 
     def new_lines(self, host: MaintenanceHost, *, to_the_end: bool = False) -> Iterator[str]:
         """Yields a host's unread lines, with `to_the_end` even an incomplete one. Raises CommandFailed."""
         has_output = host.programs_ended or step_of(host) >= maintenance.MAINTENANCE_STEP_ACTION
-        if not has_output or self._complete.get(host.node_id) == host:
+        if not has_output or self._state_when_read.get(host.node_id) == host:
             return
         running = host.state == MaintenanceHost.STATE_RUNNING
         while data := self._read(host):
@@ -63,7 +68,7 @@ class Outputs:
                 visible_text = line.rstrip(b"\r").rpartition(b"\r")[2]  # dpkg overwrites its progress
                 yield f"{host.name} | {escape_controls(visible_text.decode(errors='replace'))}"
         if not running:
-            self._complete[host.node_id] = host
+            self._state_when_read[host.node_id] = host
 
     def available_lines(self, hosts: Sequence[MaintenanceHost]) -> Iterator[str]:
         """Yields the unread lines of all reachable hosts. The others are read when they return."""

@@ -1,4 +1,7 @@
-"""Selects the progress to print in a pipe or CI log: results and long waits. Pure."""
+"""Selects the progress to print in a pipe or CI log: results and long waits. Pure.
+
+A line's `mark` is its state. "going" means in progress; such a line is called a wait.
+"""
 
 from __future__ import annotations
 

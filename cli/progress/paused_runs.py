@@ -1,4 +1,4 @@
-"""Advises the operator how to get a paused maintenance run going again."""
+"""Advises the user how to continue a paused maintenance run, which updates or reboots hosts."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ def advice(cluster: Cluster, run: Maintenance) -> list[str]:
     """
     name = run.meta.name
     failed_hosts = hosts_in(run, MaintenanceHost.STATE_FAILED)
+    # These hosts failed before the run began to change them.
     blocked_hosts = [host for host in failed_hosts if step_of(host) < MAINTENANCE_STEP_ACTION]
     nodes = cluster.read(f"show {name}").GetCluster(GetClusterRequest()).nodes if blocked_hosts else ()
     down_hosts = sorted(node.meta.name for node in nodes if node.state != NODE_STATE_READY)

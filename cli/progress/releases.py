@@ -1,4 +1,8 @@
-"""Waits for a release to finish, and reports which versions are running if it fails."""
+"""Waits for a release to finish, and reports which versions are running if it fails.
+
+The verdict is the leader's decision on a release: done, failed, or still in progress (STATE_GOING). Unproven services
+belong to an earlier release that is still in progress.
+"""
 
 from __future__ import annotations
 
@@ -72,10 +76,9 @@ def follow_deploy(
             and this_release.state == Release.STATE_FAILED
             and failure.exit_code not in _FAILURES
         ):
-            failure = CommandFailed(
-                failure.operation, this_release.message, EXIT_TASKS_FAILED
-            )  # the cluster saw it first
-        if failure.exit_code not in _FAILURES or _failed_before(failure, this_release):
+            # The cluster noticed the failure before this command did, and its rollback looked like another deploy.
+            failure = CommandFailed(failure.operation, this_release.message, EXIT_TASKS_FAILED)
+        if failure.exit_code not in _FAILURES or _is_unrelated_failure(failure, this_release):
             raise
         was_rolled_back = (
             this_release.rolled_back
@@ -102,7 +105,7 @@ def follow_rollback(cluster: Cluster, reply: control_pb2.DeployAppReply, timeout
     return rollout.follow(cluster, timeout_ms, Live(stream), f"Rolled back {app} to release {reply.back_to}")
 
 
-def _failed_before(failure: CommandFailed, release: Release) -> bool:
+def _is_unrelated_failure(failure: CommandFailed, release: Release) -> bool:
     """Returns whether the release changed none of the failing services, so that a rollback would not help."""
     only_unchanged_failed = isinstance(failure, ServicesFailed) and not set(release.changed).intersection(
         failure.services

@@ -1,4 +1,11 @@
-"""Waits for a deploy, rollback or promotion to finish, and reports the outcome."""
+"""Waits for a deploy, rollback or promotion to finish, and reports the outcome.
+
+The verdict is the leader's decision on whether a release has succeeded. A service has settled once its new tasks have
+stayed ready for long enough. A listing is a snapshot of the app's services and tasks.
+
+Each progress line has a `mark`: "done", "going" (in progress), "failed", "back" (rolled back) or "paused". A service's
+`transition` holds the steps that the current release still has for it, such as waiting for other services.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +72,7 @@ class FollowedRollout:
     settle_s: float | None = None  # how long new tasks must stay ready; None for the default
     unproven: Collection[str] = ()  # services that must settle too, since an earlier deploy has just changed them
     only_changed: bool = False  # of the other services, wait only for those that the changed ones depend on
-    only_services: bool = False  # wait only for `services` and the dependencies of their transitions
+    only_services: bool = False  # wait only for `services` and for those that their transitions wait for
     stops: bool = False  # `services` are to be stopped
     verdict: Release = field(default_factory=Release)  # the leader's initial verdict; if empty, the client decides
     confirm: Callable[[Wait], None] = lambda _wait: None  # a final check before success is reported
@@ -106,7 +113,7 @@ class FollowedRollout:
         earlier_task_ids: set[str] | None = None
         serving_lines: tuple[Line, ...] = ()  # the app's progress line, once only its routes and ports are pending
         earliest_recheck_s = 0.0  # the earliest time to ask the leader again
-        only_old_left = only_verdict_left = False
+        only_old_tasks_left = only_verdict_left = False  # whether this is all that the command still waits for
         while True:
             watch_deadline_s = deadline_s if next_check_s is None else min(next_check_s, deadline_s)
             try:
@@ -132,7 +139,7 @@ class FollowedRollout:
                     is_settled = next_check_s is not None and next_check_s <= now_s
                     displayed_progress = progress
                     verdict.poll(now=is_settled or any(line.mark in _FAILING for line in progress.lines))
-                    only_old_left = (
+                    only_old_tasks_left = (
                         verdict.has_worked and self._progress(_without_old_tasks(reply), earlier_task_ids).done
                     )
                     only_verdict_left = verdict.may_await_worker and progress.done and settled_s <= now_s
@@ -143,7 +150,7 @@ class FollowedRollout:
                     if self._is_blocked_by_fault(progress, reply):
                         self._check_serving(cluster)
                     progress = _with_verdict(progress, verdict)
-                    if progress.failed or self._is_hopeless(progress, reply):
+                    if progress.failed or self._has_fatal_failure(progress, reply):
                         raise self._failure(cluster, failures, progress, reply)
                     if (
                         verdict.has_failed
@@ -168,7 +175,7 @@ class FollowedRollout:
                     if next_check_s != previous_check_s:
                         break  # restart the watch with the new deadline
             except WaitedTooLong:
-                if next_check_s is None and only_old_left and self._serving_line(cluster).mark == "done":
+                if next_check_s is None and only_old_tasks_left and self._serving_line(cluster).mark == "done":
                     return "old tasks are still stopping"
                 if next_check_s is None or next_check_s > deadline_s:
                     if only_verdict_left and self._serving_line(cluster).mark == "done":
@@ -182,7 +189,7 @@ class FollowedRollout:
         Raises CommandFailed for any other concurrent change or removal.
         """
         try:
-            self._check_not_overtaken(reply)
+            self._check_no_concurrent_change(reply)
         except CommandFailed as failure:
             verdict.poll(now=True)
             if verdict.has_failed and failure.exit_code == EXIT_OVERTAKEN:
@@ -195,7 +202,7 @@ class FollowedRollout:
         return False
 
     def _earlier_tasks(self, first: control_pb2.ListTasksReply) -> set[str]:
-        """Returns the ids of the tasks whose failure counts predate this command."""
+        """Returns the ids of the tasks whose counts of failed attempts date from before this command."""
         return {
             task.meta.id
             for task in first.tasks
@@ -226,7 +233,10 @@ class FollowedRollout:
         return Progress(tuple(line for line in progress.lines if line.name in names))
 
     def _is_blocked_by_fault(self, progress: Progress, reply: control_pb2.ListTasksReply) -> bool:
-        """Returns whether a fault blocks an unfinished service. Other faults are reported when all are done."""
+        """Returns whether a fault blocks an unfinished service. Other faults are reported when all services are done.
+
+        A fault is an error that the leader has met while planning one of the app's objects.
+        """
         waited_for = {f"{self.request.app}/{line.name}" for line in progress.lines if line.mark != "done"}
         return any(
             fault.blocking and (fault.subject in waited_for or fault.subject_kind != "service")
@@ -250,7 +260,7 @@ class FollowedRollout:
             output.warn(warning)
         return Line(name, "done", "served")
 
-    def _is_hopeless(self, progress: Progress, reply: control_pb2.ListTasksReply) -> bool:
+    def _has_fatal_failure(self, progress: Progress, reply: control_pb2.ListTasksReply) -> bool:
         """Returns whether a changed service, or a dependency of an unfinished one, has failed.
 
         Unrelated earlier failures are reported when the other services are done.
@@ -267,7 +277,7 @@ class FollowedRollout:
             for line in progress.lines
         )
 
-    def _check_not_overtaken(self, reply: control_pb2.ListTasksReply) -> None:
+    def _check_no_concurrent_change(self, reply: control_pb2.ListTasksReply) -> None:
         """Raises CommandFailed if somebody else has removed or changed the awaited services."""
         by_name = {service.meta.name: service for service in reply.services}
         if self.generation:
@@ -315,13 +325,14 @@ def _with_verdict(progress: Progress, verdict: Verdict) -> Progress:
 
 
 def _is_rolling_back(progress: Progress, reply: control_pb2.ListTasksReply) -> bool:
-    """Returns whether a service is rolling back on its own, or has done so while others are still rolling out."""
+    """Returns whether a service is rolling back without its app, or has done so while others still roll out."""
     names = {line.name for line in progress.lines if line.mark == "going"}
     unfinished = [service for service in reply.services if service.meta.name in names]
     if any(service.rollout.back_to and not service.rollout.of_app for service in unfinished):
         return True
-    is_back = any(line.mark == "back" for line in progress.lines)
-    return is_back and any(service.rollout.released or not _dependencies(service) for service in unfinished)
+    has_rolled_back = any(line.mark == "back" for line in progress.lines)
+    # `released` means that the rollout no longer waits for dependencies.
+    return has_rolled_back and any(service.rollout.released or not _dependencies(service) for service in unfinished)
 
 
 def _dependencies(service: objects_pb2.Service) -> list[objects_pb2.Dependency]:
@@ -329,6 +340,10 @@ def _dependencies(service: objects_pb2.Service) -> list[objects_pb2.Dependency]:
 
 
 def _without_old_tasks(reply: control_pb2.ListTasksReply) -> control_pb2.ListTasksReply:
+    """Returns the listing without stopping tasks, and without services that are being removed.
+
+    A `retiring` service is one that the new release lacks. It is removed once that release has succeeded.
+    """
     return control_pb2.ListTasksReply(
         services=[service for service in reply.services if not (service.removing or service.transition.retiring)],
         tasks=[task for task in reply.tasks if task.desired == objects_pb2.DESIRED_STATE_RUNNING],

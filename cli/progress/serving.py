@@ -1,4 +1,4 @@
-"""Asks the leader whether the hosts serve an app, and which of its objects cannot be planned."""
+"""Asks the leader whether an app's routes and ports are served, or what prevents that."""
 
 from __future__ import annotations
 
@@ -15,6 +15,6 @@ def check_serving(cluster: Cluster, app: str) -> CheckServingReply:
     except CommandFailed as failure:
         if is_unimplemented(failure.__cause__):
             return CheckServingReply(state=CheckServingReply.STATE_SERVED)
-        if failure.exit_code in (EXIT_UNREACHABLE, EXIT_TIMED_OUT):  # the task watch gives up on a long outage
+        if failure.exit_code in (EXIT_UNREACHABLE, EXIT_TIMED_OUT):  # the caller's watch on tasks detects a long outage
             return CheckServingReply(state=CheckServingReply.STATE_WAITING, errors=[failure.message])
         raise

@@ -1,4 +1,7 @@
-"""Tracks, by the client's clock, whether new tasks have stayed ready long enough to end a deploy. Pure."""
+"""Tracks, by the client's clock, whether new tasks have stayed ready long enough to end a deploy. Pure.
+
+A task has settled once it has been ready for that long.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Computes the progress of a deploy or drain from a task listing. Pure."""
+"""Computes the progress of a deploy or drain from a task listing. Pure.
+
+Some fields of a service need explaining. `generation` is its current revision. `transition.retiring` means that the new
+release lacks the service, which is removed once that release has succeeded. `skipped` means that a rollback restored
+this revision without running it again. `traffic.switched` means that only the new tasks get traffic.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +25,10 @@ _STATES = objects_pb2.TaskState.DESCRIPTOR
 
 @dataclass(frozen=True)
 class Line:
-    """Holds one service's progress. `mark` is "done", "going", "failed", "back" (rolled back) or "paused"."""
+    """Holds one service's progress.
+
+    `mark` is its state: "done", "going" (in progress), "failed", "back" (rolled back) or "paused".
+    """
 
     name: str
     mark: str
@@ -113,7 +121,10 @@ def _stop_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -> L
 
 
 def with_rollout(line: Line, service: objects_pb2.Service, changed: bool) -> Line:
-    """Adjusts a service's progress line for the state of its rollout."""
+    """Adjusts a service's progress line for the state of its rollout.
+
+    In a rollback, `back_to` is the revision that is restored, and `of_app` means that the whole app is rolled back.
+    """
     rollout = service.rollout
     state = objects_pb2.Rollout
     messages = (rollout.message,) if rollout.message else ()
@@ -163,7 +174,7 @@ def _service_line(
         if service.stopped_generation and task.desired != objects_pb2.DESIRED_STATE_RUNNING:
             continue  # the task predates the service's last stop
         previous = newest.get(task.slot)
-        if previous is None or _rank(task) > _rank(previous):
+        if previous is None or _recency(task) > _recency(previous):
             newest[task.slot] = task
     current_ids = {task.meta.id for task in newest.values()}
     old_tasks = [task for task in tasks if not ended(task) and task.meta.id not in current_ids]
@@ -222,7 +233,7 @@ def _slots(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -> Colle
 
 
 def _resumable_slots(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -> set[int]:
-    """Returns the slots whose tasks will resume when their host returns. A deploy does not wait for them."""
+    """Returns the slots that are kept for tasks on a disconnected host. A deploy does not wait for them."""
     desired_tasks = [task for task in tasks if task.desired == objects_pb2.DESIRED_STATE_RUNNING]
     resumable_slots = {task.slot for task in desired_tasks if task.absence.kept and task.absence.resumable}
     return resumable_slots and resumable_slots.intersection(_slots(service, tasks)) - {
@@ -230,7 +241,7 @@ def _resumable_slots(service: objects_pb2.Service, tasks: list[objects_pb2.Task]
     }
 
 
-def _rank(task: objects_pb2.Task) -> tuple[bool, int, int, str]:
+def _recency(task: objects_pb2.Task) -> tuple[bool, int, int, str]:
     # A live task is newer than an ended one, even if the clocks of two leaders disagreed.
     return not ended(task), task.attempt, task.meta.created_unix_ms, task.meta.id
 
@@ -250,7 +261,7 @@ def _slot_mark(task: objects_pb2.Task, tries: int = TRIES_WITH_OTHERS_MAX) -> st
     restart = task.spec.restart
     if state == objects_pb2.TASK_STATE_RUNNING and task.status.ready:
         return "ready"
-    if state == objects_pb2.TASK_STATE_RUNNING and task.status.spared:
+    if state == objects_pb2.TASK_STATE_RUNNING and task.status.spared:  # unhealthy, but its host lets it run
         return "failed"
     policy = objects_pb2.RestartPolicy
     if state == objects_pb2.TASK_STATE_EXITED and task.status.exit_code == 0:
@@ -340,7 +351,7 @@ def successor_line(drained: control_pb2.DrainedService, reply: control_pb2.ListT
     if not (missing := slots - {task.slot for task in ready}):
         hosts = {node.meta.name for node in reply.nodes if any(task.node_id == node.meta.id for task in ready)}
         return Line(name, "done", f"ready on {_list_names(sorted(hosts))}")
-    if not drained.awaited:
+    if not drained.awaited:  # the drain does not wait for this service's replacements
         return Line(name, "done", f"stopped; {humanize.plural(len(missing), 'task')} not replaced yet", _reasons(tasks))
     failed = any(_slot_mark(task, tries_max(service.spec)) == "failed" for task in tasks)
     return Line(name, "failed" if failed else "going", f"{len(slots - missing)}/{len(slots)} moved", _reasons(tasks))

@@ -53,7 +53,8 @@ def follow(
                 backoff.reset()
             if not again or failure.exit_code != EXIT_UNREACHABLE:
                 raise
-            # Retry once: a new stream that a rotation or restart ends before its first reply looks like a refused one.
+            # Retry the first attempt once. If a CA rotation or a restart ends a stream before its first reply, that
+            # looks the same as a refused connection.
             may_have_run = is_first_attempt and opened_s < math.inf
             if not may_have_run and (last_contact_s is None or time.monotonic() - last_contact_s > OUTAGE_SECONDS_MAX):
                 raise

@@ -15,23 +15,26 @@ POLL_S = 2.0  # the interval while the tasks look neither done nor failed
 
 
 class Verdict:
-    """Holds the leader's latest verdict on a release. If it has no state, the client must decide for itself."""
+    """Holds the leader's latest verdict: whether a release has succeeded, failed or is in progress (STATE_GOING).
+
+    If `release` has no state, the leader gives no verdict and the client must decide for itself.
+    """
 
     def __init__(self, cluster: Cluster, app: str, first: Release) -> None:
         self.release = first
         self.revision = 0  # the store's revision in the latest reply
         self._cluster = cluster
         self._request = CheckServingRequest(app=app, release=first.number)
-        self._was_going = first.state == Release.STATE_GOING  # else the deploy has changed nothing
+        self._was_in_progress = first.state == Release.STATE_GOING  # else the deploy has changed nothing
         self._polled_s = -math.inf
 
     @property
     def has_worked(self) -> bool:
-        return self._was_going and self.release.state == Release.STATE_DONE
+        return self._was_in_progress and self.release.state == Release.STATE_DONE
 
     @property
     def has_failed(self) -> bool:
-        return self._was_going and self.release.state == Release.STATE_FAILED
+        return self._was_in_progress and self.release.state == Release.STATE_FAILED
 
     @property
     def allows_success(self) -> bool:
@@ -42,7 +45,7 @@ class Verdict:
         """Returns whether ready tasks count as success at a timeout.
 
         The leader waits a while for a task that might run to completion. That delay must not fail a script that deploys
-        a long-running background worker.
+        a long-running background process.
         """
         return self.release.state == Release.STATE_GOING and not self.release.roll_back_on_failure
 
@@ -59,7 +62,7 @@ class Verdict:
             reply = self._cluster.read(f"check {self._request.app}").CheckServing(self._request)
         except CommandFailed as failure:
             if failure.exit_code in (EXIT_UNREACHABLE, EXIT_TIMED_OUT) or is_not_found(failure):
-                return  # the task watch gives up on a long outage, and notices a removal
+                return  # the caller's watch on tasks detects a long outage or a removed app
             raise
         self.release = reply.verdict
         self.revision = reply.revision

@@ -1,4 +1,7 @@
-"""Plans which ports must be open between hosts, and describes those that are closed. Pure."""
+"""Plans which ports must be open between hosts, and describes those that are closed. Pure.
+
+A path is one port that one host must reach on another. A member is a host that is already in the cluster.
+"""
 
 from __future__ import annotations
 
@@ -19,10 +22,10 @@ LINES_MAX = 20
 
 
 class Need(enum.Enum):
-    """Says what a path must do before its hosts have joined."""
+    """Says which test a path must pass before its hosts join the cluster."""
 
-    JOIN = enum.auto()  # it must connect, since Fairway opens a host's firewall only for members
-    MEMBER = enum.auto()  # it must connect to a member, unless that member's own firewall is in the way
+    JOIN = enum.auto()  # a connection must succeed, since Fairway opens a host's firewall only for members
+    MEMBER = enum.auto()  # a connection to a member must succeed, unless that member's own firewall blocks it
     ESSENTIAL = enum.auto()  # packets must arrive; Fairway opens the host's own firewall for them
     OPTIONAL = enum.auto()  # likewise, but the cluster works without it
 
@@ -56,7 +59,7 @@ class Path:
 
 
 def overlay_ports(network: objects.NetworkSettings, addresses: Iterable[str], *, strict: bool) -> tuple[int, ...]:
-    """Returns the UDP ports that will carry the traffic of tasks. A strict cluster encrypts on the internet."""
+    """Returns the UDP ports that will carry the traffic of tasks. A strict cluster encrypts it on the internet."""
     enables_encryption = strict and not network.encryption and any(map(is_on_internet, addresses))
     if enables_encryption or network.encryption == objects.ENCRYPTION_WIREGUARD:
         return ports.WIREGUARD, ports.WIREGUARD + 1

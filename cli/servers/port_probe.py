@@ -3,6 +3,8 @@
 Each server runs a short program in Perl, which every Debian and Ubuntu has, unlike Python. It sends from a source port
 of its own, and watches for the other servers' ports on a packet socket (packet(7)). That socket gets packets before the
 host's own firewall does, so it shows only what the network between the hosts drops. It changes nothing on the server.
+
+A `Path` is one port that one server must reach on another.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from cli.transport import ssh_scripts
 
 ROUNDS = 25  # 0.2 s each; TCP repeats a lost SYN after 1 s and 3 s
 STEP_S_MAX = 30.0
-LIFE_S_MAX = 900
+LIFE_S_MAX = 900  # the program ends by itself after this time
 SOURCE_PORTS = range(61_000, 65_000)  # above Linux's ephemeral ports
 _PROGRAM = r"""
 use strict;
@@ -176,7 +178,7 @@ class Probes:
         _wait(lambda: all(map(self._is_open, paths)) or all(probe.is_past("sent") for probe in probes))
         for probe in probes:
             probe.finish()
-        _wait(lambda: all(probe.has_ended for probe in probes))  # fairwayd needs the ports that they listen on
+        _wait(lambda: all(probe.has_ended for probe in probes))  # fairwayd needs the ports that the probes listen on
         failed_hosts = {name for name, probe in self.running.items() if not probe.values("done")}
         conclusive_paths = (path for path in paths if failed_hosts.isdisjoint((path.source.name, path.target.name)))
         return [path for path in conclusive_paths if not self._is_open(path)]

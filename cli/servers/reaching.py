@@ -1,6 +1,8 @@
 """Adds the addresses at which the user reaches the hosts to host labels, contexts and tokens.
 
 A host behind its provider's NAT knows only its private address. The user's `ssh` knows the public one.
+
+A ticket is the decoded content of a token or invitation, which lists the voters' addresses.
 """
 
 from __future__ import annotations
@@ -103,7 +105,7 @@ def with_context_addresses(text: str, target: Target) -> str:
         VoterAddress(host=host, api_port=ticket_addresses[0].api_port, join_port=ticket_addresses[0].join_port)
         for host in hosts
     ]
-    # Clients try the addresses in turn, and a private one costs an outsider some seconds.
+    # Clients try the addresses in turn, and a private one delays a client outside that network by some seconds.
     ordered = (
         [*ticket_addresses, *new_addresses]
         if any(is_on_internet(address.host) for address in ticket_addresses)
@@ -136,7 +138,7 @@ def _interleave(first: Sequence[VoterAddress], second: Sequence[VoterAddress]) -
 def _hosts_of(target: Target, api_port: int) -> list[str]:
     """Returns the target's hosts that were not learned from the cluster.
 
-    A host with a port other than `api_port` is skipped, because its join port is unknown.
+    A host with a port other than `api_port` is skipped, because its port for exchanging tokens is then unknown.
     """
     if target.is_ssh:
         return list(dict.fromkeys(host for url in target.addresses for host in _ssh_addresses(url)[:1]))

@@ -1,4 +1,8 @@
-"""Turns each mount of a local path into files shipped with the deploy, a seeded volume or an empty volume."""
+"""Turns each mount of a local path into files shipped with the deploy, a seeded volume or an empty volume.
+
+Shipped files are uploaded and copied to every host that runs the service. A seeded volume starts with the local files
+as its content.
+"""
 
 from __future__ import annotations
 
@@ -279,10 +283,8 @@ class _MountResolver:
             self._result.seeds[mount.source] = packed
         elif self._is_file(local_mount):
             packed = pack_empty_file(local_mount.path.name)
-        elif self._existing_volumes.get(
-            mount.source
-        ):  # it was seeded until now, and an empty seed would delete its files
-            return None
+        elif self._existing_volumes.get(mount.source):
+            return None  # the volume was seeded until now, and seeding it with nothing would delete its files
         else:
             packed = pack_empty_folder(self._mount_points(local_mount))
         self._attach(mount, packed, local_mount.written)

@@ -33,7 +33,7 @@ def own_wheel(root: Path = ROOT) -> Iterator[Path]:
             if (root / "setup.py").exists():
                 wheel = _build(root, Path(folder))
             else:
-                # The light client bundles a wheel.
+                # The client-only distribution bundles the full wheel.
                 wheel = next(root.glob("fairway-*.whl"), None) or _repack(root, Path(folder))
         except (OSError, subprocess.SubprocessError) as error:
             raise CommandFailed("pack this version of Fairway", str(error)) from error
@@ -53,7 +53,7 @@ def require_current(operation: str, own_version: str, cluster_versions: Sequence
 
 
 def _build(source: Path, folder: Path) -> Path:
-    """Builds the wheel reproducibly, because a repeated upgrade finds its earlier run by the wheel's bytes."""
+    """Builds the wheel reproducibly, because a repeated upgrade recognises its earlier attempt by the digest."""
     code = "import building, pathlib, sys; building.build_full_wheel(pathlib.Path(sys.argv[1]))"
     environment = os.environ | {"SOURCE_DATE_EPOCH": str(ZIP_EPOCH_UNIX_S)}
     command = [sys.executable, "-c", code, str(folder)]

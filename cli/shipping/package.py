@@ -1,4 +1,4 @@
-"""Verifies a Fairway package and packs it for an upload, in the same way as project files."""
+"""Verifies a Fairway package, and packs it as an image for an upload to the cluster."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def pack_package(path: Path, sha256: str | None, package: FairwayPackage) -> Pac
 
 
 def check_hosts(nodes: Sequence[objects_pb2.Node], path: Path, size_bytes: int) -> None:
-    """Refuses a package that an older host would reject only after the run has begun."""
+    """Refuses a package that an older host would reject only after the upgrade has begun."""
     old_hosts = _hosts_without(nodes, objects_pb2.BUILD_FEATURE_LARGE_PACKAGES)
     if old_hosts and size_bytes > OLDER_HOST_PACKAGE_BYTES_MAX:
         raise CommandFailed(

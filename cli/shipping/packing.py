@@ -1,4 +1,7 @@
-"""Packs a file or folder as a single-layer image. The same files give the same digest on every machine."""
+"""Packs a file or folder as a single-layer image. The same files give the same digest on every machine.
+
+OWNER_ID is a placeholder uid and gid, which hosts replace with those of the container's user.
+"""
 
 from __future__ import annotations
 
@@ -169,7 +172,7 @@ def _scan_folder(root: Path, display_name: str) -> tuple[list[PackEntry], list[s
             elif stat.S_ISREG(info.st_mode) or stat.S_ISLNK(info.st_mode) or stat.S_ISDIR(info.st_mode):
                 entries.append(PackEntry(relative, info))
                 if len(entries) > MOUNT_FILES_MAX:
-                    _refuse_count(root, display_name)
+                    _refuse_file_count(root, display_name)
                 if stat.S_ISDIR(info.st_mode):
                     scan(absolute, relative, depth + 1)
             else:
@@ -198,7 +201,7 @@ def _check_size(entries: list[PackEntry], display_name: str) -> None:
         )
 
 
-def _refuse_count(root: Path, display_name: str) -> None:
+def _refuse_file_count(root: Path, display_name: str) -> None:
     """Raises TooLarge, after a bounded count to find the subfolders with the most files."""
     counts = Counter[str]()
     for top in sorted(root.iterdir()):

@@ -1,4 +1,8 @@
-"""Resolves a project's local mounts against the cluster's state, and uploads the missing files."""
+"""Resolves a project's local mounts against the cluster's state, and uploads the missing files.
+
+A seeded volume starts with local files as its content, and later deploys update them. A kept file is one that a deploy
+does not update, because the app has changed it too.
+"""
 
 from __future__ import annotations
 

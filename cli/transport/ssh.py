@@ -130,7 +130,7 @@ class Tunnel:
                 self._open(command, SHARED_GREETING_S_MAX)
                 return
             except _NoAnswer:
-                shared.retire()
+                shared.retire()  # the shared connection is dead, so log in again
         self._open(command, GREETING_S_MAX)
 
     def _open(self, command: list[str], greeting_s_max: float) -> None:

@@ -1,4 +1,7 @@
-"""Runs shell scripts as root on servers through the user's own `ssh`, and reads their output as it arrives."""
+"""Runs shell scripts as root on servers through the user's own `ssh`, and reads their output as it arrives.
+
+A report is a line of output that has a special prefix and carries a key and a value for the caller.
+"""
 
 from __future__ import annotations
 

@@ -81,7 +81,10 @@ def shared_connection(login: Sequence[str]) -> SharedConnection | None:
 
 
 def _private_folder() -> Path | None:
-    """Returns a folder with a short path that only this user can enter. Whoever reaches a socket is logged in."""
+    """Returns a folder with a short path that only this user can enter.
+
+    Anybody who can open a control socket can use its connection without logging in.
+    """
     for base in (os.environ.get("XDG_RUNTIME_DIR", ""), os.environ.get("TMPDIR", ""), "/tmp"):  # noqa: S108
         folder = Path(base, f"fairway-ssh-{system.user_id()}")
         if not _PLAIN_PATH.fullmatch(base) or len(str(folder)) > FOLDER_BYTES_MAX:

@@ -1,4 +1,7 @@
-"""Formats what an upgrade would do, and the versions of hosts."""
+"""Formats what an upgrade would do, and the versions of hosts.
+
+A forecast is the result of a dry run for one host.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Installs a package on the hosts that lack its build, by starting a maintenance run or continuing one."""
+"""Installs a package on the hosts that lack its build, by starting a maintenance run or continuing one.
+
+A maintenance run works through the hosts and performs an action on each, here the installation. A build is one exact
+package of a version. A forecast is the result of a dry run.
+"""
 
 from __future__ import annotations
 
@@ -34,6 +38,7 @@ from proto.rules.levels import COMPOSE_LEVEL
 from spec.maintenance.runs import has_ended, hosts_in, may_reboot, step_of, work_text
 from spec.maintenance.upgrades import Change, allow_downgrade, untouched_hosts, upgrades_among, version_of
 
+# Resumes a run that has stopped and returns it, or returns None if it must stay stopped.
 Retry = Callable[[Maintenance], Maintenance | None]
 # Shows a run after a heading, and returns the exit status. It calls `Retry` once, when the run has stopped.
 Follow = Callable[[Cluster, argparse.Namespace, Maintenance, str, Retry], int]
@@ -68,7 +73,7 @@ def install(
         if plan.changes and plan.continued is None:
             send_if_missing(cluster, OPERATION, packed)
     if not plan.changes:
-        _take_over(cluster, plan, None)
+        _remove_from_earlier_runs(cluster, plan, None)
         empty_run = Maintenance(spec=spec, state=Maintenance.STATE_DONE, message="0 done")
         return output.print_result(options, empty_run, "\n".join([*_left_out_lines(plan), "No host needs it."]))
     warn_of_forecast((host for host in forecast.hosts if host.name in plan.changes), spec)
@@ -82,7 +87,7 @@ def _list_upgrades(cluster: Cluster) -> list[Maintenance]:
 
 
 def _check_client(spec: MaintenanceSpec, runs: list[Maintenance]) -> None:
-    """Raises CommandFailed if the client's own version would take the place of an open upgrade to a newer one."""
+    """Raises CommandFailed if the client's own version would replace an unfinished upgrade to a newer one."""
     for run in runs:
         if not has_ended(run) and is_newer(run_version := version_of(run.spec.package), spec.package.version):
             reason = (
@@ -126,10 +131,10 @@ def _start(
     allow_downgrade(spec.package, plan.changed(Change.DOWNGRADE))
     request = StartMaintenanceRequest(spec=spec, request_id=uuid.uuid4().hex)
     reply = cluster.ask(OPERATION, repeatable=True).StartMaintenance(request)
-    if not reply.HasField("run"):  # the condition of --only-if has just ended
+    if not reply.HasField("run"):  # the condition of --only-if no longer holds for any host
         return output.print_result(options, reply, "No host needs it.")
     run = reply.run
-    _take_over(cluster, plan, run)
+    _remove_from_earlier_runs(cluster, plan, run)
     started = f"Started {run.meta.name} on {humanize.plural(len(run.hosts), 'host')}: {work_text(spec)}"
     message = "\n".join([*_left_out_lines(plan), started])
     if options.detach:
@@ -140,7 +145,7 @@ def _start(
 def _continue(
     cluster: Cluster, plan: UpgradePlan, run: Maintenance, options: argparse.Namespace, follow: Follow
 ) -> int:
-    _take_over(cluster, plan, run)
+    _remove_from_earlier_runs(cluster, plan, run)
     message = "\n".join([*_left_out_lines(plan), f"Continuing {run.meta.name}: {work_text(run.spec)}"])
     left_out = {node.meta.id for node in plan.left_out()}
     for host in untouched_hosts(run):
@@ -164,7 +169,7 @@ def _continue(
     return follow(cluster, options, run, message, retry)
 
 
-def _take_over(cluster: Cluster, plan: UpgradePlan, new_run: Maintenance | None) -> None:
+def _remove_from_earlier_runs(cluster: Cluster, plan: UpgradePlan, new_run: Maintenance | None) -> None:
     """Takes the chosen hosts out of earlier upgrades, so that only one run says which build a host gets."""
     for run in _list_upgrades(cluster):
         if new_run is None or run.number < new_run.number:

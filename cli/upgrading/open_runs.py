@@ -1,4 +1,8 @@
-"""Removes hosts from unfinished upgrade runs, since a leader before 0.19.0 would install an older build on them."""
+"""Removes hosts from unfinished upgrade runs, since a leader before 0.19.0 would install an older build on them.
+
+A run is a maintenance run, which upgrades its hosts in turn. Its untouched hosts are those that it has not finished and
+is not working on.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +37,7 @@ def take_hosts(cluster: Cluster, run: Maintenance, node_ids: Collection[str]) ->
     if run.state == Maintenance.STATE_PAUSED and any(
         host.state == MaintenanceHost.STATE_FAILED for host in selected_hosts
     ):
-        steer(cluster, run, SteerMaintenanceRequest.VERB_PAUSE)  # or skipping the host that failed would resume it
+        steer(cluster, run, SteerMaintenanceRequest.VERB_PAUSE)  # otherwise, skipping the failed host resumes the run
     for host in selected_hosts:
         steer(cluster, run, SteerMaintenanceRequest.VERB_SKIP, host.node_id)
 

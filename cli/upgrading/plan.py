@@ -1,4 +1,4 @@
-"""Plans `upgrade`: which hosts it changes, and whether it continues a run or starts one. Pure."""
+"""Plans `upgrade`: which hosts it changes, and whether it continues a maintenance run or starts one. Pure."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def plan_upgrade(
 
 
 def _work_of(spec: MaintenanceSpec) -> MaintenanceSpec:
-    """Returns what must be equal for two runs to do the same to a host."""
+    """Returns the parts of the spec that determine what a run does to each host, for comparing two runs."""
     work = MaintenanceSpec()
     work.CopyFrom(spec)
     work.ClearField("hosts")
@@ -68,7 +68,7 @@ def _ids(hosts: Iterable[MaintenanceHost]) -> set[str]:
 
 
 def interrupted_hosts(run: Maintenance, nodes: Iterable[Node]) -> set[str]:
-    """Returns the ids of hosts that may have lost power during their action, which the leader has yet to find out."""
+    """Returns the ids of hosts that may have lost power during the installation, unknown to the run so far."""
     acting_hosts = [
         host for host in hosts_in(run, MaintenanceHost.STATE_RUNNING) if step_of(host) == MAINTENANCE_STEP_ACTION
     ]

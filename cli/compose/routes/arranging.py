@@ -1,6 +1,8 @@
 """Converts another proxy's rules into routes that handle every request the same way, or rejects them. Pure.
 
 Other proxies order rules differently, separate HTTP from HTTPS, and try wildcards after a host name's own rules.
+
+A rule is the other proxy's, and a route is Fairway's. To place a rule is to copy it for each host name it applies to.
 """
 
 from __future__ import annotations
@@ -167,7 +169,7 @@ def _substitutes_for(rule: Rule, path: Route, later_rules: Sequence[Rule]) -> It
 
 def _reachable_rules(host: str, rules: Sequence[Rule]) -> list[Rule]:
     reachable: list[tuple[Any, Rule]] = []
-    for rule in _without_widening(rules):
+    for rule in _with_slash_redirects(rules):
         if shadowing_rule := next((earlier for _, earlier in reachable if _includes(earlier.match, rule.match)), None):
             if rule.host == host and shadowing_rule.at is not rule.at and not rule.fallback:
                 rule.at.warn(f"has no effect for {host} where {shadowing_rule.name} takes the same requests first")
@@ -182,7 +184,7 @@ def _reachable_rules(host: str, rules: Sequence[Rule]) -> list[Rule]:
     return [rule for _, rule in reachable]
 
 
-def _without_widening(rules: Sequence[Rule]) -> Iterator[Rule]:
+def _with_slash_redirects(rules: Sequence[Rule]) -> Iterator[Rule]:
     """Adds a redirect from /open to /open/ if a later rule restricts access to /open.
 
     A route for /open/ also matches /open, which would otherwise bypass the restriction.

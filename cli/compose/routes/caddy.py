@@ -1,4 +1,8 @@
-"""Translates caddy-docker-proxy labels into rules. Pure."""
+"""Translates caddy-docker-proxy labels into rules. Pure.
+
+A site is a Caddy site block. A `Source` is an input value with its location, and `Keys` are a route's settings. Labels
+are consumed as they are read, and `strictly()` reports those that a block leaves unread.
+"""
 
 from __future__ import annotations
 
@@ -41,9 +45,9 @@ class Caddy:
                 handlers = list(_handlers(site, http))
                 if not handlers and not site.left and not site.at.findings.refused:
                     raise site.at.refusal("needs reverse_proxy or redir")
-                for source, step, match, keys in handlers:
+                for source, directive_order, match, keys in handlers:
                     for host, tls in addresses:
-                        rank = (step, *precedence(match))
+                        rank = (directive_order, *precedence(match))
                         yield Rule(source, service, name, host, match, site_keys | keys, rank, tls, inherited=False)
 
     def warn_of_the_rest(self) -> None:

@@ -1,4 +1,8 @@
-"""Translates HTTPRoute and Gateway objects into rules, attaching each route to its listeners. Pure."""
+"""Translates HTTPRoute and Gateway objects into rules, attaching each route to its listeners. Pure.
+
+A `Source` is an input value with its location. Its `strictly()` block reports every key that was not read as an error,
+so some values are read only to accept them.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,15 @@ from spec.http.routes import precedence
 from spec.http.service import ANY_HOST, HTTP_PORT, HTTPS_PORT
 
 GROUP = "gateway.networking.k8s.io"
-_BOOKKEEPING = ("labels", "uid", "resourceVersion", "generation", "creationTimestamp", "managedFields", "finalizers")
+_IGNORED_METADATA = (
+    "labels",
+    "uid",
+    "resourceVersion",
+    "generation",
+    "creationTimestamp",
+    "managedFields",
+    "finalizers",
+)
 
 
 @dataclass(frozen=True)
@@ -65,7 +77,7 @@ def gateway_rules(documents: Sequence[Source], service: str, tls: Node | None) -
 def _identity(document: Source) -> tuple[str, str]:
     document["apiVersion"].word(f"{GROUP}/v1", f"{GROUP}/v1beta1")
     metadata = document["metadata"]
-    for field in (document["status"], *(metadata[key] for key in _BOOKKEEPING)):
+    for field in (document["status"], *(metadata[key] for key in _IGNORED_METADATA)):
         field.whole()
     annotations = metadata["annotations"]
     for key in metadata.node.entries("annotations"):  # some controllers configure access control in annotations
@@ -103,7 +115,7 @@ def _rules_of_routes(
             if namespace != next(iter(routes))[0]:
                 raise route["metadata"].refusal("has another namespace than the first route; use an app for each")
             spec = route["spec"]
-            age = route["metadata"]["creationTimestamp"].text("~")  # "~" sorts last, as the newest
+            creation_time = route["metadata"]["creationTimestamp"].text("~")  # "~" sorts last, as the newest
             attachments = list(_attachments(spec, namespace, gateways, tls))
             for rule in spec["rules"].elements() or [spec.empty()]:
                 with rule.strictly():
@@ -115,7 +127,7 @@ def _rules_of_routes(
                                 "*" in route_host,
                                 -len(route_host) * ("*" in route_host),
                                 *precedence(match),
-                                age,
+                                creation_time,
                                 name,
                             )
                             yield Rule(

@@ -1,4 +1,8 @@
-"""Translates one rule of a Gateway API HTTPRoute into a route's matches and keys. Pure."""
+"""Translates one rule of a Gateway API HTTPRoute into a route's matches and keys. Pure.
+
+`Keys` are a route's settings, as in a Compose file. A `Source` is an input value with its location. Keys that are never
+read are reported as errors, so some values are read only to validate them.
+"""
 
 from __future__ import annotations
 

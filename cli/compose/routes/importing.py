@@ -1,4 +1,8 @@
-"""Replaces `from_labels` and `from_gateway` by routes, each with the file and line that it came from."""
+"""Replaces `from_labels` and `from_gateway` by routes, each with the file and line that it came from.
+
+The labels or Gateway API objects are first translated into rules of the other proxy, which are then arranged into
+routes. A `Source` is an input value with its location; its `strictly()` block reports unread keys as errors.
+"""
 
 from __future__ import annotations
 
@@ -84,13 +88,17 @@ def with_routes(model: Model) -> Model:
 
 def _warn_of_unread(name: str, service: Source) -> None:
     """Warns about proxy labels that are not imported. `from_labels: false` silences the warning."""
-    labels = {key.lower(): owner["labels"][key] for owner in _owners(service) for key in owner.node.entries("labels")}
+    labels = {
+        key.lower(): owner["labels"][key]
+        for owner in _sections_with_labels(service)
+        for key in owner.node.entries("labels")
+    }
     router = next((label for key, label in labels.items() if _ROUTER.match(key)), None)
     if router is not None and ("traefik.enable" not in labels or labels["traefik.enable"].node.text.lower() != "false"):
         router.warn(f"has no effect: {name} lacks x-fairway.http.from_labels")
 
 
-def _owners(service: Source) -> list[Source]:
+def _sections_with_labels(service: Source) -> list[Source]:
     return [service, service["deploy"]] if service.node.entries("deploy") else [service]
 
 
@@ -161,7 +169,7 @@ def _rules_from_gateways(importing_services: Mapping[str, Source], folder: Path)
 
 def _labels(service: Source) -> Labels:
     labels: dict[str, Source] = {}
-    for owner in _owners(service):
+    for owner in _sections_with_labels(service):
         for key in owner.node.entries("labels"):
             if key.lower().startswith(("traefik.", "caddy")):
                 label = owner["labels"][key]

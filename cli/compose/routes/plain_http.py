@@ -14,14 +14,14 @@ from spec.http.patterns import redirect_of
 from spec.http.service import ANY_HOST
 
 
-def warn_of_plain_http(placed: Sequence[Rule], labels: Collection[Source]) -> None:
-    """Warns about rules that are served over plain HTTP. Only rules that come from `labels` are checked."""
-    https_hosts = {rule.host for rule in placed if rule.tls}
+def warn_of_plain_http(rules: Sequence[Rule], labels: Collection[Source]) -> None:
+    """Warns about the proxy's rules that are served over plain HTTP. Only those from `labels` are checked."""
+    https_hosts = {rule.host for rule in rules if rule.tls}
     plain_hosts: dict[tuple[Source, bool], dict[str, None]] = {}
-    for rule in placed:
+    for rule in rules:
         if rule.at not in labels or (rule.tls and not rule.keys["allow_http"]):
             continue
-        if not _serves_nothing(rule) or rule.host not in {*https_hosts, ANY_HOST}:
+        if not _never_reaches_service(rule) or rule.host not in {*https_hosts, ANY_HOST}:
             name = "any host name" if rule.host == ANY_HOST else rule.host
             plain_hosts.setdefault((rule.at, rule.host in https_hosts), {})[name] = None
     for (source, has_https), hosts in plain_hosts.items():
@@ -36,8 +36,8 @@ def warn_of_plain_http(placed: Sequence[Rule], labels: Collection[Source]) -> No
             )
 
 
-def _serves_nothing(rule: Rule) -> bool:
-    keys = rule.effect[2]
+def _never_reaches_service(rule: Rule) -> bool:
+    keys = rule.effect[2]  # the route's settings, as plain values
     if keys.keys() & {"redirect", "respond"}:
         return True
     start = f"http://{rule.host.replace('*', 'any')}{(rule.match.exact_path or rule.match.path).rstrip('/')}"

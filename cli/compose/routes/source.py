@@ -1,4 +1,7 @@
-"""Reads route input strictly: any unread key is an error, so no access restriction is silently lost. Pure."""
+"""Reads the labels and files that routes are imported from. Pure.
+
+Any key that is never read is an error, so that no access restriction is silently lost.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Translates the routers in `traefik.*` labels into rules. Pure."""
+"""Translates the routers in `traefik.*` labels into rules. Pure.
+
+A `Source` is an input value with its location, and `Keys` are a route's settings. Labels are consumed as they are read,
+and `strictly()` reports those that a block leaves unread.
+"""
 
 from __future__ import annotations
 
@@ -141,6 +145,10 @@ def _plain_balancers(labels: Mapping[str, Labels]) -> dict[str, Keys]:
 
 
 def _with_sibling_paths(rule: Rule, match: Match) -> Iterator[Rule]:
+    """Yields the rule and, if it restricts access, a second rule for paths such as /admin.php beside /admin.
+
+    Traefik's prefixes match such paths, and Fairway's do not.
+    """
     path = rule.match.path
     rule = replace(rule, excluded=match.excluded, host_pattern=match.host_pattern)
     if match.host_pattern:

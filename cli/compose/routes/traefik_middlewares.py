@@ -1,4 +1,8 @@
-"""Translates Traefik middlewares into route keys. Pure."""
+"""Translates Traefik middlewares into route keys. Pure.
+
+Route keys are a route's settings, as in a Compose file. An option that is never taken from its `Labels` is reported as
+an error, so some are taken only to accept them.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ from spec.http.patterns import sees_path_only
 from spec.kinds import Integer
 
 _NUMBER = Integer(0, 1 << 53)
-_SWITCHED_HEADERS = {
+_FLAG_HEADERS = {
     "framedeny": ("x-frame-options", "DENY"),
     "contenttypenosniff": ("x-content-type-options", "nosniff"),
     "browserxssfilter": ("x-xss-protection", "1; mode=block"),
@@ -66,7 +70,7 @@ class Context:
     """Holds the state shared by one router's middlewares."""
 
     match: Route  # with the path as rewritten by the preceding middlewares
-    secure: bool
+    secure: bool  # whether the router serves HTTPS
     secrets: dict[str, Node]
     rewrite: Keys | None = None
     name: str = ""  # the middleware being translated
@@ -178,7 +182,7 @@ def _headers(options: Labels, context: Context) -> Keys:
         {name: label.text("") for name, label in options.below(f"custom{side}headers").left.items()}
         for side in ("request", "response")
     )
-    response.update(pair for key, pair in _SWITCHED_HEADERS.items() if options.take(key).flag())
+    response.update(pair for key, pair in _FLAG_HEADERS.items() if options.take(key).flag())
     response.update((name, value) for key, name in _VALUED_HEADERS.items() if (value := options.take(key).text("")))
     hsts_flags = [flag for flag in ("includeSubDomains", "preload") if options.take(f"sts{flag.lower()}").flag()]
     options.take("forcestsheader").flag()  # the header is always sent; browsers honour it only over HTTPS

@@ -1,4 +1,8 @@
-"""Translates a Traefik router's entry points, TLS settings and load balancers. Pure."""
+"""Translates a Traefik router's entry points, TLS settings and load balancers. Pure.
+
+`options` is the service's `from_labels` setting, and `Keys` are a route's settings. Labels are consumed as they are
+read, and `strictly()` reports those that a block leaves unread.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Translates the routers in `traefik.tcp.*` labels into TCP routes. Pure."""
+"""Translates the routers in `traefik.tcp.*` labels into TCP routes. Pure.
+
+`options` is the service's `from_labels` setting, and `Keys` are a route's settings. Labels are consumed as they are
+read, and `strictly()` reports those that a block leaves unread.
+"""
 
 from __future__ import annotations
 
