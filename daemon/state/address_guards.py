@@ -19,7 +19,10 @@ def refusal(store: Store, url: str, address: str) -> str:
 
 
 def limited_refusal(store: Store, tenant: str, url: str, address: str) -> str:
-    """Returns `tenant_refusal` for a tenant that is not isolated, where an admin may allow the URL. Raises OSError."""
+    """Returns why a tenant that is not isolated, but in which non-admins deploy, may not contact the address.
+
+    The checks are those of `tenant_refusal`, except that an admin may allow the URL. Raises OSError.
+    """
     if not tenant_refusal(store, address):
         return ""
     problem = f"{address} belongs to the cluster, and others than admins deploy in tenant {tenant}"

@@ -4,6 +4,9 @@ A lease is created in the transaction that creates or assigns its holder, and it
 plans choose the same, the second is refused as a duplicate and planned again. Free values are found by looking up
 names in the store, so a plan's cost depends on what it allocates, not on what exists. The search starts at a
 position derived from the holder's id, so a value that was just released is seldom the next one.
+
+A lease here is a stored record of who holds a value, and does not expire. A host's block is the subnet from which its
+tasks get their addresses. An ordinal is a small number that identifies a host or a network.
 """
 
 from __future__ import annotations
@@ -43,11 +46,11 @@ def port_text(port: HostPort) -> str:
 
 ORDINAL_MAX = 65_535  # the highest number of a network or a node; a node's number is used as a connection mark
 FLOATING_PREFIX = "floating/"  # begins the lease name of a floating address
-RESERVED_ADDRESSES = 3  # of a host's block: network, tunnel (first host address), broadcast
+RESERVED_ADDRESSES = 3  # in each block: the network address, the host's tunnel address and the broadcast address
 
 
 def block_count(settings: objects.NetworkSettings) -> int:
-    """Returns how many hosts the pool has blocks for, excluding its first block and those in the VIP pool."""
+    """Returns how many hosts the pool has blocks for, except its first block and those of the virtual IP pool."""
     pool = ipaddress.IPv4Network(settings.host_pool)
     vips = ipaddress.IPv4Network(settings.vip_pool)
     count = 1 << (settings.host_prefix_bits - pool.prefixlen)
@@ -108,7 +111,8 @@ class LeasePool:
     def vip(
         self, holder_id: str, kind: objects.Lease.Kind.ValueType = objects.Lease.KIND_VIP
     ) -> tuple[objects.Lease, str]:
-        """Returns a lease and a virtual address for a service or an import. Raises Refused (EXHAUSTED)."""
+        """Returns a lease and a virtual IP for a local service, or one imported from another region. Raises Refused
+        (EXHAUSTED)."""
         pool = ipaddress.ip_network(self._settings().vip_pool)
         allocation = self._address(pool, 1, "vip", kind, holder_id)
         if allocation is None:
@@ -144,7 +148,8 @@ class LeasePool:
     def devices(
         self, node: objects.Node, devices: Iterable[objects.AllottedDevice], task_id: str
     ) -> list[objects.Lease]:
-        """Returns leases for the device units that a task uses exclusively. Raises Refused if one is still taken."""
+        """Returns leases for the hardware units, such as GPUs, that only this task uses. Raises Refused if one is
+        taken."""
         units = dict.fromkeys(unit for device in devices if not device.shared for unit in device.units)
         names = {unit: f"device/{node.meta.id}/{unit}" for unit in units}
         for unit, name in names.items():

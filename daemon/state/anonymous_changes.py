@@ -1,4 +1,8 @@
-"""Warns about what a change of services does to anonymous volumes, image files and data in the trash. Pure."""
+"""Warns when a change of services drops data in anonymous volumes, or hides an image's files behind a volume. Pure.
+
+A service is *leaving* if it is being removed, or will be once its app's release has succeeded. A *blank* volume has
+never been written to. A generation is the number of a version of a service.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +40,7 @@ def anonymous_warnings(draft: Draft) -> Iterator[str]:
 
 
 def anonymous_losses(draft: Draft) -> Iterator[Loss]:
-    """Yields the data in anonymous volumes that services lose. A renewal is no loss, since somebody asked for it."""
+    """Yields the data in anonymous volumes that services lose, except through an explicit `--renew-anon-volumes`."""
     for after in sorted(filter(None, draft.changed(Service).values()), key=lambda service: service.meta.name):
         name = after.meta.name
         before = draft.store.get(Service, after.meta.id)
@@ -50,24 +54,24 @@ def anonymous_losses(draft: Draft) -> Iterator[Loss]:
 
 
 def without_service(draft: Draft, volume: Volume) -> Iterator[str]:
-    """Warns about a restored anonymous volume whose app runs without its service."""
+    """Warns about a restored anonymous volume whose app no longer has the service that the volume belonged to."""
     services = draft.store.table(Service).by("app", (volume.meta.tenant, volume.app))
     if services and all(service.meta.name != volume.anonymous.service for service in services):
         name = full_name(volume)
         yield f"no task mounts {name}, because the app has no service {volume.anonymous.service}" + "".join(
             f". If that is now called {service}: `fairway volume rename {name} {target} --replace`"
-            for service, target in _successors(draft, volume, services)
+            for service, target in _services_with_same_mount(draft, volume, services)
         )
 
 
-def _successors(draft: Draft, volume: Volume, services: Iterable[Service]) -> Iterator[tuple[str, str]]:
+def _services_with_same_mount(draft: Draft, volume: Volume, services: Iterable[Service]) -> Iterator[tuple[str, str]]:
     """Yields the services that have an anonymous volume at the same mount point, each with that volume's name."""
-    owner = deepcopy(volume.anonymous)
+    anonymous = deepcopy(volume.anonymous)
     for service in sorted(services, key=lambda service: service.meta.name):
         targets = anonymous_targets(service.spec.container.mounts, image_of(draft, service).volumes)
-        if owner.target in targets and not (owner.blank or is_leaving(service) or is_job(service.spec)):
-            owner.service = service.meta.name
-            yield owner.service, f"{volume.app}/{anonymous_name(owner)}"
+        if anonymous.target in targets and not (anonymous.blank or is_leaving(service) or is_job(service.spec)):
+            anonymous.service = service.meta.name
+            yield anonymous.service, f"{volume.app}/{anonymous_name(anonymous)}"
 
 
 def image_of(draft: Draft, service: Service) -> Image:
@@ -99,18 +103,18 @@ def _rename_advice(draft: Draft, removed: Service, volumes: Iterable[Volume]) ->
     stored = draft.store.table(App).unique("name", (removed.meta.tenant, removed.app)) or App()
     removal = removal_of(draft.get(App, stored.meta.id) or stored)
     for volume in volumes:
-        for service, target in _successors(draft, volume, added):
+        for service, target in _services_with_same_mount(draft, volume, added):
             command = f"{undo_command(entry_id(removal, volume.meta.id))} --into {target}"
             yield f"if it is now called {service}, bring the data at {volume.anonymous.target} along: `{command}`"
 
 
 def _old_host_warnings(draft: Draft, before: Service, after: Service) -> Iterator[str]:
     is_smaller = after.removing or after.spec.replicas < before.spec.replicas
-    old, new = (
+    old_mounts, new_mounts = (
         {(mount.kind, mount.source, mount.target) for mount in service.spec.container.mounts}
         for service in (before, after)
     )
-    may_lose = (is_smaller or old != new) and not is_job(before.spec)
+    may_lose = (is_smaller or old_mounts != new_mounts) and not is_job(before.spec)
     if may_lose and any(task.status.keeps_data and wanted(task) for task in draft.tasks_of(before.meta.id)):
         yield "hosts that are not upgraded yet delete the data in the anonymous volumes that it no longer mounts"
 
@@ -158,14 +162,16 @@ def _hidden_file_warnings(draft: Draft, before: Service, after: Service) -> Iter
     image = image_of(draft, after)
     if before.image_digest == after.image_digest or image.pulled_unix_ms:
         return
-    filled = {target for task in filter(alive, draft.tasks_of(after.meta.id)) for target in task.status.filled_targets}
+    prefilled_targets = {
+        target for task in filter(alive, draft.tasks_of(after.meta.id)) for target in task.status.filled_targets
+    }
     for mount in named_mounts(after.spec):
-        if normal_target(mount.target) in filled:
+        if normal_target(mount.target) in prefilled_targets:
             yield (
                 f"volume {mount.source} hides the new image's files at {mount.target} behind those that it began "
                 "with. If they should follow the image, take that mount out, or copy them in when the task starts"
             )
-    anonymous = sorted(filled.intersection(anonymous_targets(after.spec.container.mounts, image.volumes)))
+    anonymous = sorted(prefilled_targets.intersection(anonymous_targets(after.spec.container.mounts, image.volumes)))
     if anonymous and after.renewed_generation != after.generation and not is_job(after.spec):
         yield (
             f"{names_text(anonymous, 'paths')} will have the new image's files only if no task has written there; "

@@ -1,8 +1,13 @@
 """Passes a slot's anonymous volumes from task to task. Pure.
 
-A host creates the folder and reports it. Unlike a named volume, it does not pin its tasks: a task that starts on
-another host, or beside its predecessor, gets a new volume. The older volume goes to the trash once that task is ready.
-A volume's holder is the task that last mounted it.
+A host creates an anonymous volume's folder and reports it. Unlike a named volume, it does not pin tasks to its host: a
+task that starts on another host, or beside its predecessor, gets a new volume. The older volume goes to the trash once
+that task is ready. A volume's holder is the task that last mounted it.
+
+`Volume.anonymous` (called `owner` here) names the service, slot and mount point that a volume belongs to. A *blank*
+volume has never been written to. A service's volumes are *renewed* by `--renew-anon-volumes`. A task is *gone* once its
+host has cleaned it up, so that only its record is left. Project files are files from beside the Compose file that a
+deploy sends to the cluster for bind mounts.
 """
 
 from __future__ import annotations
@@ -64,7 +69,7 @@ def is_renewed(draft: Draft, task: Task) -> bool:
 
 
 def available_to(draft: Draft, task: Task, image: Image) -> list[Volume]:
-    """Returns the volumes that the task would mount on their hosts, once their holders are gone; written ones first."""
+    """Returns the volumes that the task could take over on their hosts once their holders are gone; blank ones last."""
     volumes = of_slot(draft, task.meta.tenant, task.app, task.service, task.slot)
     if not volumes or is_job(spec_of(task)):
         return []
@@ -78,7 +83,7 @@ def available_to(draft: Draft, task: Task, image: Image) -> list[Volume]:
             return False
         return is_mounted(owner, spec_of(task), image)
 
-    # Where the image's volumes are not known, one at a former mount point must not draw the task to its host.
+    # If the image's volumes are not known, a volume at a former mount point must not draw the task to its host.
     known_keys = {*map(target_key, anonymous_targets(spec_of(task).container.mounts, image.volumes))}
     available = filter(is_available, volumes)
     return sorted(available, key=lambda volume: (volume.anonymous.blank, volume.anonymous.key not in known_keys))
@@ -126,8 +131,8 @@ def ending_with(draft: Draft, service: Service) -> list[Volume]:
 
 
 def trash_with_service(draft: Draft, service: Service) -> bool:
-    """Moves the volumes of a removed service to the trash. Returns whether all have fitted into the draft. Changed
-    project files stay, as those of a bind mount do."""
+    """Moves the volumes of a removed service to the trash. Returns whether all have fitted into the draft. Volumes that
+    hold project files which a task has changed stay, as the files of a bind mount would."""
     app = draft.store.table(App).unique("name", (service.meta.tenant, service.app)) or App()
     for volume in ending_with(draft, service):
         if draft.full:
@@ -138,7 +143,7 @@ def trash_with_service(draft: Draft, service: Service) -> bool:
 
 
 def overwrite_refusal(volume: Volume) -> str:
-    """Returns why a dump is not loaded by a service that keeps its data in this volume."""
+    """Returns the message that refuses to load a database dump into a service whose data are in this volume."""
     owner = volume.anonymous
     name = full_name(volume)
     return (
@@ -149,7 +154,7 @@ def overwrite_refusal(volume: Volume) -> str:
 
 
 def is_unsettled(volume: Volume) -> bool:
-    """Returns whether `settle` may have to act: the volume is blank, or its proper name was taken."""
+    """Returns whether `settle` may have to act: the volume is blank, or has a temporary name."""
     return bool(_owner_keys(volume)) and (
         volume.anonymous.blank or volume.meta.name != anonymous_name(volume.anonymous)
     )
@@ -183,12 +188,12 @@ def settle(draft: Draft, volume: Volume) -> None:
 
 
 def _is_displaced(draft: Draft, old: Volume, new: Volume) -> bool:
-    """Returns whether the slot has changed hosts for another reason than an update that starts first or renews."""
+    """Returns whether the slot has changed hosts, other than through a start-first update or a renewal."""
     if old.meta.created_unix_ms > new.meta.created_unix_ms and _was_never_ready(draft, old):
         return False  # the slot's lost task has returned first
     node = draft.store.get(Node, old.node_id) or Node()
-    is_open = node.state == NODE_STATE_READY and node.availability == AVAILABILITY_ACTIVE
-    return old.node_id != new.node_id and (not is_open or old.anonymous.generation == new.anonymous.generation)
+    accepts_tasks = node.state == NODE_STATE_READY and node.availability == AVAILABILITY_ACTIVE
+    return old.node_id != new.node_id and (not accepts_tasks or old.anonymous.generation == new.anonymous.generation)
 
 
 def _was_never_ready(draft: Draft, volume: Volume) -> bool:
@@ -197,7 +202,7 @@ def _was_never_ready(draft: Draft, volume: Volume) -> bool:
 
 
 def name_if_free(draft: Draft, volume: Volume) -> None:
-    """Gives the volume, in place, the name of its slot and mount point, unless another has that."""
+    """Gives the volume, in place, the name of its slot and mount point, unless another volume has that name."""
     key = volume.meta.tenant, volume.app, anonymous_name(volume.anonymous)
     changed = draft.changed(Volume)
     drafted = ((existing.meta.tenant, existing.app, existing.meta.name) for existing in changed.values() if existing)

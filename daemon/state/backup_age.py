@@ -1,8 +1,12 @@
 """Tells from the backups at a target whether the cluster has gone back in time. Pure.
 
 Before each backup, the cluster stores a stamp that is higher than the last one, and the backup carries it. So a backup
-with a higher stamp than the stored one proves that the cluster has forgotten something. Neither a run whose result was
-lost nor a wrong clock looks like that.
+with a higher stamp than the stored one proves that the cluster has forgotten something. Neither a backup whose result
+was never stored nor a wrong clock can cause such a stamp.
+
+A subject is what is backed up: a volume, or the cluster's state. Its `ahead` field holds the newest backup that the
+cluster has forgotten. A backup is `behind` if it was made of data that had already gone back in time. A setback is the
+rollback of a host's disk to an earlier state. A `BackupSnapshot` is one backup.
 """
 
 from __future__ import annotations
@@ -85,7 +89,7 @@ def plan_stamp(draft: Draft, subject: Subject) -> None:
 
 
 def accept_present(draft: Draft, subject: Subject) -> None:
-    """Records in place that the operator has chosen the data that the subject has now."""
+    """Records in place that the operator keeps the subject's current data instead of restoring a newer backup."""
     if feature_level_of(draft.store) >= TRASH_LEVEL:
         status_of(subject).ClearField("ahead")
         _raise_stamp(draft, subject)

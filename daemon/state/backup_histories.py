@@ -1,6 +1,8 @@
 """Distinguishes a cluster's backups from those of its restored copies, which have the same cluster id. Pure.
 
 Each restore of the cluster starts a new history, and every backup records the history in which it was made.
+
+A `BackupSnapshot` is one backup. A series is the sequence of backups of one volume.
 """
 
 from __future__ import annotations
@@ -29,7 +31,10 @@ def history_of(cluster: Cluster) -> str:
 
 
 def mark_foreign(snapshots: Sequence[BackupSnapshot], cluster: Cluster) -> None:
-    """Sets `foreign` in place. Snapshots of an ancestor history count as the cluster's own until the next one began."""
+    """Sets `foreign`, in place, on the backups that another cluster or another restored copy has made.
+
+    Backups of a history that this cluster descends from count as its own, if they precede the next history.
+    """
     local_ids = set[str]()
     until_unix_ms = float("inf")
     for history in reversed(["", *cluster.histories]):
@@ -44,7 +49,10 @@ def mark_foreign(snapshots: Sequence[BackupSnapshot], cluster: Cluster) -> None:
 
 
 def mark_earlier(snapshots: Sequence[BackupSnapshot], volume: Volume, cluster: Cluster) -> None:
-    """Sets `earlier_volume` in place. A volume that was restored from an earlier one continues its series."""
+    """Sets `earlier_volume`, in place, on the backups of an earlier volume that had the same name.
+
+    If this volume was restored from that earlier one, it continues that series, and those backups are not marked.
+    """
     volume_series = (series_of(volume), volume.backup_status.restored.restore.series)
     for snapshot in snapshots:
         if volume.meta.id and snapshot.volume == full_name(volume) and not (snapshot.foreign or snapshot.incomplete):

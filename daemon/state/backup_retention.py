@@ -1,4 +1,8 @@
-"""Decides which backups `keep` covers, which are spared regardless, and what the cluster remembers of them. Pure."""
+"""Applies the retention rules (`keep`) of a backup policy, and maintains the cluster's list of backups. Pure.
+
+A `BackupSnapshot` is one backup, of files or of a database dump. A series is the sequence of backups of one volume. A
+backup has *shrunk* if it is much smaller than the one before.
+"""
 
 from __future__ import annotations
 
@@ -78,7 +82,7 @@ def keeps_less(
         return True
     if not (before.keep.last and after.cron) or after.cron == before.cron:
         return False
-    # The backups show the schedule that made them, which several steps may have changed or removed since.
+    # The times of the backups reveal the schedule that made them, which earlier deploys may have changed or removed.
     moments = sorted(backup.unix_ms for backup in known_backups if not backup.manual)[-before.keep.last :]
     observed_reach_ms = before.keep.last * median_low([late - early for early, late in pairwise(moments)] or [0])
     return _reach_ms(after) < 0.9 * max(observed_reach_ms, _reach_ms(before) if before.cron else 0)

@@ -1,4 +1,9 @@
-"""Reads the stored state of backups: which volumes await a restore, who may use a target, and problems. Pure."""
+"""Reads the stored state of backups: which volumes await a restore, who may use a target, and problems. Pure.
+
+In a `BackupStatus`, `good` is the last successful backup, `run` is the backup or restore in progress, `awaited` means
+that the data are lost and await a restore, `loading` that a database dump is yet to be loaded, and `ahead` is a backup
+that is newer than the cluster remembers. A backup has *shrunk* if it is much smaller than the one before.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,7 @@ from spec.volumes.storage import MEMORY, full_name
 HOUR_MS = 3_600_000
 OVERDUE_MS = HOUR_MS  # how long after its scheduled time a backup counts as overdue
 OVERDUE_RUNNING_MS = 24 * HOUR_MS  # the same, for a backup that is still running
-RETENTION_FAILING_MS = 2 * HOUR_MS  # well above the time for which a stale lock holds
+RETENTION_FAILING_MS = 2 * HOUR_MS  # well above the time for which a stale restic lock blocks a target
 
 Subject = Volume | BackupTarget  # what is backed up; a target stands for the cluster's state
 
@@ -43,7 +48,7 @@ def series_of(subject: Subject) -> str:
 
 
 # Special entries of `BackupTarget.tenants`. An empty list means that only non-isolated tenants may use the target.
-NOT_ISOLATED = "*"  # all non-isolated tenants, in addition to the listed ones; needs RECOVERY_LEVEL
+NOT_ISOLATED = "*"  # all non-isolated tenants, in addition to the listed ones; older builds do not know it
 NOBODY = "(none)"
 
 
@@ -104,7 +109,10 @@ def waits_for_restore(volume: Volume) -> str:
 
 
 def is_staging(volume: Volume) -> bool:
-    """Returns whether new tasks must not get the volume's own data (daemon/operations/backup/data/restore.py)."""
+    """Returns whether a restore tries the service on restored data, so new tasks must not get the volume's old data.
+
+    See daemon/operations/backup/data/restore.py.
+    """
     status = volume.backup_status
     return status.run.staged and bool(status.run.restarts or status.loading)
 

@@ -3,11 +3,12 @@
 A budget limits steps that stop a ready task before its replacement is ready: drains, preemption and rebalancing. It
 does not limit updates, which have their own settings, or failures; but a slot that a failure has left without a
 ready task counts, so that nothing more is stopped meanwhile. A slot is available while one of its tasks is ready and
-gets traffic, which during a blue/green update only one side does. A step that starts the replacement first costs
-nothing.
+gets traffic, which during a blue/green update only the old or only the new tasks do. A step that starts the replacement
+first costs nothing.
 
-A stateful service without a budget still has one rule: maintenance stops none of its members while one on another
-host is missing. With a `primary` probe, no drain does.
+A stateful service without a budget still has one rule: a drain for maintenance stops none of its members (its tasks)
+while a member on another host is not ready. If the service has a `primary` probe, which tells which member is the
+database's primary, that rule holds for every drain.
 """
 
 from __future__ import annotations
@@ -77,8 +78,8 @@ def refusal(
 ) -> str:
     """Returns why `task`, one of `tasks`, may not stop before another is ready in its slot; empty if it may."""
     # A member that lags, or has just handed its role over, may still be the one that confirms commits.
-    lags = has_primary_probe(spec_of(task)) and alive(task) and task.status.health == objects.HEALTH_NOT_READY
-    if not _available(service, task) and not (lags and not has_budget(service.spec)):
+    is_lagging = has_primary_probe(spec_of(task)) and alive(task) and task.status.health == objects.HEALTH_NOT_READY
+    if not _available(service, task) and not (is_lagging and not has_budget(service.spec)):
         return ""
     if not has_budget(service.spec):
         cordons = cordons_of(nodes[task.node_id]) if service.spec.HasField("stateful") and task.node_id in nodes else []
@@ -135,7 +136,7 @@ def update_wait(draft: Draft, service: objects.Service, old: objects.Task) -> st
     """Returns why a task with a `primary` probe is not updated yet; empty if it may be."""
     if not has_primary_probe(spec_of(old)):
         return ""
-    if not service.image_digest and not ended(old):  # otherwise all members would stop at once when it is resolved
+    if not service.image_digest and not ended(old):  # or all members would stop together when the image arrives
         return f"waits for the image {service.spec.container.image}"
     missing = missing_member(service, draft.tasks_of(service.meta.id), "", own_slot=old.slot) if serving(old) else ""
     return missing or hand_over_first(draft, old)
@@ -153,7 +154,7 @@ def may_hold_up_drains(spec: objects.ServiceSpec) -> bool:
 
 
 def draft_refusal(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
-    """Returns the `refusal` for a task in the draft, or for the companions that end with it (companions.py)."""
+    """Returns the `refusal` for a task in the draft, or for the tasks that share its namespaces and end with it."""
     service = draft.get(objects.Service, task.service_id)
     if service is None or service.removing or service.stopped:
         return ""

@@ -1,4 +1,8 @@
-"""Says who has caused a change that the leader makes by itself. daemon/access/on_behalf.py admits such changes."""
+"""Says who has caused a change that the leader makes by itself. Pure.
+
+An `Admit` function runs a plan for such a change, checks it against its author's rights and adds an audit record
+(daemon/access/on_behalf.py).
+"""
 
 from __future__ import annotations
 

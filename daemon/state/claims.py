@@ -15,7 +15,7 @@ from proto.objects_pb2 import NODE_STATE_READY, Node, Volume
 from proto.storage_pb2 import Claim, Failover, Storage, VolumeCopy
 from spec.volumes.storage import CSI, DEFAULT_POOL, LEASE_MS_DEFAULT, describe_missing, fails_over, full_name
 
-# The keys of operation results in a VolumeReport.
+# The prefixes of the keys under which a `VolumeReport` lists the results of these operations.
 GROW = "grow "
 DELETE = "delete "
 MEASURE = "measure "
@@ -32,7 +32,7 @@ def needs_claim(volume: Volume) -> bool:
 
 
 def has_held_data(volume: Volume) -> bool:
-    """Returns whether the volume has held data. A folder that an older build assigned to a host counts too."""
+    """Returns whether the volume has held data. A plain folder that an older build put on a host is assumed to have."""
     return bool(volume.node_id) and (volume.created if volume.HasField("claim") else not volume.fresh)
 
 
@@ -54,7 +54,7 @@ def complete_copies(volume: Volume) -> list[VolumeCopy]:
 
 
 def outlives_host(volume: Volume) -> bool:
-    """Returns whether the volume's data also exist off its host."""
+    """Returns whether the volume's data also exist somewhere other than on its host."""
     return bool(complete_copies(volume)) or volume.storage.driver == CSI
 
 
@@ -65,10 +65,10 @@ def lease_ms_of(storage: Storage) -> int:
 def grant(volume: Volume, node: Node, pool: str) -> None:
     """Grants the claim to a host. The previous claim must have ended, unless it is the same host's."""
     claim = volume.claim
-    running_ms = claim.lease_ms if is_leased(volume) and volume.node_id == node.meta.id else 0
+    current_lease_ms = claim.lease_ms if is_leased(volume) and volume.node_id == node.meta.id else 0
     claim.number += 1
     claim.state = Claim.STATE_GRANTED
-    claim.lease_ms = max(lease_ms_of(volume.storage), running_ms)
+    claim.lease_ms = max(lease_ms_of(volume.storage), current_lease_ms)
     claim.heard_unix_ms = 0
     claim.revoked = False
     for plugin in node.description.storage.plugins:
@@ -99,7 +99,7 @@ def note_detached(volume: Volume, *, own_too: bool = False) -> None:
 
 
 def claim_folder(volume: Volume, node: Node) -> None:
-    """Gives a plain folder on that host its first claim."""
+    """Gives the first claim to a volume that so far is a plain folder on that host."""
     if not volume.HasField("claim"):
         volume.created = not volume.fresh
         volume.fresh = False

@@ -1,4 +1,7 @@
-"""Decides which hosts a cluster address may point to. Pure."""
+"""Decides which hosts a cluster address may point to. Pure.
+
+A cluster address is an IP address or DNS name under which clients reach the cluster's API and routes.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Pairs tasks that share process ids, IPC or a network with the same slot's task of another service. Pure.
+"""Finds the task whose PID, IPC or network namespace another service's task joins, as with `pid: service:db`. Pure.
 
-A task of the sharing service joins the other task's namespaces as it starts, on the same host, and never changes
-them: `Task.shares_with` names that task. daemon/leader/orchestration/services/companions.py handles its end.
+The joining service is called a companion, its tasks sharers, and the other service or task the owner. A sharer joins
+the owner with the same slot number as it starts, on the same host, and never changes owners: `Task.shares_with` names
+the owner. daemon/leader/orchestration/services/companions.py handles the owner's end.
 """
 
 from __future__ import annotations

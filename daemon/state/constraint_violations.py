@@ -1,4 +1,4 @@
-"""Finds tasks whose hosts no longer meet their constraints, after a change of label, role or tenant pool. Pure."""
+"""Finds tasks whose hosts no longer meet their constraints, or are no longer open to their tenant. Pure."""
 
 from __future__ import annotations
 

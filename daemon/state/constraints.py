@@ -35,5 +35,5 @@ def of_task(task: objects.Task) -> list[Constraint]:
 
 
 def unfit_reason(requirements: Iterable[Constraint], tenant: str, node: objects.Node) -> str | None:
-    """Returns why the host does not fit, by tenants' host pools or by `first_refusal`; None if it fits."""
+    """Returns why the host is closed to the tenant or does not meet the constraints; None if it fits."""
     return f"is {reason}" if (reason := host_refusal(node, tenant)) else first_refusal(requirements, node)

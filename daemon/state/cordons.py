@@ -1,6 +1,7 @@
 """Tracks who keeps tasks off a host, and why. Pure.
 
-Each holder has one cordon and removes only its own. A node's availability is that of its strictest cordon.
+A holder is whoever sets a cordon, such as the operators or a shutdown. Each has one, and removes only its own. A node's
+availability is that of its strictest cordon.
 """
 
 from __future__ import annotations
@@ -35,9 +36,9 @@ def is_temporarily_cordoned(node: objects.Node) -> bool:
 
 
 def _replace_cordons(node: objects.Node, cordons: list[objects.Cordon]) -> None:
-    snapshot = objects.Node(cordons=cordons)
+    copied = objects.Node(cordons=cordons)
     del node.cordons[:]
-    node.cordons.extend(snapshot.cordons)
+    node.cordons.extend(copied.cordons)
     node.availability = _strictest(node.cordons)
 
 

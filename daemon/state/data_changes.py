@@ -36,7 +36,7 @@ class _Data:
 
     key: tuple[object, ...]
     description: str
-    filled: bool = False  # it may hold something that was written to it
+    filled: bool = False  # whether it may contain written data
     volumes: tuple[str, ...] = ()  # APP/NAME of each named volume
     anonymous: bool = False
 
@@ -85,14 +85,14 @@ def renamed_app(store: Store, tenant: str, app: control.AppSpec, origin: Origin 
         {volume.app for volume in table if volume.meta.tenant == tenant and volume.meta.name in keys} - {""}
     ):
         volumes = [volume for volume in table.by("app", (tenant, other)) if not in_trash(volume)]
-        names = {_stem(volume.meta.name) or volume.meta.name for volume in volumes}
+        names = {_slot_volume_base(volume.meta.name) or volume.meta.name for volume in volumes}
         other_app = store.table(App).unique("name", (tenant, other))
         if other_app is not None:
             is_same_app = origin is not None and not {*origin.folders}.isdisjoint(other_app.origin.folders)
             services = {service.meta.name for service in store.table(Service).by("app", (tenant, other))}
             is_same_app = is_same_app or (services == app.services.keys() and keys <= names)
             is_same_app = is_same_app and not other_app.lifetime_ms
-        else:  # nothing says where it came from
+        else:  # the other app is removed, so only its volume names can be compared
             is_same_app = keys <= names or names <= keys
         if is_same_app and (names_with_data := sorted(full_name(volume) for volume in volumes if _has_data(volume))):
             new = _format_volume([f"{app.name}/{key}" for key in sorted(keys)])
@@ -229,7 +229,7 @@ class _Change:
                 yield f"no task mounts {_format_volume(names)} any more; the data are kept"
 
     def _unmounted_data_warnings(self, added: list[tuple[str, str, _Data]]) -> Iterator[str]:
-        """Warns about new mounts beside unused volumes, as when the file was changed while the app was down."""
+        """Warns about new mounts while other volumes lie unused, as after an edit while the app was removed."""
         mounts = [(spec, mount) for spec in self._specs.values() for mount in spec.container.mounts]
         used = {
             (mount.source, has_own_volumes(spec))
@@ -241,7 +241,7 @@ class _Change:
             full_name(volume)
             for volume in self._store.table(Volume).by("app", (self._tenant, self._app))
             if _has_data(volume) and not in_trash(volume) and volume.meta.id not in external_ids
-            if not {(volume.meta.name, False), (_stem(volume.meta.name), True)} & used
+            if not {(volume.meta.name, False), (_slot_volume_base(volume.meta.name), True)} & used
         )
         if unused := [volume_name for volume_name in unused if volume_name not in self._reported_volumes]:
             for name, target, data in added:
@@ -309,7 +309,7 @@ def _has_data(volume: Volume) -> bool:
     return bool(volume.node_id) and not volume.unchanged and not volume.removing
 
 
-def _stem(name: str) -> str:
+def _slot_volume_base(name: str) -> str:
     """Returns `data` for a slot's volume `data.2`; otherwise empty."""
     stem, _, slot = name.rpartition(".")
     return stem if slot.isdecimal() else ""

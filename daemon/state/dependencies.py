@@ -2,6 +2,13 @@
 
 A dependency must have succeeded in its own current version: if a deploy changes a migration and the web service that
 depends on it, the new web service waits for the new migration, and the old one keeps running meanwhile.
+
+A migration is a service that runs once, and whose completion other services wait for, such as a database migration. A
+generation is the number of a version of a service. `Service.skipped` means that a rollback of the app restored this
+version without running it again. A *retiring* service is one that the newest release no longer has; it is removed once
+that release has succeeded. While a release is in progress, `Service.transition` adds further services to wait for, and
+its `kept_generation` is the older version that a job still runs. A *kept* task is on a host that is down, and is
+assumed to keep running there (`on_disconnect: keep`).
 """
 
 from __future__ import annotations
@@ -69,7 +76,7 @@ def unfinished_migrations(services: Mapping[str, objects.Service], tasks_of: Tas
 
     def is_due(service: objects.Service) -> bool:
         tasks = tasks_of(service.meta.id)
-        is_idle = service.skipped or service.spec.HasField("schedule") or _is_switched_off(service, tasks)
+        is_idle = service.skipped or service.spec.HasField("schedule") or _needs_no_run(service, tasks)
         return not (is_idle or has_completed(service, tasks))
 
     return {name for name in migrations_of(services) if is_due(services[name])}
@@ -124,9 +131,9 @@ def waits_for(service: objects.Service, find: FindService, tasks_of: TasksOf) ->
         if other is None or other.removing or other.skipped:
             continue  # nothing to wait for
         tasks = tasks_of(other.meta.id)
-        is_left_out = _is_switched_off if dependency.condition == dependency.CONDITION_COMPLETED else _is_inactive
-        if (assigned_tasks and is_left_out(other, tasks)) or (
-            _is_rollback(service) and _is_outdated(dependency, other, tasks)
+        can_be_ignored = _needs_no_run if dependency.condition == dependency.CONDITION_COMPLETED else _is_inactive
+        if (assigned_tasks and can_be_ignored(other, tasks)) or (
+            _is_rollback(service) and _can_never_be_met(dependency, other, tasks)
         ):
             continue
         if has_started and _is_up(tasks):
@@ -161,7 +168,7 @@ def _is_up(tasks: Sequence[objects.Task]) -> bool:
 
 
 def _is_from_deploy(service: objects.Service) -> bool:
-    """Returns whether a deploy made the current version, not a restart or rollback, which affect no other service."""
+    """Returns whether a deploy made the current version. A restart or a rollback affects no other service."""
     rollout = service.rollout
     if is_job(service.spec) or rollout.generation != service.generation:
         return True
@@ -172,7 +179,7 @@ def _is_rollback(service: objects.Service) -> bool:
     return bool(service.rollout.back_to) and service.rollout.generation == service.generation
 
 
-def _is_outdated(dependency: objects.Dependency, other: objects.Service, tasks: Sequence[objects.Task]) -> bool:
+def _can_never_be_met(dependency: objects.Dependency, other: objects.Service, tasks: Sequence[objects.Task]) -> bool:
     """Returns whether the condition can never be met because the dependency has become another kind of service.
 
     A server never completes, and a task that has completed never becomes healthy.
@@ -192,7 +199,7 @@ def _is_inactive(other: objects.Service, tasks: Sequence[objects.Task]) -> bool:
     return other.spec.replicas == 0
 
 
-def _is_switched_off(migration: objects.Service, tasks: Sequence[objects.Task]) -> bool:
+def _needs_no_run(migration: objects.Service, tasks: Sequence[objects.Task]) -> bool:
     """Returns whether a migration is meant to have no task. A stopped or disconnected one still has to run."""
     is_halted = migration.stopped or is_cancelled(migration) or any(map(kept, tasks))
     return not is_halted and _is_inactive(migration, tasks)
@@ -213,7 +220,7 @@ def _reason(
         elif is_cancelled(other):
             failure_text = ", which was cancelled"
     elif dependency.condition == objects.Dependency.CONDITION_HEALTHY:
-        # An update takes the primary last, so the primary may still run the previous version.
+        # An update replaces a database's primary last, so the primary may still run the previous version.
         has_primary = any(serving(task) and is_ready_for_clients(task.status, spec_of(task)) for task in tasks)
         is_met = has_primary and any(map(serving, current_tasks))
         state = "healthy" + ", with a primary" * has_primary_probe(other.spec)

@@ -16,7 +16,7 @@ MANY_HOSTS_MIN = 3
 
 
 def kept_slots(tasks: Iterable[objects.Task]) -> set[int]:
-    """Returns the slots of one service that have a kept task and no live one."""
+    """Returns the slots of one service that have a kept task, and no other that is pending or running."""
     tasks = list(tasks)
     slots = {task.slot for task in tasks if kept(task)}
     return slots - {task.slot for task in tasks if alive(task)} if slots else slots
@@ -39,9 +39,9 @@ def mass_return_unix_ms(store: Store) -> int:
     nodes = store.table(objects.Node)
     if not (down_nodes := nodes.where(_is_down)):
         return 0
-    lost_unix_ms = max(node.state_since_unix_ms for node in down_nodes)
+    last_down_unix_ms = max(node.state_since_unix_ms for node in down_nodes)
     ready_nodes = (node for node in nodes if node.state == objects.NODE_STATE_READY)
-    returns_unix_ms = [node.state_since_unix_ms for node in ready_nodes if node.state_since_unix_ms > lost_unix_ms]
+    returns_unix_ms = [node.state_since_unix_ms for node in ready_nodes if node.state_since_unix_ms > last_down_unix_ms]
     count = len(down_nodes) + len(returns_unix_ms)
     return max(returns_unix_ms, default=0) if count >= MANY_HOSTS_MIN and 3 * count > len(nodes) else 0
 

@@ -1,5 +1,7 @@
-"""Accounts for the space that tenants occupy outside fixed-size volumes (`written_bytes`), and describes the tasks
-that hosts stopped for it. Pure."""
+"""Accounts for tenants' disk use, and describes the tasks that hosts stopped for filling a disk. Pure.
+
+`written_bytes` is the space that a tenant occupies outside fixed-size volumes, and `sized_bytes` the space of those.
+"""
 
 from __future__ import annotations
 

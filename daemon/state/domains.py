@@ -1,4 +1,8 @@
-"""Decides which host names an app may serve, given granted domains and apps that its deployer cannot change. Pure."""
+"""Decides which DNS host names an app may serve. Pure.
+
+An isolated tenant may serve only the domains that an admin has given to it. The routes of apps that the caller may not
+deploy are *protected*: a new route must not take their requests or change their TLS settings.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,11 @@ A plan is a function `plan(draft, ...) -> value`. `Writer.commit` runs it and co
 
 Planners read and change through the draft, so that a later step of the same pass sees what an earlier one
 decided; each object ends up in the transaction at most once, and only if it really differs.
+
+A pass is one run of a plan. A fault boundary catches and records an error in the planning of one object, so that the
+other objects are still planned. A task is *resumable* if it was lost with its host, but gets its slot back if it still
+runs when the host returns. The cluster's feature level is a number that rises once the Fairway builds on its hosts
+support newer features.
 """
 
 from __future__ import annotations
@@ -87,12 +92,12 @@ class Draft:
         self._level = max(self._level, feature_level)
 
     def check(self, stored: Message) -> None:
-        """Commits the plan only if this object is still as it was read."""
+        """Makes the commit fail unless this object is still as it was read."""
         self._checked.append(stored)
 
     @cached_property
     def pools(self) -> Pools:
-        """Returns the space that all tenants' volumes have reserved. A plan that places a volume counts it here."""
+        """Returns the space that all tenants' volumes have reserved. A plan adds the volumes that it places."""
         all_volumes = () if unfiltered(self.store) is self.store else unfiltered(self.store).table(objects.Volume)
         visible_volumes = self.store.table(objects.Volume)
         granted_pools = {
@@ -107,7 +112,7 @@ class Draft:
 
     @cached_property
     def resumable_tasks(self) -> dict[tuple[str, int, int], list[objects.Task]]:
-        """Returns the stored resumable tasks by service id, slot and run, ignoring the draft's changes."""
+        """Returns the stored resumable tasks by service id, slot and job run, ignoring the draft's changes."""
         tasks_by_run: dict[tuple[str, int, int], list[objects.Task]] = {}
         for task in self.store.table(objects.Task).where(resumable):
             tasks_by_run.setdefault((task.service_id, task.slot, task.run), []).append(task)
@@ -260,7 +265,7 @@ class Draft:
             if before is None and unfiltered_store is not self.store and (after is None or meta_of(after).version):
                 before = unfiltered_store.get(
                     _MESSAGES[name], identifier
-                )  # the plan has read it past the caller's view
+                )  # the plan read it although the caller cannot see it
             if after is None:
                 if before is not None:
                     builder.delete(before)
@@ -296,7 +301,10 @@ class Draft:
 
     @property
     def size_bytes(self) -> int:
-        """Returns the total size of the changed objects. The latest may still change, so it is measured again later."""
+        """Returns the total size of the changed objects.
+
+        The object that was touched last may still change, so the next call measures it again.
+        """
         last_size_bytes = 0
         for key in self._unmeasured:
             after = self._changed.get(key)

@@ -5,13 +5,16 @@ An endpoint is a task that can get traffic. A frontend is a service's virtual ad
 A task that is told to stop is withdrawn at once, before its host stops it: it stays an endpoint that is not ready, so
 that it keeps its connections until it ends, and gets new ones only while no other task is ready.
 
-A task whose host is down is suspended until it is given up. It keeps its connections, and gets no new ones unless only
-the daemon is down (daemon/leader/orchestration/services/lost_tasks.py). If its host returns later, it is suspended
-again while it stops, so that it can finish its work.
+A task whose host is down is *suspended* for as long as it may still return. It keeps its connections, and gets no new
+ones unless only the host's daemon is down (daemon/leader/orchestration/services/lost_tasks.py). If its host returns
+later, it is suspended again while it stops, so that it can finish its work.
 
-A kept task (`on_disconnect: keep`) stays an endpoint that is not ready, so hosts that return from a partition one by
-one keep using it (daemon/agent/disconnected/endpoints.py). In a service with a primary, only the primary is ready
-(primaries.py).
+A *kept* task is assumed to keep running on a host that is down (`on_disconnect: keep`). It stays an endpoint that is
+not ready, so hosts that return from a partition one by one keep using it (daemon/agent/disconnected/endpoints.py). In a
+service with a `primary` probe, such as a database, only the primary task is ready (primaries.py).
+
+In `Task.absence`, `reachable` means that only the daemon of the task's host is down, and `relieved` that other tasks of
+the service are ready to take its traffic. A *partial* host gets only the endpoints that it needs.
 """
 
 from __future__ import annotations
@@ -46,8 +49,8 @@ ALL_ENDPOINTS_HOSTS_MAX = 32  # in a larger cluster, only voters get all endpoin
 
 
 def partial_by_default(store: Store) -> bool | None:
-    """Returns whether workers get only the endpoints that they need. Returns None while no host may, since older
-    builds treat an unknown address as unused, and ask any host to resolve names."""
+    """Returns whether workers get only the endpoints that they need. Returns None while every host must get all
+    endpoints, since older builds treat an unknown address as unused, and ask any host to resolve names."""
     if feature_level_of(store) < MONITORING_LEVEL:
         return None
     if any(cluster.network.trusted_cidrs for cluster in store.table(objects.Cluster)):
@@ -70,29 +73,29 @@ def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> 
     node = store.get(objects.Node, task.node_id) if task.address and task.networks else None
     if node is None:
         return None
-    absent = task.absence.reachable or (starting and kept(task))
+    runs_on_down_host = task.absence.reachable or (starting and kept(task))
     first_state = objects.TASK_STATE_ASSIGNED if starting else objects.TASK_STATE_RUNNING
     is_running = (
         node.state != objects.NODE_STATE_DOWN and first_state <= task.status.state <= objects.TASK_STATE_STOPPING
     )
-    suspended = not (is_running or absent)
+    suspended = not (is_running or runs_on_down_host)
     may_connect = starting and suspended and (_may_return(task) or _may_finish_work(task, node))
     if suspended and not (may_connect and feature_level_of(store) >= STALL_LEVEL):
         return None
     serves_while_absent = task.absence.reachable and task.absence.was_ready and not task.absence.relieved
-    ready = serves_while_absent if absent else task.status.ready and wanted(task) and is_running
-    in_use = not suspended and gets_traffic(store.get(objects.Service, task.service_id), task)
+    ready = serves_while_absent if runs_on_down_host else task.status.ready and wanted(task) and is_running
+    gets_clients = not suspended and gets_traffic(store.get(objects.Service, task.service_id), task)
     spec = spec_of(task)
-    claimants = primaries(store, task.service_id) if spec.HasField("stateful") else []
-    in_use = in_use and takes_clients(task, claimants)
+    primary_tasks = primaries(store, task.service_id) if spec.HasField("stateful") else []
+    gets_clients = gets_clients and takes_clients(task, primary_tasks)
     return objects.Endpoint(
         task_id=task.meta.id,
         task_name=task.meta.name,
         service_id=task.service_id,
         node_id=task.node_id,
         address=task.address,
-        ready=ready and in_use,
-        kept=stays_on_disconnect(spec) and wanted(task) and in_use,
+        ready=ready and gets_clients,
+        kept=stays_on_disconnect(spec) and wanted(task) and gets_clients,
         away=kept(task),
         unreachable=is_unreachable(node),
         networks=task.networks,
@@ -101,20 +104,20 @@ def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> 
         generation=task.generation,
         http_port=spec.http.port,
         hostname=_hostname(task, node),
-        primary=task.status.primary and (task in claimants or not (absent or claimants)),
+        primary=task.status.primary and (task in primary_tasks or not (runs_on_down_host or primary_tasks)),
         standby=ready and not task.status.primary and has_primary_probe(spec),
         runs_nginx=task.runs_nginx,
         ipv4_only=task.status.ipv4_only,
         ipv6_only=task.status.ipv6_only,
-        starting=in_use and task.status.starting and alive(task),
-        stopping=in_use and _serves_to_its_end(task),
+        starting=gets_clients and task.status.starting and alive(task),
+        stopping=gets_clients and _serves_to_its_end(task),
         suspended=suspended,
         relieved=suspended and task.absence.relieved,
     )
 
 
 def _may_return(task: objects.Task) -> bool:
-    """Returns whether a task may serve again after its host was down. A task awaiting its host is not marked lost."""
+    """Returns whether a task may serve again after its host was down. One that waits for its host is not yet lost."""
     return not task.fenced and (resumable(task) or (wanted(task) and task.status.state == objects.TASK_STATE_RUNNING))
 
 
@@ -128,7 +131,8 @@ def _may_finish_work(task: objects.Task, node: objects.Node) -> bool:
 def _serves_to_its_end(task: objects.Task) -> bool:
     """Returns whether a stopping task may get traffic until it exits.
 
-    Many programs ignore their stop signal, or serve while they finish. Probes and hooks expect a withdrawal.
+    Many programs ignore their stop signal, or serve while they finish. But a task with probes or a pre-stop hook
+    expects traffic to end first.
     """
     if wanted(task) or ended(task) or not task.status.up_unix_ms or task.status.health == objects.HEALTH_UNHEALTHY:
         return False

@@ -1,4 +1,4 @@
-"""Checks that `fairway allow export` covers a service, which is exported only while it does. Pure."""
+"""Checks whether a service may be exported to other regions, which needs `fairway allow export`. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Builds the catalogue of services exported to other regions, and validates theirs. Pure."""
+"""Builds the catalogue of services exported to other regions, and validates the catalogues of those regions. Pure.
+
+A frontend is a service's virtual address, ports and routes.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ from proto.rules.regions import REPORT_BYTES_MAX
 from raft.store import Store
 from spec.exports import PORTS_MAX
 
-EXPORTS_MAX = 1_000  # of one region
+EXPORTS_MAX = 1_000  # the most services that one region may export
 CATALOGUE_BYTES_MAX = REPORT_BYTES_MAX * 3 // 4
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
 

@@ -1,4 +1,8 @@
-"""Finds what a cluster leaves open to a stolen host or to the network between hosts. Pure."""
+"""Finds hosts whose tasks' traffic would cross the internet unencrypted. Pure.
+
+A cluster is *stretched* if it spans several sites. Each zone is then a site, and a tunnel encrypts traffic between
+sites.
+"""
 
 from __future__ import annotations
 

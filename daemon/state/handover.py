@@ -2,6 +2,9 @@
 
 Two tasks never have the same data open while one of them is being stopped, even if they belong to different
 services. The next task of a slot takes over its anonymous volumes and its writable layer if it is on the same host.
+
+A volume's holder is the task that last mounted it. A task is *gone* once its host has cleaned it up, so that only its
+record is left. A host is *temporarily cordoned* during maintenance or a shutdown.
 """
 
 from __future__ import annotations
@@ -55,7 +58,7 @@ def waits_for_holder(
             if other_mounts and not all(
                 mount.read_only for mount in (*task_mounts, *other_mounts)
             ):  # readers do not conflict
-                return _message(other, nodes, f"both use volume {volume.meta.name}")
+                return _wait_message(other, nodes, f"both use volume {volume.meta.name}")
     paths = data_mounts(spec_of(task))
     if paths:
         app_tasks = draft.store.table(objects.Task).by("app", (task.meta.tenant, task.app))
@@ -64,7 +67,7 @@ def waits_for_holder(
                 path for path in data_mounts(spec_of(other)) if any(_overlap(path, task_path) for task_path in paths)
             ]
             if shared_paths:
-                return _message(other, nodes, f"both use {shared_paths[0]} of their host")
+                return _wait_message(other, nodes, f"both use {shared_paths[0]} of their host")
     return ""
 
 
@@ -91,9 +94,9 @@ def data_host(
             hosts_with_data.add(owner.node_id)
     for node_id, _ in candidates:
         node = nodes.get(node_id, objects.Node())
-        is_open = node.state == objects.NODE_STATE_READY and node.availability == objects.AVAILABILITY_ACTIVE
+        accepts_tasks = node.state == objects.NODE_STATE_READY and node.availability == objects.AVAILABILITY_ACTIVE
         may_return = (node_id in hosts_with_data or node.was_shut_down) and _waits_for_return(draft, task, node)
-        if is_open or (node_id in awaited_hosts and (is_temporarily_cordoned(node) or may_return)):
+        if accepts_tasks or (node_id in awaited_hosts and (is_temporarily_cordoned(node) or may_return)):
             return node_id, next(
                 (holder for host, holder in candidates if host == node_id and holder is not None), None
             )
@@ -115,11 +118,11 @@ def _waits_for_return(draft: Draft, task: objects.Task, node: objects.Node) -> b
 def waits_to_inherit(predecessor: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
     """Returns why the next task of a slot waits for `predecessor`, which is being stopped."""
     data_text = "the data of its volumes without a name" if predecessor.status.keeps_data else "its files"
-    return _message(predecessor, nodes, f"it takes over {data_text}")
+    return _wait_message(predecessor, nodes, f"it takes over {data_text}")
 
 
 def inherited_owner(draft: Draft, task: objects.Task, node_id: str) -> str:
-    """Returns the id of the first owner of the anonymous volumes that `task` takes over on that host, or ""."""
+    """Returns the id of the first task that had the anonymous volumes which `task` takes over on that host, or ""."""
     predecessor = _last_that_ran(draft, task) if task.inherits else None
     if (
         predecessor is None
@@ -173,7 +176,7 @@ def _overlap(first: str, second: str) -> bool:
     return first == second or first.startswith(f"{second}/") or second.startswith(f"{first}/")
 
 
-def _message(other: objects.Task, nodes: Mapping[str, objects.Node], reason: str) -> str:
+def _wait_message(other: objects.Task, nodes: Mapping[str, objects.Node], reason: str) -> str:
     name = f"{other.app}/{other.meta.name}"
     state = "been cleaned up" if ended(other) else "ended"
     return f"waits until {name} has {state} on {nodes[other.node_id].meta.name}: {reason}"

@@ -1,4 +1,4 @@
-"""Names objects in events and audit records, and finds the owner of an event. Pure."""
+"""Names objects in events and audit records, and finds who may see an event. Pure."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def format_change(change: Change) -> str:
 def owner_of_event(event: objects.Event) -> Owner:
     if event.kind == "certificate":  # shared with all hosts, but belongs to the tenant whose route it serves
         return Owner.TENANT
-    kind = _kind_of_word(event.kind)
+    kind = _kind_named(event.kind)
     return kind.owner_with(event.tenant) if kind is not None else Owner.ADMINS
 
 
@@ -47,6 +47,6 @@ def predates_tenant(store: Store, name: str, unix_ms: int) -> bool:
 
 
 @cache
-def _kind_of_word(word: str) -> Kind | None:
-    table = STORED_BY_NAME[word].plural if word in STORED_BY_NAME else f"{word.replace('-', '_')}s"
+def _kind_named(kind_name: str) -> Kind | None:
+    table = STORED_BY_NAME[kind_name].plural if kind_name in STORED_BY_NAME else f"{kind_name.replace('-', '_')}s"
     return kind_of_table("task_files" if table == "files" else table)

@@ -1,4 +1,4 @@
-"""Finds conflicts between published ports and programs that listen on the hosts, which keep their ports. Pure."""
+"""Finds conflicts between published ports and programs that already listen on the hosts. Those programs win. Pure."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def listens(node: objects.Node, port: HostPort) -> bool:
 
 
 def program_of(store: Store, node: objects.Node, listener: objects.HostListener) -> str:
-    """Returns the listener's name for a message, if the caller may see the host's listeners and any task behind it."""
+    """Returns the name of the listening program, or a placeholder if the caller may not see it or its task."""
     visible_store = caller_view(store)
     visible_node = visible_store.get(objects.Node, node.meta.id) or objects.Node()
     task_id = listener.container_id

@@ -1,4 +1,8 @@
-"""Resolves image references to the cluster's images, and finds which images are in use. Pure."""
+"""Resolves image references to the cluster's images, and finds which images are in use. Pure.
+
+Project files are files from beside the Compose file that a deploy sends to the cluster for bind mounts. They are stored
+and distributed as images. An init task is a container that runs to its end before a task starts.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +49,7 @@ class Importer(NamedTuple):
 
     tenant: str
     scopes: Scopes  # the scopes that get the image
-    untrusted: bool = False  # not an admin, or the cluster pulling for a strict tenant
+    untrusted: bool = False  # a non-admin, or a pull for a tenant that is isolated or that non-admins deploy in
 
     @property
     def owner(self) -> str:
@@ -63,7 +67,7 @@ def tenant_scope(store: Store, tenant: str) -> ImageScope:
 
 
 def name_on_hosts(scope: ImageScope, name: str, manifest_digest: str) -> str:
-    """Returns an image's name in containerd, whose single namespace keeps plain tags for shared images."""
+    """Returns an image's name in containerd. All scopes use one namespace there, so only shared images have tags."""
     return name if scope == SHARED else with_digest(name, manifest_digest)
 
 
@@ -176,7 +180,7 @@ def replaced_image(reference: str) -> str:
 
 
 def unused_images(store: Store) -> list[objects.Image]:
-    """Returns the images that no service, revision, release, task or maintenance uses, and no service names."""
+    """Returns the images that no service, revision, release, task or host upgrade uses, and no service names."""
     used_digests = images_in_use(store)
     packages = packages_in_use(unfiltered(store))
     references = {

@@ -22,13 +22,14 @@ LEASES_AT_ONCE_MAX = 500
 
 
 def is_routable(region: Region) -> bool:
-    """Returns whether calls pass to and from the region. They still do while its leader is silent."""
+    """Returns whether calls pass to and from the region. They still do while its leader does not answer."""
     return region.state in (Region.STATE_ANSWERING, Region.STATE_SILENT)
 
 
 def gateways_of(region: Region) -> list[str]:
     """Returns the addresses at which the region's gateways are tried. A region behind NAT knows only its private
-    ones, so the public addresses that it was paired at come first. Proxies use only those that answer."""
+    ones, so the public addresses that were given when the regions were linked come first. Proxies use only the
+    addresses that answer."""
     reported_addresses = list(region.report.gateway_addresses)
     if not reported_addresses or any(map(is_on_internet, reported_addresses)):
         return reported_addresses
@@ -45,7 +46,7 @@ def concerns_imports(batch: ChangeBatch) -> bool:
 
 
 def region_items(store: Store) -> dict[str, HostItem]:
-    """Returns the host items for regions and imports by key; none in a rehearsal, which calls no other region."""
+    """Returns, by key, what hosts are sent about regions and imports; nothing in a rehearsal, which calls no region."""
     if is_rehearsal(store):
         return {}
     items = []

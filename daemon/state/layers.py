@@ -1,6 +1,10 @@
 """Passes a task's writable layer to its successor, wherever Docker would restart the same container. Pure.
 
-One task at a time owns a layer, which `TaskStatus.written` shows. Its host keeps the layer until that is cleared.
+One task at a time owns a layer, which `TaskStatus.written` shows. Its host keeps the layer until that field is cleared.
+The field says whether the layer holds data or only scratch files, which the host finds out by a *scan*.
+
+A generation is the number of a version of a service. A task is *gone* once its host has cleaned it up, so that only its
+record is left.
 """
 
 from __future__ import annotations
@@ -79,7 +83,7 @@ def layer_owner(draft: Draft, task: Task, image_digest: str) -> Task | None:
         has_data = other.status.written == TaskStatus.WRITTEN_DATA
         if has_data or not ended(other):
             return has_data or _is_being_scanned(draft, other)
-        # Its start may have derived files from the mounted ones.
+        # The old task may have generated files from its mounted files when it started, so those must be the same.
         return is_worth_keeping(other.status, task.attempt) and _mounted_files(other) == _mounted_files(task)
 
     earlier_tasks = [other for other in draft.tasks_of(task.service_id, (task.slot,)) if not wanted(other)]
@@ -105,8 +109,10 @@ def take_layer(draft: Draft, task: Task) -> None:
 
 
 def give_up_layers(draft: Draft, tasks: Sequence[Task]) -> None:
-    """Gives up the layers of slots in which a later task works without them. Data that Compose would have kept
-    become a volume."""
+    """Releases the old layers of slots in which a later task works without them.
+
+    If such a layer has data that Compose would have kept, its host saves them as a volume.
+    """
     if not (owners := [task for task in tasks if gone(task) and task.status.written and not wanted(task)]):
         return
     working_tasks = {task.slot: task for task in tasks if serving(task) or (wanted(task) and is_completed(task))}

@@ -1,4 +1,7 @@
-"""Refuses a feature until every host that needs it runs a build that has it. Pure."""
+"""Refuses a feature until every host that needs it runs a build that has it. Pure.
+
+The cluster's feature level is a number that rises once the Fairway builds on its hosts support newer features.
+"""
 
 from __future__ import annotations
 

@@ -44,20 +44,20 @@ def _app_of(service: objects.Service) -> tuple[str]:
 
 def find_services(store: Store, target: str, app: str = "") -> list[objects.Service]:
     """Finds services by NAME, APP/NAME, `container_name` or id. An empty `target` gives all of `app`, or all."""
-    wanted_app, slash, name = target.rpartition("/")
+    target_app, slash, name = target.rpartition("/")
     table = caller_view(store).table(objects.Service)
-    app_filter = app or wanted_app
+    app_filter = app or target_app
     services = table.grouped(_app_of, app_filter) if app_filter else list(table)
     if not target:
         return services
     matches = [
         service
         for service in services
-        if service.meta.id == target or (service.meta.name == name and (not slash or service.app == wanted_app))
+        if service.meta.id == target or (service.meta.name == name and (not slash or service.app == target_app))
     ] or [
         service
         for service in services
-        if service.spec.container_name == name and name and (not slash or service.app == wanted_app)
+        if service.spec.container_name == name and name and (not slash or service.app == target_app)
     ]
     if not matches:
         app_suffix = f" in app {app!r}" if app else ""
@@ -96,13 +96,13 @@ def find_app(store: Store, name: str) -> objects.App:
 
 def find_tasks(store: Store, target: str) -> list[objects.Task]:
     """Finds tasks by id, unique id prefix, SERVICE.SLOT or APP/SERVICE.SLOT, or else those of a service."""
-    wanted_app, slash, name = target.rpartition("/")
+    target_app, slash, name = target.rpartition("/")
     table = caller_view(store).table(objects.Task)
     if (exact := table.get(target)) is not None:
         return [exact]
     tasks = list(table)
     if slash:
-        tasks = [task for task in tasks if task.app == wanted_app]
+        tasks = [task for task in tasks if task.app == target_app]
     name_matches = [task for task in tasks if task.meta.name == name]
     if name_matches:
         _require_one_tenant(target, name_matches)
@@ -197,7 +197,7 @@ def find_policy(store: Store, text: str) -> objects.Policy:
 
 
 def find_volume(store: Store, text: str, *, exact: bool = False) -> objects.Volume:
-    """Finds a volume by id, APP/NAME or external name or, unless `exact`, by a unique NAME. Raises Refused."""
+    """Finds a volume by id, APP/NAME, its Docker name or, unless `exact`, a unique NAME. Raises Refused."""
     volumes = [(full_name(volume), volume) for volume in caller_view(store).table(objects.Volume) if is_listed(volume)]
     for rule in (
         lambda name, volume: text in (name, volume.meta.id),

@@ -16,7 +16,7 @@ from proto import objects_pb2 as objects
 from spec.formatting import duration_text
 
 READY_MS_MAX = 300_000  # a move is given up if its new task is not ready in this time
-GIVEN_UP_MAX = 100
+GIVEN_UP_MAX = 100  # how many failed moves the cluster remembers
 
 
 def is_rebalancing_enabled(cluster: objects.Cluster) -> bool:
@@ -38,7 +38,7 @@ def is_move(task: objects.Task) -> bool:
 
 
 def abandon_failed_move(draft: Draft, newest: objects.Task, older: Sequence[objects.Task]) -> bool:
-    """Stops a moving task that cannot take over while an older one serves, and returns whether it did."""
+    """Stops the new task of a move if it has failed while an older task still serves. Returns whether it did."""
     if not is_move(newest) or serving(newest) or not any(serving(task) for task in older):
         return False
     deadline_unix_ms = newest.meta.created_unix_ms + READY_MS_MAX

@@ -1,4 +1,9 @@
-"""Recognises migrations and other steps of a release, which no deploy, rotation or drain cuts short. Pure."""
+"""Recognises migrations and similar one-off tasks, which no deploy, secret rotation or drain may interrupt. Pure.
+
+A migration is a service that runs once, and whose completion other services wait for, such as a database migration. A
+generation is the number of a version of a service. A service's tasks up to its `migration_generation` count as
+migrations even if nothing waits for them.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +18,7 @@ from daemon.state.transitions import is_leaving
 from proto.objects_pb2 import HEALTH_HEALTHY, TASK_STATE_RUNNING, RestartPolicy, Service, Task
 from raft.store import Store
 
-START_MS_MAX = 30_000  # the longest wait for a task without progress; one that cannot start must hold up nothing
+START_MS_MAX = 30_000  # the longest wait for a task to start; one that cannot start must not block others
 CANCELLED = "an operator has cancelled it"
 
 
@@ -23,7 +28,7 @@ def is_migration(store: Store, service: Service) -> bool:
 
 
 def runs_once(draft: Draft, service: Service) -> bool:
-    """Returns whether a stored service is a migration, or may be one for which nothing waits."""
+    """Returns whether a stored service is a migration, or behaves like one although nothing waits for it."""
     spec = service.spec
     if is_job(spec):
         return not spec.HasField("schedule") and (spec.replicas == 1 or is_migration(draft.store, service))
@@ -69,7 +74,7 @@ def is_migrating(draft: Draft, task: Task) -> bool:
 
 def running_migrations(draft: Draft, tenant: str, app: str) -> Iterator[tuple[Service, Task]]:
     """Yields the unfinished migration tasks of an app, each with its service."""
-    for service in sorted(draft.store.table(Service).grouped(_app_if_finite, (tenant, app)), key=_name):
+    for service in sorted(draft.store.table(Service).grouped(_app_if_may_end, (tenant, app)), key=_name):
         if service.migration_generation or is_migration(draft.store, service):
             tasks = sorted(draft.tasks_of(service.meta.id), key=age_key)
             yield from ((service, task) for task in tasks if is_migrating(draft, task))
@@ -98,7 +103,7 @@ def dependent_migration(draft: Draft, service: Service) -> Task | None:
 
 
 def may_be_step(task: Task) -> bool:
-    """Returns whether a non-job task may be a one-off step: it never restarts, and shows no sign of serving."""
+    """Returns whether a task that is not a job's may be meant to run once: it never restarts, and serves nothing."""
     spec = spec_of(task)
     serves = spec.ports or spec.http.port or task.status.listens or task.status.health == HEALTH_HEALTHY
     return spec.restart.condition == RestartPolicy.CONDITION_NONE and not (serves or is_job(spec))
@@ -116,7 +121,7 @@ def _name(service: Service) -> str:
     return service.meta.name
 
 
-def _app_if_finite(service: Service) -> list[tuple[str, str]]:
+def _app_if_may_end(service: Service) -> list[tuple[str, str]]:
     may_end = is_job(service.spec) or service.spec.restart.condition != RestartPolicy.CONDITION_ANY
     return [(service.meta.tenant, service.app)] if may_end or service.migration_generation else []
 

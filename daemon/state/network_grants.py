@@ -1,4 +1,8 @@
-"""Decides which ports and floating addresses a tenant may use. Pure."""
+"""Decides which ports and floating addresses a tenant may use. Pure.
+
+An isolated tenant may use only the port ranges and addresses that an admin has given to it (called grants here), and no
+other tenant may use those.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +58,7 @@ class PortGrants:
         return ""
 
     def choices(self, port: objects.PortSpec) -> list[range]:
-        """Returns the ranges to choose a published port from: the file's, or else all that the tenant is granted."""
+        """Returns the ranges to choose a published port from: the Compose file's, or else the tenant's."""
         if self._granted_ranges and (port.published, port.published_last) == ANY_PORT:
             return self._granted_ranges
         return [range(port.published, min(port.published_last, 65_535) + 1)]

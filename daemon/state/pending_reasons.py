@@ -1,4 +1,7 @@
-"""Describes why hosts refuse a task, as messages for users and as data for planners. Pure; needs no scheduler."""
+"""Describes why hosts refuse a task, as messages for users and as data for planners. Pure; needs no scheduler.
+
+A hindrance, or obstacle, is the machine-readable code of such a reason.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ DEVICES_HELD = objects.HINDRANCE_DEVICES_HELD
 
 Obstacles = Sequence[objects.Hindrance.ValueType]
 
-# Leaders of release 0.1 store the reason as a sentence only. These phrases are theirs: never change them.
+# Leaders of release 0.1 store the reason as a sentence only. They write these phrases, so never change them.
 _OLD_PHRASES = {
     PORT_TAKEN: "taken by another task",
     PER_NODE_MAX: "as many as one host may have",

@@ -3,6 +3,11 @@
 The leader checks before a deploy and before it places a task, the host before it starts one. What the host's own
 fairwayd.toml allows adds to what `fairway allow` has stored in the cluster, but not for isolated tenants and limited
 callers: they get only what was allowed for their tenant by name.
+
+A limited caller is one who is not an admin of the whole cluster. A requester's scope says which permissions count for
+it: all (`ANY_SCOPE`), those that name its tenant (`TENANT_SCOPE`), or only those of them that an admin has also opened
+to limited callers (`DELEGATED_SCOPE`). A *limit* is a stored entry that turns a kind of access that is allowed by
+default into one that needs a permission.
 """
 
 from __future__ import annotations
@@ -68,7 +73,7 @@ class Requester:
     app: str
     service: str
     scope: objects.PermissionScope.ValueType = ANY_SCOPE
-    strict: bool = False  # every limit is on, also with ANY_SCOPE
+    strict: bool = False  # no kind of access is allowed by default, even with ANY_SCOPE
 
     @classmethod
     def of(cls, task: objects.Task) -> Requester:
@@ -78,7 +83,7 @@ class Requester:
 
     @classmethod
     def deploying(cls, store: Store, tenant: str, app: str, service: str) -> Requester:
-        """Returns the requester for any caller's deploy. daemon/access/privileged_services.py is stricter with
+        """Returns the requester for a deploy, whoever makes it. daemon/access/privileged_services.py is stricter with
         non-admins."""
         strictness = Strictness(store)
         tenant = tenant or DEFAULT_TENANT
@@ -210,8 +215,11 @@ def all_limits(actor: str, now_unix_ms: int) -> list[Permission]:
 
 
 def confines(cluster: objects.Cluster) -> bool:
-    """Returns whether tasks that name no AppArmor profile get Fairway's. In clusters that began without it, tasks
-    may rely on having none, until an operator limits who may."""
+    """Returns whether tasks that name no AppArmor profile get Fairway's profile.
+
+    In clusters that were created before that profile existed, tasks may rely on having none. There they get it only
+    once an operator restricts who may run unconfined.
+    """
     return cluster.confined or any(
         permission.kind == UNCONFINED and permission.limit for permission in cluster.permissions
     )
@@ -258,8 +266,8 @@ def applies(permission: Permission, requester: Requester, node_id: str) -> bool:
 def scope_on(
     node_id: str, task: objects.Task, strictness: Strictness, permissions: Sequence[Permission]
 ) -> objects.PermissionScope.ValueType:
-    """Returns the permission scope of a task that is placed on this host. If limited callers can reach the task, the
-    host must follow its symlinks only to paths that they may use."""
+    """Returns the permission scope of a task that is placed on this host. If limited callers may deploy or exec into
+    the task, the host must follow its symlinks only to paths that they may use."""
     tenant = task.meta.tenant
     if tenant not in strictness and not any(permission.delegated for permission in permissions):
         return ANY_SCOPE

@@ -29,7 +29,8 @@ class Pools:
         self._rehearsal = rehearsal
         self._reserved_bytes: Counter[Place] = Counter()
         self._counts: Counter[Place] = Counter()
-        self._stale_data: set[tuple[str, str]] = set()  # (node id, volume id) of data not yet set aside
+        # (node id, volume id) of old data that a failover has left behind.
+        self._stale_data: set[tuple[str, str]] = set()
         self._evictable_bytes: Counter[Place] = Counter()
         for volume in volumes:
             if is_evictable(volume):

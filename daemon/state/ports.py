@@ -2,6 +2,8 @@
 
 A port that is published at one host address, or in host mode, has a lease with its own name, so clashes between such
 ports are detected here, before the transaction.
+
+A lease here is a stored record of which service holds a port, and does not expire.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ class Changes(Protocol):
 
 
 class PortLeases:
-    """Collects what services want to publish, then settles all of it at once, so that within a deploy a port
+    """Collects the ports that services want to publish, then leases all of them at once, so that within a deploy a port
     can pass from one service to another."""
 
     def __init__(self, store: Store, leases: LeasePool) -> None:
@@ -96,7 +98,10 @@ class PortLeases:
             )
 
     def _check_grants(self, deployed: Set[str]) -> None:
-        """Checks only new ports against the grants: a later grant to others must not block an app's next deploy."""
+        """Checks that the tenant may use its new ports.
+
+        Ports that it already has are not checked: giving them to another tenant must not block the app's next deploy.
+        """
         if not self._wanted:
             return
         grants = PortGrants(self._store, self._services[0].meta.tenant)
@@ -124,7 +129,8 @@ class PortLeases:
             other_leases.setdefault(port.port[:2], []).append((lease.holder_id, port))
         app = self._services[0].meta.tenant, self._services[0].app
         for other in unfiltered(self._store).table(objects.Service).where(in_transition):
-            if (other.meta.tenant, other.app) != app:  # a port kept during a transition may have lost its lease
+            # A release in progress may still publish a port without its lease.
+            if (other.meta.tenant, other.app) != app:
                 for kept_port in map(host_port, other.transition.kept_ports):
                     other_leases.setdefault(kept_port[:2], []).append((other.meta.id, PortLease(kept_port, "")))
         return other_leases
@@ -133,8 +139,8 @@ class PortLeases:
         holder = self._store.get(objects.Service, holder_id)
         if holder is None:  # another tenant's service keeps its lease until it is gone
             return holder_id not in unfiltered(self._store).table(objects.Service)
-        retires_here = holder.transition.retiring and holder.app == self._services[0].app
-        return holder.removing or retires_here or holder_id in leaving
+        is_dropped_by_release = holder.transition.retiring and holder.app == self._services[0].app
+        return holder.removing or is_dropped_by_release or holder_id in leaving
 
     def _port_taken_refusal(self, service: objects.Service, port: HostPort, holder_id: str) -> Refused:
         holder = caller_view(self._store).get(objects.Service, holder_id)

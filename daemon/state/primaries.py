@@ -19,14 +19,15 @@ from raft.store import Store
 from raft.view import unfiltered
 from spec.formatting import names_text
 
-# A request lapses after this time, since the step that needed it may have been called off. If not, it is renewed.
+# A request to hand over expires after this time, since the planned stop may have been called off. If the stop is still
+# planned, the request is made again.
 REQUEST_MS = 60_000
 SUCCESSOR_MS_MAX = 360_000  # a task that has given the role up waits this long for another to take it
 
 
 def primaries(store: Store, service_id: str) -> list[objects.Task]:
-    """Returns the tasks that claim the role. The claim of a host that is silent, or down only because its daemon is,
-    may be outdated, and counts only while there is no fresher one."""
+    """Returns the tasks that claim the role. If a task's host has stopped reporting, or counts as down only because its
+    daemon is down, the task's claim may be outdated. It then counts only while there is no fresher claim."""
     claimants = store.table(objects.Task).grouped(_claimed_service, service_id)
     nodes = unfiltered(store)
 
@@ -45,7 +46,7 @@ def claims_role(task: objects.Task) -> bool:
 
 
 def takes_clients(task: objects.Task, claimants: Iterable[objects.Task]) -> bool:
-    """Returns whether the service's name leads to the task while it is ready, given the `primaries` of the service."""
+    """Returns whether the task gets the service's clients while it is ready, given the service's `primaries`."""
     has_no_rival = all(claimant.meta.id == task.meta.id for claimant in claimants)
     return has_no_rival and (task.status.primary or not has_primary_probe(spec_of(task)))
 
@@ -108,7 +109,7 @@ def _has_successor(task: objects.Task, tasks: Iterable[objects.Task]) -> bool:
 
 
 def hand_over_first(draft: Draft, task: objects.Task, leaves: bool = False) -> str:
-    """Returns `hand_over_wait` for a task in the draft, and asks its host to run the command if that is due."""
+    """Returns `hand_over_wait` for a task in the draft, and has its host run the `hand_over` command if due."""
     service = draft.get(objects.Service, task.service_id)
     if service is None or service.removing or service.stopped or not has_primary_probe(spec_of(task)):
         return ""
@@ -121,7 +122,7 @@ def hand_over_first(draft: Draft, task: objects.Task, leaves: bool = False) -> s
 
 
 def expire_hand_overs(draft: Draft, tasks: Iterable[objects.Task]) -> None:
-    """Withdraws the requests that have lapsed."""
+    """Withdraws the hand-over requests that have expired."""
     for task in tasks:
         if not task.hand_over_unix_ms or not alive(task):
             continue

@@ -1,8 +1,8 @@
 """Counts what tenants use, and decides whether their quotas allow another task, port or volume. Pure.
 
 A task counts from when it has a host until it has ended, whatever the host reports. Tasks of one slot that replace
-each other count once, as the larger of them, so an update or a drain needs no spare quota. The two sides of a
-blue/green change count twice, since they may coexist for long. Lowering a quota below what is in use stops nothing,
+each other count once, as the larger of them, so an update or a drain needs no spare quota. The old and the new tasks of
+a blue/green change both count, since they may coexist for long. Lowering a quota below what is in use stops nothing,
 but nothing more is placed.
 """
 
@@ -45,7 +45,7 @@ _NOUNS = {
     "image_bytes": "of images",
     "store_bytes": "in the cluster's state",
 }
-Key = tuple[str, int, int, int]  # service id, slot, run, and the generation in a blue/green change
+Key = tuple[str, int, int, int]  # service id, slot, job run, and the service's version in a blue/green change
 
 
 class Use(NamedTuple):
@@ -205,8 +205,9 @@ def own_volume_refusal(draft: Draft, template: objects.Volume) -> str:
 
 
 def disk_bytes(volumes: Collection[objects.Volume], services: Iterable[objects.Service]) -> int:
-    """Returns the bytes that volumes count against the quota. The template of per-slot volumes takes no space, but
-    would if its service stopped being stateful, so it counts for whatever its slots' volumes do not cover."""
+    """Returns the bytes that volumes count against the quota. A stateful service's per-slot volumes (`data.1`,
+    `data.2`) are made from a template volume (`data`). The template takes no space, but would if the service stopped
+    being stateful, so it counts with the part of its size that exceeds the total of the per-slot volumes."""
     templates = {
         (service.meta.tenant, service.app, name)
         for service in services

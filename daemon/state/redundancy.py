@@ -41,6 +41,6 @@ def missing_voter_advice(nodes: Iterable[objects.Node]) -> str:
 
 
 def removal_ends_redundancy(store: Store, node: objects.Node) -> bool:
-    """Returns whether too few hosts can vote once `node` is removed, and enough can now."""
+    """Returns whether too few hosts can vote once `node` is removed, although there are enough now."""
     voter_ids = [other.meta.id for other in store.table(objects.Node) if other.role == objects.NODE_ROLE_VOTER]
     return len(voter_ids) == REDUNDANT_VOTERS_MIN and node.meta.id in voter_ids

@@ -1,4 +1,9 @@
-"""Finds the releases of an app, and the release that a version of a service belongs to. Pure."""
+"""Finds the releases of an app, and the release that a version of a service belongs to. Pure.
+
+`back_to` is the number that a rollback returns to. A generation is the number of a version of a service. A *retiring*
+service is one that the newest release no longer has; it is removed once that release has succeeded. `Service.skipped`
+means that a rollback of the app restored this version without running it again.
+"""
 
 from __future__ import annotations
 
@@ -48,13 +53,13 @@ def require_specs(release: Release) -> Release:
 
 
 def first_number(release: Release) -> int:
-    """Returns the number under which a deploy first made this version, which a rollback only repeats."""
+    """Returns the release's own number or, for a rollback, that of the deployed release that it repeats."""
     return release.back_to or release.number
 
 
 def previous_release(releases: Sequence[Release]) -> Release | None:
-    """Returns the newest release that worked, was not rolled back, and is of an older version than the first of
-    `releases`. A second rollback therefore goes further back, unless the first has failed."""
+    """Returns the newest release that worked, was not rolled back, and is of an older version than `releases[0]`, the
+    current one. A second rollback therefore goes further back, unless the first rollback has failed."""
     if releases[0].back_to and releases[0].state == Release.STATE_FAILED:
         for abandoned in releases[1:2]:
             if abandoned.state == Release.STATE_DONE:
@@ -90,7 +95,7 @@ def release_number_of(releases: Sequence[Release], service: objects.Service, gen
 
 
 def current_release(store: Store, app: objects.App) -> Release:
-    """Returns an empty release if the app has none."""
+    """Returns the app's current release, or an empty one if it has none."""
     return store.table(Release).unique("name", (*key_of(app), str(app.release))) or Release()
 
 

@@ -11,7 +11,7 @@ from spec.http.matching import is_within
 
 
 def route_authority(store: Store) -> RouteAuthority:
-    """Returns the CA for routes; an empty one if they have never had their own."""
+    """Returns the CA for routes; an empty one if routes have always used the CA of the hosts."""
     return next(iter(store.table(RouteAuthority)), RouteAuthority())
 
 
@@ -26,8 +26,8 @@ def permits(domains: Sequence[str], host: str) -> bool:
 
 
 def route_ca_problem(store: Store, host: str) -> str:
-    """Returns why the CA may not sign for the host, or "". A prepared next CA counts too, as the route would lose
-    its certificate at the switch."""
+    """Returns why the CA may not sign for the host, or "". During a rotation the next CA must be allowed to as well, or
+    the route would lose its certificate when that CA takes over."""
     authority = route_authority(store)
     if permits(authority.domains, host) and permits(authority.next_domains, host):
         return ""

@@ -1,4 +1,8 @@
-"""Checks routes against the rest of the cluster: who owns a host name, and who has ports 80 and 443. Pure."""
+"""Checks routes against the rest of the cluster: who owns a host name, and who has ports 80 and 443. Pure.
+
+A service is *in transition* while a release is in progress, and may still have the previous release's routes and ports
+then. A *retiring* service is one that the newest release no longer has; it is removed once that release has succeeded.
+"""
 
 from __future__ import annotations
 
@@ -108,9 +112,9 @@ def check_page_route(store: Store, route: Route) -> None:
 
 def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app: bool = True) -> None:
     """Checks the routes in `specs`, the app's services by name as they will be. Raises Refused."""
-    routes = any(spec.http.routes for spec in specs.values())
+    has_any_route = any(spec.http.routes for spec in specs.values())
     port_conflict = next(_port_conflicts(specs), "")
-    if not routes and not port_conflict:
+    if not has_any_route and not port_conflict:
         return
     ingress_services = [*unfiltered(store).table(objects.Service).where(_uses_ingress_ports), *_page_services(store)]
     others = [
@@ -133,7 +137,7 @@ def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app
                 f"{port_conflict}, which the routes of {owner_text} need; give it a route instead (x-fairway.http)",
                 Kind.CONFLICT,
             )
-    if not routes:
+    if not has_any_route:
         return
     with refusals_at(route_path(min(name for name in specs if specs[name].http.routes), 0)):
         for conflict in (
@@ -181,17 +185,17 @@ def _check_hosts(store: Store) -> None:
 
 def _check_names(store: Store, tenant: str, app: str, specs: Specs, others: Sequence[objects.Service]) -> None:
     matches: dict[tuple[object, ...], str] = {}
-    sources: dict[str, tuple[str, ...]] = {}
+    tls_sources: dict[str, tuple[str, ...]] = {}
     https_uses: dict[str, bool] = {}
     foreign_hosts: set[str] = set()
-    granted_hosts: set[str] = set()  # other tenants' host names that a grant decides, not who came first
+    granted_hosts: set[str] = set()  # other tenants' host names, where one of the two tenants is isolated
     domains = Domains(store, tenant, app)
     isolated = isolated_tenants(store)
     for other in others:
         name = _name(store, other)
         for route in other.spec.http.routes:
             matches.update({(host, *match_of(route)): name for host in hosts_of(route)})
-            sources.update(dict.fromkeys(route.hosts if route.HasField("tls") else (), tls_source(route)))
+            tls_sources.update(dict.fromkeys(route.hosts if route.HasField("tls") else (), tls_source(route)))
             for host in route.hosts:
                 https_conflict(https_uses, route, host)
             if other.meta.tenant != tenant:
@@ -226,7 +230,7 @@ def _check_names(store: Store, tenant: str, app: str, specs: Specs, others: Sequ
                 with refusals_at((*path, "hosts", number)):
                     check_host(service, route, host, where)
                 with refusals_at((*path, "tls")):
-                    if route.HasField("tls") and sources.get(host, tls_source(route)) != tls_source(route):
+                    if route.HasField("tls") and tls_sources.get(host, tls_source(route)) != tls_source(route):
                         raise Refused(
                             f"{where}: another service has set tls for {host}; leave it out here", Kind.CONFLICT
                         )

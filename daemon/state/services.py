@@ -1,7 +1,10 @@
 """Derives from a service's kind how many tasks it has, in which slots, on which hosts and with which volumes. Pure.
 
-A global service or global job has a slot for each host that it runs on, numbered by the host's
-ordinal. So a slot always means the same host, and need not record which.
+A global service or global job has a slot for each host that it runs on, numbered by the host's ordinal (a small number
+that is unique to the host). So a slot always means the same host, and need not record which.
+
+A generation is the number of a version of a service. A *kept* task is on a host that is down, and is assumed to keep
+running there (`on_disconnect: keep`).
 """
 
 from __future__ import annotations
@@ -126,7 +129,8 @@ def takes_tasks(node: objects.Node) -> bool:
 
 
 def _may_have_task(node: objects.Node, has_task: bool) -> bool:
-    """Returns whether the host may have a task. A cordoned or unfit host keeps its task, but gets no new one."""
+    """Returns whether the host may have a task. A host that is cordoned, is not ready or lacks a required feature keeps
+    its task, but gets no new one."""
     if node.state == objects.NODE_STATE_DOWN or node.availability == objects.AVAILABILITY_DRAINING:
         return False
     active = node.state == objects.NODE_STATE_READY and node.availability != objects.AVAILABILITY_CORDONED
@@ -187,7 +191,7 @@ def _external_ids_of(spec: objects.ServiceSpec) -> Iterable[str]:
     yield from spec.external_volumes.values()
 
 
-# All ready tasks of a service get traffic, except during a blue/green change, when only one side does.
+# All ready tasks of a service get traffic, except during a blue/green change, when only the old or the new ones do.
 
 
 def gets_traffic(service: objects.Service | None, task: objects.Task) -> bool:
@@ -223,11 +227,11 @@ def task_relevant_spec(spec: objects.ServiceSpec) -> objects.ServiceSpec:
     if spec.http.port:
         copy.http.port = spec.http.port  # a task is ready when it answers there
     if copy.stateful.unordered_restarts:
-        copy.stateful.unordered_restarts = False  # read from the service
+        copy.stateful.unordered_restarts = False  # planners read it from the service, not from its tasks
     container = copy.container
     for mount in container.mounts:
         mount.create_host_path = False  # matters only before a task starts
-    # The order of these has no effect, and earlier releases had another one.
+    # The order of these lists has no effect, and earlier versions of Fairway stored them in another order.
     container.extra_hosts.sort(key=lambda host: (host.name, host.address))
     container.files.sort(key=lambda file: (file.kind, file.target, file.name, file.variable))
     return copy
@@ -235,9 +239,9 @@ def task_relevant_spec(spec: objects.ServiceSpec) -> objects.ServiceSpec:
 
 def metric_key(metric: objects.ScrapedMetric) -> bytes:
     """Returns a key that identifies a metric regardless of its target value."""
-    plain = deepcopy(metric)
-    plain.target_thousandths = 0
-    return plain.SerializeToString(deterministic=True)
+    without_target = deepcopy(metric)
+    without_target.target_thousandths = 0
+    return without_target.SerializeToString(deterministic=True)
 
 
 def metrics_to_scrape(service: objects.Service) -> list[objects.ScrapedMetric]:

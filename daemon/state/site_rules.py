@@ -1,4 +1,8 @@
-"""Checks the addresses and zones of hosts in a stretched (multi-site) cluster. Pure; violations raise Refused."""
+"""Checks the addresses and zones of hosts in a stretched (multi-site) cluster. Pure; violations raise Refused.
+
+In such a cluster each zone is a site. Sites talk through an encrypted tunnel, in which each host has a WireGuard key
+(its site key). The relay is a host with a public address that forwards traffic between hosts that have none.
+"""
 
 from __future__ import annotations
 
@@ -79,7 +83,7 @@ def with_node(store: Store, cluster: objects.Cluster, node: objects.Node) -> obj
     """Returns the cluster as it will be once `node` is stored.
 
     The first public address makes the cluster stretched. If its voters are in several zones already, they get their
-    public addresses one by one, and the cluster becomes stretched with the last.
+    public addresses one by one, and the cluster becomes stretched when the last voter has one.
     """
     if not node.public_address and not is_stretched(cluster):
         return cluster
@@ -133,7 +137,7 @@ def is_free_key(store: Store, node_id: str, key: bytes) -> bool:
 
 
 def check_zone_change(store: Store, before: objects.Node, after: objects.Node) -> None:
-    """Refuses a move into an occupied zone, since nobody can know whether the host reaches its new neighbours."""
+    """Refuses a move into a zone that has other hosts, since it is unknown whether the host can reach them."""
     zone = zone_of(after)
     if zone == zone_of(before) or not is_stretched(cluster_of(store)):
         return

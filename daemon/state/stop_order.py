@@ -10,7 +10,7 @@ from daemon.state.tasks import ended, stop_grace_ms, wanted
 from proto.objects_pb2 import Service, ServiceSpec, Task
 from spec.selection import reachable
 
-OVERDUE_MS = 30_000  # a task that has not ended this long after its grace period holds up nothing
+OVERDUE_MS = 30_000  # a task that has not ended this long after its grace period no longer delays others
 
 Needs = dict[str, set[str]]  # the names in `depends_on`, by service name
 

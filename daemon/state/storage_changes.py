@@ -1,4 +1,8 @@
-"""Applies changed storage settings to an existing volume. Pure."""
+"""Applies changed storage settings to an existing volume. Pure.
+
+A claim is a host's numbered right to use a volume. A conversion copies a volume's data to new storage with other
+settings.
+"""
 
 from __future__ import annotations
 
@@ -157,7 +161,7 @@ def change_storage(
             raise Refused(f"{name}: {node.meta.name} has {NO_TRACING}; {remedy}", Kind.NOT_POSSIBLE)
     if edited.HasField("storage") and (current_host := draft.store.get(Node, edited.node_id)) is not None:
         claim_folder(edited, current_host)
-    if lease_ms_of(edited.storage) > edited.claim.lease_ms:  # a shorter one must wait for the next claim
+    if lease_ms_of(edited.storage) > edited.claim.lease_ms:  # a shorter lease applies from the next claim on
         edited.claim.lease_ms = lease_ms_of(edited.storage)
     smaller = requested.size_bytes < edited.storage.size_bytes
     return [f"{name} keeps its size of {bytes_text(edited.storage.size_bytes)}"] if smaller else []

@@ -17,7 +17,7 @@ from spec.single_task import tasks_max
 
 TASK_BYTES = 1024  # the estimate for a task that is yet to be created; a running one has about 500
 BOOKKEEPING_BYTES_MAX = 1024  # what a change may add uncounted to an app or a volume, such as a removal mark
-SHRUNK_RATIO = 0.9
+SHRUNK_RATIO = 0.9  # a new spec that is at most this fraction of the old one's size is not counted
 
 _COUNTED = (*(kind.message for kind in KINDS if kind.owner is Owner.TENANT), Certificate)
 
@@ -38,7 +38,7 @@ class _BytesByTenant:
 
 
 def stored_bytes(store: Store, tenant: str) -> int:
-    """Returns the serialised size of the tenant's objects. A call costs what has changed since the previous one."""
+    """Returns the serialised size of the tenant's objects. Only changes since the last call are measured."""
     return sum(unfiltered(store).table(kind).derived(_BytesByTenant).sums[tenant] for kind in _COUNTED)
 
 
@@ -66,7 +66,7 @@ def _added_by_service(before: objects.Service | None, after: objects.Service, ad
     if before is not None:
         old = _settings(before)
         new = _settings(after)
-        # A smaller version needs room at first, but it is the way back under the quota.
+        # A smaller spec adds bytes at first, as the old one is kept too. But it lets a tenant get back under its quota.
         if new == old or new.ByteSize() <= old.ByteSize() * SHRUNK_RATIO:
             return tasks
     return tasks + added + after.spec.ByteSize()

@@ -1,4 +1,8 @@
-"""Passes a slot's host name, and what is known of its ports, from one task to the next. Pure."""
+"""Passes a slot's host name, and what is known of its ports, from one task to the next. Pure.
+
+Readiness does not wait for a task's `silent_ports`, on which nothing has answered, or its `untried_ports`, on which no
+task has yet shown whether it listens. A generation is the number of a version of a service.
+"""
 
 from __future__ import annotations
 
@@ -46,8 +50,11 @@ def inherit_from_slot(draft: Draft, task: Task, image: Image) -> None:
 
 
 def remember_hostnames(draft: Draft, service: Service, tasks: Iterable[Task], filled_slots: Collection[int]) -> None:
-    """Stores the host names of emptied slots, before their tasks are forgotten. As in Compose, a service that is only
-    scaled down gets new ones, unless each slot has its own data."""
+    """Stores the host names of emptied slots, before the records of their tasks are deleted.
+
+    As in Compose, slots that are removed by scaling down get new host names later. The exceptions are a service that is
+    scaled to zero, and one in which each slot has its own volumes.
+    """
     if not (is_scaled_to_zero(service) or has_own_volumes(service.spec)):
         return
     emptied_slots = set()
@@ -82,7 +89,8 @@ def _may_run(task: Task) -> bool:
 def _expect_ports(task: Task, declared_ports: set[int], predecessor: Task) -> None:
     """Marks ports as optional for readiness, except those on which the predecessor answered.
 
-    If a change drops all of those, its new ports are required instead, so that a wrong number fails the update.
+    If the new spec has none of those ports, its new ports are required instead, so that a wrong number fails the
+    update.
     """
     silent_ports = set(predecessor.status.silent_ports)
     answered_ports = declared_tcp_ports(spec_of(predecessor)) - silent_ports - set(predecessor.status.untried_ports)

@@ -1,4 +1,8 @@
-"""Gives a task its spec, and adds the revision that it then refers to. The store deletes unused ones. Pure."""
+"""Gives a task its spec, which is stored once for all tasks of a version, as a `TaskRevision`. Pure.
+
+The store deletes the revisions that no task refers to. An init task is a container that runs to its end before a task
+starts.
+"""
 
 from __future__ import annotations
 
@@ -19,12 +23,12 @@ from raft.revisions import SHARED, SharedRevision, share
 
 ID_CHARACTERS = 26
 
-# A pass hashes each spec once, and its tasks can read a new revision before any store has it.
+# The revisions built for each draft. So a spec is hashed once, and can be read before it is committed.
 _BUILT: WeakKeyDictionary[Draft, dict[Hashable, tuple[objects.TaskRevision, SharedRevision]]] = WeakKeyDictionary()
 
 
 def set_spec(draft: Draft, task: objects.Task, service: objects.Service, like: objects.Task | None) -> None:
-    """Gives a new task the spec that its service has now, or that of `like`."""
+    """Gives a new task the spec that its service has now, or the same spec as the task `like`."""
     source = service.spec if like is None else spec_of(like)
     if feature_level_of(draft.store) < ISOLATION_LEVEL:
         spec = spec_of(task)

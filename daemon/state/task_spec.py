@@ -1,7 +1,9 @@
 """Reads the spec of a task, whether the task holds it or refers to a revision. Pure.
 
-From feature level 9, the store keeps each version of a service once (`TaskRevision`), and `Task.spec` is empty. Tasks
-that were stored before, and those that hosts and clients get, hold their spec themselves.
+Once all hosts support it (feature level 9), the store keeps each version of a service once (`TaskRevision`), and
+`Task.spec` is empty. Tasks that were stored before, and those that hosts and clients get, hold their spec themselves.
+
+A variant is a revision's spec with one task's replica count, restart counter and slot filled in.
 """
 
 from __future__ import annotations
@@ -17,8 +19,8 @@ VARIANTS_MIN = 2
 
 
 def spec_of(task: objects.Task) -> objects.ServiceSpec:
-    """Returns the spec of a task, which must not be changed. Raises KeyError long after the revision was deleted, so
-    use `with_spec` for a task that is kept while waiting."""
+    """Returns the spec of a task, which must not be changed. Raises KeyError if the task's revision was deleted long
+    ago, so use `with_spec` for a task that is held across a long wait."""
     if not (identifier := task.revision_id):
         return task.spec  # type: ignore[misc]
     shared = SHARED[identifier]
@@ -56,7 +58,7 @@ def size_with_spec(task: objects.Task) -> int:
 
 
 def redact_revision(task: objects.Task, hide: Callable[[objects.TaskRevision], None]) -> None:
-    """Makes a copy of a stored task refer to a revision that `hide` has changed. No store accepts that task."""
+    """Makes a copy of a stored task refer to a revision that `hide` has changed. The copy cannot be stored."""
     shared = SHARED[task.revision_id]
     if shared.redacted is None:
         revision = deepcopy(shared.revision)

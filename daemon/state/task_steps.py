@@ -1,4 +1,8 @@
-"""Creates, stops and deletes single tasks: the only steps that the orchestrator's planners take. Pure."""
+"""Creates, stops and deletes single tasks: the only steps that the orchestrator's planners take. Pure.
+
+A task is *gone* once its host has cleaned it up, so that only its record is left. A *kept* task is on a host that is
+down, and is assumed to keep running there (`on_disconnect: keep`).
+"""
 
 from __future__ import annotations
 
@@ -31,9 +35,10 @@ def create_task(
     run: int = 0,
     inherits: str = "",
 ) -> objects.Task:
-    """Creates a pending task for a slot, from the service's current version or that of `like`; `run` is a job's run.
+    """Creates a pending task for a slot, from the service's current version or that of the task `like`.
 
-    `inherits` is the task whose anonymous volumes it takes over if it is placed on their host.
+    `run` is the number of a job's run. `inherits` is the id of the task whose anonymous volumes it takes over if it is
+    placed on their host.
     """
     task = objects.Task(
         app=service.app,
@@ -69,7 +74,7 @@ def stop_task(draft: Draft, task: objects.Task, why: str) -> None:
 
 
 def stop_and_replace(draft: Draft, task: objects.Task, why: str, inherits: str = "") -> None:
-    """Stops a task that cannot be replaced first. Its successor is of the same version."""
+    """Stops a task whose replacement cannot start before it ends, and creates that replacement of the same version."""
     stop_task(draft, task, why)
     service = draft.get(objects.Service, task.service_id)
     has_successor = any(map(alive, draft.tasks_of(task.service_id, (task.slot,))))
@@ -86,8 +91,8 @@ def request_stop(task: objects.Task, why: str) -> None:
 
 
 def mark_lost_tasks(draft: Draft, tasks: Sequence[objects.Task], nodes: Mapping[str, objects.Node]) -> None:
-    """Marks the tasks of down hosts as lost, though their containers may still run. Those of removed hosts are also
-    released."""
+    """Marks the tasks of down hosts as lost, though their containers may still run. Tasks of removed hosts also lose
+    their addresses and devices."""
     for task in tasks:
         if draft.full:
             break
@@ -109,7 +114,7 @@ def mark_lost_tasks(draft: Draft, tasks: Sequence[objects.Task], nodes: Mapping[
 def waits_for_host(task: objects.Task, node: objects.Node, now_unix_ms: int) -> bool:
     """Returns whether the task should restart on its own host, which is down, rather than elsewhere."""
     if stays_on_disconnect(spec_of(task)) and task.status.state == objects.TASK_STATE_RUNNING:
-        return False  # a kept task waits longer anyway, and holds up nothing
+        return False  # it becomes a kept task, which waits longer anyway and blocks no other
     return wanted(task) and now_unix_ms < node.awaited_until_unix_ms
 
 
@@ -141,8 +146,8 @@ def release_task(draft: Draft, task: objects.Task) -> None:
 def prune_tasks(draft: Draft, tasks: list[objects.Task], slots_kept: Collection[int]) -> None:
     """Deletes the records of ended and cleaned-up tasks, except the newest few of each slot in `slots_kept`.
 
-    Hosts below feature level 13 delete anonymous volumes with the record of their last task, so failed starts must not
-    push that out. The same holds for a writable layer with data.
+    Hosts with an older build (below feature level 13) delete anonymous volumes with the record of their last task, so
+    the records of failed starts must not displace that record. The same holds for a writable layer with data.
     """
     # By slot, the ids of the last task that ran with the data, and of the last that failed to start with them since.
     data_holders: dict[int, list[str]] = {}

@@ -29,7 +29,7 @@ def ended(task: objects.Task) -> bool:
 
 
 def is_history(task: objects.Task) -> bool:
-    """Returns whether the task has ended and was either replaced or never will be."""
+    """Returns whether the task has ended and no longer owns its slot."""
     return ended(task) and task.desired == objects.DESIRED_STATE_STOPPED
 
 
@@ -83,7 +83,7 @@ def is_completed(task: objects.Task) -> bool:
 
 def settled_at_unix_ms(task: objects.Task) -> int | None:
     """Returns when a replacement may be relied on, or None if it is not ready: at once if its health check passes,
-    else after a short time without changes (by the leader's clock, so hosts' clocks do not matter)."""
+    else after a short time without status changes (by the leader's clock, so hosts' clocks do not matter)."""
     if not serving(task):
         return None
     if task.status.health == objects.HEALTH_HEALTHY:
@@ -122,7 +122,10 @@ def has_local_mounts(task: objects.Task) -> bool:
 
 
 def may_stay_for_layer(spec: objects.ServiceSpec) -> bool:
-    """Returns whether data outside mounts are a reason not to move. Replicas cannot rely on such files."""
+    """Returns whether data in a task's writable layer are a reason to keep it on its host.
+
+    They are not if the service has several replicas or updates start-first, since it cannot rely on such files then.
+    """
     return spec.replicas == 1 and spec.update.order != objects.UPDATE_ORDER_START_FIRST
 
 
@@ -171,7 +174,7 @@ class Restart:
 
 
 def next_restart(task: objects.Task, now_unix_ms: int) -> Restart | None:
-    """Returns the restart that an ended task's policy calls for, or None if its slot is done.
+    """Returns the restart that an ended task's policy calls for, or None if it is not restarted.
 
     A lost task is replaced at once: its host failed, not the task. A run longer than the policy's window resets the
     count of failures. `attempt` counts failures in a row, so the wait is delay x 2^(attempt - 1).
@@ -192,7 +195,8 @@ def _schedule_restart(task: objects.Task, attempt: int, now_unix_ms: int) -> Res
     if task.status.HasField("disk_stop"):  # it would fill this disk again, or that of the next host
         return None
     if task.status.end_unseen or task.status.fenced_volume_id:
-        # Its host failed, so it does not count. It waits all the same: that host reports before it is ready for tasks.
+        # The host failed, not the task, so this is not counted as an attempt. The restart is still delayed, because a
+        # returning host reports such tasks before it is ready for new ones.
         delay_ms = policy.delay_ms or DELAY_MS_DEFAULT
         message = f"waits {duration_text(delay_ms)} to restart: {end_reason(task)}"
         return Restart(now_unix_ms + delay_ms, task.attempt, message)

@@ -1,4 +1,4 @@
-"""Fills in Swarm's templates in a task. Pure."""
+"""Fills in Docker Swarm's templates, such as `{{.Task.Slot}}`, in a task's spec. Pure."""
 
 from __future__ import annotations
 

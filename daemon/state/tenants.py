@@ -1,6 +1,9 @@
 """Reads tenants, their isolation and their strictness from the store. Pure.
 
 A limited caller is one who is not an admin of the whole cluster.
+
+An isolated tenant may use only the domains, ports and addresses that an admin has given to it. A tenant is *strict* if
+it is isolated, or if a limited caller may deploy in it. A tenant's host pool is the set of hosts that it may use.
 """
 
 from __future__ import annotations
@@ -39,20 +42,23 @@ def isolated_tenants(store: Store) -> frozenset[str]:
 
 
 def isolated_tenant(store: Store, name: str) -> objects.Tenant | None:
-    """Returns the tenant with its grants, or None if it is not isolated and so needs no grants."""
+    """Returns the tenant, or None if it is not isolated."""
     tenant = unfiltered(store).table(objects.Tenant).unique("name", name)
     return tenant if tenant is not None and tenant.isolated else None
 
 
 def other_isolated_tenants(store: Store, name: str) -> list[objects.Tenant]:
-    """Returns the other isolated tenants, whose grants tenant `name` may not use. Messages must not name them."""
+    """Returns the other isolated tenants, whose domains, ports and addresses `name` may not use.
+
+    Messages must not name these tenants.
+    """
     return [
         tenant for tenant in unfiltered(store).table(objects.Tenant) if tenant.isolated and tenant.meta.name != name
     ]
 
 
 def grant_hint(tenant: str, option: str, value: object) -> str:
-    """Returns advice on how an admin grants a value. `option` is a key in spec/tenants.py."""
+    """Returns advice on how an admin lets a tenant use a value. `option` is a key in spec/tenants.py."""
     return f"an admin allows it with `fairway tenant update {tenant} --{option} {shlex.quote(str(value))}`"
 
 
@@ -65,7 +71,7 @@ def grants_in(store: Store) -> Iterator[Sequence[Grant]]:
 
 
 def as_delegated(grants: Sequence[Grant]) -> list[Grant]:
-    """Caps a region's grants at developer: even if it is an admin, it forwards the calls of limited callers."""
+    """Caps the grants of another region's account at developer, since it may forward the calls of limited callers."""
     return [Grant(role=min(grant.role, ROLE_DEVELOPER), tenant=grant.tenant, app=grant.app) for grant in grants]
 
 

@@ -1,8 +1,12 @@
-"""Derives what is in force while a release takes its steps: migrate, start, switch routes and jobs, remove. Pure.
+"""Derives which routes, ports and job versions apply while a release of an app is in progress. Pure.
 
-A service's spec is always that of the newest release, so that every check sees the app's target state. Its `Transition`
-holds what still applies from the previous release. daemon/workloads/deploy/order.py sets it, and releases/steps.py
-clears it.
+A release runs its migrations, starts its services, moves routes and jobs to the new versions, and then removes the
+services that it no longer has (the `retiring` ones). A service's spec is always that of the newest release, so that
+every check sees the app's target state. Its `Transition` holds what still applies from the previous release.
+daemon/workloads/deploy/order.py sets it, and releases/steps.py clears it.
+
+In a `Transition`, the `kept_` fields hold the previous release's routes, ports and job version (generation), and
+`awaited_ports` are new ports that are not published yet.
 """
 
 from __future__ import annotations
@@ -21,7 +25,7 @@ def in_transition(service: Service) -> bool:
 
 
 def is_leaving(service: Service) -> bool:
-    """Returns whether the service is being removed, or will be when its app's release has worked."""
+    """Returns whether the service is being removed, or will be once its app's release has succeeded."""
     return service.removing or service.transition.retiring
 
 
@@ -31,7 +35,7 @@ def drop_empty_transition(service: Service) -> None:
 
 
 def is_balanced(port: PortSpec) -> bool:
-    """Returns whether all hosts publish the port, whichever have tasks."""
+    """Returns whether every host publishes the port, even one without a task of the service."""
     return bool(port.published) and port.mode != PortSpec.MODE_HOST
 
 
@@ -73,7 +77,7 @@ def kept_version(store: Store, service: Service) -> Service | None:
 def drop_kept_version(service: Service) -> None:
     """Switches the service's runs to its current version, in place."""
     for revision in list(service.revisions):
-        if is_job(revision.spec):  # it was kept for nothing else
+        if is_job(revision.spec):  # a job's revision is stored only for the transition
             if revision.spec.schedule != service.spec.schedule:
                 service.scheduled_to_unix_ms = service.next_run_unix_ms = 0
             service.revisions.remove(revision)

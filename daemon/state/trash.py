@@ -1,4 +1,9 @@
-"""Puts volumes into the trash, and finds and deletes its entries. Pure; spec/volumes/trash.py defines them."""
+"""Puts volumes into the trash, and finds and deletes its entries. Pure; spec/volumes/trash.py defines `Entry`.
+
+An entry is either a whole volume, or lies within a volume: a snapshot, or contents that were replaced. An entry is
+`foreign` if its tenant is unknown. A *refill* restores an entry into a volume. A *blank* volume has never been written
+to.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +34,8 @@ def has_entries(volume: Volume) -> bool:
 
 
 def all_entries(store: Store) -> list[Entry]:
-    """Returns the entries, the newest first. Of two with one id, that within a volume in use comes first."""
+    """Returns the entries, the newest first. If two have the same id, the one within a volume that is in use comes
+    first."""
     entries = (entry for volume in store.table(Volume).where(has_entries) for entry in entries_of(volume))
     return sorted(entries, key=lambda entry: (-entry.since_unix_ms, entry.id, _preference_key(entry.volume)))
 
@@ -70,9 +76,10 @@ def new_record(draft: Draft, volume: Volume, cause: Cause, trash_id: str = "") -
 
 
 def mark_removed(draft: Draft, volume: Volume, cause: Cause = Trashed.CAUSE_REMOVED, trash_id: str = "") -> None:
-    """Marks a volume, in place, to go to the trash when nothing uses it. What cannot be kept is deleted then."""
-    is_scratch = bool(volume.backup_status.run.drill_of)
-    if has_trash(draft.store) and can_be_kept(volume) and not (volume.removing or in_trash(volume) or is_scratch):
+    """Marks a volume, in place, to go to the trash when nothing uses it. If the trash cannot hold it, it is deleted
+    then instead."""
+    is_for_drill = bool(volume.backup_status.run.drill_of)
+    if has_trash(draft.store) and can_be_kept(volume) and not (volume.removing or in_trash(volume) or is_for_drill):
         volume.trash.CopyFrom(new_record(draft, volume, cause, trash_id))
     volume.removing = True
 

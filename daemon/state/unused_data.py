@@ -34,7 +34,7 @@ def all_unused(store: Store) -> Iterator[Found]:
 
 
 def set_aside(store: Store) -> dict[str, list[Found]]:
-    """Returns the folders that were set aside for a copy or a move of their volume, by volume id."""
+    """Returns, by volume id, the folders of old data that hosts moved away to make room for a copy or a move."""
     folders_by_volume: dict[str, list[Found]] = {}
     for node in sorted(unfiltered(store).table(Node).where(_has_unused), key=lambda node: node.meta.name):
         for data in (folder for folder in node.description.storage.unused if folder.set_aside_of):

@@ -1,4 +1,8 @@
-"""Computes a tenant's usage, and checks changes against its quota. quota.py does so for the scheduler. Pure."""
+"""Computes a tenant's usage, and checks changes against its quota. Pure.
+
+The scheduler's checks are in quota.py. `sized_bytes` is the space of a tenant's fixed-size volumes, and `written_bytes`
+what it has written outside those.
+"""
 
 from __future__ import annotations
 

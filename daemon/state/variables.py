@@ -1,4 +1,4 @@
-"""Names the owner for which variables are sealed, and describes their changes without values. Pure."""
+"""Names the app for which environment variables are sealed (encrypted), and lists changes without values. Pure."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ def owner_of_variables(stored: Any) -> str:
 
 
 def without_variables(spec: objects.ServiceSpec) -> objects.ServiceSpec:
-    bare = deepcopy(spec)
-    for holder in holders_in(bare):
+    stripped = deepcopy(spec)
+    for holder in holders_in(stripped):
         holder.ClearField("environment")
         holder.ClearField("sealed_environment")
-    return bare
+    return stripped
 
 
 def variable_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> list[str]:

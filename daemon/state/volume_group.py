@@ -1,4 +1,8 @@
-"""Groups the volumes that the same tasks use, which therefore change hosts together. Pure."""
+"""Groups the volumes that the same tasks use, which therefore change hosts together. Pure.
+
+A claim is a host's numbered right to use a volume. A group's `home` is its current host, and its `holders` are the
+tasks there that have not been cleaned up.
+"""
 
 from __future__ import annotations
 
@@ -56,8 +60,8 @@ class Group:
         return [task for task in self.tasks if task.node_id == self.node_id and not gone(task)]
 
     def why_pinned(self, by_itself: bool) -> str:
-        """Returns why the group cannot leave its host, or "". `by_itself` means automatically, in a drain or a
-        failure."""
+        """Returns why the group cannot leave its host, or "". `automatic` means that the move is for a drain or a
+        failure, not at an operator's request."""
         for service in self.services.values():
             if is_global(service.spec) or is_companion(service.spec):
                 return f"the tasks of {service.meta.name} are bound to their hosts"
@@ -106,7 +110,7 @@ class Group:
         self._unbind_memory_volumes()
 
     def has_data(self, node_id: str) -> bool:
-        """Returns whether that host could take over."""
+        """Returns whether that host has a complete copy of each volume, or can attach it."""
         return all(
             DriverCapability.ATTACH in capabilities(volume.storage)
             or any(copy.node_id == node_id for copy in complete_copies(volume))
@@ -156,7 +160,7 @@ class Group:
         )
         lost.kept_until_unix_ms = whole_entry(lost).expiry_from(draft.now_unix_ms)
         lost.storage.copies = lost.storage.interval_ms = lost.storage.lease_ms = 0
-        draft.pools.take(lost.node_id, lost.pool, lost, 0)  # it has the room that the volume had
+        draft.pools.take(lost.node_id, lost.pool, lost, 0)  # it uses the space that the volume had reserved
         return draft.create(lost).meta.name
 
     def _unbind_memory_volumes(self) -> None:

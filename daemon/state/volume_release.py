@@ -1,4 +1,4 @@
-"""Checks whether a volume's tasks are releasing it, as after `fairway scale SERVICE=0`. Pure."""
+"""Checks whether all tasks that use a volume are stopping, as after `fairway scale SERVICE=0`. Pure."""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
 """Finds, creates and binds named volumes, including per-slot ones: `data` of slot 2 is the volume `data.2`. Pure.
 
-A task's spec names its slot's volume, so hosts need not know about this. In a global service each host is a slot,
-and so has its own volume.
+A task's spec names its slot's volume, so hosts need not know of per-slot volumes. In a global service each host is a
+slot, and so has its own volume.
+
+To bind a volume is to give it a host. `Volume.search` is set while its data are missing, and hosts look for them.
 """
 
 from __future__ import annotations
@@ -62,7 +64,7 @@ def volume_of(draft: Draft, task: objects.Task, name: str, nodes: Mapping[str, o
             )
         )
     if volume.node_id and volume.node_id not in nodes and is_global(spec_of(task)) and not needs_claim(volume):
-        draft.edit(volume).node_id = ""  # the host and its data are gone, and another host has its ordinal
+        draft.edit(volume).node_id = ""  # the host and its data are gone, and another host has its slot number
     return draft.get(objects.Volume, volume.meta.id)
 
 
@@ -86,7 +88,8 @@ def bind(draft: Draft, volume: objects.Volume, node: objects.Node) -> None:
     if not needs_claim(volume):
         volume.node_id = node.meta.id
         volume.problem = ""
-        volume.fresh = node.description.feature_level >= DATA_LEVEL  # an older host never reports that it was created
+        # `fresh` means that the host has yet to create the folder. An older build would never report that it has.
+        volume.fresh = node.description.feature_level >= DATA_LEVEL
         volume.ClearField("search")
     elif (refusal := draft.pools.refusal(node, [volume])) is not None:
         raise Refused(f"volume {full_name(volume)}: {node.meta.name} {refusal.verb_one}", Kind.NOT_POSSIBLE)
@@ -158,5 +161,5 @@ def uses(task: objects.Task, volume: objects.Volume) -> bool:
 
 
 def is_changing(volume: objects.Volume) -> bool:
-    is_restored = volume.HasField("restore") or volume.HasField("refill")
-    return is_restored or volume.HasField("move") or volume.HasField("conversion")
+    is_being_restored = volume.HasField("restore") or volume.HasField("refill")
+    return is_being_restored or volume.HasField("move") or volume.HasField("conversion")

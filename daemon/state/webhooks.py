@@ -1,4 +1,7 @@
-"""Validates new webhooks, and limits the addresses that a tenant's webhook may reach. Pure."""
+"""Validates new webhooks, and limits the addresses that a tenant's webhook may reach. Pure.
+
+A *confined* webhook belongs to one tenant: it gets only that tenant's events, and may not call into the cluster.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from proto.webhooks_pb2 import Webhook
 from raft.store import Store
 from spec.webhooks import AUDIT, address_problem, level_for
 
-TENANT_WEBHOOKS_MAX = 10  # per tenant, apart from the cluster's limit, so that no tenant crowds out another
+TENANT_WEBHOOKS_MAX = 10  # per tenant, and separate from the cluster's limit, so no tenant crowds out another
 INSIDE = "{} is an address of the cluster itself, to which a tenant's webhook sends nothing"
 
 
