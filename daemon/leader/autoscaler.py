@@ -1,4 +1,8 @@
-"""Scales services by their load, with at most one commit every few seconds for all."""
+"""Scales services by their load, with at most one commit every few seconds for all services together.
+
+A fault boundary catches and records an error in the planning of one object, so that the other objects are still
+planned.
+"""
 
 from __future__ import annotations
 

@@ -1,10 +1,14 @@
-"""Detects streams that lag. gRPC does not expose its queues, so this uses the counts that hosts report. Pure."""
+"""Detects streams that lag. gRPC does not expose its queues, so this uses the counts that hosts report. Pure.
+
+Each host has a gRPC stream to the leader (its session). It also sends heartbeat datagrams, which say how many stream
+messages it has sent and received.
+"""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-STUCK_S = 8.0  # a stream is stuck if it delivers no pending message for this long, by the leader's process clock
+STUCK_S = 8.0  # a stream is stuck if it delivers no pending message for this long, not counting stalls of the leader
 WAITING_HOSTS_MIN = 2
 
 
@@ -14,7 +18,7 @@ class Direction:
 
     sent: int = 0
     received: int = 0
-    moved_s: float = 0.0
+    moved_s: float = 0.0  # when a message last arrived, or none was in transit
     lags: bool = False  # a message has been in transit since the previous datagram
 
     def note(self, sent: int, received: int, now_s: float) -> None:
@@ -41,7 +45,8 @@ class Backlog:
             self._waiting.add(node_id)
 
     def take(self) -> bool:
-        """Returns whether most hosts have waited since the last call. A few may have slow links."""
+        """Returns whether most hosts were kept waiting since the last call. If only a few were, their links may be
+        slow."""
         most_wait = len(self._waiting) >= WAITING_HOSTS_MIN and 2 * len(self._waiting) > len(self._heard)
         self._heard.clear()
         self._waiting.clear()

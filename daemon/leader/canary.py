@@ -1,4 +1,8 @@
-"""Evaluates canaries by their new tasks' metrics: a lasting failure rolls back, and an unknown result waits."""
+"""Evaluates canaries by their new tasks' metrics: rolls back on a lasting failure, and waits if there is no result.
+
+A generation is the number of a version of a service. A fault boundary catches and records an error in the planning of
+one object, so that the other objects are still planned.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +58,7 @@ class CanaryHistory:
 
 
 def _roll_back(draft: Draft, service: objects.Service, message: str) -> None:
-    """Asks for the rollback, which daemon/workloads/releases/reverts.py makes, unless that was refused already."""
+    """Requests a rollback, unless one was refused already. daemon/workloads/releases/reverts.py carries it out."""
     if not (service.rollout.revert_refused and service.rollout.state == objects.Rollout.STATE_FAILED):
         rollout = draft.edit(service).rollout
         rollout.reverting = True

@@ -1,4 +1,7 @@
-"""Gives the API handlers access to this host's role in the cluster, for as long as it has one."""
+"""Gives the API handlers access to this host's role in the cluster, for as long as it has one.
+
+A *silent* host is one whose daemon has stopped reporting, but which does not count as down yet.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,7 @@ class VoterContext:
     leadership: Leadership
     peers: Peers
     leader: Callable[[], Leader | None]
-    under_experiment: set[str] = field(default_factory=set)  # ids of services; see daemon/operations/chaos/
+    under_experiment: set[str] = field(default_factory=set)  # ids of the services in a chaos experiment
 
     @property
     def store(self) -> Store:
@@ -61,7 +64,8 @@ class VoterContext:
         return current
 
     async def serve_own_session(self, receive: Receive, send: Send) -> None:
-        """Serves the leader's end of the session with its own host. Raises Refused."""
+        """Serves the session (the stream of reports and instructions) between the leader and its own host. Raises
+        Refused."""
         await self.leading().sessions.serve(self.identity.node_id, receive, send)
 
     async def current_store(self) -> Store:
@@ -122,8 +126,9 @@ class VoterContext:
             await self._wait_while_silent(node_id)
         node = self.node(node_id)
         channel = self.peers.channel(node.meta.id, node.address, node.api_port)
-        # A change cannot be repeated, so a read finds a dead connection first. Between two tries to connect, as after
-        # the host's restart, any call would fail at once.
+        # A mutating call cannot be retried, so a harmless read goes first to detect a dead connection. The read also
+        # waits for a reconnect: between two attempts to connect, as after the host's restart, any call would fail at
+        # once.
         if rule_of(host_method(method).path).mutates or channel.get_state() != grpc.ChannelConnectivity.READY:
             with contextlib.suppress(grpc.aio.AioRpcError):
                 wait_s = self.peers.reconnect_s_max(node.meta.id, node.address)

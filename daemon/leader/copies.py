@@ -1,8 +1,8 @@
 """Distinguishes a copy of a host, such as a cloned disk, from the host itself. Both have the same key. Pure.
 
-A host that moves or restarts stops using its old session. If the old session continues beside a new one from another
-machine, there are two machines. The leader keeps the one that it had, and refuses the other even while the first is
-down, because their data have diverged.
+A session is a host's stream to the leader. A host that moves or restarts stops using its old session. If the old
+session continues beside a new one from another machine, there are two machines. The leader keeps the one that it had,
+and refuses the other even while the first is down, because their data have diverged.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from spec.formatting import names_text
 
 COPIES_MAX = 32  # recorded per host; further copies are refused only while the host has a session
 TEXT_CHARACTERS_MAX = 64
-NOTED_EVERY_MS = 300_000
+NOTED_EVERY_MS = 300_000  # how often the time at which a copy was last seen is stored
 GONE_AFTER_MS = 3 * NOTED_EVERY_MS  # then a copy is no longer reported
 
 
@@ -44,7 +44,7 @@ def may_be_copy(session_origin: Origin, origin: Origin) -> bool:
 
 
 def known_copy(node: objects.Node, origin: Origin) -> objects.NodeCopy | None:
-    """Finds a copy by its machine, or by its address if the machine does not tell it from the host."""
+    """Finds a recorded copy by its machine id, or by its address if its machine id did not differ from the host's."""
     for copy in node.copies:
         if copy.machine_id == origin.machine_id if copy.machine_id else copy.address == origin.address != node.address:
             return copy
@@ -70,7 +70,7 @@ def has_running_copy(node: objects.Node) -> bool:
 
 
 def plan_copies_gone(draft: Draft) -> None:
-    """Stops reporting copies that are gone, and forgets those known only by an address, which the host may get."""
+    """Stops reporting copies that are gone, and forgets those known only by address: the host may move there."""
     for node in draft.store.table(objects.Node).where(has_running_copy):
         copies = draft.edit(node).copies
         for copy in [copy for copy in copies if _is_gone(draft, node, copy)]:

@@ -1,4 +1,7 @@
-"""Stores how much disk space isolated tenants use on each host, for `quota` and for the hosts."""
+"""Stores how much disk space isolated tenants use on each host, for `fairway quota` and for hosts to enforce quotas.
+
+`written_bytes` is the space that a tenant occupies outside fixed-size volumes, and `sized_bytes` the space of those.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,12 @@
 """Runs the leader-only services: sessions, orchestrator, liveness, voters and the certificate authority.
 
 They start after a read barrier, begin with a full reconcile, and stop as soon as the leadership ends.
+
+A session is a host's stream to the leader. The process clock leaves out the time in which this process was stalled; the
+process is *behind* while it cannot keep up with its work. A *hold* suspends the replacement of tasks while many hosts
+are silent at once. A *copy* of a host is another machine with its key. `open_variables` decrypts environment variables.
+A fault boundary catches and records an error in the planning of one object, so that the other objects are still
+planned.
 """
 
 from __future__ import annotations
@@ -55,7 +61,8 @@ logger = logging.getLogger(__name__)
 
 BARRIER_TIMEOUT_S = 5.0
 RESTART_BACK_OFF_S = 0.5
-BUSY_CHANGES_MIN = WAITERS_MAX // 2  # queued changes; the rest of the queue is for the leader's own
+# With this many queued changes the leader is busy; the rest of the queue is for its own changes.
+BUSY_CHANGES_MIN = WAITERS_MAX // 2
 BUSY_REPORTS_MIN = 4 * REPORTS_AT_ONCE_MAX
 
 
@@ -65,7 +72,7 @@ class Term:
 
     sessions: Sessions
     writer: Writer
-    failing: Mapping[str, Failure]  # loops, by name
+    failing: Mapping[str, Failure]  # the failure of each failing loop, by its name
     leases: VolumeLeases
     liveness: LivenessController
     process_clock: ProcessClock
@@ -188,7 +195,7 @@ class Leadership:
                 try:
                     await self._member.read_barrier(BARRIER_TIMEOUT_S)
                     await self._run_term(previous_leader, feature_loops)
-                except* NotServed as reasons:  # it was elected, and no majority has confirmed it
+                except* NotServed as reasons:  # it was elected, but no majority has confirmed it yet
                     logger.info("this host does not lead yet: %s", reasons.exceptions[0])
                 except* Exception:  # including an error grouped with the cancellation at the end of the leadership
                     logger.exception("leading failed; starting over")
@@ -208,7 +215,8 @@ class Leadership:
         )
         if previous_leader is not None:
             sessions.last_heard_s[previous_leader[0]] = process_clock.now() - (clock.monotonic_s() - previous_leader[1])
-        # A sole voter among several eligible hosts has recovered or restored the cluster, so the others are lost.
+        # If this host is the only voter although several could vote, the cluster was recovered or restored on it, and
+        # the other hosts are lost.
         eligible_count = sum(node.role == NODE_ROLE_VOTER for node in writer.store.table(Node))
         recovered = len(self._member.status().voters) == 1 < wanted_count(eligible_count)
         is_first_leader = previous_leader is None and not self._has_led and not recovered

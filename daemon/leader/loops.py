@@ -1,4 +1,4 @@
-"""Runs the leader's loops: each survives any error, backs off, and is known to the doctor while it keeps failing."""
+"""Runs the leader's loops: each survives any error, backs off, and shows in `fairway doctor` while it fails."""
 
 from __future__ import annotations
 
@@ -44,10 +44,9 @@ class Loop:
     share_max: float = 1.0  # the largest fraction of time spent in rounds
     vital: bool = False  # the daemon is restarted if a round hangs (daemon/node/process/watchdog.py)
     needed: Callable[[Store], bool] | None = None  # while this is false, there is no further round
-    boundary: RoundFaultBoundary | None = (
-        None  # isolates the faults of each object that `work` plans; they are published
-    )
-    partial_rounds: bool = False  # `work` may stop before it has visited every object, so it calls `end_round` itself
+    boundary: RoundFaultBoundary | None = None  # catches and publishes errors in the planning of single objects
+    # `work` may stop before it has visited every object, so it calls `boundary.end_round` itself.
+    partial_rounds: bool = False
 
 
 def changes_to(*tables: str) -> Callable[[ChangeBatch], bool]:
@@ -96,7 +95,7 @@ async def for_each(
 
 @dataclass(frozen=True)
 class Failure:
-    """Describes a loop whose last round failed. `error` contains no values that a planner worked on."""
+    """Describes a loop whose last round failed. `error` contains no stored values, which could be secret."""
 
     since_unix_ms: int
     error: str
@@ -168,8 +167,8 @@ class Loops:
                 await trio.sleep_until(earliest_s)
 
     def _earliest_round_s(self, loop: Loop, began_s: float) -> float:
-        """Returns when the next round may begin. A leader that is behind also pauses after a long round, so that it
-        admits sessions and reads reports before it plans again."""
+        """Returns when the next round may begin. An overloaded leader also pauses after a long round, so that it
+        accepts hosts' connections and reads their reports before it plans again."""
         took_s = trio.current_time() - began_s
         period_s_max = PAUSE_S_MAX + (took_s if self._is_behind() else 0.0)
         return began_s + min(max(took_s / loop.share_max, PAUSE_S_MIN), period_s_max)

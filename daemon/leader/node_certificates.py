@@ -38,6 +38,7 @@ def sign_renewal(
     changed.certificate_expires_unix_ms = validity_unix_ms(load_certificate(pem))[1]
     if node.role == objects.NODE_ROLE_VOTER and not node.public_key:
         changed.public_key = public_key_der(key)
-        # If this state is an older backup's, the voter may have a key from a later rotation.
+        # Encrypt the cluster key for this voter. If the store was restored from an older backup, the voter's own copy
+        # may be from a later key rotation.
         changed.wrapped_cluster_key = wrap(required_key(cluster_key), changed)
     return host_pb2.RenewCertificateReply(certificate_pem=pem, ca_certificate_pem=cluster.ca_certificate_pem)

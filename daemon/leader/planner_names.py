@@ -1,4 +1,4 @@
-"""Names the leader's main planners, as stored faults refer to them."""
+"""Defines the names under which errors of the leader's main planners are stored."""
 
 from __future__ import annotations
 

@@ -1,6 +1,9 @@
 """Moves tasks for a better balance, and away from hosts in trouble, one at a time.
 
 The plans are rebalance.py and eviction.py in daemon/leader/orchestration/balancing/.
+
+A host is in trouble, or *under pressure*, if it is short of a resource or partly broken. A fault boundary catches and
+records an error in the planning of one object, so that the other objects are still planned.
 """
 
 from __future__ import annotations

@@ -1,7 +1,12 @@
 """Serves the leader's side of host sessions: receives reports, commits them, and sends instructions.
 
-Reports of all hosts that arrive within a few milliseconds share one transaction, and that time grows while many hosts
-report. distribution/ decides what is sent, to whom and when.
+A session is a host's gRPC stream to the leader. Reports of all hosts that arrive within a few milliseconds share one
+transaction, and that time grows while many hosts report. distribution/ decides what is sent, to whom and when.
+
+Besides its stream, a host sends heartbeats as UDP datagrams, which `pulse_key` authenticates. A *copy* is another
+machine with a host's key, such as a cloned disk, and the *original* is the host itself (copies.py). `open_variables`
+decrypts environment variables. A fault boundary catches and records an error in the planning of one object, so that the
+other objects are still planned.
 """
 
 from __future__ import annotations
@@ -44,8 +49,8 @@ logger = logging.getLogger(__name__)
 BATCH_WAIT_S_MIN = 0.004
 BATCH_WAIT_S_MAX = 0.25
 COPY_POLL_S = 0.05
-ORIGINAL_HEARTBEATS_MAX = 2.5
-UNDECIDED_HEARTBEATS = 5  # longer than a host pauses between attempts
+ORIGINAL_HEARTBEATS_MAX = 2.5  # for how many heartbeat intervals a possible copy waits for the original to connect
+UNDECIDED_HEARTBEATS = 5  # how long a caller stays a possible copy; longer than the pause between reconnects
 REPORTS_WAITING_MAX = 8_192
 REPORTS_AT_ONCE_MAX = 256
 FAULTS_OF_HOST_MAX = 4_000
@@ -61,7 +66,7 @@ class Session:
     origin: copies.Origin = field(default_factory=copies.Origin)
     received_sequence: int = 0
     acknowledged_sequence: int = 0
-    confirming_sequence: int = 0  # the sequence number of the last report that changed the confirmed revision
+    confirming_sequence: int = 0  # the number of the last report that confirmed another store revision
     committing: int = 0  # how many of its reports are being committed
     told_heartbeat_ms: int = 0  # the heartbeat interval last sent to the host
     instruction_count: int = 0  # how many instructions were sent
@@ -171,14 +176,19 @@ class Sessions:
     def answer_heartbeat(self, data: bytes) -> bytes | None:
         """Answers a heartbeat datagram, or returns None if it is not authentic and new."""
         session = self._sessions.get(heartbeats.sender_of(data))
-        pulse = heartbeats.read_heartbeat(session.pulse_key, data) if session is not None else None
-        if session is None or pulse is None or pulse.number <= session.pulse_number or session.scope.cancel_called:
+        heartbeat = heartbeats.read_heartbeat(session.pulse_key, data) if session is not None else None
+        if (
+            session is None
+            or heartbeat is None
+            or heartbeat.number <= session.pulse_number
+            or session.scope.cancel_called
+        ):
             return None
         node_id = session.node_id
         now_s = self._clock()
-        session.pulse_number = pulse.number
-        session.inbound.note(pulse.report_sequence, session.received_sequence, now_s)
-        session.outbound.note(session.instruction_count, pulse.instruction_count, now_s)
+        session.pulse_number = heartbeat.number
+        session.inbound.note(heartbeat.report_sequence, session.received_sequence, now_s)
+        session.outbound.note(session.instruction_count, heartbeat.instruction_count, now_s)
         directions = session.inbound, session.outbound
         if any(direction.is_stuck(now_s) for direction in directions):
             return heartbeats.write_answer(session.pulse_key, heartbeats.STUCK)
@@ -191,7 +201,7 @@ class Sessions:
         if session.told_heartbeat_ms != heartbeat_ms_of(self._store, node_id):
             session.notify()
         return heartbeats.write_answer(
-            session.pulse_key, heartbeats.Answer(pulse.number, revision, self._now_unix_ms())
+            session.pulse_key, heartbeats.Answer(heartbeat.number, revision, self._now_unix_ms())
         )
 
     def reports_waiting(self) -> int:
@@ -303,7 +313,7 @@ class Sessions:
         raise Refused(f"{message}; {copies.copy_advice(node.meta.name)}", Kind.NOT_POSSIBLE, COPY_OF_HOST)
 
     async def _rival(self, node_id: str, origin: copies.Origin) -> copies.Origin | None:
-        """Returns the origin of the node's session, if that is another machine and stays active.
+        """Returns the origin of the node's open session, if that is not the caller's machine and stays active.
 
         One message could be a late one from a daemon that has ended, so this waits for two.
         """
@@ -405,7 +415,7 @@ class Sessions:
     def _batch_wait_s(self) -> float:
         """Returns how long to collect reports before committing them.
 
-        A host has one report under way, so a longer wait also merges the steps of its tasks into fewer reports.
+        A host has only one report in flight, so a longer wait also merges the steps of its tasks into fewer reports.
         """
         if self.reports_waiting() >= REPORTS_AT_ONCE_MAX:
             return BATCH_WAIT_S_MIN

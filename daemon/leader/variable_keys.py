@@ -1,4 +1,7 @@
-"""Gives a voter the cipher for the variables in its store, under the current cluster key."""
+"""Gives a voter the cipher for the environment variables in its store, under the current cluster key.
+
+To *seal* variables is to encrypt them, and to *open* them is to decrypt them.
+"""
 
 from __future__ import annotations
 
@@ -33,8 +36,8 @@ def variable_cipher(store: Store, identity: Identity) -> VariableCipher:
     if not cache_slot:
         key = cluster_key_for(store, identity)
         for cluster in store.table(Cluster):
-            open_authority(cluster, key)  # no other voter could open what a damaged key has sealed
-        # The identity's own keys open what was read just before a rotation dropped them.
+            open_authority(cluster, key)  # checks the key: nobody could open what a damaged one has sealed
+        # This host's own keys are added, to open values that were read just before a rotation dropped their key.
         cache_slot.append(VariableCipher(key + (identity.cluster_key or b"")))
     return cache_slot[0]
 

@@ -1,12 +1,13 @@
 """Renews the leases of volumes, and ends the claims whose lease has run out.
 
-A host counts a lease from before it asks; the leader counts it from its answer, and adds a margin. It answers
-only when a majority has confirmed that it still leads. So a later leader, which counts from its own start, ends no
-claim too early either. Hosts with a copy may have promised the holder more time; the one that takes over waits for
-that itself (daemon/agent/volumes/promises.py).
+A claim is a host's numbered right to use a volume, and needs a lease if the volume can fail over. A host counts a lease
+from before it asks; the leader counts it from its answer, and adds a margin. It answers only when a majority has
+confirmed that it still leads. So a later leader, which counts from its own start, ends no claim too early either. Hosts
+with a copy may have promised the volume's host not to take over for a while longer; the one that takes over waits out
+its own promise (daemon/agent/volumes/promises.py).
 
 A daemon that stops for a restart gets a longer lease. Every leader knows of it, because the stop is stored with the
-node until the next daemon reports, and that one first shortens the lease again.
+node until the next daemon reports, and the next daemon shortens the lease again before it reports.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ class VolumeLeases:
         self._clock = clock
         self._last_heard_s = last_heard_s
         self._renewed: dict[Key, tuple[float, int]] = {}  # when, and the longest lease that the host may have
-        self._watchdogs: dict[str, bool] = {}  # by node id, also after its removal
+        self._watchdogs: dict[str, bool] = {}  # whether each node has a watchdog, by id; kept after the node's removal
         self._expired: set[Key] = set()  # never renewed again, whether or not the store says so yet
 
     def renew(self, node_id: str, request: RenewClaimsRequest) -> RenewClaimsReply:

@@ -1,4 +1,4 @@
-"""Stores each volume's current problems with it. Events are derived from those changes."""
+"""Stores each volume's current problems in the volume's record. Events are derived from changes to them."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class VolumeProblems:
         self._writer = writer
         self._clock = clock
         self._seen_since_s: dict[tuple[str, str], float] = {}  # by volume id and kind
-        self._takeovers: dict[str, str] = {}  # see VolumeContext
+        self._takeovers: dict[str, str] = {}  # by volume id: why no copy could take over, or ""
         self._examined_s = -math.inf
 
     async def work(self) -> None:

@@ -3,10 +3,10 @@
 Every change of the cluster's state on the leader goes through one `Writer`, so two planners never race for the same
 object; compare-and-set still guards against a former leader's writes.
 
-Queued changes are planned in order, each as if the earlier ones were committed (`Store.rehearsal`), and proposed
-together. Each remains a separate transaction with its own request id and result, and requires what its predecessor
-wrote: if that one fails, all that were planned on top of it fail too and are planned again. The result of a plan
-that changes nothing, or refuses, counts only once all earlier ones are committed.
+Queued changes are planned in order, each as if the earlier ones were committed (`Store.rehearsal` applies them
+tentatively), and proposed together. Each remains a separate transaction with its own request id and result, and
+requires what its predecessor wrote: if that one fails, all that were planned on top of it fail too and are planned
+again. The result of a plan that changes nothing, or refuses, counts only once all earlier ones are committed.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class _Change(Generic[R]):
         self.value: R | None = None
         self.refusal: Exception | None = None  # what `plan` raised
         self.transaction: Transaction | None = None  # None where nothing changes
-        self.proposal: Proposal | NotServed | None = None  # None: it is alone, and proposes itself
+        self.proposal: Proposal | NotServed | None = None  # None if it is not part of a batch, and is proposed singly
         self.before: _Change[Any] | None = None  # the change that this one was planned on top of
         self.ended = trio.Event()
         self.committed = False
@@ -139,7 +139,8 @@ class Writer:
         return bool(request_id) and any(result is not None and result.code == TransactionResult.OK for result in tries)
 
     def _request_id(self, caller_request_id: str, attempt: int) -> str:
-        """Returns an attempt's id. Failed attempts are remembered too, so each has its own, stable across retries."""
+        """Returns an attempt's id. The store remembers failed attempts too, so each needs its own id, which is the same
+        if the caller retries."""
         if not caller_request_id:
             return self._new_id()
         return f"{caller_request_id}-{attempt}" if attempt else caller_request_id
@@ -245,7 +246,7 @@ class Writer:
 
     async def _result(self, change: _Change[Any], transaction: Transaction) -> TransactionResult:
         proposal: Proposal | NotServed | None = change.proposal
-        open_outcome = False
+        may_have_committed = False
         for _ in range(AMBIGUOUS_TRIES_MAX):
             try:
                 if isinstance(proposal, NotServed):
@@ -255,10 +256,10 @@ class Writer:
                 # A retry of a batched change gets the first attempt's result, or a conflict.
                 return await self._member.propose(transaction, PROPOSE_TIMEOUT_S)
             except Ambiguous:
-                open_outcome = True
+                may_have_committed = True
                 proposal = None  # the request id makes the repeat harmless
             except (NotLeader, Unavailable) as error:
-                if open_outcome:  # an earlier attempt may still have been committed
+                if may_have_committed:  # an earlier attempt may still have been committed
                     raise Refused(UNKNOWN, Kind.UNAVAILABLE) from error
                 is_slow = isinstance(error, Unavailable) and self._member.status().leads_alone
                 raise NotLeading(ONLY_VOTER_SLOW if is_slow else NO_LEADER) from error

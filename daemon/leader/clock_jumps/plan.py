@@ -17,10 +17,10 @@ from proto.maintenance_pb2 import Maintenance
 from proto.rules.cron import CHANGE_MAX
 from raft.store import Store
 
-SKEW_MS_MAX = 5_000  # a smaller difference is waited out
+SKEW_MS_MAX = 5_000  # times that are less far in the future are not corrected
 REPEAT_MS_MIN = 300_000  # after a smaller jump, no schedule repeats its runs
 
-# Times of the leader's clock that waits are counted from, or that they end at.
+# The fields that hold the start or the end of a wait, by the leader's clock.
 _TIMES: Mapping[type[Message], Sequence[str]] = {
     objects.Cluster: ("encryption.sending_since_unix_ms", "rebalancing.moved_unix_ms", "rebalancing.given_up.unix_ms"),
     objects.Node: ("state_since_unix_ms", "conditions.since_unix_ms"),

@@ -1,7 +1,9 @@
-"""Assigns services and hosts to channels, which decide which hosts get which endpoints (scopes.py). Pure.
+"""Decides which hosts get the endpoints of which services, by assigning both to publish-subscribe channels. Pure.
 
-These rules may give a host more than it needs, never less. They do not check whether a policy allows a connection,
-only whether it names both ends: the caller's host must balance it, and the target's must recognise the caller.
+A service is *offered* on channels, and a host that subscribes to one of those gets its endpoints (scopes.py). These
+rules may give a host more than it needs, never less. They do not check whether a network policy allows a connection,
+only whether it names both ends: the caller's host must load-balance the connection, and the target's host must
+recognise the caller.
 """
 
 from __future__ import annotations
@@ -41,6 +43,7 @@ def service_channel(service_id: str) -> Channel:
 
 
 def of_node(item: HostItem) -> frozenset[Channel]:
+    """Returns the channels of a host itself. A `partial` host gets only the endpoints that it needs."""
     if not item.partial:
         return frozenset({PUBLIC, EVERYTHING})
     return frozenset({PUBLIC, ROUTES} if serves_ingress(item.node) else {PUBLIC})

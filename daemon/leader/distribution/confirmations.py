@@ -1,7 +1,8 @@
-"""Tracks which hosts have yet to confirm which changes, and so up to which revision a topic is settled. Pure.
+"""Tracks which hosts have yet to confirm which changes, and so up to which store revision all are current. Pure.
 
-A topic is COMMON, or a service id for the withdrawal of its endpoints. Only hosts that are up are waited
-for, with or without a session: a host's balancers keep working while its daemon is away.
+Changes are tracked by topic: COMMON, or a service id for changes that take the service's tasks out of load balancing. A
+topic is *settled* up to a revision once every host that is up has applied its changes up to there. Such a host is
+waited for even if it is not connected to the leader, since its load balancers keep working while its daemon is away.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from dataclasses import dataclass
 
 COMMON = "/common"  # the state that all hosts receive
 ANY = "/any"  # blocks every topic, because the host's state is unknown
-WAITS_OF_HOST_MAX = 1_024  # more are merged into one wait for ANY
+WAITS_OF_HOST_MAX = 1_024  # if a host has more waits, they are merged into one with the topic ANY
 
 
 @dataclass(eq=False, slots=True)
@@ -34,7 +35,7 @@ class Confirmations:
         self.advanced: set[str] = set()
         self._confirmed: dict[str, int] = {}  # by node id
         self._waits: dict[str, deque[_Wait]] = {}  # of each host that is up, oldest first
-        self._open: dict[str, Counter[int]] = {}  # topic -> number of waits, by their `settled`
+        self._open: dict[str, Counter[int]] = {}  # topic -> `_Wait.settled` -> number of such waits
 
     def advance(self, revision: int) -> None:
         """Begins a batch of changes that ends at `revision`."""
@@ -81,7 +82,7 @@ class Confirmations:
             self._release(node_id, revision)
 
     def set_up(self, node_id: str) -> bool:
-        """Marks a host as up. Returns True if it was not and may have missed changes, so that it must confirm."""
+        """Marks a host as up. Returns True if it was down and may have missed changes, which it must confirm."""
         if node_id in self._waits:
             return False
         self._waits[node_id] = deque()

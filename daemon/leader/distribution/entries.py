@@ -1,6 +1,8 @@
-"""Serialises each item once for all hosts. Pure.
+"""Serialises each item of the state that hosts are sent, once for all hosts. Pure.
 
-Serialised protobuf messages can be concatenated, so a `HostState` is a header followed by any of these entries.
+An entry is a serialised `HostState` with one change. Serialised protobuf messages can be concatenated, so a message to
+a host is a header followed by any of these entries. The state is divided into parts, each with a digest, so that a host
+that reconnects is sent only the parts that differ.
 """
 
 from __future__ import annotations

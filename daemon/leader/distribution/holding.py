@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 
-UNHELD_HOSTS_MAX = 32
+UNHELD_HOSTS_MAX = 32  # changes for up to this many hosts are not held back
 HOLD_S_PER_HOST = 0.001
 HOLD_S_MAX = 2.0
 RECENT_WINDOW_S = 0.5
@@ -16,7 +16,7 @@ def hold_s_for(host_count: int) -> float:
 
 
 class RecentHosts:
-    """Counts the hosts with recent changes: many changes for a few hosts each cost as much as one for all."""
+    """Counts the hosts with recent changes: many changes, each for a few hosts, cost as much as one for all hosts."""
 
     def __init__(self) -> None:
         self._hosts: set[str] = set()

@@ -1,9 +1,15 @@
 """Derives the cluster state that each host needs, in full or as deltas. Pure.
 
 The common part (cluster, nodes, frontends, endpoints, networks, policies, images) is computed once for all hosts,
-and plan.py decides who gets which endpoints. The per-host part is the tasks that it has not reported gone, the names
-of those whose logs it must keep, and the volumes that it holds. Items are compared with those sent before, so a
-store change that is irrelevant to hosts wakes none of them.
+and plan.py decides who gets which endpoints. The per-host part (a host's *own* items) has the tasks that the host has
+not yet cleaned up, the ids of the tasks whose logs it must keep, and the volumes that it holds. Items are compared with
+those sent before, so a store change that is irrelevant to hosts wakes none of them.
+
+A frontend is a service's virtual address, ports and routes. A *partial* host gets only the endpoints that it needs. A
+*stretched* cluster spans several sites. `open_variables` decrypts a spec's environment variables in place. A task is
+*gone* once its host has cleaned it up, so that only its record is left. A task is *resumable* if it was lost with its
+host, but gets its slot back if it still runs when the host returns. A fault boundary catches and records an error in
+the planning of one object, so that the other objects are still planned.
 """
 
 from __future__ import annotations
@@ -52,7 +58,7 @@ class Deltas:
 
 
 class HostStates:
-    """Follows `store` by change batches. It keeps no protobuf messages of its own, since each takes kilobytes."""
+    """Follows `store` by change batches. It keeps no protobuf objects of its own, since each takes kilobytes."""
 
     def __init__(self, store: Store, open_variables: OpenVariables = lambda _: None) -> None:
         self._store = store
@@ -61,7 +67,8 @@ class HostStates:
         self._frontend_boundary = FaultBoundary(DISTRIBUTION)
         self._endpoint_boundary = FaultBoundary(DISTRIBUTION)
         self.boundaries = (self._frontend_boundary, self._endpoint_boundary)
-        # Services whose endpoints must all be derived again, after a change of their fault or their primary.
+        # Services whose endpoints must all be derived again, because their primary task has changed, or an error in
+        # deriving their items has begun or ended.
         self._stale_service_ids: set[str] = set()
         self._common: dict[str, bytes] = {}  # serialised items by key
         self._per_host: dict[str, dict[str, Source]] = {}  # by node id
@@ -380,7 +387,8 @@ def _plain_items(table: str, identifier: str, store: Store) -> dict[str, HostIte
 def _plain_item(store: Store, kind: Kind, stored: Message) -> HostItem:
     item = HostItem(key=f"{kind.for_hosts}/{meta_of(stored).id}")
     getattr(item, kind.for_hosts).CopyFrom(without_secrets(stored) if kind.secret else stored)
-    if isinstance(stored, objects.Image) and len(stored.node_ids) > HOLDERS_SENT_MAX:  # more holders change nothing
+    # The list of holders is cut short, so that further holders cause no update.
+    if isinstance(stored, objects.Image) and len(stored.node_ids) > HOLDERS_SENT_MAX:
         voters = {node.meta.id for node in store.table(objects.Node).where(_has_vote)}
         item.image.node_ids[HOLDERS_SENT_MAX:] = sorted(voters.intersection(stored.node_ids[HOLDERS_SENT_MAX:]))
         item.image.meta.version = item.image.meta.updated_unix_ms = 0
@@ -418,7 +426,8 @@ def _node_item(node: objects.Node, partial_default: bool | None, stretched: bool
             network=node.network,
             voter=node.voter,
             public_key=node.public_key,  # a voter renews its certificate if this is missing
-            life=objects.DaemonLife(stop=node.life.stop) if node.life.stop else None,  # a host that stops waits for it
+            # A stopping host waits to see this.
+            life=objects.DaemonLife(stop=node.life.stop) if node.life.stop else None,
             description=objects.NodeDescription(addresses=node.description.addresses, metrics_port=metrics_port),
         ),
     )
@@ -496,8 +505,8 @@ def _host_view_of(task: objects.Task) -> objects.Task:
 
 
 def _sought_item(volume: objects.Volume | None) -> HostItem | None:
-    """Returns the item that makes every host search for a volume's data and keep whatever could be them. If the
-    volume only has unused data, hosts keep them without searching."""
+    """Returns the item that makes every host search for a volume's data and keep whatever could be them. If its data
+    are not missing, but some host has other, unused data of it, hosts keep those without searching."""
     if volume is None or not (
         volume.HasField("search") or any(problem.kind == UNUSED_DATA for problem in volume.problems)
     ):

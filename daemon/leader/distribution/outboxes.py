@@ -3,6 +3,11 @@
 A message costs the leader far more than an item in it, so changes for many hosts are delayed in proportion to the
 number of hosts. Every message to a host includes all that is queued for it, so a host never sees changes out of
 order.
+
+A session is a host's stream to the leader, and an instruction is a message from the leader on it. A complete state is
+all that a host needs, as opposed to a delta. A host *confirms* a store revision once its load balancers have applied
+it. A topic is a kind of change whose confirmations are tracked together (confirmations.py). `open_variables` decrypts
+environment variables.
 """
 
 from __future__ import annotations
@@ -24,7 +29,7 @@ from proto.process.fault_boundary import FaultBoundary
 from raft.store import Store
 
 CHANGES_AT_ONCE_MAX = 1_024
-PROMPT_S_MAX = 0.05  # the longest delay of a prompt delivery; a failed task's replacement is usually placed by then
+PROMPT_S_MAX = 0.05  # the longest delay for `Pace.PROMPT`; a failed task's replacement is usually placed by then
 CHANGES_PENDING_MAX = 256  # beyond this, a session's queued changes are merged
 ENTRIES_PENDING_MAX = 20_000  # beyond this after merging, the session gets the complete state instead
 COMPLETE_BYTES_MAX = 64 << 20  # the total size of the complete states in flight
@@ -36,7 +41,8 @@ class Outbox:
     """Holds the changes queued for one session."""
 
     node_id: str
-    digests: Mapping[str, int] | None  # of the parts that the host has; None unless it needs a complete state
+    # The digests of the parts of the state that the host already has; None unless it needs a complete state.
+    digests: Mapping[str, int] | None
     pending: list[Entries] = field(default_factory=list)
     confirm: bool = False
     due_s: float = math.inf  # when the pending changes must be sent
@@ -55,7 +61,8 @@ class Outbox:
 class CompleteStates:
     """Limits the complete states in flight, which would not fit into memory if all hosts connected at once.
 
-    There is deliberately no queue: in one, every host would wait until it is about to time out.
+    Waiting senders deliberately have no fixed order: in a strict queue, every host would wait until it is about to time
+    out.
     """
 
     def __init__(self) -> None:
@@ -131,7 +138,7 @@ class Outboxes:
         return self._reported.get(node_id, 0)
 
     def ask_to_confirm(self, revision: int) -> bool:
-        """Implements `Sessions.ask_to_confirm`."""
+        """Asks the hosts to confirm this revision. Returns False if it has not been distributed yet."""
         if self._plan.revision < revision:
             return False
         lagging_ids = [node_id for node_id in self._outboxes if self.reported(node_id) < revision]
@@ -139,15 +146,18 @@ class Outboxes:
         return True
 
     def common_revision(self) -> int:
-        """Returns the revision up to which every host that is up has applied the awaited common changes (plan.py)."""
+        """Returns the revision up to which every host that is up has confirmed the state that all hosts share."""
         return self._plan.confirmations.settled(COMMON)
 
     def standing(self, node_id: str) -> int:
-        """Returns the revision up to which one host has applied all awaited changes."""
+        """Returns the revision up to which one host has applied all changes that need confirming."""
         return self._plan.confirmations.standing(node_id)
 
     def withdrawn_revision(self, node_id: str) -> int:
-        """Returns `HostInstruction.cluster_network_revision` for a host with no instruction due."""
+        """Returns the revision up to which all hosts have stopped sending traffic to this host's unready tasks.
+
+        This is `HostInstruction.cluster_network_revision`. It is valid only if no instruction is due for the host.
+        """
         if self._plan.confirmations.is_clean():
             return self._plan.revision
         return min(self._plan.withdrawals(node_id).values(), default=self._plan.confirmations.settled(ANY))

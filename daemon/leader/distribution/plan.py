@@ -1,6 +1,12 @@
 """Decides which hosts are sent a store change, how soon, and which of them must confirm it. Pure.
 
-`Distribution` can build a host's complete state at any time. The deliveries from `advance` keep a host equal to it.
+`Distribution` can build a host's complete state at any time. The deliveries from `advance` keep a host's state equal to
+that complete state.
+
+Services are *offered* on channels, and a host gets the endpoints of those on the channels that it subscribes to. Each
+subscription has a *reason*: the host itself, or one of its tasks. The state is divided into *parts*, each with a
+digest. *Common* items go to all hosts, and *own* items to one. A *withdrawal* takes a task out of load balancing; it is
+*settled* once all hosts that knew of the task have confirmed it. `open_variables` decrypts environment variables.
 """
 
 from __future__ import annotations
@@ -23,7 +29,7 @@ from proto.host_pb2 import HostItem, HostState
 from proto.process.fault_boundary import FaultBoundary
 from raft.store import ChangeBatch, Store
 
-DEFERRED_KINDS = frozenset({"node", "frontend", "network", "image", "alerts"})  # nobody waits for them
+DEFERRED_KINDS = frozenset({"node", "frontend", "network", "image", "alerts"})  # nobody waits for changes to these
 _ENDED_ON_HOST = (objects.TASK_STATE_EXITED, objects.TASK_STATE_FAILED)
 _NODE = ""  # the subscription reason for the host itself; all other reasons are task ids
 
@@ -56,7 +62,7 @@ class _EndpointChanges:
 
 
 class Distribution:
-    """Follows `store` by change batches, for all hosts whether they are in session or not."""
+    """Follows `store` by change batches, for all hosts whether they are connected or not."""
 
     def __init__(self, store: Store, open_variables: OpenVariables = lambda _: None) -> None:
         self._store = store
@@ -292,7 +298,10 @@ class Distribution:
         return self._channels.of_task(task, node.node) if task is not None else frozenset()
 
     def _rescope(self, service_ids: Collection[str], node_ids: Collection[str], *, gain: bool) -> None:
-        """Sends services to hosts, or removes them. Withdrawals wait for a host until it confirms the removal."""
+        """Sends these services' endpoints to the hosts, or removes them there.
+
+        Until a host has confirmed a removal, withdrawals of those services still wait for it.
+        """
         if not service_ids or not node_ids:
             return
         entries: Entries = {}

@@ -1,7 +1,7 @@
 """Tracks which host gets the endpoints of which service. Pure.
 
-Hosts subscribe to channels, such as a network, and services are offered on channels (channels.py). A host knows a
-service if they share a channel. Nothing is stored per pair of host and service.
+Hosts subscribe to channels, such as a network, and services are offered on channels (channels.py). A host gets a
+service's endpoints if they share a channel. Nothing is stored per pair of host and service.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from functools import lru_cache
 
-Channel = tuple[str, str]  # kind, and an id where the kind has several
+Channel = tuple[str, str]  # the kind of channel, and an id if there are several of that kind
 
 
 class Scopes:

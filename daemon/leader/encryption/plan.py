@@ -1,6 +1,7 @@
 """Moves the cluster from one encryption epoch to another in safe steps that lose no packet. Pure.
 
-Hosts send with one epoch of keys (0 means unencrypted) and accept one or two. The steps and their conditions:
+An epoch is a numbered set of WireGuard keys; 0 means unencrypted. Hosts send with one epoch and accept one or two. The
+steps and their conditions:
 
     accept  the new epoch is also accepted       its port is open between the hosts (daemon/network/encryption.py)
     switch  hosts send with it                   all hosts that are up accept it and have exchanged their keys
@@ -8,7 +9,7 @@ Hosts send with one epoch of keys (0 means unencrypted) and accept one or two. T
 
 Invariants: the sending epoch is always accepted; at most two epochs are accepted; a step is taken only when every
 host that is up has acknowledged the previous one; an epoch number is never reused; and of two epochs accepted at
-once one is even and one odd (each has its own device).
+once one is even and one odd (each has its own WireGuard interface).
 """
 
 from __future__ import annotations
@@ -99,8 +100,8 @@ def next_epoch(mode: Mode) -> int:
 def step(mode: Mode, goal: int, *, follows: bool, rested: bool, ready: bool) -> Mode | None:
     """Returns the next step towards sending with `goal`, or None if there is nothing to do yet.
 
-    `follows`: every host that is up has acknowledged `mode` and the others' keys; `rested`: hosts have sent with
-    `way.sending` long enough; `ready`: every host that is up has a key for `goal`.
+    `follows`: every host that is up has acknowledged `mode` and the other hosts' keys; `rested`: hosts have sent with
+    `mode.sending` long enough; `ready`: every host that is up has a key for `goal`.
     """
     if not follows:
         return None
@@ -124,7 +125,7 @@ def nodes_up(store: Store) -> list[objects.Node]:
 
 
 def required_revision(cluster: objects.Cluster, nodes: Sequence[objects.Node]) -> int:
-    """Returns the revision at which a host knows the last step and every key."""
+    """Returns the store revision at which a host knows the last step and every key."""
     return max([cluster.meta.version, *(node.meta.version for node in nodes)])
 
 
@@ -159,7 +160,7 @@ def _with_mode(cluster: objects.Cluster, mode: Mode, now_unix_ms: int) -> object
 
 
 def state_at_start(settings: objects.NetworkSettings, now_unix_ms: int) -> objects.EncryptionState:
-    """Returns the state of a new cluster. One that is to encrypt never sends unencrypted."""
+    """Returns the state of a new cluster. If it is created with encryption, it never sends unencrypted."""
     if settings.encryption != objects.ENCRYPTION_WIREGUARD:
         return objects.EncryptionState()
     return objects.EncryptionState(

@@ -1,4 +1,8 @@
-"""Describes the cluster's progress towards the requested encryption. Pure."""
+"""Describes the cluster's progress towards the requested encryption. Pure.
+
+An epoch is a numbered set of WireGuard keys; 0 (`CLEAR`) means unencrypted. Hosts send with one epoch, and during a
+change also accept another (`Mode.others`).
+"""
 
 from __future__ import annotations
 
@@ -52,10 +56,10 @@ def encryption_reply(
     return reply
 
 
-def _summary(store: Store, cluster: objects.Cluster, follows: bool, now_unix_ms: int) -> str:
+def _summary(store: Store, cluster: objects.Cluster, is_acknowledged: bool, now_unix_ms: int) -> str:
     mode = mode_of(cluster.encryption)
     goal = target_epoch(cluster, now_unix_ms)
-    now = f"hosts send {_describe_epoch(mode.sending)}"
+    state = f"hosts send {_describe_epoch(mode.sending)}"
     nodes = nodes_up(store)
     problems = [node for node in nodes if node.network.encryption_problem]
     cut_off = (
@@ -66,11 +70,11 @@ def _summary(store: Store, cluster: objects.Cluster, follows: bool, now_unix_ms:
     if goal == mode.sending:
         if mode.others:
             accepted = " and ".join(f"what is sent {_describe_epoch(epoch)}" for epoch in mode.others)
-            return f"{now}; they still take {accepted} for a moment{cut_off}"
-        return now + cut_off
+            return f"{state}; they still take {accepted} for a moment{cut_off}"
+        return state + cut_off
     if closed := [node for node in nodes if node.network.closed_port]:
         return (
-            f"{now}; before they send {_describe_epoch(goal)}, "
+            f"{state}; before they send {_describe_epoch(goal)}, "
             f"open UDP port {closed[0].network.closed_port} between all hosts: "
             f"probes do not reach {_names(closed)} there"
         )
@@ -79,16 +83,17 @@ def _summary(store: Store, cluster: objects.Cluster, follows: bool, now_unix_ms:
     if failing:
         reason = failing[0].network.encryption_problem
         return (
-            f"{now}; they cannot change to sending {_describe_epoch(goal)}, because {_names(failing)} cannot: {reason}"
+            f"{state}; they cannot change to sending {_describe_epoch(goal)}, "
+            f"because {_names(failing)} cannot: {reason}"
         )
     if waiting:
         return (
-            f"{now}; before they send {_describe_epoch(goal)}, "
+            f"{state}; before they send {_describe_epoch(goal)}, "
             f"{_names(waiting)} {'has' if len(waiting) == 1 else 'have'} to "
             "make a key"
         )
-    wait = "" if follows else ", once every host that is up knows of it"
-    return f"{now}; next they send {_describe_epoch(goal)}{wait}{cut_off}"
+    wait = "" if is_acknowledged else ", once every host that is up knows of it"
+    return f"{state}; next they send {_describe_epoch(goal)}{wait}{cut_off}"
 
 
 def _describe_epoch(epoch: int) -> str:

@@ -1,1 +1,1 @@
-"""Stores the objects that a planner cannot handle."""
+"""Records the objects on which a planner fails with an error."""

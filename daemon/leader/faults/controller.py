@@ -1,4 +1,8 @@
-"""Collects the faults of the leader's planners and of those on the hosts, and keeps them in the store."""
+"""Collects the faults of the leader's planners and of those on the hosts, and keeps them in the store.
+
+A fault is an error that a planner raised for one object. A fault boundary catches and records such errors, so that the
+other objects are still planned.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,7 @@ class FaultController:
         self._settled_at_s = trio.current_time() + SETTLE_S
 
     def current(self, store: Store) -> dict[str, PlannerFault]:
-        """Returns the faults as they are reported now, which may be ahead of the stored ones."""
+        """Returns the faults as they are reported now, which may be newer than the stored ones."""
         return describe_faults(store, self._reported_faults())
 
     async def work(self) -> None:

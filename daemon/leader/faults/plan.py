@@ -1,4 +1,8 @@
-"""Turns the faults that planners report into stored objects that name their subjects. Pure."""
+"""Turns the faults that planners report into stored objects that name their subjects. Pure.
+
+A fault is an error that a planner raised for one object, its subject. It is *blocking* if it keeps the current version
+of a service from working, and so fails a deploy.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Raises the cluster's feature level when every host supports a higher one, as plan.py decides."""
+"""Raises the cluster's feature level when every host supports a higher one, as plan.py decides.
+
+The feature level is a number that says which features all Fairway builds in the cluster must support.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Decides when the cluster's feature level (raft/features.py) rises, and which hosts it excludes. Pure."""
+"""Decides when the cluster's feature level (raft/features.py) rises, and which hosts it excludes. Pure.
+
+The feature level is a number that says which features all Fairway builds in the cluster must support.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +48,7 @@ def next_level(store: Store, voters: Iterable[str], leader_level: int) -> int:
         return current_level
     live_nodes = [node for node in nodes.values() if host_is_up(node)]
     if any(node.life.upgrading for node in live_nodes):
-        return current_level  # it may still go back to the build before
+        return current_level  # the upgrade of that host may still be rolled back
     return max(current_level, min([leader_level, *(supported_level(node.description) for node in live_nodes)]))
 
 

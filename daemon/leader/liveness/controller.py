@@ -2,6 +2,11 @@
 
 A round evaluates the suspects: hosts that are overdue, not ready or changed. As a safety net, it also evaluates a
 few others in rotation.
+
+A host is *silent* while its daemon does not report, and *overdue* after half of the time that makes it down. It is *in
+session* once it has reported to this leader. A host that is down *rests*: it is not evaluated until it is heard or
+changed. A *hold* suspends the replacement of tasks while many hosts are silent at once, and a leader that hears under a
+third of a large cluster is *blind* (hold.py).
 """
 
 from __future__ import annotations
@@ -92,13 +97,13 @@ class LivenessController:
         silent = hosts_to_probe(store, signals, limits, clock(), suspects)[: BLIND_PROBES_MAX if blind else None]
         self._prober.probe_hosts(self._nursery, silent, lambda node: (signals.down_s(node, limits) - limits.down_s) / 2)
         node_ids = [node.meta.id for node in suspects]
-        full = False
+        is_draft_full = False
 
         def plan(draft: Draft) -> None:
-            nonlocal full
+            nonlocal is_draft_full
             nodes = filter(None, map(draft.store.table(Node).get, node_ids))
             plan_liveness(draft, signals, limits, clock(), nodes, self.hold_left_s(), blind)
-            full = draft.size_bytes >= HOSTS_BYTES_MAX
+            is_draft_full = draft.size_bytes >= HOSTS_BYTES_MAX
 
         if suspects:
             await self._writer.commit(plan)
@@ -107,7 +112,7 @@ class LivenessController:
             if node is not None and node.state == NODE_STATE_DOWN != before.state:
                 logger.warning("host %s is down: %s", node.meta.name, node.state_message)
                 self._on_down(node.meta.id)
-        if full:
+        if is_draft_full:
             return 0
         self._stop_watching(node_ids, limits)
         pause_s = min(len(suspects) * PAUSE_S_PER_SUSPECT, PAUSE_S_MAX)

@@ -10,8 +10,8 @@ from raft.store import Store
 
 
 def heartbeat_ms_of(store: Store, node_id: str) -> int:
-    """Returns a host's heartbeat interval, or 0 for its configured one. Voters and holders of floating addresses
-    always get 0: they are few, and their failover must stay quick."""
+    """Returns the longer heartbeat interval that a host uses in a large cluster, or 0 for its configured one. Voters
+    and holders of floating addresses always get 0: they are few, and their failover must stay quick."""
     nodes = store.table(objects.Node)
     heartbeat_ms = lengthened_heartbeat_ms(len(nodes))
     if not heartbeat_ms or (node := nodes.get(node_id)) is None or node.voter:

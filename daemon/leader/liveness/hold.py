@@ -1,12 +1,15 @@
 """Decides when the leader suspends the replacement of tasks because many hosts are silent at once. Pure.
 
-When many hosts are silent, the fault is more likely the leader's or the network's, and the rest could hardly take all
-those tasks. This starts a hold, during which no task is replaced for silence. Hosts whose kernels do not answer are
-still marked down, so that they get no traffic, but their tasks wait for them as after a power cut. A leader that hears
-under a third of a large cluster is blind, and changes nothing: otherwise the first hosts to return would find no
-endpoints.
+When many hosts are silent, the fault is more likely the leader's or the network's, and the other hosts could hardly
+take all their tasks. This starts a hold, during which no task is replaced because its host is silent. Hosts whose
+kernels do not answer a TCP probe are still marked down, so that they get no traffic, but their tasks wait for them as
+after a power cut. A leader that hears under a third of a large cluster is blind, and changes nothing: otherwise the
+first hosts to return would find no endpoints.
 
 In a small cluster, a third of the hosts are silent after any election. So a hold needs the evidence of probes there.
+
+`Node.held` marks a host that is down and whose tasks wait because of a hold. `Limits.restart_s` is the time that a
+daemon gets for a restart.
 """
 
 from __future__ import annotations
@@ -54,9 +57,9 @@ class Hold:
     """Suspends the replacement of tasks until `until_s` at the latest."""
 
     until_s: float
-    needed_s: float  # when it last had a cause
+    needed_s: float  # when the silence last called for a hold
     blind_s: float = -math.inf  # when over two thirds of a large cluster were last silent
-    answering: int = 0  # `Silence.answering` in the last round with a cause
+    answering: int = 0  # `Silence.answering` at `needed_s`
 
 
 def count_silence(
@@ -66,36 +69,39 @@ def count_silence(
     unheard = answering = unanswered = 0
     term_s = now_s - signals.started_s
     nodes = store.table(Node)
-    claimed = {node.refused_address for node in nodes.where(has_refused_address)}
-    is_renumbered = False  # then answers prove nothing, and an address is freed only when its host goes down
+    claimed_addresses = {node.refused_address for node in nodes.where(has_refused_address)}
+    # Whether another host claims a silent host's address. Probes prove nothing then, and the address is freed only when
+    # the silent host is marked down.
+    is_renumbered = False
     for node in suspects:
         silent_s = signals.silent_s(node.meta.id, now_s)
         if is_given_up(node) or not ((node.held and silent_s >= term_s) or signals.is_overdue(node, now_s, limits)):
             continue
         unheard += 1
-        is_renumbered |= node.address in claimed
+        is_renumbered |= node.address in claimed_addresses
         if node.life.stop or node.life.upgrading:
             continue
         if node.held or signals.probe_failed(node.meta.id):
-            unanswered += silent_s <= term_s  # the loss of the former leader explains the silence of the others
+            # Hosts silent since before this term, such as the former leader, do not count.
+            unanswered += silent_s <= term_s
         elif signals.answers(node, now_s, limits):
             answering += min(silent_s, term_s) > limits.restart_s / 2
     return Silence(len(nodes) - len(nodes.where(is_given_up)), unheard, 0 if is_renumbered else answering, unanswered)
 
 
 def next_hold(hold: Hold | None, silence: Silence, limits: Limits, now_s: float) -> Hold | None:
-    """Starts, extends or ends the hold. It outlasts its cause by `restart_s`; an expired one is kept that long too,
-    so that it does not start again."""
+    """Starts, extends or ends the hold. It outlasts its cause by `restart_s`; an expired hold is kept that long too, so
+    that a new one does not start at once."""
     are_returning = hold is not None and now_s < hold.until_s and 0 < silence.answering < hold.answering
-    is_slow = silence.suggests_overload or are_returning
-    if not (is_slow or silence.is_large_scale or silence.suggests_partition):
+    is_leader_slow = silence.suggests_overload or are_returning
+    if not (is_leader_slow or silence.is_large_scale or silence.suggests_partition):
         lasts = hold is not None and now_s <= hold.needed_s + limits.restart_s
         return hold if lasts else None
     short_until_s = now_s + min(limits.hold_s, SHORT_HOLD_S)
     hold = hold or Hold(now_s + limits.hold_s if silence.is_large_scale else short_until_s, now_s)
     is_blinded = silence.is_large_scale and 3 * silence.unheard > 2 * silence.expected
     return Hold(
-        until_s=max(hold.until_s, short_until_s) if is_slow else hold.until_s,
+        until_s=max(hold.until_s, short_until_s) if is_leader_slow else hold.until_s,
         needed_s=now_s,
         blind_s=now_s if is_blinded else hold.blind_s,
         answering=silence.answering,

@@ -4,7 +4,7 @@ A silent fairwayd does not mean a dead host. A host whose kernel still answers h
 an upgrade or a lack of CPU: its containers and balancers still work, and replacing all its tasks would do more harm
 than good if the daemon is back a moment later. So it is first marked silent, with a separate time limit: it keeps
 its tasks and gets no new ones. After that it is down, but its kernel is still probed for as long as lost tasks on it
-are endpoints (daemon/leader/orchestration/services/lost_tasks.py).
+may still get traffic (daemon/leader/orchestration/services/lost_tasks.py).
 
 Times named `_s` are seconds for which this leader was running. A new leader has heard from nobody, so every host
 gets the full limit from the leader's start. Only the previous leader has a known last contact (as a voter), so its
@@ -16,7 +16,9 @@ bounded time their tasks are not placed elsewhere, or all would end up on the ho
 stored with the node, so that a later leader honours it. A host that returns after it gets its share of the tasks by
 rebalancing.
 
-While many hosts are silent at once, none of their tasks is replaced (hold.py).
+While many hosts are silent at once, none of their tasks is replaced. This is called a hold (hold.py). A leader that
+hears under a third of a large cluster is *blind*, and changes nothing about the silent hosts. `Node.missed` marks a
+host whose tasks have stopped waiting for it.
 """
 
 from __future__ import annotations
@@ -36,10 +38,11 @@ from raft.cluster_level import feature_level_of
 from raft.store import Store
 from raft.transaction import PLAN_BYTES_MAX
 
-UPGRADE_S_MAX = 120.0  # for a build that hangs, and the way back from it (daemon/operations/upgrade/trial.py)
+UPGRADE_S_MAX = 120.0  # enough for a new build that hangs, and its rollback (daemon/operations/upgrade/trial.py)
 # A peer keeps a WireGuard session that this host lost in a reboot for 15 s, then tries a handshake every 5 s.
 TUNNEL_RETURN_S_MAX = 30.0
-HOSTS_BYTES_MAX = PLAN_BYTES_MAX // 2  # the limit for starting on another host; the rest is room for its tasks
+# No further host is added to a draft of this size; the rest is room for the last host's tasks.
+HOSTS_BYTES_MAX = PLAN_BYTES_MAX // 2
 _HELD = "one of many hosts that fell silent at once; its tasks wait for it"
 _STOPPED = {
     objects.DaemonLife.STOP_DAEMON: "its fairwayd was stopped",
@@ -152,9 +155,9 @@ def plan_liveness(
         if node.held and not held and message == node.state_message:
             message = "not heard of"
         is_unchanged = state == node.state and until_unix_ms == node.awaited_until_unix_ms
-        answers = signals.answers(node, now_s, limits)
+        kernel_answers = signals.answers(node, now_s, limits)
         if is_unchanged and (message == node.state_message or node.meta.id not in signals.refused):
-            if state == objects.NODE_STATE_DOWN and not answers and signals.probe_failed(node.meta.id):
+            if state == objects.NODE_STATE_DOWN and not kernel_answers and signals.probe_failed(node.meta.id):
                 _withdraw_absent_tasks(draft, node)
             continue
         after = draft.edit(node)
@@ -169,7 +172,7 @@ def plan_liveness(
             after.missed = node.missed or bool(node.awaited_until_unix_ms and not until_unix_ms)
             if limits.data_wait_s is not None and feature_level_of(draft.store) >= STALL_LEVEL:
                 after.data_wait_s = limits.data_wait_s
-            _mark_tasks_lost(draft, after, answers)
+            _mark_tasks_lost(draft, after, kernel_answers)
         elif state == objects.NODE_STATE_READY and node.missed:
             after.missed = False
             late_host_returned = True
@@ -247,7 +250,8 @@ def _evaluate(
     stop_message = "" if node.life.upgrading else _STOPPED.get(node.life.stop, "")
     if not host_is_up(node) or (not answered and signals.probe_failed(node_id)):
         return objects.NODE_STATE_DOWN, stop_message or f"not heard of for more than {down_s:g} s"
-    # Its probe is in flight; or, in a hold, thousands would be marked and each change sent to every host.
+    # Keep the state while its probe is in flight. Also keep it during a hold in a large cluster: thousands of hosts
+    # would be marked silent, and each change would be sent to every host.
     if not answered or (holding and down_s > limits.down_s):
         return node.state, node.state_message
     if node.life.upgrading and silent_s <= UPGRADE_S_MAX:
@@ -280,7 +284,7 @@ def _held_until(node: objects.Node, hold_left_s: float, now_unix_ms: int) -> int
 
 
 def _mark_tasks_lost(draft: Draft, node: objects.Node, answers: bool) -> None:
-    """Marks the tasks of a down host as lost or waiting. The orchestrator handles any that do not fit
+    """Marks the tasks of a down host as lost or waiting. The orchestrator handles those that do not fit into the draft
     (task_steps.py)."""
     for task in draft.store.table(objects.Task).by("node", node.meta.id):
         if draft.size_bytes >= PLAN_BYTES_MAX:
@@ -311,6 +315,6 @@ def _withdraw_absent_tasks(draft: Draft, node: objects.Node) -> None:
 def _request_rebalance(draft: Draft) -> None:
     for cluster in draft.store.table(objects.Cluster):
         if cluster.feature_level < WORKLOADS_LEVEL:
-            continue  # nothing is moved at that level
+            continue  # older builds cannot rebalance
         after = draft.edit(cluster)
         after.rebalancing.after_return = True

@@ -20,8 +20,8 @@ PROBES_AT_ONCE_MAX = 512  # the rest wait for the next round
 
 
 class HostProber:
-    """Records when each node's probe last succeeded (`answered_s`) and failed (`unanswered_s`). A probe that starts
-    after half of `down_s` ends before `down_s` is over."""
+    """Records when each node's probe last succeeded (`answered_s`) and failed (`unanswered_s`). `down_s` is the silence
+    after which a host is down: a probe that starts after half of it ends in time."""
 
     def __init__(
         self, clock: Callable[[], float], down_s: float, sockets: Sockets, address_of: AddressOf = as_given

@@ -1,7 +1,7 @@
 """Computes the task weights of services that are balanced by load, from what hosts measure. Pure.
 
-A task's share falls as its load rises above the service's average. Weights have few steps and change only when the
-load clearly calls for another, so that a steady load writes nothing.
+A task's share falls as its load rises above the service's average. Weights take few distinct values (`STEPS`), and
+change only when the load clearly calls for another, so that a steady load writes nothing.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ STEPS = (1, 2, 3, 4, 6, 8, 11, 16, 23, 32)  # each about 1.4 times the one befor
 AVERAGE = 8
 HYSTERESIS = 1.3  # a weight changes only if the target differs from it by more than this factor
 CHANGES_MAX = 500  # tasks in one transaction
-CONNECTIONS_BASE = 2.0  # tasks that differ by less count as equally loaded
+CONNECTIONS_BASE = 2.0  # added to each load, as is the next constant, so that small differences hardly count
 CPU_MILLIS_BASE = 50.0
 
 

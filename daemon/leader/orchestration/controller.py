@@ -1,4 +1,9 @@
-"""Runs the orchestrator's loop: plans what is in the work queue and commits it, after every relevant change."""
+"""Runs the orchestrator's loop: plans what is in the work queue and commits it, after every relevant change.
+
+A *pass* plans once and commits once. A *round* is the run of passes that handles all work that is due. A *sweep* plans
+everything, a slice at a time, to find work that the queue has missed. A fault boundary catches and records an error in
+the planning of one object, so that the other objects are still planned.
+"""
 
 from __future__ import annotations
 
@@ -118,7 +123,10 @@ def relevant(batch: ChangeBatch) -> bool:
 
 
 def _matters(change: Change) -> bool:
-    """Ignores the intermediate steps of a task's start: planners only ask if it runs, is ready, ended or is gone."""
+    """Returns False for the intermediate steps of a task's start.
+
+    Planners only ask whether a task runs, is ready, has ended or has been cleaned up.
+    """
     if change.table != "tasks" or change.before is None or change.after is None:
         return True
     before = cast(objects.Task, change.before)

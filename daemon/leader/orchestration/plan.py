@@ -1,6 +1,9 @@
 """Runs one pass of the orchestrator: writes to a draft the changes that desired and reported state call for. Pure.
 
 Once those are committed, another pass changes nothing until a host reports something or the wake-up time comes.
+
+A *scope* names the objects to plan. A fault boundary catches and records an error in the planning of one object, so
+that the other objects are still planned.
 """
 
 from __future__ import annotations
@@ -97,7 +100,7 @@ def _planning_order(store: Store, service_id: str) -> tuple[bool, int, str]:
     return is_companion(service.spec), service.meta.created_unix_ms, service_id
 
 
-def _absent_of(task: objects.Task) -> tuple[str, ...]:
+def _service_of_lost_task(task: objects.Task) -> tuple[str, ...]:
     return (task.service_id,) if task.HasField("absence") else ()
 
 
@@ -110,7 +113,7 @@ def _plan_services(draft: Draft, nodes: Mapping[str, objects.Node], scope: Scope
             service_id, _plan_one_service, draft, nodes, service_id, scope.services[service_id]
         )
         if not draft.full:
-            planned[service_id] = pending_work or PendingWork(frozenset())  # the work queue retries faulted ones
+            planned[service_id] = pending_work or PendingWork(frozenset())  # the work queue retries those that raised
         draft.forget_unchanged(objects.Service, service_id)
     return planned
 
@@ -120,7 +123,7 @@ def _plan_one_service(
 ) -> PendingWork:
     if slots is not None and not can_plan_by_slots(draft, draft.get(objects.Service, service_id), slots):
         slots = None
-    absent_slots = {task.slot for task in draft.store.table(objects.Task).grouped(_absent_of, service_id)}
+    absent_slots = {task.slot for task in draft.store.table(objects.Task).grouped(_service_of_lost_task, service_id)}
     plan_absences(draft, draft.tasks_of(service_id, absent_slots if slots is None else absent_slots & slots), nodes)
     if (service := draft.get(objects.Service, service_id)) is None:
         remove_orphans(draft, service_id, nodes)

@@ -1,4 +1,4 @@
-"""Defines which objects one pass of the orchestrator plans. Pure."""
+"""Defines which objects one run of the orchestrator plans. Pure."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ class Scope:
     """Holds the ids of the objects to plan, which may no longer exist."""
 
     services: dict[str, set[int] | None] = field(default_factory=dict)  # the slots to plan; None means all
-    nodes: set[str] = field(default_factory=set)  # for the host pools of tenants
+    nodes: set[str] = field(default_factory=set)  # nodes for which to work out which tenants may use them
     volumes: set[str] = field(default_factory=set)
     apps: set[AppName] = field(default_factory=set)  # apps that may be empty, or have unused networks
-    files: set[str] = field(default_factory=set)  # files that may be unused
+    files: set[str] = field(default_factory=set)  # secrets and configs that may be unused
     last: bool = True  # also run the final steps, which follow all services: drains, placement, floating addresses
 
     @classmethod

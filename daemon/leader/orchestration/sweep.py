@@ -13,7 +13,7 @@ from daemon.state.services import is_global
 from proto import objects_pb2 as objects
 from raft.store import Store
 
-WEIGHT_MAX = 200  # the work in one slice, in the units of work_queue.py; it takes under 10 ms
+WEIGHT_MAX = 200  # the work in one slice, where planning one task weighs about 1; it takes under 10 ms
 
 
 class Sweep:

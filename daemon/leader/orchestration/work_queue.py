@@ -3,6 +3,11 @@
 The services that are due at one moment form a round. A large round is planned in slices, and the last slice places
 the pending tasks, so that those of all services compete. A round that takes too long ends early; the next one
 continues.
+
+A *pass* plans one slice and ends in one commit. A *scope* names the objects to plan. A slot is *steady* if it needs no
+planning until its own tasks, their hosts or its service change. A service is *dependent* if a change to another service
+of its app, or to any host, may give it work. A fault boundary catches and records an error in the planning of one
+object, so that the other objects are still planned.
 """
 
 from __future__ import annotations
@@ -53,10 +58,10 @@ class WorkQueue:
         self._round_unix_ms = 0
         self._uncommitted: Scope | None = None  # the scope of a plan that is not known to be committed
         self._waiting = Scope()
-        self._pending_work: dict[str, PendingWork] = {}  # of services with unsettled slots or a timer
+        self._pending_work: dict[str, PendingWork] = {}  # of services with a timer, or slots that are not steady
         self._dependent_by_app: dict[AppName, set[str]] = {}
         self._apps: dict[str, AppName] = {}  # the app of each service in `_dependent_by_app`
-        self._timers: list[tuple[int, str]] = []  # a heap; valid only if `_pending_work` has the same time
+        self._timers: list[tuple[int, str]] = []  # a heap; an entry counts only if `_pending_work` has the same time
         self._last_wake_at_unix_ms: int | None = None
 
     @property
@@ -187,7 +192,7 @@ class WorkQueue:
 
     def _wake(self, service_ids: Iterable[str]) -> None:
         for service_id in service_ids:
-            self._due.add_service(service_id, ())  # a pass adds its unsettled slots
+            self._due.add_service(service_id, ())  # a pass adds the slots that are not steady
 
     def _touch_by_time(self, now_unix_ms: int) -> Iterator[AppName]:
         while self._timers and self._timers[0][0] <= now_unix_ms:
@@ -225,7 +230,7 @@ class WorkQueue:
             due.files.update(files_of_release(release) if has_files else ())
         for volume in self._versions(Volume):
             due.volumes.add(volume.meta.id)
-            self._wake(task.service_id for task in store.table(Task).grouped(_absent_from, volume.node_id))
+            self._wake(task.service_id for task in store.table(Task).grouped(_host_of_lost_task, volume.node_id))
 
     def _touch_by_nodes(self) -> bool:
         due = self._due
@@ -259,7 +264,7 @@ def _follows_hosts(service: Service) -> bool:
     return is_global(service.spec)
 
 
-def _absent_from(task: Task) -> tuple[str, ...]:
+def _host_of_lost_task(task: Task) -> tuple[str, ...]:
     return (task.node_id,) if task.HasField("absence") else ()
 
 

@@ -1,4 +1,7 @@
-"""Merges the conditions that a host reports with the stored ones, and limits their number. Pure."""
+"""Merges the conditions that a host reports with the stored ones, and limits their number. Pure.
+
+A condition is a problem of a host, or of its network path to another host.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from proto.rules.paths import UNREACHABLE
 
 CONDITIONS_MAX = 32  # stored per host; further ones are only counted
 MESSAGE_CHARACTERS_MAX = 300
-MORE = "more"
+MORE = "more"  # the kind of the condition that stands for those that are left out
 DEAD_PATH_KINDS = ("underlay path", "overlay path")  # no packet of a task passes
 BLOCKED_PATH_KINDS = (*DEAD_PATH_KINDS, "overlay MTU")
 FAILING_PATH_KINDS = (*BLOCKED_PATH_KINDS, "underlay loss", "overlay loss")
@@ -27,7 +30,7 @@ def merge_conditions(
     """Returns a host's conditions after its report, in a fixed order, each with the time when it began.
 
     Conditions of paths to hosts that are down (`down`: node ids) are dropped. A changed message does not make a
-    condition new. The leader's own condition stays, at the end.
+    condition new. The condition `UNREACHABLE`, which the leader sets, is kept and comes last.
     """
     since = {(condition.kind, condition.node_id): condition.since_unix_ms for condition in before}
     by_key: dict[tuple[str, str], objects.NodeCondition] = {}

@@ -1,4 +1,8 @@
-"""Applies host reports in one transaction: task states, descriptions, addresses and held images. Pure."""
+"""Applies host reports in one transaction: task states, descriptions, addresses and held images. Pure.
+
+A *find* is a host's result of a search for a volume's missing data. A *setback* is the rollback of a host's disk to an
+earlier state. To detect one, the daemon writes time marks to its disk and reports them (`DiskAge`).
+"""
 
 from __future__ import annotations
 
@@ -162,7 +166,8 @@ def _note_conditions(node: objects.Node, report: HostReport, store: Store, now_u
 def _note_disk_age(node: objects.Node, age: DiskAge, now_unix_ms: int) -> None:
     """Records a setback if a new daemon has found an older mark than the one that was reported last."""
     stored_age = node.disk_age
-    # Marks that began on an empty folder say nothing about an older disk, which was only not mounted meanwhile.
+    # If the last daemon found no mark, its folder was empty. A mark from before it started then only means that the
+    # real disk is mounted again.
     oldest_unix_ms = 1 if stored_age.found_unix_ms else stored_age.first_unix_ms
     if age.first_unix_ms != stored_age.first_unix_ms and oldest_unix_ms <= age.found_unix_ms < stored_age.last_unix_ms:
         setback = DiskSetback(

@@ -17,7 +17,7 @@ from raft.store import Store
 
 OWN_PATHS_MAX = 16  # this many dead paths count as most, since a host in a large cluster reports only some
 _CLOSED = (objects.AVAILABILITY_CORDONED, objects.AVAILABILITY_DRAINING)
-READY_MS_MIN = 15_000  # until then, failed probes may date from a host's absence
+READY_MS_MIN = 15_000  # until a host has been ready this long, failed probes may date from when it was down
 UNREACHABLE_MESSAGE = "tasks on it cannot be reached from most other hosts; it gets no new tasks and no traffic"
 
 
@@ -46,15 +46,18 @@ def unreachable_hosts(store: Store, now_unix_ms: int) -> set[str]:
     """
     nodes = store.table(objects.Node)
     ready = nodes.where(_is_ready)
-    settled = {node.meta.id for node in ready if node.state_since_unix_ms + READY_MS_MIN <= now_unix_ms}
-    reporters = [node for node in nodes.where(concerns_reachability) if node.meta.id in settled]
+    long_ready_ids = {node.meta.id for node in ready if node.state_since_unix_ms + READY_MS_MIN <= now_unix_ms}
+    reporters = [node for node in nodes.where(concerns_reachability) if node.meta.id in long_ready_ids]
     incoming = Counter(peer_id for node in reporters for peer_id in _dead_paths(node))
     majority = (len(ready) - 1) // 2 + 1
 
     def is_cut_off(node: objects.Node) -> bool:
         if is_unreachable(node):  # the others forget their probes when their daemons restart
             return len(_dead_paths(node)) >= min(majority, OWN_PATHS_MAX)
-        return len(_dead_paths(node) & settled) >= min(majority, OWN_PATHS_MAX) and incoming[node.meta.id] >= majority
+        return (
+            len(_dead_paths(node) & long_ready_ids) >= min(majority, OWN_PATHS_MAX)
+            and incoming[node.meta.id] >= majority
+        )
 
     cut_off = list(filter(is_cut_off, reporters))
     if len(cut_off) == len(ready) == 2:  # probes cannot tell whose fault it is

@@ -1,8 +1,8 @@
 """Merges the task statuses that hosts report into the stored tasks. Pure.
 
 A status only moves forward, and a final status never changes. A host is trusted only about tasks assigned to it;
-what it reports of a resumable task is kept for the orchestrator. When it reports a task as gone, the task's address
-is freed.
+what it reports of a lost task that may be resumed is stored separately, for the orchestrator to decide on. When a host
+reports that nothing of a task is left, the task's address is freed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Stores what a host reports of its anonymous volumes and its trash. Pure. A host speaks only for its own disks."""
+"""Stores what a host reports of its anonymous volumes and its trash. Pure. A host is trusted only about its disks.
+
+A trash entry is a whole volume, or earlier contents within one (`Volume.replaced`). It is *foreign* if its tenant is
+unknown. A *blank* volume has never been written to. An anonymous volume's *holder* is the task that last mounted it.
+"""
 
 from __future__ import annotations
 
@@ -69,15 +73,16 @@ def merge_replaced(draft: Draft, volume: Volume, node_id: str, report: VolumeRep
 def _inner_record(draft: Draft, volume: Volume, reported: Trashed) -> Trashed:
     """Returns the trash record for an earlier content of the volume.
 
-    If another copy of the same image has that entry too, this keeps its time, and its secrets if the owner is known.
+    If another copy of the same disk image has that entry too, the record keeps that entry's time, and also its secrets
+    if the tenant is known.
     """
-    twins = [entry for entry in entries_with_id(draft.store, reported.id) if not entry.is_being_deleted]
-    for twin in twins:
-        if twin.volume.meta.tenant == volume.meta.tenant and not volume.trash.foreign:
-            return twin.record
+    duplicates = [entry for entry in entries_with_id(draft.store, reported.id) if not entry.is_being_deleted]
+    for duplicate in duplicates:
+        if duplicate.volume.meta.tenant == volume.meta.tenant and not volume.trash.foreign:
+            return duplicate.record
     record = _record(draft, volume, reported)
-    if twins and volume.trash.foreign:
-        record.since_unix_ms = twins[0].since_unix_ms
+    if duplicates and volume.trash.foreign:
+        record.since_unix_ms = duplicates[0].since_unix_ms
     return record
 
 
@@ -148,7 +153,7 @@ def _merge_anonymous(draft: Draft, node_id: str, reported_volume: FoundVolume) -
     task = draft.store.get(Task, reported_volume.task_id)
     if task is not None and task.node_id != node_id:
         task = None
-    if task is not None and task.layer_left_behind and reported_volume.target == LAYER_TARGET:  # the copy is complete
+    if task is not None and task.layer_left_behind and reported_volume.target == LAYER_TARGET:  # the layer is saved now
         draft.edit(task).layer_left_behind = False
     if (existing := draft.get(Volume, reported_volume.id)) is not None:
         if task is not None and existing.node_id == node_id:

@@ -1,4 +1,8 @@
-"""Merges a host's report of a volume into the stored volume. Pure."""
+"""Merges a host's report of a volume into the stored volume. Pure.
+
+A claim is a host's numbered right to use a volume. A *find* is a host's result of a search for a volume's missing data.
+A copy has `shrunk` if its host has reported less than it was sent.
+"""
 
 from __future__ import annotations
 
@@ -83,8 +87,8 @@ def merge_find(volume: Volume, node_id: str, find: VolumeFind) -> None:
 def _merge_copy_age(volume: Volume, copy: VolumeCopy, report: VolumeReport) -> None:
     """Takes a copy's age from its host if the copy is older than recorded, or if a lost copy is back.
 
-    Data that a new copy finds on its disk count only if the volume's data are missing. The holder may not know of
-    that host yet, and would keep writing without its promise.
+    Data that a new copy finds on its disk count only if the volume's data are missing. Otherwise the volume's host
+    might not know of the copy's host yet, and would keep writing without that host's promise not to take over.
     """
     may_rise = not copy.taken_unix_ms and (copy.shrunk or volume.HasField("search"))
     for reported_copy in report.copies:
@@ -103,7 +107,7 @@ def _merge_problem(volume: Volume, report: VolumeReport, now_unix_ms: int) -> No
 
 
 def _merge_snapshots(volume: Volume, report: VolumeReport, now_unix_ms: int) -> None:
-    """Adopts the snapshots that were taken after the backup that the cluster was restored from."""
+    """Adopts the snapshots that the cluster has forgotten, because its state was restored from an older backup."""
     for snapshot_id in report.unknown_snapshots:
         is_known = (
             any(snapshot.id == snapshot_id for snapshot in volume.snapshots) or DELETE + snapshot_id in report.done
@@ -123,7 +127,7 @@ def _merge_conversion(volume: Volume, report: VolumeReport, now_unix_ms: int) ->
     conversion = volume.conversion
     if conversion.copied:
         if report.active:
-            for name in ("conversion", "snapshots", "replaced"):  # its trash has stayed in the old image
+            for name in ("conversion", "snapshots", "replaced"):  # snapshots and trash stay in the old storage
                 volume.ClearField(name)
     elif conversion.id in report.failed or (conversion.id and report.problem):
         reason = report.failed.get(conversion.id, report.problem)

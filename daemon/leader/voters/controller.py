@@ -2,8 +2,8 @@
 
 Each change is committed before the next is planned. A host of role voter that has no vote receives the log until it
 has seen the newest membership: so one that lost its vote while away learns of it, and one that was dropped in a
-recovery follows the current cluster. A voter that lost its disk has forgotten its promises, so its vote is removed
-before it gets one again.
+recovery follows the current cluster. A voter that lost its disk has forgotten its votes and its log, so its vote is
+removed before it gets one again.
 
 The single vote of a small cluster moves through a membership of two, in which each host needs the other. So it begins
 only when the successor has the log, and neither host may leave the cluster until one vote is left.
@@ -37,7 +37,7 @@ logger = logging.getLogger(__name__)
 
 CHANGE_TIMEOUT_S = 35.0  # above the time in which a newcomer must catch up (raft/requests.py)
 LEARNERS_MAX = 8  # members without a vote that get the log at the same time
-# A command waits for both of these, and its client for 30 s.
+# A command may wait for both of the next two, and their sum must stay below its client's timeout of 30 s.
 TURN_WAIT_S_MAX = 12.0  # the wait for a change of voters that is in progress
 SUCCESSOR_WAIT_S_MAX = 8.0  # the wait for the successor to receive the log
 POLL_INTERVAL_S = 0.05
@@ -191,7 +191,7 @@ class VoterController:
         self.send_log_again(node_id)
 
     async def _can_begin(self, step: VoterStep) -> bool:
-        """Returns whether to take the step now. With few voters, removals wait for it, so it must not wait for long.
+        """Returns whether to take the step now. With few voters it must be quick, as host removals wait for it.
 
         Raft would try for half a minute to give a vote to a host that has just died.
         """
@@ -207,7 +207,7 @@ class VoterController:
         with trio.fail_after(CHANGE_TIMEOUT_S):
             if step.add is not None:
                 self._learners.pop(step.add.meta.id, None)
-                self.send_log_again(step.add.meta.id)  # if the change fails
+                self.send_log_again(step.add.meta.id)  # so that it gets the log again if the change fails
                 await self._member.add_voter(peer_of(step.add))
             if step.remove:
                 await self._member.remove_voter(step.remove)

@@ -13,7 +13,7 @@ largest of 1, 3 and 5 that the hosts of role voter allow. The rules, in order:
 - voters move if zones are uneven by two or more;
 - a host that does not receive the log counts as down, so that it blocks no other newcomer;
 - the only voter, once drained, gives an active host a vote and hands over to it. The new leader then finds two voters
-  where one is enough. So does any leader after an interruption, which ends or undoes the move;
+  where one is enough, and removes the other. After an interruption, any leader does so, which ends or undoes the move;
 - a host that gave up the only vote for a reboot gets it back, so that operators know which host the cluster needs.
 
 Each step is committed before the next is planned.
@@ -215,7 +215,7 @@ def _is_voter_node(node: objects.Node) -> bool:
 
 
 def record_voters(draft: Draft, voters: Iterable[str]) -> None:
-    """Sets `voter` on every node on which it differs from the membership, and ends a loan that is over."""
+    """Sets `voter` on every node on which it differs from the membership, and clears outdated `lent_vote`."""
     voter_ids = set(voters)
     for node in voter_nodes(draft.store, sorted(voter_ids)):
         if node.voter != (node.meta.id in voter_ids):
@@ -226,7 +226,7 @@ def record_voters(draft: Draft, voters: Iterable[str]) -> None:
 
 
 def record_loan(draft: Draft, node_id: str) -> None:
-    """Records that the only voter gets its vote back, if it gives it up for a reboot and has not borrowed it."""
+    """Records that the only voter lends its vote, if it gives it up for a reboot and no other host has lent it."""
     nodes = voter_nodes(draft.store, ())
     if feature_level_of(draft.store) < PATCHING_LEVEL or any(node.lent_vote for node in nodes):
         return

@@ -3,6 +3,10 @@
 Moves start one by one, with a few in progress at once, and follow the rules of rebalance.py: the new task is ready
 before the old one stops, and tasks that cannot move that way stay. If most hosts are under pressure or unavailable,
 nothing moves, since that would only spread the pressure.
+
+A host that is short of a resource or partly broken is *under pressure*. It reports a *blocking condition*, which keeps
+new tasks off it. A fault boundary catches and records an error in the planning of one object, so that the other objects
+are still planned.
 """
 
 from __future__ import annotations

@@ -4,8 +4,13 @@ A move must strictly improve the placement, by the levels on which the scheduler
 service's tasks over its spread keys, hosts and zones; then, if that is unchanged, the reserved share of the hosts;
 then, for tasks that reserve nothing, the hosts' task counts. A move lowers the sum of squares (over hosts or host
 groups) on one level and changes no earlier level of any service, so a sequence of moves never cycles and always
-ends. A level counts only if the difference is worth a move; lower levels break ties. The new host must meet the
-task's requirements (constraints, resources, required affinities) and match its preferences at least as well.
+ends. A level counts only if the difference on it is large enough to be worth a move; lower levels break ties. The new
+host must meet the task's requirements (constraints, resources, required affinities) and match its preferences at least
+as well.
+
+A host's row is its index in the scheduler's arrays. `source` and `target` are rows, or the nodes in them. A service's
+spread keys are the host labels that it spreads its tasks over. A task has *settled* once it has been ready for a
+moment.
 """
 
 from __future__ import annotations
@@ -155,8 +160,8 @@ class Balance:
         for keys, _ in spread_keys(spec_of(task)):
             if keys is not None:
                 columns.append(service_counts.by_group(keys)[hosts.groups(keys)[0]])
-        reserves = resources.cpu_reserved_millis or resources.memory_reserved_bytes
-        if not reserves:
+        has_reservations = resources.cpu_reserved_millis or resources.memory_reserved_bytes
+        if not has_reservations:
             columns.append(hosts.task_count)
         if not fits.any():
             return False
@@ -164,7 +169,7 @@ class Balance:
             return True
         if self._loads is None:
             self._loads = hosts.load(np.arange(hosts.count), 0, 0)
-        return bool(reserves and self._loads[sources].max() - self._loads[fits].min() >= LOAD_STEP)
+        return bool(has_reservations and self._loads[sources].max() - self._loads[fits].min() >= LOAD_STEP)
 
     def _target(self, task: objects.Task, source: int, fits: Flags) -> Ranked | None:
         """Returns the best move for the task, or None if it is best where it is."""
@@ -192,19 +197,22 @@ class Balance:
         if spec_of(task).placement.pack or not len(rows):
             return (level, tuple(gains), source, int(rows[0])) if gains else None
         resources = spec_of(task).resources
-        reserves = bool(resources.cpu_reserved_millis or resources.memory_reserved_bytes)
-        gain, is_worthwhile = self._by_load(resources, source, rows) if reserves else self._by_count(source, rows)
+        has_reservations = bool(resources.cpu_reserved_millis or resources.memory_reserved_bytes)
+        gain, is_worthwhile = (
+            self._by_load(resources, source, rows) if has_reservations else self._by_count(source, rows)
+        )
         if not gains:
             rows = rows[is_worthwhile]
             gain = gain[is_worthwhile]
-            level = level if reserves else level + 1
+            level = level if has_reservations else level + 1
             if not len(rows):
                 return None
         gains.append(-int(gain.max()))
         return level, tuple(gains), source, int(rows[gain.argmax()])
 
     def _spread(self, task: objects.Task, source: int) -> Iterator[Numbers]:
-        """Yields, per level and by host, how many more tasks of the service the source has; 1 means no difference."""
+        """Yields, per level and by host, how many more tasks of the service the source has; at 1 a move gains
+        nothing."""
         service_counts = self._scheduler.tasks_of(task.service_id)
         hosts = self._scheduler.hosts
         for keys, _ in spread_keys(spec_of(task)):
@@ -376,7 +384,7 @@ def _poll(
         if out_of_time():
             return now, Round(name_key(service), round_.moved)
     end_round()
-    silent = any(node.state == objects.NODE_STATE_SILENT for node in nodes.values())  # it may return with room
+    silent = any(node.state == objects.NODE_STATE_SILENT for node in nodes.values())  # such a host may return with room
     if (state.asked or state.after_return) and not (moving or round_.moved or silent):
         edited = draft.edit(cluster).rebalancing
         if not state.service_id:

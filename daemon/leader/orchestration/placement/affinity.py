@@ -1,6 +1,9 @@
 """Applies the rules on where tasks run relative to others: per-host limits, required and preferred affinities. Pure.
 
 A task that is being replaced within its slot does not count against its replacement: both are one replica.
+
+A host's row is its index in the scheduler's arrays. `host` is such a row. A *guard* is another service whose required
+anti-affinity keeps this service's tasks away.
 """
 
 from __future__ import annotations
@@ -37,8 +40,8 @@ def topology_keys(affinity: objects.Affinity) -> tuple[str, ...]:
 class AffinityRules:
     """Holds the rules for a task that depend on where other tasks are.
 
-    `service_tasks`, kept as `own`, are the tasks of its service. `find_tasks` finds those of another service of its app
-    by name. `slot` is the task's slot if a task of that slot is already placed, else 0.
+    `service_tasks` (the attribute `own`) are the tasks of the task's own service. `find_tasks` finds those of another
+    service of its app by name. `slot` is the task's slot if a task of that slot is already placed, else 0.
     """
 
     def __init__(
@@ -105,8 +108,10 @@ class AffinityRules:
         return total
 
     def after(self, host: int) -> Iterator[tuple[Numbers, int | None]]:
-        """Yields the effects of one more task of this service alone on `host`: hosts with the change in their
-        preference score, or with None if they no longer fit."""
+        """Yields the effects of the task of this service that was just added on `host`, if no other was added since.
+
+        Each is a set of rows with the change in their preference score, or with None if they no longer fit.
+        """
         if self._per_node_max and self.own.slots_by_host[host] >= self._per_node_max:
             yield np.array([host]), None
         for affinity in self._own_affinities:

@@ -1,4 +1,10 @@
-"""Prepares a pending task for the scheduler (preconditions, image, volumes) and assigns it to a host. Pure."""
+"""Prepares a pending task for the scheduler (preconditions, image, volumes) and assigns it to a host. Pure.
+
+A task's `home` is the host with data that it can take over. `barred` lists hosts that cannot take it, each with the
+reason. A *companion* is a service whose tasks join the namespaces of another's (their owners). A *member* is a slot of
+a stateful service. A task is *gone* once its host has cleaned it up, so that only its record is left. A task is
+*resumable* if it was lost with its host, but gets its slot back if it still runs when the host returns.
+"""
 
 from __future__ import annotations
 
@@ -216,7 +222,8 @@ def assign(
     for volume in candidate.volumes:
         latest = draft.get(objects.Volume, volume.meta.id) or volume
         if not latest.node_id or (latest.unchanged and not volume.node_id):
-            bind(draft, leave_host(draft.edit(latest)), node)  # its first host, or one instead of a lost one
+            # The volume's first host, or the replacement for a lost one.
+            bind(draft, leave_host(draft.edit(latest)), node)
     edited = draft.edit(task)
     edited.node_id = node.meta.id
     edited.address = address
@@ -264,8 +271,8 @@ def _waits_for_report(draft: Draft, task: objects.Task, nodes: Mapping[str, obje
 
 def _waits_for_predecessor(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
     """Returns a reason to wait for an earlier task: a slot's volumes serve one task at a time, and a stateful slot
-    has one task at a time. If the earlier task's host is down, the scheduler gives the better message for a volume;
-    a stateful slot waits for that host, since its task may still be running."""
+    has one task at a time. If the earlier task's host is down, a stateful slot waits for that host, since its task may
+    still be running. Other tasks with volumes get no reason here, because the scheduler gives a better one."""
     volumes = set(named_volumes(spec_of(task)))
     stateful = spec_of(task).HasField("stateful")
     if not volumes and not stateful:

@@ -1,7 +1,12 @@
-"""Gives a pass the host resources and quotas that the cluster's tasks use, without iterating over all tasks. Pure.
+"""Tells the scheduler which host resources and quotas the cluster's tasks use, without reading all tasks. Pure.
 
 A ledger that follows the store keeps the sums, and a pass corrects them for the tasks that it changed. The scheduler
 learns of other tasks only when they matter to one that it places: by service, affinity, port or device.
+
+A pass is one run of the orchestrator, which ends in one commit. `Table.derived` keeps an index up to date by calling
+its `change` for each changed object. A host's row is its index in the scheduler's arrays. A task is *gone* once its
+host has cleaned it up, so that only its record is left. A task is *resumable* if it was lost with its host, but gets
+its slot back if it still runs when the host returns.
 """
 
 from __future__ import annotations
@@ -188,7 +193,7 @@ class Census:
         ids = [task.service_id]
         names = (name_in_app(task, affinity.service) for affinity in spec_of(task).placement.affinities)
         ids += [other.meta.id for name in names if (other := self._store.table(Service).unique("name", name))]
-        ids += [other.service_id for other in table.grouped(_keeps_away, name_in_app(task, task.service))]
+        ids += [other.service_id for other in table.grouped(_anti_affinity_targets, name_in_app(task, task.service))]
         related: list[Task] = []
         for service_id in filter(self._is_new, ids):
             yield from self._ordinary_tasks(service_id)
@@ -232,7 +237,7 @@ def _non_ordinary_key(task: Task) -> tuple[str, ...]:
     return (task.service_id,) if assigned(task) and not _is_ordinary(task) else ()
 
 
-def _keeps_away(task: Task) -> list[Name]:
+def _anti_affinity_targets(task: Task) -> list[Name]:
     if not spec_of(task).HasField("placement") or not wanted(task) or not assigned(task):
         return []
     return [name_in_app(task, affinity.service) for affinity in anti_affinities(task)]

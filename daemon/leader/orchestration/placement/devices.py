@@ -3,6 +3,9 @@
 A host reports its devices by name, with the units that each consists of (runtime/cdi/devices.py). Tasks hold units:
 one task exclusively, or several if all got the unit under a shared device name. A task holds its devices from its
 assignment until nothing of it is left on the host.
+
+A unit is one piece of hardware, such as a GPU. A host's row is its index in the scheduler's arrays. An *offer* is the
+devices that a host reports, and to *allot* devices is to choose them for a task.
 """
 
 from __future__ import annotations
@@ -198,7 +201,7 @@ class _Allotment:
         return bool(devices) and all(device.units[0] in self._units or self._give(device) for device in devices)
 
     def _give_counted(self, requests: Sequence[objects.DeviceRequest]) -> bool:
-        """Matches requests to devices by augmenting paths, so none loses a device to one with an alternative."""
+        """Matches requests to devices by augmenting paths, so no request takes the device that another one needs."""
         candidates: list[list[objects.HostDevice]] = []
         candidates_by_request: dict[int, list[objects.HostDevice]] = {}
         for request in requests:

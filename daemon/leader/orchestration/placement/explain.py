@@ -1,6 +1,9 @@
 """Explains why a task is not placed yet: every refusal of each host, and what would help. Pure.
 
 It runs the scheduler on the current state, so it reports what the next pass would find.
+
+A pass is one run of the orchestrator, which ends in one commit. A *unit* is a task, or a group of tasks that are placed
+together. A *room* is a plan to free space on a host by stopping tasks of lower priority (its victims).
 """
 
 from __future__ import annotations
@@ -81,7 +84,7 @@ def _entry(
         entry.reason = next(
             (why for waiting_task, why in waits if waiting_task.meta.id == task.meta.id), task.status.message
         )
-        entry.reason = "; ".join(filter(None, (entry.reason, _may_not_stay(task, nodes))))
+        entry.reason = "; ".join(filter(None, (entry.reason, _why_it_must_move(task, nodes))))
         return entry
     if ended(task):
         entry.reason = task.status.message
@@ -109,7 +112,7 @@ def _entry(
     return entry
 
 
-def _may_not_stay(task: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
+def _why_it_must_move(task: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
     for _, reason in misplaced_tasks([task], nodes):
         outlook = "its data is there" if named_volumes(spec_of(task)) else "it moves when another host fits"
         return f"it may no longer run there: {reason}; {outlook}"

@@ -3,6 +3,9 @@
 A filter is an array of flags by host. A task's filters apply in order, and the first that refuses a host gives the
 reason. Those that depend only on the hosts and the service (`fixed_filters`) are built once per service and pass.
 Those that depend on other tasks are built for each task (`room_filters`, and affinity.py).
+
+A pass is one run of the orchestrator, which ends in one commit. A host's row is its index in the scheduler's arrays.
+`host` is such a row. `Hosts.column` returns a code for each host, and the list of the values that the codes stand for.
 """
 
 from __future__ import annotations
@@ -67,14 +70,14 @@ def availability_refusals(node: objects.Node) -> tuple[Refusal, ...]:
         verbs = ("has not connected yet", "have not connected yet")
         refusals.append(Refusal("unheard", *verbs, "start fairwayd on {host}"))
     elif node.refused_address:
-        refusals.append(Refusal("moved", *_has_verbs("an address that is refused"), "see `fairway doctor`"))
+        refusals.append(Refusal("moved", *_has_and_have("an address that is refused"), "see `fairway doctor`"))
     if node.availability == objects.AVAILABILITY_CORDONED:
         refusals.append(state_refusal("cordoned", "`fairway host activate {host}`"))
     elif node.availability == objects.AVAILABILITY_DRAINING:
         refusals.append(state_refusal("draining", "`fairway host activate {host}`"))
     for kind in blocking_conditions(node):
         reason, remedy = BLOCKING[kind]
-        refusals.append(Refusal(kind, *_has_verbs(reason), remedy))
+        refusals.append(Refusal(kind, *_has_and_have(reason), remedy))
     missing = node.description.missing_features
     if missing:
         reason = ", ".join(missing)
@@ -117,7 +120,7 @@ def listener_filters(hosts: Hosts, ports: Sequence[HostPort]) -> list[Filter]:
         column, listening = hosts.column(("listens", port), partial(_listens, port))
         if True in listening:
             reason = f"port {port_text(port)} in use by a program of the host"
-            refusal = Refusal(reason, *_has_verbs(reason), f"stop what listens on {port_text(port)} on {{host}}")
+            refusal = Refusal(reason, *_has_and_have(reason), f"stop what listens on {port_text(port)} on {{host}}")
             filters.append(Filter(refusal, column == listening.index(True)))
     return filters
 
@@ -151,20 +154,20 @@ def room_filters(hosts: Hosts, cpu_millis: int, memory_bytes: int, ports: Sequen
         taken[hosts.hosts_with(port)] = True
         reason = f"port {port_text(port)} taken by another task"
         remedy = f"stop the task on {{host}} that publishes {port_text(port)}, or publish another port"
-        yield Filter(Refusal(reason, *_has_verbs(reason), remedy, hindrance=PORT_TAKEN), taken, room=True)
+        yield Filter(Refusal(reason, *_has_and_have(reason), remedy, hindrance=PORT_TAKEN), taken, room=True)
     if memory_bytes:
         free = hosts.memory_free_bytes
         reason = f"less than {bytes_text(memory_bytes)} of memory left to reserve"
         remedy = f"have {bytes_text(memory_bytes)} of memory free on {{host}}, or reserve less"
-        yield Filter(Refusal("memory", *_has_verbs(reason), remedy), free < memory_bytes, free, room=True)
+        yield Filter(Refusal("memory", *_has_and_have(reason), remedy), free < memory_bytes, free, room=True)
     if cpu_millis:
         free = hosts.cpu_free_millis
         reason = f"less than {cpu_text(cpu_millis)} left to reserve"
         remedy = f"have {cpu_text(cpu_millis)} free on {{host}}, or reserve less"
-        yield Filter(Refusal("cpu", *_has_verbs(reason), remedy), free < cpu_millis, free, room=True)
+        yield Filter(Refusal("cpu", *_has_and_have(reason), remedy), free < cpu_millis, free, room=True)
     remedy = "stop tasks on {host}, or add a host"
     full = hosts.addresses_free <= 0
-    yield Filter(Refusal("address", *_has_verbs("no address left for another task"), remedy), full, room=True)
+    yield Filter(Refusal("address", *_has_and_have("no address left for another task"), remedy), full, room=True)
 
 
 def explain(hosts: Hosts, filters: Iterable[Filter]) -> tuple[str, Obstacles]:
@@ -217,11 +220,11 @@ def _architecture_filters(hosts: Hosts, required: str) -> Iterator[Filter]:
     for number, actual in enumerate(values):
         if actual and actual != required:
             reason = f"the architecture {actual} (the image is for {required})"
-            refusal = Refusal(f"architecture {actual}", *_has_verbs(reason), f"load an image for {actual}")
+            refusal = Refusal(f"architecture {actual}", *_has_and_have(reason), f"load an image for {actual}")
             yield Filter(refusal, column == number)
 
 
-def _has_verbs(reason: str) -> tuple[str, str]:
+def _has_and_have(reason: str) -> tuple[str, str]:
     return f"has {reason}", f"have {reason}"
 
 
@@ -236,7 +239,7 @@ def _lacks(need: str, node: objects.Node) -> bool:
 
 
 LACKING = {
-    SCTP: Refusal("sctp", *_has_verbs("a kernel without SCTP"), "load the kernel module sctp on {host}"),
+    SCTP: Refusal("sctp", *_has_and_have("a kernel without SCTP"), "load the kernel module sctp on {host}"),
     HOST_NETWORK: Refusal(
         "host network",
         "does not let tasks share its network",
@@ -245,10 +248,12 @@ LACKING = {
     ),
     USER_NAMESPACES: Refusal(
         USER_NAMESPACES,
-        *_has_verbs("no user namespaces for tasks"),
+        *_has_and_have("no user namespaces for tasks"),
         "give {host} Linux 5.19 or newer and containerd.user_ids_first in its fairwayd.toml; its log says more",
     ),
-    APPARMOR: Refusal(APPARMOR, *_has_verbs("a kernel without AppArmor"), "turn AppArmor on in the kernel of {host}"),
+    APPARMOR: Refusal(
+        APPARMOR, *_has_and_have("a kernel without AppArmor"), "turn AppArmor on in the kernel of {host}"
+    ),
 }
 
 
@@ -272,7 +277,7 @@ def device_filters(hosts: Hosts, requests: Requests, tenant: str) -> Iterator[Fi
         lacks = _hosts_lacking_devices(hosts, of_kind)
         yield _missing_device_filter(of_kind, lacks)
         is_missing |= lacks
-    if len(by_kind) > 1:  # devices of two kinds may be the same thing
+    if len(by_kind) > 1:  # devices of two kinds may be the same hardware
         together = _hosts_lacking_devices(hosts, requests) & ~is_missing
         yield _missing_device_filter(requests, together)
         is_missing |= together

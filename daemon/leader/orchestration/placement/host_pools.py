@@ -1,4 +1,8 @@
-"""Records in each node which tenants may use it, so that planners can tell from the node alone. Pure."""
+"""Records in each node which tenants may use it, so that planners can tell from the node alone. Pure.
+
+A tenant's host pool is the hosts that meet its constraints. A node is `closed_to` the tenants whose pool it is not in,
+and `reserved_for` those that have it in an exclusive pool.
+"""
 
 from __future__ import annotations
 

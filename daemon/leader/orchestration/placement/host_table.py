@@ -1,6 +1,7 @@
 """Caches the properties of hosts that do not depend on their tasks, with one row per host, sorted by name. Pure.
 
-A table is reused by passes until a node changes. The next table recomputes only the nodes that changed.
+The scheduler reuses a table from run to run until a node changes. The next table recomputes only the nodes that
+changed.
 """
 
 from __future__ import annotations

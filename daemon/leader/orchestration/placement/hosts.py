@@ -2,6 +2,8 @@
 
 A query over all hosts is then a few array operations, and a placement changes one row. This module loads NumPy, so
 import it only where plans are made: hosts that do not lead never pay for it.
+
+In this module, `host` is the number of a row, and `hosts` may be an array of such numbers.
 """
 
 from __future__ import annotations
@@ -32,8 +34,8 @@ class Hosts:
     """Tracks each host's capacity and its use. Counts every task that has not ended, with exact reservations.
 
     All arrays have one entry per host: `cpu_millis` and `cpu_free_millis` in thousandths of a core, `memory_bytes`,
-    `memory_free_bytes`, `addresses_free` (ended tasks hold theirs until they are gone) and `task_count`. Free
-    amounts are negative if a host has become smaller than what runs on it.
+    `memory_free_bytes`, `addresses_free` (an ended task holds its address until it is cleaned up) and `task_count`.
+    Free amounts are negative if a host has become smaller than what runs on it.
     """
 
     def __init__(self, table: HostTable) -> None:
@@ -50,7 +52,8 @@ class Hosts:
         self.devices = DeviceInventory(table.once("devices", self._offers))
         self._cpu_divisor = np.maximum(self.cpu_millis, 1)
         self._memory_divisor = np.maximum(self.memory_bytes, 1)
-        self._ports: dict[tuple[str, int], dict[HostPort, Counter[int]]] = {}  # counts its uses by row
+        # By protocol and number: how often each port is published on each row.
+        self._ports: dict[tuple[str, int], dict[HostPort, Counter[int]]] = {}
 
     def zeros(self) -> Numbers:
         return np.zeros(self.count, dtype=np.int64)
@@ -139,7 +142,7 @@ class Hosts:
     def without(self, image: objects.Image) -> Numbers | None:
         """Returns, by host, 1 if it lacks the image; None if all or none are known to have it. Do not modify it."""
 
-        def make() -> tuple[objects.Image, Numbers | None]:  # the image is kept, so that no other gets its identity
+        def make() -> tuple[objects.Image, Numbers | None]:  # caches the image too, so that its `id` is not reused
             absent = np.ones(self.count, dtype=np.int64)
             absent[[self.index[node_id] for node_id in image.node_ids if node_id in self.index]] = 0
             return image, absent if 0 < absent.sum() < self.count else None

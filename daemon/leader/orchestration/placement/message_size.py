@@ -1,4 +1,4 @@
-"""Keeps the tasks of one host within the size of one message, which carries each task's whole spec. Pure.
+"""Keeps a host's tasks within the size limit of the gRPC message that sends all their specs to it. Pure.
 
 A host whose state exceeded that size would receive no change to any of its tasks.
 """

@@ -1,4 +1,8 @@
-"""Orders pending tasks for scheduling, lazily: a pass pays only for the tasks that it reaches. Pure."""
+"""Orders pending tasks for scheduling, lazily: a pass pays only for the tasks that it reaches. Pure.
+
+A pass is one run of the orchestrator, which ends in one commit. A *unit* is a task, or a group of tasks that are placed
+together. `Table.derived` keeps an index up to date by calling its `change` for each changed object.
+"""
 
 from __future__ import annotations
 
@@ -62,19 +66,19 @@ class Queue:
         first_entries = {service_id: entries.rows[0] for service_id, entries in self._stored.items()}
         first_entries.update((service_id, entries[0]) for service_id, entries in self._new.items())
         self.samples = [first.task for service_id, first in first_entries.items() if is_known(service_id)]
-        self._settled: dict[str, Callable[[PendingTask], bool]] = {}
+        self._skip_tests: dict[str, Callable[[PendingTask], bool]] = {}
 
-    def pass_over(self, service_id: str, settled: Callable[[PendingTask], bool]) -> None:
-        """Skips the service's remaining tasks for which `settled` says that an attempt would change nothing."""
-        self._settled[service_id] = settled
+    def pass_over(self, service_id: str, can_skip: Callable[[PendingTask], bool]) -> None:
+        """Skips the service's remaining tasks for which `can_skip` says that an attempt would change nothing."""
+        self._skip_tests[service_id] = can_skip
 
     def units(self) -> Iterator[Unit]:
         """Yields the units, highest priority first. Within a priority, tenants take turns, each with its oldest."""
-        levels: dict[int, dict[str, list[Task]]] = {}
+        by_priority: dict[int, dict[str, list[Task]]] = {}
         for task in self.samples:
-            levels.setdefault(self._precedences.priority(task), {}).setdefault(task.meta.tenant, []).append(task)
-        for priority in sorted(levels, reverse=True):
-            tenants = [self._tenant_units(samples) for samples in levels[priority].values()]
+            by_priority.setdefault(self._precedences.priority(task), {}).setdefault(task.meta.tenant, []).append(task)
+        for priority in sorted(by_priority, reverse=True):
+            tenants = [self._tenant_units(samples) for samples in by_priority[priority].values()]
             while turn := [(first, rest) for rest in tenants if (first := next(rest, None)) is not None]:
                 turn.sort(key=lambda units: units[0][0].age)
                 tenants = [rest for _, rest in turn]
@@ -99,5 +103,5 @@ class Queue:
         ):
             if candidate.not_before_unix_ms > self._draft.now_unix_ms:
                 self._draft.wake_at(candidate.not_before_unix_ms)
-            elif (settled := self._settled.get(service_id)) is None or not settled(candidate):
+            elif (can_skip := self._skip_tests.get(service_id)) is None or not can_skip(candidate):
                 yield candidate

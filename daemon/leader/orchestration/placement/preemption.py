@@ -1,11 +1,14 @@
 """Makes room for a task that fits nowhere: picks the host where least is lost, and the tasks to stop there. Pure.
 
-Only CPU, memory, addresses, ports and devices can be freed, and only from tasks of lower priority; other refusals
-stand. Waiting for tasks that are ending anyway comes first. Otherwise the least harm is, in this order: the lowest
-priority; victims that can move, are in no group and leave their service other ready tasks; the fewest victims;
-victims that are not serving. No task is stopped needlessly, or against its service's disruption budget. The room is
-reserved for the rest of the pass, so that no task of lower priority takes it. While the victims end, every pass
-finds the same host again, since nothing more needs to be stopped there.
+Only CPU, memory, addresses, ports and devices can be freed, and only from tasks of lower priority; a host that refuses
+the task for another reason is not considered. Waiting for tasks that are ending anyway comes first. Otherwise the least
+harm is, in this order: the lowest priority; victims that can move, are in no group and leave their service other ready
+tasks; the fewest victims; victims that are not serving. No task is stopped needlessly, or against its service's
+disruption budget. The room is reserved for the rest of the pass, so that no task of lower priority takes it. While the
+victims end, every pass finds the same host again, since nothing more needs to be stopped there.
+
+A pass is one run of the orchestrator, which ends in one commit. A host's row is its index in the scheduler's arrays. A
+`level` is the highest priority that a victim may have. A group is a set of tasks that must be placed together.
 """
 
 from __future__ import annotations
@@ -70,7 +73,7 @@ class Occupant:
 
     task: objects.Task
     priority: int
-    amount: Amount  # freed on its host once it is gone
+    amount: Amount  # freed on its host once it is cleaned up
     ends: bool  # it is ending anyway
     serving: bool
     costly: bool
@@ -301,7 +304,7 @@ class Preemption:
             self._scheduler.promise(row, task)
         stopped = [victim.task for victim in victims]
         already_ending = [occupant.task for occupant in ending if all(occupant is not victim for victim in victims)]
-        if victims:  # what else ends there may be for others
+        if victims:  # other tasks that end there may be making room for other pending tasks
             already_ending = [other for other in already_ending if other.preempted.task_id == task.meta.id]
         return PreemptionPlan(task, self._scheduler.hosts.nodes[row], stopped, already_ending)
 

@@ -1,6 +1,8 @@
 """Determines the priority of services, and groups pending tasks into units that are placed as a whole. Pure.
 
 The service's current priority counts, not the one at a task's creation, so changing it needs no new tasks.
+
+A service's *precedence* is its priority, its placement group, and whether it may preempt other tasks.
 """
 
 from __future__ import annotations

@@ -1,7 +1,12 @@
 """Goes through the pending tasks in order: places each, makes room for it, or records why it must wait. Pure.
 
-Units (priority.py) are tried one at a time, each as a whole: a group holds nothing while one of its tasks fits
-nowhere, so two groups never wait for each other. A group's tasks that are in back-off do not hold up the others.
+A unit is a task, or a group of tasks that must be placed together. Units are tried one at a time, each as a whole: a
+group holds nothing while one of its tasks fits nowhere, so two groups never wait for each other. A group's tasks that
+are in back-off do not hold up the others.
+
+A pass is one run of the orchestrator, which ends in one commit. A *room* is a plan to free space on a host by stopping
+tasks of lower priority (its victims). Tasks have the same *shape* if they fit the same hosts. *Weight* measures the
+planning work that a pass has done.
 """
 
 from __future__ import annotations
@@ -49,7 +54,7 @@ VICTIMS_PER_PASS_MAX = 64  # after this many victims, no further unit preempts i
 UNITS_AHEAD_MAX = 200  # how many units `fairway why` simulates ahead of the task that it explains
 PASS_WEIGHT_MAX = 400  # the work limit of a pass; storing one task's pending reason weighs 1, about 30 µs
 TASK_WEIGHT = 4  # the weight of placing a task
-HOSTS_PER_WEIGHT = 200  # all hosts are ranked once for each service
+HOSTS_PER_WEIGHT = 200  # ranking this many hosts weighs 1; they are ranked once for each service
 _NOT_YET = f"waits for its turn: {STARTING_A_HOST_MAX} tasks are already starting on each host"
 
 
@@ -168,7 +173,8 @@ class PlacementPass:
         self._passed_over: dict[str, tuple[object, ...]] = {}  # by service: the version and the reason
         # By service: why it waits for a dependency, and the generations that have started.
         self._dependency_waits: dict[str, tuple[str | None, frozenset[int]]] = {}
-        # By service version: the `mark` at which a task was refused, and why. Valid for all until the next placement.
+        # By service version: the `mark` at which a task was refused, and why. It holds for all tasks of that version
+        # until the next placement.
         self._refused: dict[tuple[str, int, str, str], tuple[tuple[int, int, int], str, Obstacles]] = {}
         self._ahead = 0  # units that `reserve_ahead` has counted
         self._hopeless_shapes: set[tuple[object, ...]] = set()  # shapes that preemption cannot help in this pass
@@ -223,13 +229,13 @@ class PlacementPass:
         if not reason:
             for task in unit.tasks:
                 failed = task
-                reason = self._step(task, outcome, len(unit.tasks) == 1, may_preempt)
+                reason = self._place_task(task, outcome, len(unit.tasks) == 1, may_preempt)
                 if reason:
                     break
         if reason and is_cacheable and ignores_slots(spec_of(first)):
             self._refused[key] = (checkpoint, reason, outcome.hindrances)
         if not reason and not outcome.rooms:
-            failed, reason = self._lease(outcome)
+            failed, reason = self._lease_resources(outcome)
         if reason:
             self.undo(checkpoint)
             if not may_preempt:
@@ -289,7 +295,7 @@ class PlacementPass:
         self._preemption.undo(victim_count)
         self._quotas.undo(taken_count)
 
-    def _step(self, task: objects.Task, outcome: Attempt, alone: bool, may_preempt: bool) -> str:
+    def _place_task(self, task: objects.Task, outcome: Attempt, alone: bool, may_preempt: bool) -> str:
         """Places one task of a unit or makes room for it. Returns why it could not; empty on success."""
         service = self._service(task.service_id)
         if service is None:
@@ -332,7 +338,7 @@ class PlacementPass:
                 return at_home
         return self.scheduler.place(candidate)
 
-    def _lease(self, outcome: Attempt) -> tuple[objects.Task, str]:
+    def _lease_resources(self, outcome: Attempt) -> tuple[objects.Task, str]:
         """Gets addresses, devices and pool space for the unit before any assignment. Returns what failed and why."""
         volumes: dict[str, list[objects.Volume]] = {}  # by node id
         for number, (candidate, node, _, _) in enumerate(outcome.placed):
@@ -353,14 +359,14 @@ class PlacementPass:
     def _spare(self, service_id: str) -> Spare:
         service = self._service(service_id)
         tasks = self._draft.tasks_of(service_id)
-        ending = (service, *sharing_services(self._draft, service)) if service is not None else ()
-        rooms = [
+        affected_services = (service, *sharing_services(self._draft, service)) if service is not None else ()
+        budget_margins = [
             budget_status(service, self._draft.tasks_of(service.meta.id), self._nodes).room
-            for service in ending
+            for service in affected_services
             if has_budget(service.spec)
         ]
-        if rooms:
-            return Spare(min(rooms), True)
+        if budget_margins:
+            return Spare(min(budget_margins), True)
         return Spare(len({task.slot for task in tasks if serving(task)}) - 1, False)
 
     def _service(self, service_id: str) -> objects.Service | None:

@@ -5,6 +5,9 @@ A shape is a version of a service with its tasks' reservations. Two arrays rank 
 integers, most significant first, so one comparison covers all levels of the ranking in order. Placing other
 services' tasks changes the room on single hosts; placing the service's own also changes its counts on that host and
 in the host's groups. Within a pass room only shrinks, so a host that stops fitting never fits again.
+
+A pass is one run of the orchestrator, which ends in one commit. A host's row is its index in the scheduler's arrays.
+`host` is such a row. A service *packs* if it prefers the fullest hosts.
 """
 
 from __future__ import annotations
@@ -22,10 +25,10 @@ from daemon.state.pending_reasons import ZONE_LABEL
 from daemon.state.task_spec import spec_of
 from proto import objects_pb2 as objects
 
-FAILURES_TOLERATED = 2  # so many failures of a service on a host within the window count against it
+FAILURES_TOLERATED = 2  # this many recent failures of a service on a host count against the host
 ZONE_KEYS = (constraints.LABEL_PREFIX + ZONE_LABEL,)
 # A host is preferred for having the image only until it has this many more tasks than the emptiest one. Otherwise the
-# first hosts of a common image would get all tasks.
+# first hosts that fetch a widely used image would get all its tasks.
 IMAGE_LEAD_TASKS_MAX = 3
 COARSE_PARTS = LOAD_PARTS // 10
 
@@ -46,7 +49,7 @@ LOAD_MAX = (1 << 22) - 1
 COARSE_MAX = 31
 TASKS_MAX = (1 << 12) - 1
 
-REFRESHED_MAX = 32  # changed hosts; beyond this, a full rebuild is faster
+REFRESHED_MAX = 32  # with more changed hosts than this, a full rebuild is faster
 
 
 class HostRanking:

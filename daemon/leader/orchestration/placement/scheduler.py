@@ -5,10 +5,14 @@ A host must pass every filter (filters.py, affinity.py). Those that do are ranke
 2. the service's preferred affinities;
 3. the fewest of its tasks in the host groups that it spreads over, then on the host, then, if it sets no spread, in
    the zone (`node.labels.zone`);
-4. the least reserved, in tenths of a host; then having the image; the least reserved exactly; the fewest tasks.
+4. the lowest reserved share, in whole tenths; then having the image; then the exact share; then the fewest tasks.
 
-A service that packs takes the fullest host with room, rather than the one with the fewest of its tasks or the least
-reserved. Ties go by name, so the result is deterministic.
+A service that sets `pack` takes the fullest host with room, rather than the one with the fewest of its tasks or the
+least reserved. Ties go by name, so the result is deterministic.
+
+A pass is one run of the orchestrator, which ends in one commit. A host's row is its index in the scheduler's arrays.
+`host` is such a row. A task is *resumable* if it was lost with its host, but gets its slot back if it still runs when
+the host returns.
 """
 
 from __future__ import annotations
@@ -49,15 +53,16 @@ from spec.formatting import names_text
 FAILURE_WINDOW_MS = 300_000
 
 Barred = tuple[tuple[str, Refusal], ...]  # node id, and why it cannot take the task's new volumes or its large spec
-# A task, and the slots and rows of other tasks of its version. If there are any, all are alive without port or device.
+# A task, and the slots and rows of other tasks of its version. If there are such others, none of these tasks has ended
+# or is stopping, and none has a host port or a device.
 Related = tuple[objects.Task, list[tuple[int, int]]]
 
 
 @dataclass(frozen=True)
 class Candidate:
     """Describes a task that needs a host. `volumes`: its named volumes; one that has a host ties the task to it.
-    `node_id`: the only allowed host, as for a global service or one that shares namespaces with the task
-    `shares_with`; else empty. `home`: the preferred host, which has data that the task inherits."""
+    `node_id`: the only allowed host, if any, as for a global service or a task that joins the namespaces of the task
+    `shares_with`. `home`: the preferred host, which has data that the task inherits."""
 
     task: objects.Task
     image: objects.Image
@@ -342,7 +347,7 @@ class Scheduler:
         )
 
     def _pinned_host(self, candidate: Candidate) -> int | Placement | None:
-        """Returns the only allowed host's row, a failed `Placement` if volumes allow none, or None if untied."""
+        """Returns the only allowed host's row, a failed `Placement` if volumes allow none, or None if any may do."""
         by_node: dict[str, list[str]] = {}
         if candidate.node_id:
             return self.hosts.index[candidate.node_id]

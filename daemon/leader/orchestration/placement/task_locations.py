@@ -1,4 +1,8 @@
-"""Tracks, for one pass, where the tasks of services are and which services keep others away. Pure."""
+"""Tracks, for one scheduler run, where the tasks of services are and which services keep others away. Pure.
+
+A *guard* is a service whose required anti-affinity keeps another service's tasks away. A host's row is its index in the
+scheduler's arrays. `host` is such a row.
+"""
 
 from __future__ import annotations
 

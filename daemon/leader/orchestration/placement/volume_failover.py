@@ -1,4 +1,10 @@
-"""Places volumes and their copies, through moves, drains and failover. Tasks then follow their volumes. Pure."""
+"""Places volumes and their copies, through moves, drains and failover. Tasks then follow their volumes. Pure.
+
+A *group* is the volumes that the same tasks use, and that therefore change hosts together. Its `home` is its current
+host, and its `holders` are the tasks there that have not been cleaned up. A claim is a host's numbered right to use a
+volume. `Volume.search` is set while hosts look for its data, and `search.restored` if that is because the cluster was
+restored from a backup.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +48,8 @@ class VolumePlacement:
         self._waiting: set[str] = set()
 
     def plan(self, ids: Iterable[str]) -> set[str]:
-        """Plans these volumes. Returns those that wait for more than a change to themselves or to their hosts."""
+        """Plans these volumes. Returns those that any change in the cluster may unblock, not only one to them or their
+        hosts."""
         draft = self._draft
         seen = set[str]()
         for stored in self._needing_work(ids):
@@ -159,14 +166,16 @@ class VolumePlacement:
         group = Group(self._draft, volume, self._nodes)
         has_pending_task = any(alive(task) and not task.node_id for task in group.tasks)
         if has_pending_task and any(map(resumable, group.holders)) and volume.storage.driver == MEMORY:
-            # Its task may still be running, and keeps it unless it can be replaced elsewhere.
+            # The lost task may still be running. It keeps the volume unless the task can be replaced elsewhere.
             stateful = any(spec_of(task).HasField("stateful") for task in group.holders)
             has_pending_task = not stateful and "" in self.refusals(group, failover=False).values()
-        empty = volume.storage.driver == MEMORY or not (volume.created or volume.HasField("source"))
-        if empty and (current_host is None or (has_pending_task and (down or (drains and not group.holders)))):
+        has_no_lasting_data = volume.storage.driver == MEMORY or not (volume.created or volume.HasField("source"))
+        if has_no_lasting_data and (
+            current_host is None or (has_pending_task and (down or (drains and not group.holders)))
+        ):
             if not volume.created:
                 for task in group.holders:
-                    self._draft.edit(task).fenced = True  # it never started: no task does before its volumes exist
+                    self._draft.edit(task).fenced = True  # it never started, since its volumes never existed
             claims.unbind(self._draft.edit(volume), self._draft.new_id)
         elif volume.storage.driver != MEMORY:
             seen.update(other.meta.id for other in group.volumes if other.created)
@@ -282,7 +291,7 @@ class VolumePlacement:
         draft = self._draft
         wanted_count = volume.storage.copies
         current_host = self._nodes.get(volume.node_id)
-        if in_trash(volume) and wanted_count:  # it keeps those that it has until its host has confirmed its data
+        if in_trash(volume) and wanted_count:  # it keeps its copies until its host confirms that it has the data
             return
         if not (wanted_count or volume.copies) or volume.claim.state != Claim.STATE_ACTIVE or volume.HasField("move"):
             return
@@ -316,7 +325,11 @@ class VolumePlacement:
         return node.availability != objects.AVAILABILITY_DRAINING or is_temporarily_cordoned(node)
 
     def _host_for_copy(self, volume: Volume) -> Node | None:
-        """Returns a host for a new copy, ideally fitting its tasks, beside their other copies, in another zone."""
+        """Returns a host for a new copy, if there is one.
+
+        It prefers a host that fits the group's tasks, then one with copies of the group's other volumes, then one in
+        another zone.
+        """
         draft = self._draft
         used_hosts = {volume.node_id, *(copy.node_id for copy in volume.copies)}
         candidates = [
@@ -367,7 +380,7 @@ def why_busy(draft: Draft, group: Group) -> str:
 
 
 def _is_needed(group: Group) -> bool:
-    """Returns whether the group is needed on another host. Volumes that nothing waits for can wait for their own."""
+    """Returns whether the group is needed on another host. Volumes that nothing needs can wait for their own host."""
     detached = any(
         volume.removing and DriverCapability.ATTACH in capabilities(volume.storage) for volume in group.volumes
     )

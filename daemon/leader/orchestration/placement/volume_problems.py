@@ -4,6 +4,9 @@
 and `doctor`, `volume ls`, `volume why` and events show what is stored. To add a kind of problem, add a check to
 `_CHECKS`. A message must not contain an age or anything else that changes while the problem lasts: each change is a
 write.
+
+A *suspect* is a volume that may have a problem. A *setback* is the rollback of a host's disk to an earlier state. A
+copy is *ahead* if it has data that the volume itself lacks. A volume's `home` is its host.
 """
 
 from __future__ import annotations
@@ -277,7 +280,7 @@ def _setback(volume: Volume, context: VolumeContext) -> Iterator[VolumeProblem]:
         )
 
 
-def _started_anew(volume: Volume, context: VolumeContext) -> Iterator[VolumeProblem]:
+def _started_without_data(volume: Volume, context: VolumeContext) -> Iterator[VolumeProblem]:
     if volume.anonymous.target == LAYER_TARGET:
         yield VolumeProblem(
             kind="started-anew",
@@ -307,6 +310,6 @@ _CHECKS: tuple[Callable[[Volume, VolumeContext], Iterator[VolumeProblem]], ...] 
     _fence,
     _unused_data_problems,
     _setback,
-    _started_anew,
+    _started_without_data,
     lambda volume, context: backups.volume_problems(volume, context.draft.now_unix_ms),
 )

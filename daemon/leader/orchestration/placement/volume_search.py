@@ -1,8 +1,9 @@
 """Finds a volume's data among what the hosts report. Pure.
 
-A search begins when a volume's host reports its data missing, and for every volume when a backup is restored, since
-it may have moved or failed over since. No task gets the volume meanwhile. Each change of host raises the claim's
-number, so the data with the highest number is the newest. Older data is used only if an operator says so.
+A search begins when a volume's host reports its data missing, and for every volume when the cluster's state is restored
+from a backup (`search.restored`), as the volume may have moved or failed over since. No task gets the volume during the
+search. A *find* is one host's result. Each change of host raises the number of the volume's claim (a host's right to
+use it), so the data with the highest number is the newest. Older data is used only if an operator says so.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ def _not_found(volume: Volume, nodes: Mapping[str, Node], everywhere: bool) -> N
     home = nodes.get(volume.node_id)
     had_data = home is not None and claims.has_held_data(volume)
     if everywhere and (not had_data or (volume.storage.copies and claims.complete_copies(volume))):
-        _end(volume)  # it is created, or a copy takes over
+        _end(volume)  # the volume is then created, or a copy takes over
         if home is not None and volume.HasField("claim"):
             claims.grant(volume, home, volume.pool)
     elif had_data and home is not None and home.meta.id in volume.search.finds:

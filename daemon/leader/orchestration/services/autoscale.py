@@ -27,7 +27,7 @@ GROWTH_FACTOR = 2
 GROWTH_TASKS = 4
 STABILISATION_MS_DEFAULT = 300_000
 STATUS_INTERVAL_MS_MIN = 10_000  # between two status writes that leave the replica count unchanged
-STATUS_REFRESH_MS = 60_000  # the same, if only the loads differ
+STATUS_REFRESH_MS = 60_000  # the same interval, if only the loads differ
 _ROUNDING = 1e-9
 Autoscaling = objects.Autoscaling
 
@@ -188,7 +188,7 @@ def format_loads(loads: Sequence[Load]) -> list[objects.LoadMeasured]:
 
 
 def _as_shown(loads: Sequence[objects.LoadMeasured]) -> list[tuple[str, str, int]]:
-    """Returns the loads rounded so that only a difference worth a commit shows."""
+    """Returns the loads rounded to 10%, so that smaller changes are not stored."""
     return [(load.what, load.target, (load.percent + 5) // 10) for load in loads]
 
 

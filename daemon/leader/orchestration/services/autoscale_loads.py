@@ -39,7 +39,7 @@ class Load:
 
     measure: Measure
     values: Sequence[float | None]
-    problem: str = ""  # why values are unknown, as reported for one task
+    problem: str = ""  # why values are unknown, as reported for one of the tasks
 
     @property
     def average(self) -> float | None:

@@ -1,9 +1,13 @@
 """Finds the clean slots of a large service, which a full pass (as in a rollout or a job) only has to count. Pure.
 
 A slot is clean when its one task is ready and has settled on a host where it may stay, or has completed its part of
-the job's run, and all its other tasks are retained history. It is not planned until a rollout reaches it or the
+the job's run, and all its other tasks have ended and are gone. It is not planned until a rollout reaches it or the
 service no longer needs it. A new reason to plan such a slot must be added here; the tests compare with a pass that
 plans all.
+
+A pass is one run of the orchestrator, which ends in one commit. A task has *settled* once it has been ready for a
+moment. A task is *gone* once its host has cleaned it up, so that only its record is left. `Table.derived` keeps an
+index up to date by calling its `change` for each changed object.
 """
 
 from __future__ import annotations
@@ -100,8 +104,10 @@ def partition_replicas(
         return None
     hosts = draft.store.table(objects.Node)
     now_unix_ms = draft.now_unix_ms
-    hosts_to_leave = {node.meta.id for node in hosts.where(_is_to_be_left)}
-    pooled_hosts = {node.meta.id for node in hosts.where(_is_in_a_pool)}.union(draft.changed(objects.Node))
+    hosts_to_leave = {node.meta.id for node in hosts.where(_is_down_or_draining)}
+    restricted_hosts = {node.meta.id for node in hosts.where(_is_restricted_to_tenants)}.union(
+        draft.changed(objects.Node)
+    )
     dirty = []
     tasks_to_check = []
     for slot, clean_slot in partition.clean.items():
@@ -111,7 +117,7 @@ def partition_replicas(
             or clean_slot.node_id not in nodes
         ):
             dirty.append(slot)
-        elif clean_slot.constrained or clean_slot.node_id in pooled_hosts:
+        elif clean_slot.constrained or clean_slot.node_id in restricted_hosts:
             tasks_to_check.append(clean_slot.task)
     partition.mark_dirty([*dirty, *(task.slot for task, _ in misplaced_tasks(tasks_to_check, nodes))])
     return partition
@@ -120,7 +126,8 @@ def partition_replicas(
 def partition_job(draft: Draft, service: objects.Service) -> SlotPartition[Completed] | None:
     """Returns a job's slots split into clean and others.
 
-    Returns None if all must be planned, as they must unless only the latest run is active and has the current version.
+    Returns None if all slots must be planned. That is so unless the latest run is the only active one, and is of the
+    current version.
     """
     if [(run.number, run.generation) for run in active_runs(service)] != [(service.run_count, service.generation)]:
         return None
@@ -176,9 +183,9 @@ def _completed_slot(tasks: list[objects.Task]) -> Completed | None:
     return Completed(run, frozenset(counts)) if any(task.run == run and completed(task) for task in tasks) else None
 
 
-def _is_to_be_left(node: objects.Node) -> bool:
+def _is_down_or_draining(node: objects.Node) -> bool:
     return node.state == objects.NODE_STATE_DOWN or node.availability == objects.AVAILABILITY_DRAINING
 
 
-def _is_in_a_pool(node: objects.Node) -> bool:
+def _is_restricted_to_tenants(node: objects.Node) -> bool:
     return bool(node.closed_to or node.reserved_for)

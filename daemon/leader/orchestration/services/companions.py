@@ -43,7 +43,7 @@ def follow_owners(draft: Draft, service: objects.Service, slots: Iterable[int] |
 
 def owner_was_replaced(draft: Draft, task: objects.Task) -> bool:
     """Returns whether a newer task has replaced this task's owner, so that it must follow. Never true in a
-    blue/green change, where both sides stay as they are."""
+    blue/green change, where the old and the new tasks keep their owners."""
     owner = owner_service(draft, task) if task.shares_with and alive(task) else None
     if owner is None or owner.HasField("traffic"):
         return False
@@ -59,7 +59,8 @@ def kept_for_sharers(
     draft: Draft, older: Sequence[objects.Task], newest: objects.Task, nodes: Mapping[str, objects.Node]
 ) -> list[objects.Task]:
     """Returns those of `older`, which `newest` has replaced, that must stay until their sharers have followed. In an
-    update the wait is limited; a replacement within one version also waits for the sharers' disruption budgets."""
+    update the wait is limited. If the owner is replaced by a task of the same version, it also waits for the sharers'
+    disruption budgets."""
     return [task for task in older if not ended(task) and _is_kept(draft, task, newest, nodes)]
 
 

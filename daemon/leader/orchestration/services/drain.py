@@ -58,10 +58,10 @@ def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
 def _can_move(draft: Draft, task: objects.Task, node: objects.Node) -> bool:
     """Returns whether the task can leave the host.
 
-    A migration counts too: it leaves by itself, and needs its database until then.
+    A running database migration counts too: it ends by itself, and its database must not be stopped until then.
     """
     return is_migrating(draft, task) or not (
-        waits_for_data(task, node) or task.shares_with or _has_no_place(draft, task, node)
+        waits_for_data(task, node) or task.shares_with or _has_no_other_host(draft, task, node)
     )
 
 
@@ -73,7 +73,7 @@ def _stop_tied_task(
     if service is None or service.removing or draft.full or waits_in_drain(draft, task, due_ids):
         return
     if may_disrupt(draft, task, nodes):
-        stop_and_replace(draft, task, f"drain of {node.meta.name}", _inherits(task, node))
+        stop_and_replace(draft, task, f"drain of {node.meta.name}", _task_to_inherit_from(task, node))
 
 
 def stop_overdue_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
@@ -107,7 +107,7 @@ def _stop_if_overdue(draft: Draft, task_id: str, node: objects.Node, began_unix_
     elif is_global(spec_of(task)):
         stop_task(draft, task, why)
     else:
-        stop_and_replace(draft, task, why, _inherits(task, node))
+        stop_and_replace(draft, task, why, _task_to_inherit_from(task, node))
 
 
 def _draining_nodes(draft: Draft, nodes: Mapping[str, objects.Node]) -> list[objects.Node]:
@@ -119,7 +119,7 @@ def _drains(node: objects.Node) -> bool:
     return objects.AVAILABILITY_DRAINING in availabilities and node.state != objects.NODE_STATE_DOWN
 
 
-def _inherits(task: objects.Task, node: objects.Node) -> str:
+def _task_to_inherit_from(task: objects.Task, node: objects.Node) -> str:
     return (task.inherits or task.meta.id) if is_temporarily_cordoned(node) and has_local_data(task) else ""
 
 
@@ -138,7 +138,7 @@ def lasting_obstacles(task: objects.Task) -> Obstacles:
     ]
 
 
-def _has_no_place(draft: Draft, task: objects.Task, node: objects.Node) -> bool:
+def _has_no_other_host(draft: Draft, task: objects.Task, node: objects.Node) -> bool:
     others = filter(alive, draft.tasks_of(task.service_id, (task.slot,)))
     waiting = [other for other in others if not assigned(other)]
     refused = any(other.status.message and not other.attempt for other in waiting)

@@ -3,6 +3,9 @@
 A lease in the store names the holder. That host puts the address on an interface and has the kernel drop it once the
 host has been cut off for as long as it takes to be declared down (daemon/agent/floating_addresses/agent.py), so two
 hosts never hold one address for long.
+
+A host is *fit* if it is ready, not draining and reachable from the other hosts, and, for a service with routes
+(`routed`), runs the ingress proxy. A *stretched* cluster spans several sites.
 """
 
 from __future__ import annotations
@@ -159,7 +162,7 @@ def _has_floating_addresses(service: objects.Service) -> bool:
 def _may_keep(draft: Draft, holder: objects.Node, routed: bool, service_ids: list[str]) -> bool:
     """Returns whether the holder may keep its floating address.
 
-    An unreachable host keeps an address while no other has a ready task for it.
+    A host that the others cannot reach keeps an address while it is the only one with a ready task for it.
     """
     return _is_up(holder, routed) and (
         not is_unreachable(holder) or _ready_tasks(draft, service_ids).keys() == {holder.meta.id}

@@ -2,6 +2,9 @@
 
 A run starts in the same transaction that records its trigger (the version, or the scheduled time), so neither a
 leader change nor a second pass starts it twice.
+
+A run's *moment* is the scheduled time that it is for. `Service.skipped` means that a rollback of the app restored this
+version without running it again.
 """
 
 from __future__ import annotations
@@ -71,7 +74,7 @@ def schedule_of(service: objects.Service) -> Cron | None:
 
 
 def has_timely_run(service: objects.Service, now_unix_ms: int) -> bool:
-    """Returns whether a scheduled job has a run in progress that has not lasted beyond the next two starts."""
+    """Returns whether a scheduled job has an active run that has not outlasted the next two scheduled times."""
     if (cron := schedule_of(service)) is None:
         return False
     next_starts = filter(None, (cron.next_after(run.started_unix_ms) for run in active_runs(service)))
@@ -79,11 +82,11 @@ def has_timely_run(service: objects.Service, now_unix_ms: int) -> bool:
 
 
 def begin_scheduled(service: objects.Service, now_unix_ms: int, held: bool = False) -> None:
-    """Advances the schedule to now. Starts at most one run, for the latest due time, and none if the job is `held`."""
+    """Advances the schedule to now. Starts at most one run, for the latest due time, and none if `held` (suspended)."""
     cron = schedule_of(service)
     if cron is None:
         return
-    if not service.scheduled_to_unix_ms:  # a new schedule has no past
+    if not service.scheduled_to_unix_ms:  # a new schedule makes up for no earlier times
         service.scheduled_to_unix_ms = now_unix_ms
     elif now_unix_ms < service.next_run_unix_ms:
         return

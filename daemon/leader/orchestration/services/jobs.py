@@ -4,6 +4,9 @@ Invariants of each run:
 - a slot has one wanted task, and gets another only after that one has ended without success;
 - no more tasks are alive than the job's parallelism allows;
 - once the run has ended, no task of it is started, and those still running have been told to stop.
+
+A generation is the number of a version of a service. `Service.skipped` means that a rollback of the app restored this
+version without running it again. A task is *alive* if it is wanted and has not ended.
 """
 
 from __future__ import annotations
@@ -69,7 +72,10 @@ def plan_job(draft: Draft, stored: objects.Service, nodes: Mapping[str, objects.
 def _plan_version(draft: Draft, service: objects.Service, nodes: Mapping[str, objects.Node]) -> None:
     if service.spec.HasField("schedule"):
         is_suspended = (
-            is_rehearsal(draft.store) or service.schedule_paused or _is_off(service) or _is_held(draft, service)
+            is_rehearsal(draft.store)
+            or service.schedule_paused
+            or _is_suspended_by_release(service)
+            or _is_suspended_for_disk_use(draft, service)
         )
         if service.runs and not is_suspended and _is_superseded(draft, service, service.runs[-1]):
             job_runs.begin_run(service, draft.now_unix_ms, service.runs[-1].moment_unix_ms)
@@ -108,9 +114,11 @@ def _is_superseded(draft: Draft, service: objects.Service, run: objects.JobRun) 
     return bool(tasks) and not any(task.node_id or task.attempt for task in tasks)
 
 
-def _is_off(service: objects.Service) -> bool:
-    """Returns whether a release in progress keeps the job from running: it is new and the release has not switched jobs
-    yet, or it is retiring and the release has.
+def _is_suspended_by_release(service: objects.Service) -> bool:
+    """Returns whether a release in progress keeps the job from running.
+
+    All jobs of an app change to the new release in one step. A job that the release adds does not run before that step,
+    and a job that the release removes does not run after it.
     """
     transition = service.transition
     if transition.HasField("kept_generation"):
@@ -118,7 +126,7 @@ def _is_off(service: objects.Service) -> bool:
     return transition.retiring
 
 
-def _is_held(draft: Draft, service: objects.Service) -> bool:
+def _is_suspended_for_disk_use(draft: Draft, service: objects.Service) -> bool:
     """Returns whether the last run was stopped for filling a disk, which suspends the schedule until a new version
     or a manual run."""
     last = service.runs[-1] if service.runs else objects.JobRun()
@@ -164,18 +172,21 @@ def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[s
             _end(draft, run, objects.JobRun.OUTCOME_FAILED, why)
             return
         retries[slot] = retry
-    room = service.spec.job.parallelism or len(slots)
-    room -= sum(alive(task) for task in run.tasks if task.slot in slots)
+    free_parallelism = service.spec.job.parallelism or len(slots)
+    free_parallelism -= sum(alive(task) for task in run.tasks if task.slot in slots)
     for slot in todo:
-        if room <= 0 and not run.of_slot(slot):
+        if free_parallelism <= 0 and not run.of_slot(slot):
             continue
         if draft.full:
             return
-        room -= _plan_slot(draft, service, run, slot, retries.get(slot), room, nodes)
+        free_parallelism -= _plan_slot(draft, service, run, slot, retries.get(slot), free_parallelism, nodes)
 
 
 def _is_rolled_back(draft: Draft, service: objects.Service, run: Run) -> bool:
-    """Returns whether a rollback has left the run's version. A task at work may finish, since it may be a migration."""
+    """Returns whether the run must end because the app was rolled back from the run's version.
+
+    A running task may finish first, since it may be a database migration.
+    """
     is_working = (
         task.status.state == objects.TASK_STATE_RUNNING or is_migrating(draft, task)
         for task in filter(alive, run.tasks)
@@ -194,7 +205,7 @@ def _plan_slot(
     run: Run,
     slot: int,
     retry: restart_plan.Restart | None,
-    room: int,
+    free_parallelism: int,
     nodes: Mapping[str, objects.Node],
 ) -> int:
     """Starts the slot's next task if due; returns the change in live tasks. `retry` is set if the last one failed."""
@@ -206,7 +217,7 @@ def _plan_slot(
             stop_task(draft, newest, f"drain of {node.meta.name}")  # the next one follows when it has ended
             return -1
         return 0
-    if room <= 0 or any(not ended(task) and not wanted(task) for task in tasks):
+    if free_parallelism <= 0 or any(not ended(task) and not wanted(task) for task in tasks):
         return 0
     restart = retry or restart_plan.Restart(0, tasks[-1].attempt if tasks else 0, "")
     if newest is not None:
@@ -228,11 +239,11 @@ def _plan_slot(
 def _slots(
     service: objects.Service, run: Run, nodes: Mapping[str, objects.Node], done: Collection[int]
 ) -> Collection[int]:
-    """Returns the run's slots. For a global job, these are the hosts that may have a task now or have completed one."""
+    """Returns the run's slots. A global job has one for each host that may have a task now or has completed one."""
     if is_global(service.spec):
         return {*slots_of(service, nodes, run.tasks), *done}
-    newer = run.of.wanted and run.of.generation != service.generation
-    return range(1, (run.of.wanted if newer else service.spec.replicas) + 1)
+    is_outdated = run.of.wanted and run.of.generation != service.generation
+    return range(1, (run.of.wanted if is_outdated else service.spec.replicas) + 1)
 
 
 def _template_task(service: objects.Service, run: Run, slot: int) -> objects.Task | None:
@@ -251,7 +262,7 @@ def _end(draft: Draft, run: Run, outcome: objects.JobRun.Outcome.ValueType, why:
 
 
 def _forget_tasks(draft: Draft, service: objects.Service, slots: Collection[int] | None) -> None:
-    """Stops the tasks of ended runs (the last run's ended ones stay wanted) and deletes history that is not kept."""
+    """Stops the tasks of ended runs, and deletes old task records. The last run's ended tasks stay wanted."""
     kept_runs = {run.number for run in service.runs}
     active_numbers = {run.number for run in job_runs.active_runs(service)}
     counts: dict[tuple[int, int], int] = {}

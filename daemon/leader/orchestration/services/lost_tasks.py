@@ -8,9 +8,10 @@ still happen to it:
 - A host that is back reports such a task. Until then its slot gets no other task. If the task still runs, or has ended
   in the meantime, it takes its place again, and its replacement is dropped. A replacement that is starting gives way
   only to a task that is ready.
-- While it is `reachable`, only its host's daemon is down. It stays an endpoint, and gets new connections as long
+- While it is `reachable`, only its host's daemon is down. It stays in load balancing, and gets new connections as long
   as its service has no other ready task, or, if it was the primary, no other primary.
-- While it is `kept`, its slot is left out of all plans (daemon/state/disconnected.py). A drain of its host ends that.
+- It is `relieved` once there is such a task to take its traffic.
+- While it is `kept` (`on_disconnect: keep`), its slot is left out of all plans. A drain of its host ends that.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ def _plan_absence(
     slot_tasks = draft.tasks_of(task.service_id, (task.slot,))
     other_tasks = [other for other in slot_tasks if other.run == task.run and other.meta.id != task.meta.id]
     host_is_back = node.state != objects.NODE_STATE_DOWN
-    may_resume = resumable(task) and _has_place(draft, task, service, other_tasks)
+    may_resume = resumable(task) and _is_still_needed(draft, task, service, other_tasks)
     if resumable(task) and not may_resume and is_job(service.spec):
         stop_task(draft, task, "its run has ended")
     if may_resume and host_is_back:
@@ -94,7 +95,8 @@ def _plan_absence(
         task = draft.edit(task)
         task.status.primary = False
     still_serves = task.absence.reachable and not host_is_back and not relieved and _is_in_range(task, service)
-    is_over = gone(task) and not (task.absence.kept and may_resume)  # its host reports that before it counts as back
+    # A host may report the clean-up before it counts as back.
+    is_over = gone(task) and not (task.absence.kept and may_resume)
     if is_over or not (may_resume or still_serves):
         draft.edit(task).ClearField("absence")
     elif (may_resume, relieved) != (task.absence.resumable, task.absence.relieved):
@@ -115,7 +117,7 @@ def _is_given_up(node: objects.Node) -> bool:
 
 
 def _holds_volumes(draft: Draft, task: objects.Task) -> bool:
-    """Returns whether the task's host still has all its volumes, under active claims."""
+    """Returns whether the task's host still has all its volumes, and its right to use them is active."""
     for name in named_volumes(spec_of(task)):
         volume = volume_of(draft.store, task.meta.tenant, task.app, spec_of(task), name)
         if volume is None or volume.node_id != task.node_id:
@@ -129,7 +131,9 @@ def _is_in_range(task: objects.Task, service: objects.Service) -> bool:
     return is_global(service.spec) or task.slot <= service.spec.replicas
 
 
-def _has_place(draft: Draft, task: objects.Task, service: objects.Service, other_tasks: list[objects.Task]) -> bool:
+def _is_still_needed(
+    draft: Draft, task: objects.Task, service: objects.Service, other_tasks: list[objects.Task]
+) -> bool:
     """Returns whether the service still needs the task and no other task has taken over from it."""
     rivals = filter(wanted, other_tasks) if kept(task) else other_tasks  # a failed rollout may have left newer ones
     if any(_has_replaced(draft, rival, task) for rival in _successors(task, rivals)):

@@ -37,14 +37,14 @@ def remove_service(draft: Draft, service: objects.Service, nodes: Mapping[str, o
         lowest_slot_to_stop = max(
             (task.slot for task in tasks if assigned(task) and not _is_finished(draft, task)), default=0
         )
-    has_turn = not waits_for_dependants(draft, service, lambda other, _: other.removing)
+    dependants_have_stopped = not waits_for_dependants(draft, service, lambda other, _: other.removing)
     for task in tasks:
         if draft.full:
             return
-        if (has_turn and task.slot >= lowest_slot_to_stop) or not assigned(task):
+        if (dependants_have_stopped and task.slot >= lowest_slot_to_stop) or not assigned(task):
             stop_task(draft, task, "its service is removed")
         running = running or not _is_finished(draft, task)
-    if running or not has_turn or not trash_with_service(draft, service):
+    if running or not dependants_have_stopped or not trash_with_service(draft, service):
         return
     for task in draft.tasks_of(service.meta.id):
         if draft.full:
@@ -69,9 +69,9 @@ def remove_orphans(draft: Draft, service_id: str, nodes: Mapping[str, objects.No
 
 
 def remove_empty_apps(draft: Draft, apps: Iterable[AppName]) -> set[AppName]:
-    """Deletes those of these apps that have no service, with their networks and releases, once none of their volumes is
-    being removed. A preview stays until its volumes are gone, and takes its images along. Returns the empty apps
-    that have to stay."""
+    """Deletes each of these apps that has no service, with its networks and releases, once none of its volumes is being
+    removed. A preview stays until its volumes are gone, and its images are deleted with it. Returns the empty apps that
+    have to stay."""
     used_ids = cache(lambda: external_ids(draft.store, lambda service: draft.get(objects.Service, service.meta.id)))
     remaining_apps = set()
     for key in sorted(apps):
@@ -90,7 +90,7 @@ def _remove_app(draft: Draft, app: objects.App, used_ids: Callable[[], Collectio
     """Deletes an empty app with its networks and releases, if nothing blocks that. Returns whether it is gone."""
     key = app.meta.tenant, app.meta.name
     if _is_used_by_others(draft, key, used_ids()):
-        return False  # an app that uses them keeps this one
+        return False  # this app stays while another uses its networks or volumes
     for network in draft.store.table(objects.Network).by("app", key):
         _remove_network(draft, network)
     if any(_is_awaiting_removal(draft, app, volume) for volume in draft.store.table(objects.Volume).by("app", key)):
@@ -131,7 +131,7 @@ def _is_used_by_others(draft: Draft, app: tuple[str, str], used_ids: Collection[
 
 def remove_unused_networks(draft: Draft, apps: Iterable[AppName]) -> set[AppName]:
     """Deletes the networks of these apps that no task is on and no service names, or would name after a failed
-    rollout. Returns the apps with a network that only tasks or other apps keep."""
+    rollout. Returns the apps with a network that stays only because tasks or other apps still use it."""
     remaining_apps = set()
     for key in sorted(apps):
         if draft.full:

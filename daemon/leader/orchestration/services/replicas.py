@@ -7,16 +7,23 @@ Invariants, for each slot from 1 to replicas (for a global service: for each hos
   them must not use the volume at once;
 - an update replaces as many ready tasks at a time as the service sets (default one); a new task that fails halts it,
   or triggers the service's failure action; while it is halted, failed old tasks are replaced by the old version;
-- nothing is replaced until the new version's dependencies have succeeded in their current version, and a migration
-  at work is neither replaced nor moved;
+- nothing is replaced until the new version's dependencies have succeeded in their current version, and a running
+  migration (a one-off service that others wait for) is neither replaced nor moved;
 - in a blue/green change both versions keep all their slots until a while after traffic has switched;
 - tasks with a `primary` probe are updated one at a time while all others are ready, and the primary last, after it
   has handed its role over (daemon/state/primaries.py);
 - a task that shares namespaces follows the task that owns them (companions.py);
-- a slot whose task is kept on a disconnected host does not count, and is updated when that host is back;
+- a slot whose task is assumed to keep running on a down host (`on_disconnect: keep`) does not count, and is updated
+  when that host is back;
 - a drain moves a bounded number of a service's tasks at once, by the same surge; so do tasks whose host no longer
   meets the constraints while another does. Tasks that must stop first move only as far as the service's disruption
   budget allows (daemon/state/budget.py).
+
+*Clean* slots need no planning, and are only counted until they are marked *dirty* (clean_slots.py). A *fresh* slot has
+a task of the newest version. A *gap* is a slot that stays empty until its old task has ended. A *misfit* is a task
+whose host no longer meets its constraints. A *closed* slot is one of a global service whose host accepts no tasks. In a
+*scan*, a host checks whether a task's writable layer holds data. `Service.skipped` means that a rollback of the app
+restored this version without running it again.
 """
 
 from __future__ import annotations
@@ -123,25 +130,25 @@ def plan_service(
     slots.misfits = reasons_to_move(slots.tasks, nodes)
     hosts = nodes if only is None or not is_global(service.spec) else hosts_of_slots(draft.store, only, nodes)
     clean = slots.rest.clean
-    filled = slots_of(service, hosts, [*slots.tasks, *(clean_slot.task for clean_slot in clean.values())])
-    mark_dirty(draft, slots, [slot for slot in clean if slot not in filled])
+    desired_slots = slots_of(service, hosts, [*slots.tasks, *(clean_slot.task for clean_slot in clean.values())])
+    mark_dirty(draft, slots, [slot for slot in clean if slot not in desired_slots])
     if only is not None:
-        filled = {slot for slot in only if slot in filled}
-    remembered = filled
-    disconnected_slots = {slot for slot in kept_slots(slots.tasks) if slot in filled}
+        desired_slots = {slot for slot in only if slot in desired_slots}
+    slots_with_history = desired_slots
+    disconnected_slots = {slot for slot in kept_slots(slots.tasks) if slot in desired_slots}
     if disconnected_slots:
-        filled = set(filled) - disconnected_slots
+        desired_slots = set(desired_slots) - disconnected_slots
         slots.wanted = {slot: tasks for slot, tasks in slots.wanted.items() if slot not in disconnected_slots}
-    slots.limits = limits_of_rollout(service, len(filled))
-    if handle_failures(draft, service, slots.limits, len(filled), slots.failed):
+    slots.limits = limits_of_rollout(service, len(desired_slots))
+    if handle_failures(draft, service, slots.limits, len(desired_slots), slots.failed):
         return
-    slots.limits = limits_of_rollout(service, len(filled))
+    slots.limits = limits_of_rollout(service, len(desired_slots))
     if slots.limits.has_failure_action:
         slots.halted = False
-    remember_hostnames(draft, service, slots.tasks, remembered)
-    waits_for_higher_slot = is_ordered(service.spec) and any(slot not in filled for slot in slots.stopping)
+    remember_hostnames(draft, service, slots.tasks, slots_with_history)
+    waits_for_higher_slot = is_ordered(service.spec) and any(slot not in desired_slots for slot in slots.stopping)
     for slot in sorted(slots.wanted, reverse=True):
-        if slot not in filled:
+        if slot not in desired_slots:
             leaving = slots.wanted.pop(slot)
             if waits_for_higher_slot or draft.full:
                 continue  # the one above it is not gone yet, or the next pass does it
@@ -153,17 +160,18 @@ def plan_service(
                         draft, task, slot_removal_reason(service, slot, hosts_of_slots(draft.store, [slot], nodes))
                     )
             waits_for_higher_slot = is_ordered(service.spec)
-    for slot in sorted(slot for slot in filled if slot not in clean):
+    for slot in sorted(slot for slot in desired_slots if slot not in clean):
         if draft.full:
             break
         _plan_slot(draft, slots, slot, nodes)
-    if filled or not disconnected_slots:  # else its rollout would be done before any task has tried the new version
-        _update(draft, slots, len(filled), closed_slots(service, hosts))
+    # If all slots are disconnected, the rollout would be done before any task has tried the new version.
+    if desired_slots or not disconnected_slots:
+        _update(draft, slots, len(desired_slots), closed_slots(service, hosts))
     _drain(draft, slots, nodes)
     give_up_layers(draft, draft.tasks_of(service.meta.id, planned))
     if service.skipped:  # its logs may tell why the release was rolled back
-        remembered = {task.slot for task in slots.tasks}
-    prune_tasks(draft, draft.tasks_of(service.meta.id, planned), remembered)
+        slots_with_history = {task.slot for task in slots.tasks}
+    prune_tasks(draft, draft.tasks_of(service.meta.id, planned), slots_with_history)
 
 
 def _may_remove(draft: Draft, service: objects.Service, task: objects.Task) -> bool:
@@ -225,8 +233,8 @@ def _inherits_from(slots: Slots, slot: int) -> str:
 
 
 def _live_older_tasks(draft: Draft, slots: Slots, slot: int, older: Sequence[objects.Task]) -> list[objects.Task]:
-    """Returns the live tasks that the newest is to replace, and retires the ended ones. While the old version is
-    needed, its last ended task gets a successor of that version."""
+    """Returns the live tasks that the newest is to replace, and marks the ended ones as stopped. While the old version
+    is needed, its last ended task gets a successor of that version."""
     live = [task for task in older if not ended(task)]
     ended_tasks = [task for task in older if ended(task)]
     if ended_tasks and not live and slots.needs_old and not slots.current(ended_tasks[-1]):
@@ -297,8 +305,8 @@ def _finish_surge(
         )
         in_the_way = not assigned(newest) and (not serving(task) or blocks_new_task)
         # While the new version does not work, the old one starts again after a crash or the loss of its host.
-        stands_in = not blocks_new_task and task.generation < newest.generation and slots.needs_old
-        if not stands_in and (in_the_way or not assigned(task)):
+        is_fallback = not blocks_new_task and task.generation < newest.generation and slots.needs_old
+        if not is_fallback and (in_the_way or not assigned(task)):
             stop_task(draft, task, _why_replaced(slots, task, newest, nodes))
         else:
             remaining.append(task)
@@ -370,22 +378,23 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
     settled_unix_ms = slots.service.rollout.settled_unix_ms or draft.now_unix_ms
     if not advance(draft, slots.service, slots.limits, counts) or slots.halted:
         return
-    room = limits_of_rollout(slots.service, slot_count).limit - counts.fresh - len(slots.gaps)
+    slots_left = limits_of_rollout(slots.service, slot_count).limit - counts.fresh - len(slots.gaps)
     primary_count = sum(claims_role(slots.wanted[slot][-1]) for slot in outdated)
 
     def update_order(slot: int) -> tuple[bool, bool, bool, int]:
         return slot in closed, claims_role(slots.wanted[slot][-1]), _costs_a_ready_task(slots, slot), slot
 
-    def hold_delay() -> None:
-        if not unsettled and rollout_unfinished(slots.service):  # nothing has begun, so `delay` has still passed
+    def keep_delay_elapsed() -> None:
+        # No replacement began, so the update's `delay` must not start again.
+        if not unsettled and rollout_unfinished(slots.service):
             draft.edit(slots.service).rollout.settled_unix_ms = settled_unix_ms
 
     outdated.sort(key=update_order)
-    if _waits_for_scans(draft, slots, outdated[: max(min(room, slots.limits.at_once - unsettled), 0)]):
-        hold_delay()
+    if _waits_for_scans(draft, slots, outdated[: max(min(slots_left, slots.limits.at_once - unsettled), 0)]):
+        keep_delay_elapsed()
         return
     for slot in outdated:
-        if draft.full or room <= 0:
+        if draft.full or slots_left <= 0:
             return
         if slot in fetching or slot in blocked_slots:
             continue
@@ -395,10 +404,10 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
         has_turn = not claims_role(old) or counts.outdated <= primary_count
         if reason := update_wait(draft, slots.service, old) if has_turn else "waits until the standbys are updated":
             set_waiting_message(draft, slots.service, reason)
-            hold_delay()
+            keep_delay_elapsed()
             return
         unsettled += 1
-        room -= 1
+        slots_left -= 1
         _replace(draft, slots, slot, old, None, "replaced by a newer version")
 
 
@@ -406,21 +415,22 @@ def _waits_for_scans(draft: Draft, slots: Slots, due: Iterable[int]) -> bool:
     """Returns whether hosts have yet to say if the tasks that are replaced next have data, and so must stop first."""
     waits = False
     for old in (slots.wanted[slot][-1] for slot in due):
-        may_hand_over = _is_restarted(slots, old) or writable_files(spec_of(old).container.mounts)
+        may_hand_over = _is_only_restarted(slots, old) or writable_files(spec_of(old).container.mounts)
         if may_hand_over and not (slots.stop_first or _stops_first(slots, old)):
             waits |= draft.full or waits_for_scan(draft, old)
     return waits
 
 
 def _mark_next_to_update_dirty(draft: Draft, slots: Slots, closed: Mapping[int, str]) -> None:
-    """Marks dirty as many clean slots as one pass can update, plus those that it would report or skip."""
+    """Marks dirty as many clean slots as can be updated at once, plus those that are closed or wait for an image."""
     service = slots.service
     clean = slots.rest.clean
     if slots.clean_fresh == len(clean):
         return
     generation = service.generation
     dirty = []
-    remaining = min(slots.limits.at_once, CHANGES_MAX) + 1  # the update stops at the last, before the closed slots
+    # One extra slot is included, so that the update stops there and does not go on to the closed slots.
+    remaining = min(slots.limits.at_once, CHANGES_MAX) + 1
     for slot in sorted(slot for slot, clean_slot in clean.items() if clean_slot.generation != generation):
         if slot in closed or remaining:
             dirty.append(slot)
@@ -446,7 +456,7 @@ def _costs_a_ready_task(slots: Slots, slot: int) -> bool:
 def _counts(
     draft: Draft, slots: Slots, slot_count: int, outdated: int, unsettled: int, skipped_slots: Set[int]
 ) -> RolloutProgress:
-    is_rollback = bool(slots.service.rollout.back_to)  # a rollback: its tasks have served before
+    is_rollback = bool(slots.service.rollout.back_to)  # its version has served before, so it need not settle
     newest = [tasks[-1] for tasks in slots.wanted.values()]
     ready = slots.clean_fresh + sum(
         slots.current(task)
@@ -473,7 +483,7 @@ def _drain(draft: Draft, slots: Slots, nodes: Mapping[str, objects.Node]) -> Non
     """Starts moving tasks off draining hosts. Tasks tied to the host by a volume are left to drain.py."""
     if named_volumes(slots.service.spec) or is_companion(slots.service.spec):
         return
-    split = slots.service.traffic.generation  # the older side of a blue/green change is not on the move
+    split = slots.service.traffic.generation  # the old tasks of a blue/green change do not count as moving
     moving = sum(sum(alive(task) and task.generation >= split for task in tasks) > 1 for tasks in slots.wanted.values())
     for slot, tasks in sorted(slots.wanted.items()):
         if draft.full or moving >= DRAINS_AT_ONCE_MAX:
@@ -510,9 +520,9 @@ def _replace(
     new_task = create_task(
         draft, slots.service, slot, like=like, inherits="" if leaves else _inherits_from(slots, slot)
     )
-    piled_up = len(slots.wanted[slot]) > 1 and not serving(old)  # an older one serves, or will
-    stands_in = slots.in_doubt and like is None and not slots.current(old)
-    if _stops_first(slots, old, leaves) or not (assigned(old) or stands_in) or ended(old) or piled_up:
+    is_superfluous = len(slots.wanted[slot]) > 1 and not serving(old)  # an even older task of the slot serves, or will
+    keeps_old_as_fallback = slots.in_doubt and like is None and not slots.current(old)
+    if _stops_first(slots, old, leaves) or not (assigned(old) or keeps_old_as_fallback) or ended(old) or is_superfluous:
         stop_task(draft, old, why)
         slots.wanted[slot] = [*slots.wanted[slot][:-1], new_task]
     else:
@@ -528,11 +538,11 @@ def _stops_first(slots: Slots, old: objects.Task, leaves: bool = False) -> bool:
 
 def _hands_over(slots: Slots, old: objects.Task) -> bool:
     """Returns whether the old task passes host-local data to the next one; never with start-first or blue/green."""
-    in_layer = old.status.written == objects.TaskStatus.WRITTEN_DATA and _is_restarted(slots, old)
+    in_layer = old.status.written == objects.TaskStatus.WRITTEN_DATA and _is_only_restarted(slots, old)
     return not _must_start_first(slots) and (in_layer or has_local_mounts(old))
 
 
-def _is_restarted(slots: Slots, old: objects.Task) -> bool:
+def _is_only_restarted(slots: Slots, old: objects.Task) -> bool:
     return created_generation(slots.service) <= old.generation < slots.service.generation
 
 
@@ -558,7 +568,7 @@ def _holds_port(old: objects.Task, newest: objects.Task, nodes: Mapping[str, obj
 
 
 def _may_hold_address(slots: Slots, old: objects.Task, newest: objects.Task) -> bool:
-    """Returns whether the new version has failed in the network namespace in which the old task may listen."""
+    """Returns whether the new version may have failed because the old task holds a port in their shared network."""
     container = spec_of(old).container
     last = slots.last_started.get(old.slot, old)
     if not newest.attempt or last.generation == old.generation or not ended(last) or _must_start_first(slots):

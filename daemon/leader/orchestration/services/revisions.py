@@ -1,7 +1,7 @@
 """Keeps a revision of a service at each change that needs new tasks, and rolls back to revisions. Pure.
 
-A rollback is an ordinary change: it increments the generation and adopts the tasks that still run that version
-(rollout.py).
+A rollback is an ordinary change: it increments the generation (the revision number) and adopts the tasks that still run
+that version (rollout.py).
 """
 
 from __future__ import annotations
@@ -116,7 +116,7 @@ def keep_revision(before: objects.Service, after: objects.Service, bytes_max: in
 
 
 def find_revision(service: objects.Service, number: int = 0) -> objects.Revision:
-    """Returns the revision with this number, or else the last good one that differs from now. Raises Refused."""
+    """Returns the revision with this number, or else the last good one unlike the current one. Raises Refused."""
     name = f"{service.app}/{service.meta.name}"
     if is_job(service.spec) and service.transition.kept_generation:
         raise Refused(f"{name} still runs its earlier version; use `fairway rollback {service.app}`", Kind.NOT_POSSIBLE)
@@ -179,7 +179,10 @@ def plan_revert(
 
 
 def _keep_routes(current: objects.ServiceSpec, earlier: objects.ServiceSpec) -> None:
-    """Keeps the current routes, so no open route or expired certificate returns. Only port and protocol roll back."""
+    """Keeps the current routes, so that a rollback restores no unprotected route or expired certificate.
+
+    Only the port and the protocol that the tasks serve are rolled back.
+    """
     old_http = deepcopy(earlier.http)
     earlier.ClearField("http")
     if current.HasField("http"):

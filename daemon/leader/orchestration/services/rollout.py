@@ -3,6 +3,11 @@
 A version may equal an earlier one (a rollback, or an older file deployed again). Running tasks of the earlier
 version are then adopted: only their generation is updated. So a rollback in the middle of an update replaces only
 what had been replaced, and one after a blue/green switch finds all its tasks ready.
+
+A generation is the number of a version of a service. A task has *settled* once it has been ready for a moment. A
+migration is a service that runs once, and whose completion other services wait for, such as a database migration. The
+*split* (`Service.traffic`) says whether the old or the new tasks of a blue/green change get traffic. `Rollout.released`
+means that its dependencies were met once, and `back_to` is the revision that a rollback returns to.
 """
 
 from __future__ import annotations
@@ -76,7 +81,7 @@ def _comparer(service: objects.Service) -> Callable[[objects.Task], bool]:
 
 
 def waits_for_migration(draft: Draft, service: objects.Service) -> bool:
-    """Returns whether the rollout would disturb a migration at work, and says so in the rollout's message."""
+    """Returns whether the rollout would disturb a running migration, and says so in the rollout's message."""
     task = earlier_migration(draft, service)
     if task is None and (task := dependent_migration(draft, service)) is not None:
         older = (task for task in draft.tasks_of(service.meta.id) if task.generation != service.generation)
@@ -126,7 +131,7 @@ class RolloutLimits:
 
     @property
     def has_failure_action(self) -> bool:
-        """Returns whether failed new tasks count toward a failure action, rather than pause the rollout until up."""
+        """Returns whether failed new tasks count toward a failure action, rather than just pausing the rollout."""
         return self.config.failure_action != objects.FAILURE_ACTION_UNSPECIFIED
 
 
@@ -164,7 +169,7 @@ def limits_of_rollout(service: objects.Service, slot_count: int) -> RolloutLimit
         config = service.spec.update if service.spec.HasField("update") else _ONE_BY_ONE
     at_once = config.parallelism or max(slot_count, 1)
     if service.HasField("traffic"):
-        at_once = max(slot_count, 1)  # the new side is not relied on before it is complete
+        at_once = max(slot_count, 1)  # the new tasks get no traffic until all are ready
     stopped = rollout_unfinished(service) and rollout.state not in _UNDER_WAY
     return RolloutLimits(config, at_once, _limit(service, slot_count), stopped)
 
@@ -239,7 +244,7 @@ def advance(draft: Draft, service: objects.Service, limits: RolloutLimits, count
             return False
         if counts.fresh and not _has_waited(draft, service, limits.config.delay_ms):
             return False
-        draft.edit(service).rollout.settled_unix_ms = 0  # at least one is begun now
+        draft.edit(service).rollout.settled_unix_ms = 0  # at least one replacement begins now
         return True
     if not counts.replacing and _has_waited(draft, service, limits.config.monitor_ms):
         _finish_rollout(draft, service)

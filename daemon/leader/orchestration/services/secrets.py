@@ -1,4 +1,8 @@
-"""Finds the versions of secrets and configs, and removes those that nothing uses. Pure."""
+"""Finds the versions of secrets and configs, and removes those that nothing uses. Pure.
+
+A *file* is one version of a secret or config. A generated secret *unlocks* data if it may be the password of a database
+in a volume.
+"""
 
 from __future__ import annotations
 
@@ -35,8 +39,11 @@ def missing_files(store: Store, spec: objects.ServiceSpec) -> list[str]:
 
 
 def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
-    """Deletes those of these versions that no task mounts, no service uses and no rollback needs: any that belong
-    to an app, but an operator's only once superseded. Returns those that only tasks or volumes still keep."""
+    """Deletes each of these versions that no task mounts, no service uses and no rollback needs.
+
+    A version that an operator created, rather than a deploy, is deleted only once there is a newer one. Returns the
+    versions that stay only because tasks or volumes still need them.
+    """
     store = draft.store
     retained_ids = set[str]()
     drafted_file_ids = cache(

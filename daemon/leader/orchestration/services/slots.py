@@ -1,4 +1,8 @@
-"""Observes the slots of one service: their wanted tasks, and how far an update has come. Pure."""
+"""Observes the slots of one service: their wanted tasks, and how far an update has come. Pure.
+
+A *clean* slot needs no planning, and is only counted until it is marked dirty (clean_slots.py). A slot is *fresh* if
+its newest task has the service's current version.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +40,8 @@ class Slots:
     held_back: bool = False  # the new version waits for a service that it depends on
     misfits: Mapping[str, str] = field(default_factory=dict)  # id of a task that must move -> the reason
     last_started: dict[int, objects.Task] = field(default_factory=dict)  # by slot: the last that was started
-    rest: SlotPartition[ServingTask] = field(default_factory=SlotPartition)  # its clean slots are not listed above
+    # Holds the clean slots, which the fields above leave out.
+    rest: SlotPartition[ServingTask] = field(default_factory=SlotPartition)
     clean_fresh: int = 0  # how many of the clean slots have the newest version
 
     @property
@@ -60,7 +65,7 @@ class Slots:
 
     def must_empty(self, slot: int) -> bool:
         """Returns whether the update is stop-first and a task of the slot has not ended. That need not be the newest
-        task, which may be left from an unfinished update."""
+        task, since an unfinished update may have left a newer one."""
         running = any(assigned(task) and not ended(task) for task in self.wanted[slot])
         return self.stop_first and (running or slot in self.stopping)
 
@@ -83,7 +88,7 @@ class Slots:
 def observe_slots(
     draft: Draft, service: objects.Service, only: Set[int] | None, rest: SlotPartition[ServingTask]
 ) -> Slots:
-    """Returns the slots in `only`, or all of them. `rest` has those that need no plan."""
+    """Returns the slots in `only`, or all of them. `partition` has the clean ones."""
     slots = Slots(service, [], rest=rest)
     slots.kept_until_unix_ms = kept_until_unix_ms(service) if service.HasField("traffic") else None
     slots.clean_fresh = [clean_slot.generation for clean_slot in rest.clean.values()].count(service.generation)
@@ -128,4 +133,4 @@ def _has_failed(task: objects.Task) -> bool:
     """Returns whether the task failed or became unhealthy on its own, rather than being lost with its host."""
     if ended(task):
         return task.status.state != objects.TASK_STATE_LOST and not task.status.end_unseen and not is_completed(task)
-    return task.status.health == objects.HEALTH_UNHEALTHY and not task.status.ready  # a ready one stays
+    return task.status.health == objects.HEALTH_UNHEALTHY and not task.status.ready  # if still ready, it has not failed

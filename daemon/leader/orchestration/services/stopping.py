@@ -1,6 +1,8 @@
 """Ends the tasks of a stopped service, and notes when it runs again. Pure.
 
 The records of the tasks stay, and with them their logs, host names and anonymous volumes.
+
+`Service.stopped_generation` is the version number that the service had when it was stopped, or 0 once it runs again.
 """
 
 from __future__ import annotations
@@ -20,8 +22,8 @@ SERVICE_STOPPED = "its service was stopped"
 
 
 def stop_service(draft: Draft, service: Service, nodes: Mapping[str, Node]) -> None:
-    """Stops the tasks after those of stopped dependants. What has completed stays so. A job without a schedule
-    continues its run at the next start, since others may wait for it."""
+    """Stops the service's tasks, after those of the stopped services that depend on it. Completed tasks stay completed.
+    A job without a schedule continues its run at the next start, since others may wait for it."""
     mark_lost_tasks(draft, draft.tasks_of(service.meta.id), nodes)
     tasks = draft.tasks_of(service.meta.id)
     lowest_slot_to_stop = 0
@@ -64,8 +66,8 @@ def finish_start(draft: Draft, service: Service) -> Service:
 
 
 def restores_older_tasks(service: Service, tasks: Iterable[Task]) -> bool:
-    """Returns whether a start is bringing back tasks of an older version. The update waits for their first try,
-    since it would replace all that are not ready at once."""
+    """Returns whether a start is bringing back tasks of an older version. The update waits until each is ready or has
+    failed once, since it would otherwise replace all the unready ones at once."""
     older = (task for task in tasks if alive(task) and task.generation != service.generation)
     return service.stopped_generation == service.generation and any(
         not (serving(task) or task.attempt) for task in older
