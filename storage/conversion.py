@@ -30,7 +30,7 @@ def _converted_folder(folder: Path, conversion_id: str) -> Path:
 
 
 def _check_one_file_system(data: Path) -> None:
-    """Raises StorageFailure if there is a btrfs subvolume, which has its own device number. Blocking."""
+    """Raises StorageFailure if `data` contains a btrfs subvolume, which has its own device number. Blocking."""
     device = data.stat().st_dev
     for parent, folders, _ in os.walk(data):
         for path in (Path(parent, name) for name in folders):
@@ -75,7 +75,10 @@ async def discard(target: Driver) -> None:
 
 
 async def replace_old(old_folder: Path, target: Driver, conversion_id: str, note: FoundVolume | None = None) -> None:
-    """Moves the converted data into place for the new driver `target`. With a `note`, the old data go to the trash."""
+    """Moves the converted data into place for the new driver `target`.
+
+    If `note` is given, the old data go to the trash, and the note describes them there. Otherwise they are deleted.
+    """
     await target.unmount()
 
     def blocking() -> None:

@@ -35,7 +35,7 @@ def scratch(path: Path) -> None:
 
 
 def remove_superseded(path: Path) -> None:
-    """Removes a point or a copy's content, when the volume has the same or newer data."""
+    """Removes a snapshot or a copy's content, when the volume has the same or newer data."""
     _remove_tree(path)
 
 
@@ -49,7 +49,7 @@ def remove_discarded(folder: Path) -> None:
 
 
 def unwritten(folder: Path) -> None:
-    """Removes a folder that has only the files of an image or a project."""
+    """Removes a folder that no task has written to: it has only files from a container image or a Compose project."""
     remove_discarded(folder)
 
 

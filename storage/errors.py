@@ -26,7 +26,7 @@ class NoSpace(StorageFailure):
 
 
 class VolumeFull(NoSpace):
-    """Reports that the files of an image or a project do not fit into the volume whose data are at `path`."""
+    """Reports that the files of a container image or a Compose project do not fit into the volume at `path`."""
 
     def __init__(self, path: Path) -> None:
         super().__init__(f"the disk below {path.parent} is full")
@@ -34,8 +34,8 @@ class VolumeFull(NoSpace):
 
 
 class NoTracker(StorageFailure):
-    """Reports that an image whose changed blocks should be tracked has no running tracker."""
+    """Reports that the process that records the changed blocks of a disk image is not running."""
 
 
 class InUse(StorageFailure):
-    """Reports that a loop device or a program still holds an image."""
+    """Reports that a loop device or a program still holds a disk image."""

@@ -2,9 +2,10 @@
 
     fence.py FOLDER CGROUP_PARENT [WATCHDOG]
 
-All it needs from fairwayd is FOLDER/holds.json (storage/holds.py), and it exits when that file has no leases. It keeps
-enforcing an expired lease, because a suspended daemon may resume and start a task. It uses only the standard library
-and locks its memory, because it must work even when the host's disks do not.
+All it needs from fairwayd is FOLDER/holds.json (storage/holds.py), which lists each volume's tasks, mounts and lease.
+It exits when that file has no leases. It keeps enforcing an expired lease, because a suspended daemon may resume and
+start a task. It uses only the standard library and locks its memory, because it must work even when the host's disks do
+not.
 """
 
 from __future__ import annotations
@@ -26,8 +27,8 @@ from pathlib import Path
 from typing import IO, Any
 
 HOLDS = "holds.json"
-LOCK = "fence.lock"
-ARMED = "fence.armed"
+LOCK = "fence.lock"  # locked by the running fence, so that there is only one
+ARMED = "fence.armed"  # locked once the fence enforces leases
 FENCED = ".fenced"  # suffix after a volume's id; the file says when the fence last acted, and on which tasks
 LOOK_S = 0.25  # longest time between two checks of the leases
 WATCHDOG_S = 5
@@ -61,7 +62,7 @@ def read_leases(folder: Path) -> dict[str, Any]:
 
 
 def _kill(parent: str, task_id: str) -> bool:
-    """Kills the processes of a task and its init tasks, and returns whether there were any."""
+    """Kills the processes of a task and its init containers, and returns whether there were any."""
     had_processes = False
     for root in (_CGROUPS, _CGROUPS / "freezer", _CGROUPS / "pids"):
         for top in (root / parent.strip("/")).glob(f"{task_id}*"):
@@ -73,7 +74,7 @@ def _kill(parent: str, task_id: str) -> bool:
                         had_processes = True
                         with contextlib.suppress(ProcessLookupError):
                             os.kill(pid, signal.SIGKILL)
-                    Path(group, "freezer.state").write_text("THAWED")  # with v1, frozen processes do not die
+                    Path(group, "freezer.state").write_text("THAWED")  # with cgroup v1, frozen processes do not die
     return had_processes
 
 
@@ -99,7 +100,8 @@ def _open_watchdog(path: str) -> int:
     try:
         timeout_s = struct.unpack("i", fcntl.ioctl(device, _WDIOC_SETTIMEOUT, struct.pack("i", WATCHDOG_S)))[0]
     except OSError as error:
-        timeout_s = WATCHDOG_S if error.errno == errno.ENOTTY else 0  # ENOTTY: a FIFO to a program that has the device
+        # ENOTTY: a FIFO to a program that owns the watchdog.
+        timeout_s = WATCHDOG_S if error.errno == errno.ENOTTY else 0
     if not 0 < timeout_s <= WATCHDOG_S:
         os.write(device, b"V")
         sys.exit(f"{path} does not take a timeout of {WATCHDOG_S} s")
@@ -152,7 +154,8 @@ def main(folder: Path, parent: str, watchdog_path: str = "") -> None:
     with contextlib.suppress(OSError):
         os.nice(-20)
     _libc.mlockall(_MCL_CURRENT)
-    while read_leases(folder):  # recheck after unlocking: the daemon may just have relied on the locks
+    # Recheck after unlocking: the daemon may have just added a lease, seen the locks, and so not started another fence.
+    while read_leases(folder):
         with (folder / LOCK).open("a") as instance_lock, (folder / ARMED).open("a") as armed:
             if not try_lock(instance_lock):
                 return

@@ -1,7 +1,8 @@
-"""Updates the project files in a volume that was initialised from them, as planned by following_plan.py.
+"""Updates a volume that was initialised from the files of a Compose project, when a deploy brings new ones.
 
-RECORD, beside the data, lists the files that were last shipped. All functions block, and can be repeated after an
-interruption.
+The *shipped* files are those that a deploy uploads from the project's folder. RECORD, beside the data, lists the files
+that were last shipped. A *kept* file is a conflict: the app has changed it, so the update leaves it alone. All
+functions block, and can be repeated after an interruption.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Plans the update of a volume's project files, without I/O.
 
 It works like dpkg with configuration files: unchanged files are updated, files that the app changed are kept, and
-conflicts are reported. It compares three trees: the last shipped, the current and the newly shipped.
+conflicts are reported. Project files are *shipped* (uploaded) with each deploy. The plan compares three trees: the
+previously shipped files, the volume's current files and the newly shipped files.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ def entries_of(tree: ShippedTree) -> dict[bytes, ShippedEntry]:
 def plan_update(before: Entries, present: Entries, after: Entries) -> Update:
     """Plans a three-way merge. `present` has the volume's entries at the paths of `before` and `after`.
 
-    Special files in it have an unspecified kind.
+    Special files in `present` have an unspecified kind.
     """
     update = Update()
     blocked: set[bytes] = set()  # project folders that the app has removed or replaced

@@ -1,4 +1,8 @@
-"""Records which tasks hold which volumes on this host and until when, for the fence and the next daemon."""
+"""Records which tasks hold which volumes on this host and until when, for the fence and the next daemon.
+
+A *hold* is that record for one volume. A *claim* is the cluster's numbered assignment of a volume to one host. The
+*feature level* is the version of the data formats that all hosts of the cluster understand.
+"""
 
 from __future__ import annotations
 
@@ -139,7 +143,7 @@ class Holds(dict[str, Hold]):
 
 
 def _serialise_hold(hold: Hold) -> dict[str, Any]:
-    """Serialises a hold, omitting absent terms because a build below feature level 5 may have to read it."""
+    """Serialises a hold, omitting absent terms because a Fairway version below feature level 5 may have to read it."""
     return {key: value for key, value in vars(hold).items() if key != "terms" or value is not None}
 
 

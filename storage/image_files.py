@@ -1,4 +1,4 @@
-"""Locks the file of an image, and reserves its space. Blocking."""
+"""Locks the file of a volume's disk image, and reserves its space. Blocking."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 @contextlib.contextmanager
 def lock_detached(image: Path, shared: bool = False) -> Iterator[int]:
-    """Locks the image and yields its descriptor. Blocking.
+    """Waits until no loop device uses the image, then locks it and yields its descriptor. Blocking.
 
     A loop device keeps the lock of its file, so an image never has two loop devices.
     """

@@ -1,4 +1,7 @@
-"""Records the files that an image or a project gave a volume, to tell whether a task has written to it. Blocks."""
+"""Records the files with which a volume was first filled, to tell later whether a task has written to it.
+
+The files come from a container image or a Compose project. All functions block.
+"""
 
 from __future__ import annotations
 

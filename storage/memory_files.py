@@ -17,7 +17,10 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 class MemoryFiles:
-    """Keeps one folder per owner below a root-only mount, which survives daemon restarts but not reboots."""
+    """Keeps one folder per owner, such as a task, below a root-only mount.
+
+    The mount survives daemon restarts but not reboots.
+    """
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder

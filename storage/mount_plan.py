@@ -1,4 +1,8 @@
-"""Validates the mounts in a task's spec and lists what to prepare for them, without I/O."""
+"""Validates the mounts in a task's spec and lists what to prepare for them, without I/O.
+
+A *need* is one validated mount. *Project files*, also called shipped files, are those that a deploy uploads from the
+folder of the Compose project.
+"""
 
 from __future__ import annotations
 

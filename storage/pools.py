@@ -1,4 +1,4 @@
-"""Describes the disks and folders that a host offers to volumes. Blocking."""
+"""Describes a host's storage pools: the disks and folders that it offers to volumes. Blocking."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def _has_reflinks(folder: Path) -> bool:
 
 
 def image_support(root: Path = Path("/")) -> HostStorage:
-    """Returns which file systems images can have here, and whether their changed blocks can be tracked."""
+    """Returns which file systems disk images can have here, and whether their changed blocks can be tracked."""
     has_tracing = "\ttracefs\n" in _text(root / "proc/filesystems")
     is_locked_down = "[confidentiality]" in _text(root / "sys/kernel/security/lockdown")
     support = HostStorage(lacks_tracing=is_locked_down or not has_tracing)

@@ -1,7 +1,7 @@
 """Preserves PostgreSQL's configuration files across a restore, even to another folder or version. Blocking.
 
-The files are held back while the server initialises its folder and loads the dump. No task runs during either call, but
-tasks have written the files, so no link is followed.
+`hold_back` moves the files aside while the server initialises its folder and loads the dump, and `put_back` returns
+them. No task runs during either call, but tasks have written the files, so no link is followed.
 """
 
 from __future__ import annotations
@@ -33,7 +33,11 @@ _SETTING = re.compile(r"\s*([\w.]+)\s*=?\s*(?:'(/[^']*)')?", re.ASCII)  # the na
 
 @dataclass(frozen=True)
 class HeldSettings:
-    """Lists the `folders` whose settings are held back, and the `whole` ones, which the backup has with all data."""
+    """Lists the PostgreSQL folders in the restored files.
+
+    `folders` had only settings, which are held back. The `whole` ones were backed up with all their data, and are left
+    in place.
+    """
 
     folders: list[PurePosixPath]
     whole: list[PurePosixPath]
@@ -92,7 +96,8 @@ def put_back(top: Path, settings: HeldSettings) -> list[str]:
 def _is_leftover(path: Path) -> bool:
     """Returns whether the path may date from when the volume was mounted above the server's folder.
 
-    That is a mount point, or a file such as .psql_history. Once the mount is corrected, it would make initdb fail.
+    Such a path is an empty mount point, or a file such as .psql_history. Once the volume is mounted at the server's
+    folder itself, the path would make initdb fail.
     """
     return path.name.startswith(".") or (not path.is_symlink() and path.is_dir() and is_empty(path))
 

@@ -1,6 +1,7 @@
 """Keeps the unpacked project files that tasks mount, in FOLDER/<digest>/<user>-<group>/files.
 
-Files of the user who packed them are given to the container's user, so there is one copy per user.
+Project files are those that a deploy packs into a tar layer from the folder of the Compose project. Files that belonged
+to the deploying user are given to the container's user, so there is one copy per container user.
 """
 
 from __future__ import annotations

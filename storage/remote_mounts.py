@@ -1,4 +1,7 @@
-"""Mounts network file systems on this host, once per task, to be bound into its container."""
+"""Mounts network file systems on this host, once per task, to be bound into its container.
+
+A `RemoteNeed` is a task's request for one such mount.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def restrictions(need: RemoteNeed) -> tuple[str, ...]:
-    """Returns the restricting mount(8) flags, because this host does not trust remote content."""
+    """Returns the restrictive mount(8) flags to apply. This host does not trust remote content."""
     return "nosuid", "nodev", *({"noexec"} & read_options(need.source, need.options).flags)
 
 

@@ -1,7 +1,8 @@
 """Manages a volume's data on one host, as the primary or as a copy. POOL/ID/claim.json says which.
 
 Data that tasks may have written are never overwritten unless another host is known to have them. A *point* is a named,
-immutable state of the volume. A *claim* is the cluster's numbered grant of the volume to one host.
+immutable state of the volume. A *claim* is the cluster's numbered assignment of the volume to one host. A *pool* is a
+folder in which a host keeps volumes.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from storage.volumes import LocalVolume, describe_folder, read_description
 log = logging.getLogger(__name__)
 
 RECORD = "claim.json"
-STORAGE = "storage.pb"  # the volume's driver and options, which a restored backup may not know
+STORAGE = "storage.pb"  # the volume's driver and options, which a cluster that was restored from a backup may not know
 COPY_PREFIX = "copy-"  # for points that are not snapshots
 FULL_BYTES = 4 << 20  # a file system with less free space counts as full
 _COPY_POINT = re.compile(rf"{COPY_PREFIX}\d+-(?P<taken>\d+)-")
@@ -71,7 +72,7 @@ def missing_data_error(folder: Path) -> Missing:
 def has_data(folder: Path, names: Collection[str] = ("data", "image")) -> bool:
     """Returns whether the folder of a local or image volume has its data; blocking.
 
-    An import may just be replacing them.
+    The staging folder of an import counts too, because the import may be replacing the data at this moment.
     """
     return any(os.path.lexists(folder / name) for name in (*names, volume_import.STAGING_NAME))
 
@@ -85,7 +86,7 @@ def has_content(folder: Path) -> bool:
 
 
 def find_in(folder: Path) -> VolumeFind:
-    """Reports what a volume's folder holds. Blocking. Raises OSError."""
+    """Reports whether a folder holds a primary's data, and under which claim. Blocking. Raises OSError."""
     record = _read_record(folder)
     if not record.primary or not has_data(folder):
         return VolumeFind()
@@ -96,7 +97,10 @@ def find_in(folder: Path) -> VolumeFind:
 
 
 def set_aside(folder: Path, note: FoundVolume) -> Path:
-    """Moves the folder of a volume or a copy to the trash, and returns its new path; blocking. Raises OSError."""
+    """Moves the folder of a volume or a copy to the trash, and returns its new path.
+
+    `note` is stored with it as its description. Blocking. Raises OSError.
+    """
     note.claim = max(note.claim, _read_record(folder).claim)
     if (folder / "data").exists():
         note.ClearField("storage")
@@ -113,7 +117,7 @@ def set_aside(folder: Path, note: FoundVolume) -> Path:
 def _read_record(folder: Path) -> Record:
     try:
         return Record(**json.loads((folder / RECORD).read_text()))
-    except FileNotFoundError:  # a folder that was never moved has none
+    except FileNotFoundError:  # a volume that was never moved has no record
         pass
     except (ValueError, TypeError) as error:
         log.warning("%s is damaged (%s); it is kept as %s", folder / RECORD, error, damaged.set_aside(folder / RECORD))
@@ -130,7 +134,7 @@ class Replica:
         return await trio.to_thread.run_sync(_read_record, self.driver.folder)
 
     async def check(self) -> None:
-        """Raises Missing unless its data are here. Other drivers keep none in a pool."""
+        """Raises Missing if a `local` or `image` volume lacks its data. Other drivers keep no data in a pool."""
         name = {LOCAL: "data", IMAGE: "image"}.get(driver_of(self.driver.volume.storage))
         if name and not await trio.to_thread.run_sync(has_data, self.driver.folder, [name]):
             raise missing_data_error(self.driver.folder)

@@ -1,7 +1,7 @@
-"""Finds the data folders of database servers in a volume that has a dump. All functions block.
+"""Finds the data folders of database servers in a volume that is backed up with a database dump. All functions block.
 
-A live copy of such a folder is of no use, and a server that finds one does not initialise the volume. Only PostgreSQL
-keeps settings there that its dump lacks (postgres_settings.py).
+A copy of such a folder that is made while the server runs is of no use, and a server that finds one does not initialise
+the volume. Only PostgreSQL keeps settings there that its dump lacks (postgres_settings.py).
 """
 
 from __future__ import annotations
@@ -50,8 +50,8 @@ def _server_folders(top: Path) -> Iterator[tuple[PurePosixPath, str]]:
 def server_patterns(top: Path, recipe: str = "") -> list[str]:
     """Returns the patterns of the files that a dump replaces.
 
-    A recipe dumps only its own kind of server. No dump covers a PostgreSQL folder without a running server, such as one
-    from before an upgrade.
+    `recipe` names a built-in dump command, such as "postgres", which dumps only that kind of server. No dump covers a
+    PostgreSQL folder without a running server, such as one from before an upgrade.
     """
     patterns = []
     for folder, marker in _server_folders(top):

@@ -1,7 +1,8 @@
 """Moves data to the trash by renaming them. All functions block, and raise OSError.
 
-An entry is a folder with the data and a note. In a pool it is POOL/ID, which the cluster stores as a volume once the
-host has reported the note. Within an image or a CSI volume it is .trash/NAME beside the volume's data.
+An entry is a folder with the data and a *note*, a file that describes them. In a pool (a folder in which a host keeps
+volumes) the entry is POOL/ID, which the cluster stores as a volume once the host has reported the note. Within a disk
+image or a CSI volume it is an *inner* entry, .trash/NAME beside the volume's data.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ INNER = ".trash"
 DESCRIPTION = "volume.json"  # marks the folder of a volume in a pool
 NOTE_BYTES_MAX = 1 << 18
 _NEXT_NOTE = "trash.next.pb"
-_LEGACY_PREFIX = ".data.replaced-"  # followed by a time; used before feature level 13
+_LEGACY_PREFIX = ".data.replaced-"  # followed by a time; used by older versions of Fairway (feature level below 13)
 
 
 def read_note(folder: Path, name: str = NOTE) -> FoundVolume | None:
@@ -44,7 +45,10 @@ def write_note(folder: Path, note: FoundVolume, name: str = NOTE) -> None:
 
 
 def pool_note(folder: Path) -> FoundVolume | None:
-    """Returns the note of a folder in a pool. It counts only after the rename that gave the folder its id."""
+    """Returns the note of a folder in a pool.
+
+    The note is valid only once the folder has been renamed to the note's id.
+    """
     note = read_note(folder)
     return note if note is not None and note.id == folder.name else None
 
@@ -99,7 +103,10 @@ def delete_inner(top: Path, entry_id: str) -> None:
 
 
 def swap(data: Path, entry_id: str, note: FoundVolume) -> None:
-    """Exchanges an image's data with one of its entries, which then has this note. A repeated call does nothing."""
+    """Exchanges a volume's data with one of its inner entries, which then has this note.
+
+    A repeated call does nothing.
+    """
     if note.trash.id in inner(data.parent):
         return
     entry_data = inner_data(data.parent, entry_id)
@@ -124,7 +131,7 @@ def _current_note(folder: Path) -> FoundVolume | None:
 
 
 def take_in_old_folders(top: Path, new_note: Callable[[], FoundVolume]) -> bool:
-    """Moves data kept by restores before feature level 13 to the trash, and returns whether there were any."""
+    """Moves the data that restores by older versions kept to the trash, and returns whether there were any."""
     times = {path.name.removeprefix(_LEGACY_PREFIX).partition(".")[0] for path in top.glob(f"{_LEGACY_PREFIX}*")}
     for unix_ms in sorted(filter(str.isdecimal, times)):
         old = top / f"{_LEGACY_PREFIX}{unix_ms}"

@@ -1,4 +1,7 @@
-"""Walks, unpacks and describes folder trees, with kinds, modes, owners and content hashes as in `ShippedTree`."""
+"""Walks, unpacks and describes folder trees, for volumes and the files of Compose projects.
+
+A `ShippedEntry` describes one path: its kind, mode, owner, and content hash or link target.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +58,8 @@ def unpack_folder(
 ) -> Unpacking:
     """Unpacks an archive of a folder as `name` in the folder `into`, without following symlinks in the archive.
 
-    For `first` and `before_file`, see `Unpacking`. Raises OSError or CopyRefused.
+    `first` is the name of the archive's top entry, which `name` replaces; None keeps all names. `before_file` is called
+    with the size of each non-sparse file before it is written. Raises OSError or CopyRefused.
     """
     with opened_top(into) as root:
         unpacking = Unpacking(

@@ -1,4 +1,8 @@
-"""Detects whether a volume still equals its project files, in which case it can be recreated from them."""
+"""Detects whether a volume still equals its project files, in which case it can be recreated from them.
+
+Project files are those that a deploy uploads ("ships") from the folder of the Compose project. A record beside the
+volume's data lists them.
+"""
 
 from __future__ import annotations
 

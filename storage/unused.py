@@ -1,4 +1,8 @@
-"""Finds the folders in a pool that hold tasks' data but that the cluster does not assign to this host."""
+"""Finds the folders in a pool that hold tasks' data but that the cluster does not assign to this host.
+
+A pool is a folder in which a host keeps volumes. Data are *set aside* (moved to the trash) when they have writes that
+the volume's current data lack.
+"""
 
 from __future__ import annotations
 
@@ -53,5 +57,8 @@ def unknown_folders(pool: Path, known_ids: Collection[str]) -> list[Path]:
 
 
 def old_aside_folders(pool: Path) -> list[tuple[Path, str]]:
-    """Returns the folders that were set aside before feature level 13, each with the id of its volume."""
+    """Returns the folders that were set aside by older versions of Fairway, each with the id of its volume.
+
+    This concerns versions below feature level 13.
+    """
     return [(path, path.name.split("-")[1]) for path in sorted(pool.glob(".aside-*-*"))]

@@ -80,7 +80,7 @@ def unpack_beside(path: Path, incoming: Incoming, before_file: Callable[[int], N
 def keep_replaced(path: Path, note: FoundVolume) -> bool:
     """Makes `clean_up` move the old data to the trash, even after a power cut, and returns whether there are any.
 
-    Call it before the new data are put in place. Blocking.
+    `note` describes the trash entry. Call this before the new data are put in place. Blocking.
     """
     relative = note.trash.path
     if not (_inode(path, relative) if relative else holds_data(path)):

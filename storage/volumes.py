@@ -1,4 +1,8 @@
-"""Keeps volumes as local folders: FOLDER/<volume id>/data, with a volume.json beside it that names the owner."""
+"""Keeps volumes as local folders: FOLDER/<volume id>/data, with a volume.json beside it that names the owner.
+
+A *need* is one validated mount of a task. *Project files*, also called shipped files, are those that a deploy uploads
+from the folder of the Compose project.
+"""
 
 from __future__ import annotations
 
@@ -125,7 +129,10 @@ class LocalVolumes:
             log.warning("what broken imports left below %s stays: %s", self._folder, error)
 
     async def list(self, named: bool = True) -> Sequence[LocalVolume]:
-        """Returns the volumes sorted by id, and finishes interrupted removals."""
+        """Returns the volumes sorted by id, and finishes interrupted removals.
+
+        If `named` is False, it lists only volumes that began as anonymous ones.
+        """
         async with self._create_lock:
             volumes, leftovers = await trio.to_thread.run_sync(_list_folder, self._folder, named)
         for folder in leftovers:  # outside the lock: deleting can be slow, and must not delay new volumes
@@ -181,7 +188,7 @@ class LocalVolumes:
                 await trio.to_thread.run_sync(population.finish, path)
                 if need.digest:
                     mounted = (subpaths or {}).get(volume.id, ())
-                    await self._follow(volume, path, (files or {})[need.digest], need.digest, mounted)
+                    await self._update_project_files(volume, path, (files or {})[need.digest], need.digest, mounted)
                 prepared.append(await trio.to_thread.run_sync(_volume_mount, path, need))
         return prepared
 
@@ -233,7 +240,9 @@ class LocalVolumes:
             if mount.kind == Mount.Kind.KIND_SHIPPED and not mount.read_only
         ]
 
-    async def _follow(self, volume: LocalVolume, path: Path, files: Path, digest: str, mounted: Iterable[str]) -> None:
+    async def _update_project_files(
+        self, volume: LocalVolume, path: Path, files: Path, digest: str, mounted: Iterable[str]
+    ) -> None:
         async with self._project_files_lock:
             conflicts = await trio.to_thread.run_sync(
                 following.follow, path, files, digest, [*map(os.fsencode, mounted)]

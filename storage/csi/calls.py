@@ -74,7 +74,7 @@ class Service:
         await self.ask(request, Empty)
 
     async def undo(self, request: Message) -> None:
-        """Makes a call, ignoring that the driver no longer knows the volume, snapshot or host."""
+        """Makes a clean-up call, which also counts as done if the driver does not know the volume, snapshot or host."""
         try:
             await self.do(request)
         except Declined as error:

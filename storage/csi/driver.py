@@ -1,4 +1,8 @@
-"""Manages the life cycle of a CSI volume. The host keeps no record of it, because CSI calls are idempotent."""
+"""Manages the life cycle of a CSI volume. The host keeps no record of it, because CSI calls are idempotent.
+
+`volume.claim` is the cluster's assignment of the volume to one host. In STATE_GRANTED, that host is just taking the
+volume over.
+"""
 
 from __future__ import annotations
 
@@ -87,7 +91,8 @@ class Csi(Driver):
             try:
                 await self._detach(plugin, {*self.volume.claim.csi_node_ids} - {plugin.description.node_id})
             except Declined:
-                # In later states the detach only undoes a delayed attachment, so a refusal is ignored.
+                # Once this host has taken over, detaching other hosts only undoes an attachment of theirs that
+                # completed late, so a refusal is ignored.
                 if self.volume.claim.state == Claim.STATE_GRANTED:
                     raise
             await self._publish(plugin, await self._attach(plugin))
@@ -107,7 +112,7 @@ class Csi(Driver):
     async def delete(self) -> None:
         plugin = await self._plugin()
         try:
-            await self.create()  # the only way to learn what an interrupted call has made
+            await self.create()  # repeating an interrupted creation is the only way to learn the disk's id
         except Declined:
             return
         self._deleting = True
@@ -145,7 +150,11 @@ class Csi(Driver):
             )
 
     async def snapshot(self, name: str) -> str:
-        """Takes a snapshot, and waits only briefly for it to be ready: an upload may take hours while tasks wait."""
+        """Takes a snapshot.
+
+        It waits only briefly for the snapshot to be ready, because the driver may take hours to upload it, and tasks
+        are waiting.
+        """
         plugin = await self._plugin()
         if not plugin.description.snapshots:
             raise self._cannot("take snapshots")

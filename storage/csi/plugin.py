@@ -1,4 +1,7 @@
-"""Queries a CSI driver for its capabilities and its view of this host."""
+"""Queries a CSI driver for its capabilities and its view of this host.
+
+A `Plugin` is the result: the driver's capabilities, and clients for its services.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Tracks this host's CSI drivers by name."""
+"""Tracks this host's CSI drivers by name.
+
+A `Plugin` holds the capabilities of one CSI driver, and clients for its services.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +62,10 @@ class Plugins:
         return self._ready[name]
 
     async def _discover(self, endpoint: Endpoint) -> Plugin | str:
-        """Returns the plugin or its problem. Repeats discovery only after a driver restart, as it may call a cloud."""
+        """Returns the plugin or an error message.
+
+        Discovery is repeated only after a driver restart, because it may make the driver call a cloud provider's API.
+        """
         with trio.move_on_after(ANSWER_S_MAX):
             try:
                 socket_ctimes = [

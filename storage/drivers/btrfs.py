@@ -1,7 +1,7 @@
 """Implements the `image` driver for btrfs, with a top-level subvolume `live` and one for each point.
 
-A point (see driver.py) is valid only once the file NAME.point exists beside it, because `btrfs receive` may accept a
-truncated stream.
+A *point* is a named, immutable state of the volume, here a read-only btrfs snapshot. It is valid only once the file
+NAME.point exists beside it, because `btrfs receive` may accept a truncated stream.
 """
 
 from __future__ import annotations
@@ -96,6 +96,7 @@ class Btrfs(Image):
         await _commit(self.mount_point)
 
     async def mark(self, point: str) -> None:
+        """Saves the current state as a point."""
         await run(["btrfs", "subvolume", "snapshot", "-r", self._subvolume(_LIVE), self.mount_point / point])
         try:  # check after the snapshot, since a task may create a subvolume at any moment
             await self._refuse_nested_subvolumes(_LIVE, "snapshots, copies and moves would leave them out")

@@ -26,8 +26,8 @@ class Driver:
     state of the volume, which hosts send each other.
     """
 
-    # If set, the next host can build only on a point whose name has this suffix. `mark` unmounts the volume to make
-    # such a point.
+    # If set, a host that takes the volume over can use a point as the base of later transfers only if its name has this
+    # suffix. `mark` unmounts the volume to make such a point.
     final_suffix = ""
 
     def __init__(self, volume: Volume, folder: Path, mount_point: Path) -> None:
@@ -35,7 +35,8 @@ class Driver:
         self.volume = volume  # replaced as the cluster changes it
         self.folder = folder
         self.mount_point = mount_point
-        self.leased: Callable[[], bool] = lambda: True  # checked before steps that could harm the next host
+        # Whether this host's lease is valid; checked before steps that could harm a host that has taken over.
+        self.leased: Callable[[], bool] = lambda: True
 
     @property
     def data(self) -> Path:
@@ -93,7 +94,10 @@ class Driver:
         raise self._cannot("show a snapshot's files")
 
     async def mark(self, point: str) -> None:
-        """Saves the current state as a point. A volume that is not incremental stays unmounted until it is sent."""
+        """Saves the current state as a point.
+
+        If the driver cannot send incremental streams, the volume must stay unmounted until the point is sent.
+        """
 
     async def points(self) -> Collection[str]:
         """Returns the points on which an incremental stream can build."""

@@ -1,4 +1,8 @@
-"""Implements the `image` driver for ext4 and xfs: FOLDER/image on a loop device, with reflinks as points."""
+"""Implements the `image` driver for ext4 and xfs: the file FOLDER/image, mounted on a loop device.
+
+A *point* is a named, immutable state of the volume, which hosts send each other. Here it is a reflink clone of the
+image file.
+"""
 
 from __future__ import annotations
 
@@ -52,8 +56,9 @@ POINT = ".point"
 
 
 class Image(Driver):
-    # Whether the image's reserved space was checked. It starts False, since an earlier version may have mounted it.
-    _guarded = False
+    # Whether the image's reserved space was checked. It starts False, since an earlier version of Fairway may have
+    # mounted the image without that check.
+    _reservation_checked = False
 
     @property
     def _image(self) -> Path:
@@ -76,7 +81,7 @@ class Image(Driver):
     async def unmount(self) -> None:
         for path in self.mounts:
             await trio.to_thread.run_sync(allow_discards, path, True)
-            self._guarded = False
+            self._reservation_checked = False
             try:
                 await unmount(path)
             except StorageFailure:
@@ -104,6 +109,7 @@ class Image(Driver):
             await self.mount()
 
     async def mark(self, point: str) -> None:
+        """Saves the current state as a point. Without incremental transfers, the unmounted image itself is sent."""
         if is_incremental(self.volume.storage):
             await run([*_EXTENTS, "clone", self._image, self._incoming, self.mount_point])
             await self._settle(self._incoming, self._point(point))
@@ -149,10 +155,10 @@ class Image(Driver):
             except InUse:
                 if not await mount_attached(*arguments):
                     raise
-            self._guarded = False
-        if not self._guarded:
+            self._reservation_checked = False
+        if not self._reservation_checked:
             await trio.to_thread.run_sync(_keep_reserved, image, target)
-            self._guarded = True
+            self._reservation_checked = True
 
     def _mounting(self, device: str) -> contextlib.AbstractContextManager[None]:
         """Returns the context in which a new loop device is mounted. Blocking."""
@@ -178,6 +184,7 @@ class Image(Driver):
         await trio.to_thread.run_sync(blocking)
 
     async def _settle(self, source: Path, target: Path) -> None:
+        """Renames a file durably."""
         await trio.to_thread.run_sync(durable.replace, source, target)
 
 

@@ -1,4 +1,8 @@
-"""Implements the `local`, `memory` and `block` drivers."""
+"""Implements the `local`, `memory` and `block` drivers.
+
+`sender` and `receiver` move a volume to another host. A `point` names the state that is sent, and `parent` the base of
+an incremental transfer. The `local` driver ignores both, and always sends all current files.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Implements the `image` driver for ext4 with copies. Tasks write in place, and storage/tracking/ sends changes."""
+"""Implements the `image` driver for ext4 volumes that have copies on other hosts.
+
+Tasks write to the image in place. A separate process, the *tracker* (storage/tracking/), records which blocks change. A
+*point* is a named moment since which changes are recorded, so that a transfer needs to send only those. A *final* point
+is one that is made and sent while the image is unmounted.
+"""
 
 from __future__ import annotations
 
@@ -51,13 +56,14 @@ class Tracked(Image):
             await super().grow(in_use=False)
 
     async def mark(self, point: str) -> None:
+        """Adds a point."""
         if point.endswith(marks.FINAL):
             await self.unmount()
         await self._call_if_tracked("sync")  # otherwise cached writes would be sent again with the next point
-        await self._edit(add=point)
+        await self._edit_points(add=point)
 
     async def points(self) -> Collection[str]:
-        return await self._edit() if await self.is_whole() else []
+        return await self._edit_points() if await self.is_whole() else []
 
     async def is_whole(self) -> bool:
         """Finishes an interrupted update. If that fails, the copy has no points, and a full transfer replaces it."""
@@ -69,7 +75,7 @@ class Tracked(Image):
         return self._image.exists()
 
     async def keep_points(self, names: Collection[str]) -> None:
-        await self._edit(keep=[*names])
+        await self._edit_points(keep=[*names])
 
     async def restore(self, point: str) -> None:
         if not self._image.exists() and self._point(point).exists():  # copies were turned on during a move
@@ -109,12 +115,15 @@ class Tracked(Image):
         with contextlib.ExitStack() as stack:
             try:
                 stack.enter_context(client.starting(self._image, self.mount_point, device))
-            except NoTracker as error:  # tasks still get their data, and the next point reports it
+            # Tasks still get their data, and the error is reported when the next point is made.
+            except NoTracker as error:
                 log.warning("%s: %s", self._image, error)
             marks.forget(self.folder)
             yield
 
-    async def _edit(self, add: str = "", keep: list[str] | None = None) -> list[str]:
+    async def _edit_points(self, add: str = "", keep: list[str] | None = None) -> list[str]:
+        """Adds a point, or removes all except those in `keep`. Returns the names of the remaining points."""
+
         def ask_tracker() -> list[str]:
             with client.connected(self._image, self.mount_point) as tracker:
                 return [*tracker("edit", add=add, keep=keep)]

@@ -46,7 +46,8 @@ Feed = Callable[[Write], Awaitable[None]]
 class ResticFailure(StorageFailure):
     """Reports a failed run of restic.
 
-    `locked` means that another process holds or has left a repository lock. `ids` are those that restic mentioned.
+    `locked` means that another process holds or has left a repository lock. `ids` are the object ids in restic's
+    output.
     """
 
     def __init__(self, message: str, locked: bool = False, ids: Collection[str] = ()) -> None:

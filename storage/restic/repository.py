@@ -45,7 +45,11 @@ Progress = Callable[[int, int], None]  # takes bytes done and total bytes (0 if 
 
 
 class Repository:
-    """Accesses a repository. Only `initialise` creates one, so nothing is written to a missing disk's mount point."""
+    """Accesses a repository.
+
+    Only `initialise` creates one, so nothing is written to a missing disk's mount point. `work` is a folder for
+    restic's cache and temporary files.
+    """
 
     def __init__(self, access: BackupAccess, work: Path) -> None:
         self._access = access
@@ -123,7 +127,7 @@ class Repository:
         unreadable_ids = listed_ids - {snapshot["id"] for snapshot in readable or ()}
         return sorted(
             unreadable_ids and unreadable_ids & await self._list("snapshots")
-        )  # others were removed meanwhile
+        )  # ids that are no longer listed were removed meanwhile
 
     async def back_up_folder(
         self,
@@ -136,7 +140,8 @@ class Repository:
     ) -> BackupResult:
         """Backs up a folder under its own name. If files are missing from the snapshot, the result has an error.
 
-        `exclude` has patterns of paths in the folder. `reread` also reads the files that seem unchanged.
+        `labels` supplies the snapshot's tags, and `zone` is its time zone. `exclude` has patterns of paths in the
+        folder. `reread` also reads the files that seem unchanged.
         """
         top = literal_pattern(str(await trio.Path(folder).resolve()))
         options = [*(f"--exclude={top}/{pattern}" for pattern in exclude), *["--force"] * reread]

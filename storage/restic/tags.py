@@ -1,4 +1,7 @@
-"""Converts between snapshot metadata and restic tags."""
+"""Converts between snapshot metadata and restic tags.
+
+A database's backup can be two snapshots: its dump, and the volume's other files. They share the same `link` tag.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from spec.volumes.backups import FILES
 OURS = "fairway"  # the tag of every snapshot that Fairway makes
 INCOMPLETE = "incomplete"
 MANUAL = "manual"
-BEHIND = "behind"
+BEHIND = "behind"  # the volume's data had gone back in time, so a restore takes this snapshot only on request
 _NUMBERS = {"stamp": "stamp_unix_ms", "disk": "disk_bytes"}
 _DIGITS_MAX = 18  # decimal digits that always fit into 64 bits
 _FIELDS = {"cluster": "cluster_id"} | {name: name for name in ("kind", "tenant", "volume", "series", "history", "link")}

@@ -1,4 +1,4 @@
-"""Starts the tracker of an image, and calls it. Blocking.
+"""Starts and calls the tracker, the process that records a disk image's changed blocks. Blocking.
 
 A request and its answer are one line of JSON each. A tracker outlives an upgrade, so they must stay compatible.
 """

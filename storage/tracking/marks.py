@@ -1,7 +1,8 @@
-"""Stores the points of a tracked image. A point holds no data, only the set of blocks changed since it was made.
+"""Stores which blocks of a disk image have changed since each point.
 
-While the image is mounted, its tracker has the points. Otherwise they are in a file beside the image. Losing them
-costs a full transfer, so they are dropped whenever there is a doubt.
+A *point* is a named moment that serves as the base of an incremental transfer. It holds no data. While the image is
+mounted, the tracker (the process that records writes) has the points in memory. Otherwise they are in a file beside the
+image. Losing them costs a full transfer, so they are dropped whenever there is a doubt.
 """
 
 from __future__ import annotations
@@ -25,6 +26,8 @@ _FILE = "changes.json"
 
 
 class Marks(dict[str, Blocks]):
+    """Maps the name of each point to the blocks that have changed since it was made."""
+
     def edit(self, add: str = "", keep: Collection[str] | None = None) -> list[str]:
         """Adds a point, or removes all but some. Returns the names that are left."""
         if add:

@@ -1,7 +1,11 @@
-"""Updates the copy of a tracked image, as a separate program. The disk always holds a complete old or new state.
+"""Updates the copy of a disk image from a stream of blocks on standard input, as a separate program.
 
-The first stream fills a new image. Each later one goes to a journal, which is applied when it is complete. Meanwhile
-the image is called PATCHING, so that nothing mounts it, and after an interruption the journal is applied again.
+The disk always holds a complete old or new state. The first stream fills a new image. Each later one goes to a journal,
+which is applied when it is complete. Meanwhile the image is called PATCHING, so that nothing mounts it, and after an
+interruption the journal is applied again.
+
+A *point* is the name of the state that a stream carries, and `parent` is the point on which an incremental stream
+builds. The `marks` module stores which blocks have changed since a point.
 """
 
 from __future__ import annotations

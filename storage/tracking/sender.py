@@ -1,7 +1,11 @@
-"""Prints a consistent state of a tracked image or its changes since a point, as a separate program.
+"""Writes a consistent state of a disk image, or only its changes, to standard output, as a separate program.
 
 As in the live migration of a virtual machine, each round copies what changed during the one before. The last round
-pauses writes. It goes to a local file, so that tasks never wait for the network.
+pauses writes. That round goes to a local file, so that tasks never wait for the network.
+
+The *tracker* is the process that records which blocks change. A *point* is a named moment since which changes are
+recorded: `point` names the state that is sent, and `parent` the one that the receiver already has. A *final* point is
+made and sent while the image is unmounted.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Defines the format in which a tracked image is sent, and in which the receiver journals it.
+"""Defines the format in which a disk image or its changed blocks are sent, and in which the receiver journals it.
 
 MAGIC is followed by ranges: an offset, a length, and whether data follow or the range is zero. A later range overwrites
 an earlier one. The last has the length 0, and the size of the image as its offset.
@@ -40,7 +40,7 @@ def apply(source: IO[bytes], image: int) -> None:
 
 
 class Spool:
-    """Writes to a temporary file in a pool, without filling the disk for others."""
+    """Writes to a temporary file in `folder`, and raises NoSpace before it would fill the disk for other volumes."""
 
     def __init__(self, file: IO[bytes], folder: Path) -> None:
         self._file = file

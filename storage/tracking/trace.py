@@ -1,6 +1,7 @@
 """Lists the writes to one block device, using a dedicated kernel trace buffer.
 
-The kernel drops events when the buffer is full. It also counts the sectors written, so gaps can be detected.
+The kernel drops events when the buffer is full. It also counts the sectors written, so such a gap in the trace can be
+detected.
 """
 
 from __future__ import annotations

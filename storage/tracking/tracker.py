@@ -1,6 +1,8 @@
 """Implements the tracker: a program that records a mounted image's changed blocks, even while fairwayd restarts.
 
-It keeps the loop device, and with it the image's lock, until it has saved the points after the unmount.
+A *point* is a named moment, for which the tracker keeps the set of blocks changed since. A *sender* is a process that
+transfers those blocks to another host. The tracker keeps the loop device open, and with it the image's lock, until it
+has saved the points after the unmount.
 """
 
 from __future__ import annotations
@@ -141,7 +143,7 @@ class Session:
         unsent = Blocks()
         with tracker.lock:
             tracker.poll()
-            tracker.points.since(point)  # the next transfer will need it
+            tracker.points.since(point)  # raises if the point is lost; the next transfer will need it
             unsent.update(tracker.points.since(parent) if parent else Blocks())
             tracker.unsent[self] = unsent
 
@@ -189,7 +191,8 @@ def _listen(stack: contextlib.ExitStack, image: Path, mount_point: Path) -> sock
 
 
 def _track(image: Path, mount_point: Path, device: str) -> None:
-    with contextlib.ExitStack() as tracing, contextlib.ExitStack() as stack:  # nobody waits for the trace to end
+    # `tracing` closes last, so that nobody has to wait for it.
+    with contextlib.ExitStack() as tracing, contextlib.ExitStack() as stack:
         device_number = os.fstat(stack.enter_context(Path(device).open("rb", 0)).fileno()).st_rdev
         file = stack.enter_context(image.open("rb", 0)).fileno()
         stack.callback(os.close, folder_descriptor := os.open(image.parent, os.O_PATH))
