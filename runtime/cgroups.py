@@ -32,7 +32,7 @@ class CgroupHost:
 
 @dataclass(frozen=True)
 class Groups:
-    """Gives access to the cgroups of a runtime's containers."""
+    """Gives access to the cgroups of containers, which are below the cgroup `parent`."""
 
     host: CgroupHost
     parent: str

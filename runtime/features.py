@@ -112,7 +112,8 @@ def has_apparmor() -> bool:
 def missing_optional_features(user_ids_first: int, images: Path) -> tuple[str, ...]:
     """Returns the optional features that this host lacks.
 
-    Blocks on the first call. `images` is a folder on the file system that holds images and volumes.
+    Blocks on the first call. `user_ids_first` is the first host ID that is reserved for user namespaces. `images` is a
+    folder on the file system that holds images and volumes.
     """
     missing = [] if has_apparmor() else [APPARMOR]
     if problem := user_namespaces.check(user_ids_first, images):

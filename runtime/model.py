@@ -88,7 +88,8 @@ class ContainerRequest:
     spec: objects_pb2.ContainerSpec
     resources: objects_pb2.Resources
     labels: Mapping[str, str] = field(default_factory=dict)
-    layer: str = ""  # key of a kept writable layer of the same image; defaults to `id`
+    # Key of the writable layer, which may be that of an earlier container of the same image; defaults to `id`.
+    layer: str = ""
     hostname: str = ""  # defaults to the first 12 characters of the id
     network_namespace: Path | None = None  # None creates one with only loopback, unless spec.host_network is set
     mounts: tuple[BindMount | TmpfsMount, ...] = ()
@@ -102,9 +103,9 @@ class ContainerRequest:
     joined: Joins | None = None  # None if it shares no namespaces with another container
     confined: bool = False  # use Fairway's AppArmor profile, unless it is privileged or spec names another
     own_log_receiver: bool = True  # whether its logs may go to this host or the host's metadata service
-    closed_to_logs: tuple[str, ...] = ()  # further CIDRs that count as this host for `own_log_receiver`
+    closed_to_logs: tuple[str, ...] = ()  # further CIDRs that its logs must not go to if `own_log_receiver` is False
     tenant: str = ""  # tenants take turns when many containers wait to be created
-    isolated: bool = False  # whether its tenant is isolated
+    isolated: bool = False  # whether its tenant is isolated from other tenants
 
 
 @dataclass(frozen=True)
@@ -149,7 +150,7 @@ class LoadedImage:
     operating_system: str
     size_bytes: int  # of all blobs as stored
     volumes: tuple[str, ...] = ()
-    runs_nginx: bool = False
+    runs_nginx: bool = False  # whether its command starts nginx
 
 
 @dataclass(frozen=True)

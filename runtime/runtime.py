@@ -2,6 +2,9 @@
 
 `run` maintains the connection to containerd. Other methods may be called once it has started. They wait briefly if
 containerd is restarting, and raise the errors of runtime/errors.py.
+
+A `FifoKeeper` holds the FIFOs of containers open while the daemon restarts. A *kept* layer is a writable layer that
+outlives its container, for the next one to use.
 """
 
 from __future__ import annotations
@@ -211,7 +214,7 @@ class Runtime:
 
     @contextmanager
     def hold_log(self, task_id: str) -> Iterator[None]:
-        """Keeps a task's log open for followers while its containers run in sequence."""
+        """Keeps a task's log open for readers that follow it, while its containers run in sequence."""
         self._task_logs().hold(task_id)
         try:
             yield
@@ -243,7 +246,10 @@ class Runtime:
         return self._containers.layers
 
     async def written(self, layer: str, up_unix_ms: int) -> Written:
-        """Classifies the files in a writable layer; see runtime/written.py. Raises NotFound."""
+        """Returns whether a writable layer holds data, only scratch files or nothing.
+
+        `up_unix_ms` is when its container had started. Raises NotFound.
+        """
         if (folder := await self.layers.folder(layer)) is None:
             return objects_pb2.TaskStatus.WRITTEN_SCRATCH
         return await trio.to_thread.run_sync(classify, self._layer_entries(folder), up_unix_ms, abandon_on_cancel=True)
@@ -269,7 +275,7 @@ class Runtime:
         raise TimedOut(f"container {container_id} does not end {KILL_WAIT_MS_MAX} ms after SIGKILL")
 
     async def wait(self, container_id: str) -> ContainerExit:
-        """Waits for the container to exit. Raises NotFound if it has no task."""
+        """Waits for the container to exit. Raises NotFound if containerd has no process for it."""
         async for event in self._broadcaster.subscribe():
             if event.kind is EventKind.RESYNC:
                 try:
@@ -340,7 +346,11 @@ class Runtime:
         return await self._exec(ProcessRequest(container_id, process, tty, stdin))
 
     def attach(self, container_id: str, *, visiting: bool = False) -> AttachSession:
-        """Attaches to the main process, even before it starts. The session must be closed. Raises NotFound."""
+        """Attaches to the main process, even before it starts.
+
+        With `visiting`, a slow reader is disconnected sooner, so that it hardly holds up the process. The session must
+        be closed. Raises NotFound.
+        """
         session = AttachSession(self._connection, self._containers, self._task_logs(), container_id, visiting=visiting)
         assert self._nursery is not None  # otherwise `_task_logs` has raised
         session.start(self._nursery, self.wait)
@@ -377,7 +387,7 @@ class Runtime:
         return await self._task_logs().ids()
 
     def is_sending_log(self, container_id: str) -> bool:
-        """Returns whether the log may have lines that its receiver has not accepted yet."""
+        """Returns whether the log may have lines that its external receiver, such as syslog, has not accepted yet."""
         return self._task_logs().is_sending(container_id)
 
     async def remove_logs(self, container_id: str) -> None:

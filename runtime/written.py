@@ -34,7 +34,7 @@ class LayerEntry(NamedTuple):
 def classify(entries: Iterable[LayerEntry], up_unix_ms: int) -> Written:
     """Returns whether a layer holds data, only scratch files or nothing. Does no I/O.
 
-    A file counts as data if it has content, is not temporary, and changed after the container's start.
+    A file counts as data if it has content, is not temporary, and changed after the container's start at `up_unix_ms`.
     """
     verdict = TaskStatus.WRITTEN_NOTHING
     for count, entry in enumerate(entries):

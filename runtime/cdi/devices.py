@@ -18,7 +18,7 @@ from runtime.cdi.model import CdiDevice
 UNIT_CHARACTERS_MAX = 128
 PROPERTIES_MAX = 16  # reported per device
 PROPERTY_CHARACTERS_MAX = 256
-REPORTED_BYTES_MAX = 256 << 10  # for all devices together, since many messages include them as part of the node
+REPORTED_BYTES_MAX = 256 << 10  # for all devices together, since many messages include them in the host's description
 TASKS_MAX = 10_000
 
 

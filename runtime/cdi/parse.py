@@ -28,7 +28,7 @@ from spec.encodings import NotText, decoded, join_surrogates
 
 JSON_BYTES_MAX = 1 << 20
 YAML_BYTES_MAX = 256 << 10  # YAML is parsed far more slowly than JSON
-YAML_DEPTH_MAX = 16  # a specification has 8 levels; reading slows down with each one
+YAML_DEPTH_MAX = 16  # a specification has 8 levels; parsing slows down with each level
 TEXT_BYTES_MAX = 4096
 ANNOTATIONS_MAX = 64
 

@@ -1,6 +1,7 @@
 """Maintains the connection to containerd, detects hangs and reconnects after a restart.
 
-Methods are named as in "tasks.v1.Tasks/Start". Every failure is one of runtime/errors.py.
+Methods are named as in "tasks.v1.Tasks/Start". Every failure is raised as an exception from runtime/errors.py. A
+*lease* here is containerd's protection of content from garbage collection.
 """
 
 from __future__ import annotations
@@ -200,7 +201,7 @@ class Connection:
             log.warning("lease %s stays until it expires: %s", lease_id, error)
 
     async def answers(self) -> bool:
-        """Returns whether containerd responds, so that callers can tell whether a timeout was the task's fault."""
+        """Returns whether containerd responds, so that callers can tell whether a timeout was the container's fault."""
         return self.healthy and await self._answers() is True
 
     async def wait_changed(self) -> None:
@@ -301,7 +302,7 @@ class Connection:
                 await self._wait_until_check_due()
 
     async def _wait_until_check_due(self) -> None:
-        """Waits until the next idle tick, or until a call is slow."""
+        """Waits until the next periodic check is due, or until a call is slow."""
         with trio.move_on_at(ticker.next_tick(ticker.IDLE_INTERVAL_S)):
             while True:
                 if not self._active_calls:

@@ -1,4 +1,7 @@
-"""Creates containers and their tasks in containerd, and removes them even if only partly created."""
+"""Creates containers and their tasks in containerd, and removes them even if only partly created.
+
+Here "task" has containerd's meaning: the running process of a container.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +55,10 @@ class Containers:
     async def create(
         self, request: ContainerRequest, labels: dict[str, str], spec: dict[str, Any], runtime: OciRuntime
     ) -> None:
-        """Creates the container. Call it before creating the snapshot, which it protects from garbage collection."""
+        """Creates the container.
+
+        Call this before creating the snapshot, because the container protects the snapshot from garbage collection.
+        """
         container = api.Container(
             id=request.id,
             labels=labels,
@@ -190,7 +196,7 @@ class Containers:
             await self._connection.unary("tasks.v1.Tasks/Wait", request, api.WaitResponse, timeout_ms=wait_ms)
 
     def _find_unlisted(self, container_id: str) -> api.Process | None:
-        """Finds a running task that containerd did not list, as 2.3 and later do when its shim is slow."""
+        """Finds a running task that containerd did not list, which happens in 2.3 and later if the shim is slow."""
         process = self._with_known_status(api.Process(id=container_id))
         return process if process.pid else None
 

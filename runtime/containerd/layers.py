@@ -16,7 +16,8 @@ from runtime.containerd.connection import Connection
 from runtime.errors import AlreadyExists, NotFound, NotPossible
 from runtime.written import remove_stale_files
 
-# The layer's key follows this prefix. ImageSpaces would treat a lease with Fairway's usual prefix as a leftover.
+# The layer's key follows this prefix. The clean-up of images would delete a lease with Fairway's usual prefix as a
+# leftover.
 _LEASE_PREFIX = "kept-layer-"
 
 

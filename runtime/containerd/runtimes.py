@@ -1,7 +1,8 @@
 """Resolves a runtime's name to a replacement for runc or to a separate shim.
 
-A program is named as it is installed ("crun"); a shim as containerd calls it ("io.containerd.kata.v2", whose program
-is containerd-shim-kata-v2: https://github.com/containerd/containerd/blob/main/core/runtime/v2/README.md).
+A replacement for runc is named after its executable ("crun"). A shim has the name that containerd uses for it
+("io.containerd.kata.v2", whose program is containerd-shim-kata-v2:
+https://github.com/containerd/containerd/blob/main/core/runtime/v2/README.md).
 """
 
 from __future__ import annotations
@@ -55,8 +56,8 @@ def program_of(name: str) -> str:
 def find(name: str, configured: Iterable[str], runc_root: Path, owner: int = 0) -> OciRuntime:
     """Returns the named runtime, or runc if `name` is empty.
 
-    Each runtime keeps its state in a folder private to this daemon. `owner` owns the output pipes, so that the
-    container can reopen them through /dev/stdout. Raises MissingFeature.
+    Each runtime keeps its state in a folder private to this daemon. `owner` is the user and group ID that owns the
+    output pipes, so that the container can reopen them through /dev/stdout. Raises MissingFeature.
     """
     if name in ("", RUNC):
         return OciRuntime(RUNC_SHIM, _options(runc_root, owner))

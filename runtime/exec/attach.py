@@ -28,7 +28,8 @@ class AttachSession(ProcessSession):
     ) -> None:
         """Attaches to the output, or raises NotFound if there is none.
 
-        Set `visiting` for a reader that must not hold up the process if it is slow.
+        A slow reader blocks the process's output for a limited time, and is then disconnected. `visiting` shortens that
+        time, for a reader that must not hold up the process.
         """
         super().__init__(connection, containers, container_id, "")
         self._logs = logs

@@ -106,7 +106,11 @@ class ProcessSession:
 
 
 class ExecSession(ProcessSession):
-    """Runs a process. `close`, or leaving `async with`, cleans up and kills its session if it still runs."""
+    """Runs a process.
+
+    `close`, or leaving `async with`, cleans up. If the process still runs, it is killed together with everything else
+    in its setsid(2) session.
+    """
 
     def __init__(
         self,

@@ -1,4 +1,7 @@
-"""Kills and removes the exec sessions that an earlier daemon left in containers."""
+"""Kills and removes the exec sessions that an earlier daemon left in containers.
+
+An exec session is an additional process in a container, as with `docker exec`. Each has a folder with its FIFOs.
+"""
 
 from __future__ import annotations
 

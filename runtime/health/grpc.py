@@ -1,7 +1,7 @@
 """Calls grpc.health.v1.Health/Check over an existing connection, using h2.
 
-grpcio makes its connections itself, in its own threads and so in the daemon's network namespace. Sources:
-https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md and doc/health-checking.md there.
+grpcio is not used, because it opens connections in its own threads, and so in the daemon's network namespace instead of
+the task's. Sources: https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md and doc/health-checking.md there.
 """
 
 from __future__ import annotations

@@ -35,7 +35,7 @@ class Excuse:
 
     reason: str
     is_starting: bool = False  # the container counts as starting, not yet as unhealthy
-    is_last_resort: bool = False  # replaces another excuse only after the retries are used up
+    is_last_resort: bool = False  # it replaces a current excuse only after `check.retries` more failed probes
 
 
 FindExcuse = Callable[[bool], Excuse | None]  # called after each probe with whether it passed

@@ -1,7 +1,10 @@
 """Schedules start, live, ready and primary probes and interprets their results, without I/O.
 
 The caller passes times in milliseconds, all from the same clock. Each time a task's readiness flaps again, it needs
-twice as many consecutive successes to get traffic, up to HOLD_MS_MAX.
+twice as many consecutive successes to get traffic, up to as many as take HOLD_MS_MAX.
+
+Start, live and ready probes work like Kubernetes' startup, liveness and readiness probes. A primary probe passes in the
+one task that is currently its service's primary, such as a database's.
 """
 
 from __future__ import annotations

@@ -54,7 +54,8 @@ async def run_probe(
 ) -> None:
     """Probes repeatedly, passing each new state and failure message ("" on success) to `report`.
 
-    Returns when the verdict is final or the container is gone. Skips a probe if containerd is unavailable.
+    With `holds`, a task whose readiness flaps needs more successes to become ready again. Returns when the verdict is
+    final or the container is gone. Skips a probe if containerd is unavailable.
     """
     pace = replace(probe_plan.pace_of(kind, probe), holds=holds)
     state = state or ProbeState()

@@ -35,7 +35,10 @@ class Accounts:
         return users.with_groups(ProcessUser(0, 0), groups, accounts[1]).additional_gids
 
     async def resolve(self, image_digest: str, text: str, groups: Sequence[str] = ()) -> ProcessUser:
-        """Resolves a ContainerSpec's user and groups. Raises InvalidRequest if the image lacks one."""
+        """Resolves a container's user (`text`, as "user[:group]") and groups.
+
+        Raises InvalidRequest if the image lacks one.
+        """
         accounts = await self._of_image(image_digest)
         return users.with_groups(users.resolve(text, *accounts), groups, accounts[1])
 

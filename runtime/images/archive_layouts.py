@@ -21,7 +21,10 @@ REFERRER_ANNOTATIONS = ("io.containerd.manifest.subject", "vnd.docker.reference.
 
 
 class Members(Protocol):
-    """Gives access to an archive's members."""
+    """Gives access to an archive's members.
+
+    `document` reads a small member whole. `part` locates a member, and `chunks` reads it from that location.
+    """
 
     def has(self, name: str) -> bool: ...
     def document(self, name: str) -> bytes: ...

@@ -87,7 +87,7 @@ async def open_archive(
             file = temporary
             raw.seek(0)
             source = gzip.GzipFile(fileobj=raw)
-            while data := await trio.to_thread.run_sync(_read_unpacked, source):
+            while data := await trio.to_thread.run_sync(_read_decompressed, source):
                 if on_progress is not None:
                     on_progress(source.tell())
                 await trio.to_thread.run_sync(temporary.write, data)
@@ -115,7 +115,7 @@ def _ensure_folder(folder: Path) -> Path:
     return folder
 
 
-def _read_unpacked(source: gzip.GzipFile) -> bytes:
+def _read_decompressed(source: gzip.GzipFile) -> bytes:
     try:
         data = source.read(CHUNK_BYTES)
     except EOFError:

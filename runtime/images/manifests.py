@@ -2,6 +2,9 @@
 
 Formats: https://github.com/opencontainers/image-spec, and Docker's "v2 schema 2", which has other
 media types.
+
+*Project files* are files from the folder of a Compose project, which `fairway deploy` packs ("ships") as a single-layer
+image with a special operating system name.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ CONFIG_TYPE = f"{OCI}config.v1+json"
 LAYER_TAR = f"{OCI}layer.v1.tar"
 DOCUMENT_BYTES_MAX = 4 * 1024 * 1024
 LAYERS_MAX = 500
-PROJECT_FILES_LABEL = "fairway.project-files"  # labels a blob with the manifest that it belongs to
+PROJECT_FILES_LABEL = "fairway.project-files"  # labels a blob of project files with the digest of their manifest
 
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 _ARCHITECTURES = {"x86_64": "amd64", "amd64": "amd64", "aarch64": "arm64", "arm64": "arm64"}
@@ -134,7 +137,7 @@ def choose_platform(entries: Sequence[dict[str, Any]], architecture: str) -> dic
         if not isinstance(entry_platform, dict):
             ranked.append(((artifact, True, (0.0,)), entry))
         elif (entry_platform.get("os"), _architecture(entry_platform)) == ("linux", architecture):
-            ranked.append(((artifact, False, _level(entry_platform.get("variant"), architecture)), entry))
+            ranked.append(((artifact, False, _variant_version(entry_platform.get("variant"), architecture)), entry))
         else:
             other_platforms.add(f"{entry_platform.get('os')}/{entry_platform.get('architecture')}")
     if not ranked:
@@ -148,7 +151,7 @@ def _architecture(document: dict[str, Any]) -> str:
     return _ARCHITECTURES.get(name, name)
 
 
-def _level(variant: object, architecture: str) -> tuple[float, ...]:
+def _variant_version(variant: object, architecture: str) -> tuple[float, ...]:
     """Parses "v8.2" as (8, 2). A missing variant means the baseline, and an invalid one sorts last."""
     match = re.fullmatch(r"v?(\d{1,3})(?:\.(\d{1,3}))?", str(variant or _BASELINES.get(architecture, "v0")))
     return (int(match[1]), int(match[2] or 0)) if match else (math.inf,)

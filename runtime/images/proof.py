@@ -1,6 +1,7 @@
 """Verifies that a registry really has the layers that its manifest names.
 
-The layers are downloaded even if this host already stores them for somebody else.
+The layers are downloaded even if this host already stores them for another tenant or app. Otherwise a manifest could
+obtain their layers just by naming their digests.
 """
 
 from __future__ import annotations
@@ -36,7 +37,10 @@ def claims_of(manifest: Manifest, config: ImageConfig) -> set[Claim]:
 
 @dataclass(frozen=True)
 class Proof:
-    """Makes an import download and verify its layers, except those in `proven`, which the importer already has."""
+    """Tells an image import to download and verify its layers.
+
+    Layers in `proven` are exempt, because whoever requested the import already has them.
+    """
 
     proven: Collection[Claim]
     folder: Path  # for downloads until they are verified
@@ -46,7 +50,7 @@ class Proof:
 async def verified_download(
     chunks: AsyncGenerator[bytes, None], layer: Blob, claims: Iterable[Claim], folder: Path
 ) -> AsyncIterator[Iterable[bytes]]:
-    """Yields the layer's bytes, to be read in a thread, once all claims hold. Raises InvalidImage or NoSpace."""
+    """Yields the layer's bytes, to be read in a thread, once they match all claims. Raises InvalidImage or NoSpace."""
     try:
         await trio.to_thread.run_sync(partial(folder.mkdir, mode=0o700, parents=True, exist_ok=True))
         with tempfile.TemporaryFile(dir=folder) as file:

@@ -26,7 +26,10 @@ SIZES_KEPT_MAX = 20_000
 
 
 def layer_part(snapshot: str) -> str:
-    """Returns a snapshot's key, prefixed because an uncompressed first layer has the same name as its blob."""
+    """Returns the key of an unpacked layer (a containerd snapshot) in maps of sizes.
+
+    It has a prefix, because the snapshot of an uncompressed first layer has the same name as its blob.
+    """
     return f"layer/{snapshot}"
 
 
@@ -48,7 +51,7 @@ class ImageSpace:
     loose_since_unix_ms: int  # when the newest loose blob arrived, or 0
     containers: Mapping[str, int]  # layer_part(name) -> bytes, for layers that containers use
     writing: bool  # an image is being loaded, pulled or unpacked, and may own the loose data
-    idle_leases: Sequence[str]  # Fairway's leases that are no longer in use
+    idle_leases: Sequence[str]  # ids of Fairway's containerd leases that are no longer in use
 
 
 class ImageSpaces:

@@ -1,4 +1,9 @@
-"""Manages this host's images in containerd."""
+"""Manages this host's images in containerd.
+
+*Project files* are files from the folder of a Compose project, which a deploy packs as a single-layer image. A
+*document* is an image's manifest or configuration. A *claim* is what an image declares about one layer: its digest,
+size and diff ID. A *lease* is containerd's protection of content from garbage collection.
+"""
 
 from __future__ import annotations
 
@@ -102,9 +107,10 @@ class ImageStore:
     ) -> LoadedImage:
         """Imports and verifies an image whose blobs come from `fetch(digest)`.
 
-        Fetches only missing blobs and those that `proof` demands. `in_turn` orders the layers, and `on_layer` is called
-        as each becomes available. With `unpack`, a layer is unpacked once it and those below it have arrived. A failure
-        to unpack is only logged; the `unpack` method retries and raises it.
+        Fetches only missing blobs, unless `proof` is given. Then layers that are present are downloaded and verified
+        too, except those in `proof.proven`. `in_turn` chooses the order in which layers are fetched, and `on_layer` is
+        called as each becomes available. With `unpack`, a layer is unpacked once it and those below it have arrived. A
+        failure to unpack is only logged; the `unpack` method retries and raises it.
 
         Raises InvalidImage or WrongArchitecture, leaving nothing behind. With `keep_part`, if the source becomes
         unavailable, complete layers stay for the next attempt until their lease expires.
@@ -128,7 +134,9 @@ class ImageStore:
                     await self._fetch_layer(layer, fetch, lease, labels)
                 else:
                     claims = [claim for claim in unproven if claim.digest == layer.digest]
-                    await _retry_once(partial(self._prove_layer, layer, claims, proof.folder, fetch, lease, labels))
+                    await _retry_once(
+                        partial(self._download_and_verify_layer, layer, claims, proof.folder, fetch, lease, labels)
+                    )
                 if on_layer is not None:
                     on_layer(layer)
                 arrivals[layer.digest].set()
@@ -164,7 +172,7 @@ class ImageStore:
             if not await self._content.held(layer, lease):
                 await _retry_once(lambda: self._content.write(layer, as_generator(fetch(layer.digest)), lease, labels))
 
-    async def _prove_layer(
+    async def _download_and_verify_layer(
         self, layer: Blob, claims: Sequence[Claim], folder: Path, fetch: Fetch, lease: str, labels: Mapping[str, str]
     ) -> None:
         """Downloads and verifies a layer without its lock, so that a slow registry cannot block other pulls."""
@@ -213,7 +221,10 @@ class ImageStore:
         return all([await self._content.has(layer.digest) for layer in manifest.layers])
 
     async def held(self, digests: Iterable[str]) -> Mapping[str, str]:
-        """Maps each blob that is present to the manifest digest of its project files, or to "" for an image's."""
+        """Returns the blobs that are present.
+
+        Each maps to its manifest's digest if it belongs to project files, and to "" if it belongs to an ordinary image.
+        """
         labels_by_digest = {digest: await self._content.labels(digest) for digest in digests}
         label = image_model.PROJECT_FILES_LABEL
         return {digest: labels.get(label, "") for digest, labels in labels_by_digest.items() if labels is not None}
@@ -294,8 +305,9 @@ class ImageStore:
     async def _set_name(self, name: str, manifest: Manifest, *, by_digest: bool = False) -> None:
         """Points the name at this manifest.
 
-        The previous image is kept as NAME@DIGEST, because tasks may use it and unnamed images are garbage-collected.
-        Such a name always gets the manifest's own digest, so that no other content can displace it.
+        The previous image is kept as NAME@DIGEST, because tasks may use it and unnamed images are garbage-collected. In
+        a name of that form, DIGEST is always set to the manifest's own digest, so that no other content can take the
+        name.
         """
         if by_digest or "@" in name:
             name = with_digest(name, manifest.digest)

@@ -1,4 +1,4 @@
-"""Unpacks layers into snapshots, once each even with concurrent callers."""
+"""Unpacks image layers into containerd snapshots, once each even with concurrent callers."""
 
 from __future__ import annotations
 

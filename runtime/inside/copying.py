@@ -1,4 +1,4 @@
-"""Streams archives into and out of running containers, using a separate thread limit."""
+"""Streams archives into and out of running containers, in threads that have their own concurrency limit."""
 
 from __future__ import annotations
 

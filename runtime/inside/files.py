@@ -68,6 +68,7 @@ class ContainerFiles:
         return unpacking
 
     def _goal(self, target: CopyTarget) -> Goal:
+        """Returns the folder to unpack into, and the name that the archive's top entry gets there."""
         path, state = self._follow_links(_absolute(target.path))
         if not target.HasField("source"):
             if state is not DestinationState.FOLDER:

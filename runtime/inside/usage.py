@@ -49,7 +49,7 @@ class Counters:
     cpu_periods: int = 0  # scheduler periods in which it was runnable; counted only with a CPU limit
     throttled_periods: int = 0
     throttled_s: float = 0.0
-    memory_bytes: int = 0  # the working set, as in `memory_bytes`
+    memory_bytes: int = 0  # the working set: usage without inactive file pages
     memory_unreclaimable_bytes: int = 0  # without any file cache that the kernel can drop; tmpfs counts
     memory_anonymous_bytes: int = 0
     memory_cache_bytes: int = 0

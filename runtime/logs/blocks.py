@@ -1,7 +1,10 @@
 """Reads a task's log in blocks of whole lines, forwards or backwards, with blocking I/O.
 
-A line split over several records is joined at the position of its last part. Records are not otherwise parsed, so that
-a search can skip a block quickly.
+A *record* is one line of a log file: a timestamp, a tag ("out", "err", or "note" for Fairway's own messages) and text.
+A long line of output is split over several records, its *parts*, and is joined at the position of its last part.
+Records are not otherwise parsed, so that a search can skip a block quickly.
+
+A `Snapshot` is the set of the log's files at one moment.
 """
 
 from __future__ import annotations
@@ -50,7 +53,7 @@ class ForwardJoiner:
 def newest_first(folder: Path, snapshot: Snapshot, since_unix_ms: int) -> Iterator[Block]:
     """Yields blocks for `join_split_lines`, newest first.
 
-    A line counts as two if more than a block of the other stream separates its parts.
+    A split line is returned as two lines if more than a block of the other stream's records separates its parts.
     """
     pending: Block | None = None
     for earlier in _whole_records(folder, snapshot, since_unix_ms):

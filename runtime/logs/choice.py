@@ -1,4 +1,7 @@
-"""Filters log records by time and stream. Does no I/O."""
+"""Filters log records by time and stream. Does no I/O.
+
+A *record* is one line of a log file: a fixed-length timestamp, the stream ("out" or "err") and text.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,7 @@ class LogChoice:
         return self.side_of(record[: log_format.STAMP_LENGTH]) <= 0
 
     def has_whole_record(self, record: bytes) -> bool:
-        """Applies the same test as `has` to an unparsed record."""
+        """Returns whether an unparsed record is in the requested period and stream, as `has` does for a line."""
         if len(record) < STREAM_AT + 4:
             return False
         if self.stream and (record[STREAM_AT : STREAM_AT + 3] == b"out") != (self.stream == "stdout"):

@@ -2,6 +2,9 @@
 
 journald: the native protocol (systemd.io/JOURNAL_NATIVE_PROTOCOL). syslog: RFC 5424, with the octet counting of RFC
 6587 and 5425 on streams. fluentd: the forward protocol, version 1, with acknowledgements. OTLP: opentelemetry-proto.
+
+`tag` is the rendered log tag, as in Docker's `tag` option. `tag_values` holds the fields of that option's template,
+such as "Name" and "ID".
 """
 
 from __future__ import annotations

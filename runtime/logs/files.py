@@ -2,6 +2,8 @@
 
 A reader's (number, offset) stays valid, since rotation only adds a number and removes the lowest. Older files may be
 compressed to 000001.log.gz (archive.py), but offsets always refer to the uncompressed data.
+
+A *record* is one line of a log file. To *archive* a file is to compress it.
 """
 
 from __future__ import annotations
@@ -123,7 +125,7 @@ class LogFiles:
             return log_format.unix_s_of(file.read(log_format.STAMP_LENGTH))
 
     def _cut_torn_record(self, path: Path) -> None:
-        """Removes a partial last record left by a crash. intake.py writes it again."""
+        """Removes a partial last record left by a crash. It is written again from the journal (intake.py)."""
         with path.open("rb") as file:
             start = max(0, self._size_bytes - RECORD_BYTES_MAX)
             file.seek(start)

@@ -1,4 +1,8 @@
-"""Searches a block of records, parsing only likely matches. Does no I/O."""
+"""Searches a block of records, parsing only likely matches. Does no I/O.
+
+A *record* is one line of a log file: a timestamp, a tag ("out", "err", or "note" for Fairway's own messages) and text.
+A *hit* is a record that matches.
+"""
 
 from __future__ import annotations
 
@@ -14,8 +18,8 @@ from proto.rules.log_pattern import LogPattern
 from runtime.logs import format as log_format
 
 MISSES_MAX = 8  # false positives per block before switching to the regex that skips record headers
-LITERAL_LENGTH_MIN = 3
-SELECTIVE_LENGTH = 8
+LITERAL_LENGTH_MIN = 3  # a shorter literal is not used to prefilter
+SELECTIVE_LENGTH = 8  # a literal may be shortened to this length, so that it starts with a rare character
 FINDERS_KEPT = 4  # cache size; all tasks in one search share a Finder
 
 _RECORD_HEADER = rf"(?m:^)[^\n]{{{log_format.STAMP_LENGTH}}} (?:out|err|note) "
@@ -73,16 +77,18 @@ class Prefilter:
     """Picks from a block all records that match a pattern, and few others."""
 
     def __init__(self, pattern: LogPattern) -> None:
-        at_line_start = _relaxed(pattern.tokens, "(?:)")
-        mid_line = _relaxed(pattern.tokens, _NEVER)
+        at_line_start = _multiline_pattern(pattern.tokens, "(?:)")
+        mid_line = _multiline_pattern(pattern.tokens, _NEVER)
         literal = _required_literal(pattern.tokens)
         self._is_plain = bool(literal) and log_pattern.INVALID not in literal  # so invalid UTF-8 does not matter
         # Readers see notes with a prefix that is not in the files. Adding it costs a pass over the block.
         self._may_match_note_prefix = "fairway" in pattern.source.lower()
-        self._quick_re = self._framed_re = log_pattern.compile_regex("", False)
+        self._quick_re = self._header_skipping_re = log_pattern.compile_regex("", False)
         with contextlib.suppress(ValueError):  # if a regex is too large, the earlier and less selective one stays
-            self._quick_re = self._framed_re = log_pattern.compile_regex(literal or at_line_start, pattern.ignore_case)
-            self._framed_re = log_pattern.compile_regex(
+            self._quick_re = self._header_skipping_re = log_pattern.compile_regex(
+                literal or at_line_start, pattern.ignore_case
+            )
+            self._header_skipping_re = log_pattern.compile_regex(
                 rf"{_RECORD_HEADER}(?:(?:{at_line_start})|.+(?:{mid_line}))", pattern.ignore_case
             )
 
@@ -96,7 +102,7 @@ class Prefilter:
             text = text.replace(b"Z note ", b"Z err " + log_format.NOTE_PREFIX)
         originals = None if text is records else records.split(b"\n")
         offset = index = misses = 0
-        while match := (self._framed_re if misses > MISSES_MAX else self._quick_re).search(text, offset):
+        while match := (self._header_skipping_re if misses > MISSES_MAX else self._quick_re).search(text, offset):
             start = text.rfind(b"\n", 0, match.start()) + 1
             end = text.find(b"\n", match.start())
             if end < 0:
@@ -119,7 +125,7 @@ def _finder_of(search: bytes, follow: bool) -> Finder:
     return Finder(log_search.compile_search(LogSearch.FromString(search), follow=follow))
 
 
-def _relaxed(tokens: Sequence[str], beginning: str) -> str:
+def _multiline_pattern(tokens: Sequence[str], beginning: str) -> str:
     """Adapts the pattern to multi-line text, with `beginning` in place of ^."""
     anchors = {"^": beginning, r"\A": beginning, "$": "(?m:$)", r"\z": "(?m:$)"}
     closed_tokens = (token.removesuffix(r"\E") + r"\E" if token.startswith(r"\Q") else token for token in tokens)

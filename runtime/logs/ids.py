@@ -7,7 +7,7 @@ from __future__ import annotations
 
 
 def of_init(task_id: str, number: int) -> str:
-    """Returns the container id for one of a task's init tasks."""
+    """Returns the container id for one of the init containers that run before a task's main container."""
     return f"{task_id}.init.{number}"
 
 

@@ -67,6 +67,7 @@ class LogLines:
         return bool(self._pending)
 
     async def pace(self, lines: int, busy_s: float = 0.0) -> None:
+        """Waits as long as the reader's rate limit requires after reading `lines` lines in `busy_s` of CPU time."""
         await self._pace.wait(self.choice.share, lines, busy_s)
 
     async def wait_for_more(self, changed: trio.Event | None) -> bool:

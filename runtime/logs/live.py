@@ -1,4 +1,7 @@
-"""Writes a running container's output to its log. Blocking methods run in threads, under `lock`."""
+"""Writes a running container's output to its log. Blocking methods run in threads, under `lock`.
+
+Output passes through an `Intake`, an on-disk journal from which the next daemon resumes after a restart.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +49,7 @@ class LiveLog:
         self.compress = policy.compress
         self.archiving = False
         self.to_archive = False  # there may be rotated files to compress
-        # Each attached reader's channel, and the seconds for which it may stall.
+        # For each client that is attached to the live output: its channel, and the seconds for which it may stall.
         self.taps: dict[Output, tuple[trio.MemorySendChannel[tuple[str, bytes]], float]] = {}
         self.scope = trio.CancelScope()
         self.lock = trio.Lock()

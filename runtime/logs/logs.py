@@ -3,6 +3,9 @@
 The shim holds both ends of each FIFO while the process has it open. A daemon restart therefore neither breaks the
 writer nor loses buffered output, and `attach` resumes where reading stopped. If a process exits while the daemon is
 down, buffered output is lost unless a FifoKeeper holds the FIFO open (runtime/containerd/fifos.py).
+
+A *tap* is a channel of live output for an attached client. *Shipping* sends a log to an external receiver, such as
+syslog. A *note* is a message from Fairway in a task's log.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ log = logging.getLogger(__name__)
 WRITER_THREADS_MAX = 2
 DRAIN_WAIT_MS_MAX = 2_000
 OUTPUT_NAMES = {"out": "stdout", "err": "stderr"}
-TAP_CHUNKS_MAX = 16  # buffered per tap, which is a channel of live output for an attached client
+TAP_CHUNKS_MAX = 16  # buffered per tap
 TAP_STALL_S_MAX = 30.0
 VISITOR_STALL_S_MAX = 2.0  # replaces TAP_STALL_S_MAX for a client that must not hold up the task
 
@@ -49,16 +52,16 @@ class TaskLogs:
         self._keeper = keeper or NoKeeper()
         self._nursery = nursery
         self._live: dict[str, LiveLog] = {}
-        self._held: dict[str, trio.Event] = {}  # by task; set when one of its containers starts writing
+        self._held: dict[str, trio.Event] = {}  # by task on `hold`; set when one of its containers starts writing
         self._ended_containers: set[str] = set()  # containers whose output has ended
         self._limiter = trio.CapacityLimiter(WRITER_THREADS_MAX)
         self._archivers = trio.CapacityLimiter(1)
         self._left_out_lines = 0  # of logs that have ended
-        self._settled = False
+        self._shipping_resumed = False
         self.shipping = LogShipping(nursery, self.change_of, self._note)
         self.read_pace = ReadPace()
-        self._rounds = Rounds(self._limiter)
-        nursery.start_soon(self._rounds.run)
+        self._batch_reader = Rounds(self._limiter)
+        nursery.start_soon(self._batch_reader.run)
 
     @property
     def left_out_lines(self) -> int:
@@ -69,7 +72,7 @@ class TaskLogs:
         return self._settings.log_folder / log_ids.task_of(task_id)
 
     def hold(self, task_id: str) -> None:
-        """Keeps followers waiting while the task is between containers."""
+        """Makes readers that follow the log wait for the task's next container, instead of ending with the last one."""
         self._held.setdefault(task_id, trio.Event())
 
     def release(self, task_id: str) -> None:
@@ -194,8 +197,8 @@ class TaskLogs:
             task_id = name.rpartition(".")[0]
             if task_id not in task_ids and task_id not in self._live:
                 self._keeper.drop(name)
-        if not self._settled:
-            self._settled = True
+        if not self._shipping_resumed:
+            self._shipping_resumed = True
             self._nursery.start_soon(self._resume_shipping)
 
     async def _resume_shipping(self) -> None:
@@ -297,11 +300,12 @@ class TaskLogs:
             if must_wait and live.taps:
                 await reader.wait()
             elif must_wait and (
-                chunk := await self._rounds.watch(live, stream, lambda: self._on_growth(task_id, live))
+                chunk := await self._batch_reader.watch(live, stream, lambda: self._on_growth(task_id, live))
             ):
                 await _send_to_taps(live, stream, chunk)
             data = await self._take(task_id, live, stream)
-            if data == b"" or (data is None and is_first_read and not live.writers):  # held open but not written to
+            # The FIFO is held open, but nothing writes to it.
+            if data == b"" or (data is None and is_first_read and not live.writers):
                 return
             # A FIFO opened without a writer never signals EOF to poll.
             must_wait = data is None or (live.writers and len(data) < TAKE_BYTES_MAX)

@@ -2,6 +2,8 @@
 
 Flow control is not enough. It holds a stream back only after megabytes, and hundreds of followers that each get a few
 lines at a time overload the daemon long before that.
+
+A `share` is the name of the rate-limit budget that a read is charged to. An empty name means no limit.
 """
 
 from __future__ import annotations
@@ -27,8 +29,11 @@ class ReadPace:
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
 
     def lock(self, share: str) -> contextlib.AbstractAsyncContextManager[None]:
-        """Returns the lock to hold while reading and waiting. A read is charged when it is done, so without the lock
-        any number of new readers would each parse a batch before the first of them is delayed."""
+        """Returns the lock to hold while reading and waiting.
+
+        A read is charged when it is done, so without the lock any number of new readers would each parse a batch before
+        the first of them is delayed.
+        """
         return self._locks.setdefault(share, trio.Lock()) if share else contextlib.nullcontext()
 
     async def wait(self, share: str, lines: int = 0, busy_s: float = 0.0) -> None:

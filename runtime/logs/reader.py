@@ -1,4 +1,9 @@
-"""Seeks in and reads a task's log files. Functions block and run in threads."""
+"""Seeks in and reads a task's log files. Functions block and run in threads.
+
+A log is a series of numbered files. A *record* is one line of such a file, and a long line of output is split over
+several records. A `Snapshot` holds the files open as they were at one moment, and a `LogChoice` says which lines to
+read.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +23,7 @@ from runtime.logs.snapshot import Opened, Snapshot, open_by_name
 
 BATCH_BYTES_MAX = 256 * 1024
 USUAL_RECORD_BYTES = 1024
-LOOKED_AT_MAX = 10_000  # a longer tail counts records instead of joined lines
+LOOKED_AT_MAX = 10_000  # above this `tail_lines`, each part of a split line counts as a line, which is faster
 
 
 @dataclass(frozen=True)

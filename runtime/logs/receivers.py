@@ -1,7 +1,8 @@
 """Stores a log's receiver and shipping progress in the log's folder.
 
-receiver.json describes the receiver until everything is sent, and `sent` holds the position as `NUMBER OFFSET`.
-Functions block.
+A *receiver* is an external log service, such as syslog, to which the log is shipped. receiver.json describes it until
+everything is sent, and `sent` holds the position reached, as the log file's number and the offset in it. Functions
+block.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ class Receiver:
     # Values for the tag template, keyed by log_receivers.TAG_FIELDS. The field's name is a key in receiver.json.
     words: Mapping[str, str]
     own: bool = True  # whether the receiver may be on this host
-    closed: tuple[str, ...] = ()  # further CIDRs that count as this host
+    closed: tuple[str, ...] = ()  # further CIDRs that are forbidden if `own` is False
 
     @functools.cached_property
     def address(self) -> log_receivers.Address:

@@ -3,6 +3,8 @@
 Waking a trio task and handing work to a thread costs several times as much as writing a few lines. So one epoll
 instance watches all FIFOs, and one call in a thread drains all that have data. Special cases are handed back to the
 stream's own trio task (logs.py).
+
+A `LiveLog` is the log of one running container. A *tap* is a channel that passes its live output to an attached client.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from runtime.logs.live import LiveLog
 
 PAUSE_MS = 20  # between two rounds
 # Re-armed after each read, so that FIFOs are reported in the order in which they were written to.
-_ONCE = select.EPOLLIN | select.EPOLLONESHOT
+_ONE_SHOT = select.EPOLLIN | select.EPOLLONESHOT
 
 
 @dataclass
@@ -27,7 +29,7 @@ class _WatchedStream:
     live: LiveLog
     stream: str
     on_growth: Callable[[], None]
-    released: trio.Event = field(default_factory=trio.Event)
+    released: trio.Event = field(default_factory=trio.Event)  # set to hand the stream back to its own trio task
     ending: bool = False  # every writer has closed
     taken: bytes = b""  # the data of the last read
     failure: Exception | None = None
@@ -47,7 +49,7 @@ class Rounds:
         Returns the last data that was logged, which may be empty, for the taps. Calls `on_growth` after each read.
         """
         file = live.readers[stream].file
-        self._epoll.register(file, _ONCE)
+        self._epoll.register(file, _ONE_SHOT)
         watched = self._watched[file] = _WatchedStream(live, stream, on_growth)
         try:
             await watched.released.wait()
@@ -87,7 +89,8 @@ class Rounds:
                 live.lock.acquire_nowait()
                 locked.add(live)
         try:
-            with contextlib.suppress(RuntimeError):  # no thread can be started: all streams return to their own tasks
+            # No thread can be started: all streams go back to their own trio tasks.
+            with contextlib.suppress(RuntimeError):
                 await trio.to_thread.run_sync(_drain, list(to_drain.values()), limiter=self._threads)
         finally:
             for live in locked:
@@ -98,7 +101,7 @@ class Rounds:
             must_release = watched.ending or watched.live.taps or watched.released.is_set()
             if 0 < len(watched.taken) < TAKE_BYTES_MAX and not must_release:
                 watched.taken = b""
-                self._epoll.modify(file, _ONCE)
+                self._epoll.modify(file, _ONE_SHOT)
             else:
                 watched.released.set()
 
@@ -109,5 +112,5 @@ def _drain(streams: Sequence[_WatchedStream]) -> None:
             watched.taken = watched.live.take(watched.stream)
         except BlockingIOError:
             continue
-        except Exception as error:  # ends this task's log only
+        except Exception as error:  # ends only this container's log
             watched.failure = error

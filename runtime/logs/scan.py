@@ -1,4 +1,8 @@
-"""Searches one task's log files in short steps. Methods block and run in threads."""
+"""Searches one task's log files in short steps. Methods block and run in threads.
+
+A *record* is one line of a log file, and a *hit* is a line that matches. A *group* is a run of result lines that belong
+together: hits with their context lines.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Runs log searches in threads that tenants share fairly."""
+"""Runs log searches in threads that tenants share fairly.
+
+A `share` names the rate-limit budget that a search is charged to. Searches with different shares take turns.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Selects a search's matches and their context lines, up to a limit. Does no I/O."""
+"""Selects a search's matches and their context lines, up to a limit. Does no I/O.
+
+A *block* is a run of *records*, the raw lines of a log file. A *hit* is a matching line.
+"""
 
 from __future__ import annotations
 
@@ -85,7 +88,10 @@ class Selection:
         return self._hits_needed >= 0
 
     def _records(self, records: bytes, *, only_last: bool) -> list[bytes]:
-        """Returns the requested records in search order. With `only_last`, the context plus one line suffices."""
+        """Returns the requested records in search order.
+
+        With `only_last`, it may return just the last of them: as many as a context has, plus one.
+        """
         if only_last:
             count = self._context_lines + 1
             edge = records.split(b"\n", count)[:-1] if self._backwards else records.rsplit(b"\n", count + 1)[1:-1]

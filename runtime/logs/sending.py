@@ -2,6 +2,9 @@
 
 Each task has its own sender. `send` returns once the lines are delivered, as far as the protocol can tell: Fluentd and
 OTLP acknowledge them, journald's local socket accepts them, and syslog confirms nothing. OSError means retry.
+
+In a `Receiver`, `words` holds the values of the tag template, `own` says whether the receiver may be on this host, and
+`closed` lists further CIDRs that are forbidden if it may not.
 """
 
 from __future__ import annotations
@@ -47,7 +50,7 @@ def sender_to(receiver: Receiver, http_limiter: trio.CapacityLimiter) -> Sender:
     if receiver.driver == "otlp":
         return _Otlp(receiver, http_limiter)
     if receiver.driver == "fluentd":
-        return _Forward(receiver)
+        return _FluentdForward(receiver)
     if receiver.driver == "syslog" and receiver.address.scheme in ("tcp", "tcp+tls"):
         return _SyslogStream(receiver)
     return _Datagrams(receiver)
@@ -206,7 +209,7 @@ class _SyslogStream(_Stream):
             await self.close()
 
 
-class _Forward(_Stream):
+class _FluentdForward(_Stream):
     async def send(self, lines: Sequence[LogLine]) -> None:
         chunk = secrets.token_urlsafe(12)
         stream = await self._write(log_encoders.forward(lines, self._receiver.tag, self._receiver.words, chunk))

@@ -1,7 +1,8 @@
 """Ships task logs to their receivers, using the log files as the queue.
 
-Unsent lines wait there, within the log's limits, and shipping resumes at the same position after a restart. Lines are
-sent in order and at least once: they are repeated if delivery is uncertain.
+A *receiver* is an external log service, such as syslog. Unsent lines wait in the files, within the log's limits, and
+shipping resumes at the same position after a restart. Lines are sent in order and at least once: they are repeated if
+delivery is uncertain.
 """
 
 from __future__ import annotations

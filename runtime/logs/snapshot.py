@@ -58,7 +58,7 @@ class Snapshot:
         return os.fdopen(os.dup(file.fileno()), "rb"), compressed
 
     def release_before(self, number: int) -> None:
-        """Closes older files, so that a follower does not keep deleted ones on the disk."""
+        """Closes older files, so that a reader that follows the log does not keep deleted ones on the disk."""
         older = [file_number for file_number in self._open_files if file_number < number]
         for file_number in older:
             self._open_files.pop(file_number)[0].close()

@@ -1,6 +1,9 @@
 """Builds a container's OCI runtime specification with Docker's defaults. Does no I/O.
 
 Format: https://github.com/opencontainers/runtime-spec, version 1.0.2.
+
+`spec` is Fairway's description of a container, from which the OCI specification is built. `spec.shares` holds its
+kernel settings for CPU and swap.
 """
 
 from __future__ import annotations

@@ -31,7 +31,7 @@ IPC = "ipc"
 USERS = "user"
 ALL = (NETWORK, PROCESSES, IPC)
 SHM = "/dev/shm"  # noqa: S108 a path in the container
-_FILES = {NETWORK: "net"}
+_PROC_NS_NAMES = {NETWORK: "net"}
 _SHM_OPTIONS = ["bind", "private", "rw", "nosuid", "noexec", "nodev"]
 
 
@@ -41,8 +41,8 @@ async def hold_namespaces(
 ) -> AsyncIterator[Joined]:
     """Holds the namespaces open while the new container joins them.
 
-    `folder` belongs to user_namespaces.Staging, which removes leftovers after a crash. Raises CannotStart, or NotFound
-    from `init_pid` if the other container is not running.
+    `folder` is for temporary mount points; user_namespaces.Staging removes leftovers from it after a crash. Raises
+    CannotStart, or NotFound from `init_pid` if the other container is not running.
     """
     if request.joined is None:
         yield Joined((), folder)
@@ -139,7 +139,7 @@ class Joined:
         if IPC in self._kinds:
             kinds.append("mnt")
         for kind in kinds:
-            path = f"/proc/{process_id}/ns/{_FILES.get(kind, kind)}"
+            path = f"/proc/{process_id}/ns/{_PROC_NS_NAMES.get(kind, kind)}"
             self._descriptors[kind] = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
 
     @usual_umask()

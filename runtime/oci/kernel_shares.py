@@ -1,6 +1,9 @@
 """Builds the CPU and memory settings of `linux.resources`. Does no I/O.
 
 Format: https://github.com/opencontainers/runtime-spec/blob/v1.0.2/config-linux.md#control-groups
+
+`resources` holds a container's limits and reservations, and `shares` its other kernel settings: CPU shares, CPU period,
+cpuset and swap.
 """
 
 from __future__ import annotations
@@ -55,8 +58,8 @@ def unified(resources: objects_pb2.Resources, shares: objects_pb2.KernelShares, 
 def _cpu_shares(resources: objects_pb2.Resources, shares: objects_pb2.KernelShares) -> int:
     """Returns `cpu_shares` if set, or else the default plus the reservation.
 
-    Adding them means that a reservation never gives less CPU, tasks without one do not starve, and `cpu_shares` stays
-    relative to 1,024 as in Docker.
+    Adding the reservation to the default means that a reservation never gives less CPU, tasks without a reservation do
+    not starve, and `cpu_shares` stays relative to 1,024 as in Docker.
     """
     reserved = max(resources.cpu_reserved_millis, 0) * SHARES_PER_CORE // 1000
     return min(max(shares.cpu_shares or SHARES_DEFAULT + reserved, CPU_SHARES_MIN), CPU_SHARES_MAX)

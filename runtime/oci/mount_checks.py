@@ -19,7 +19,10 @@ _OCTAL = re.compile(rb"\\([0-7]{3})")
 
 
 def verify(process_id: int, mounts: Iterable[BindMount | TmpfsMount]) -> None:
-    """Raises CannotStart if a mount does not match its `identity`. Blocks briefly."""
+    """Raises CannotStart if a mount does not match its `identity`, the device and inode that were checked.
+
+    Blocks briefly.
+    """
     binds = [mount for mount in mounts if isinstance(mount, BindMount) and mount.identity is not None]
     if not binds:
         return

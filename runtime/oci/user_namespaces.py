@@ -1,7 +1,8 @@
 """Runs containers in user namespaces, so that their root is unprivileged on the host (user_namespaces(7)).
 
 Images and volumes keep their owners on disk. The container sees them through ID-mapped mounts (id_mapped_mounts.py),
-which are staged until runc takes them over. All containers on a host share one ID range.
+which are *staged*: mounted in a temporary folder until runc has mounted them in the container. All containers on a host
+share one ID range.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from runtime.oci import mount_trees as trees
 
 log = logging.getLogger(__name__)
 
-IDS = 65_536  # number of user and group IDs that a container has
+IDS = 65_536  # number of user and group IDs that a container has; `first` is the host ID of its ID 0
 _FOLDERS = "m"  # prefix of staged folders
 _FILES = "f"  # prefix of staged files
 _FILE = "file"  # a file's mount point
@@ -252,7 +253,10 @@ def _locked_flags(source: str) -> list[str]:
 
 
 def _remove(folder: Path) -> None:
-    """Unmounts and removes a stage. Never deletes recursively, since anything still mounted is user data."""
+    """Unmounts and removes a folder of staged mounts.
+
+    Never deletes recursively, since anything still mounted is user data.
+    """
     if not folder.is_dir():
         return
     prefix = f"{folder}/"

@@ -1,6 +1,8 @@
 """Fetches manifests and blobs from a registry, with authentication, retries and resumed downloads.
 
 Follows https://github.com/opencontainers/distribution-spec (pull) and its predecessor, Docker's registry API.
+
+A `Permission` holds the credentials and tokens for one registry host.
 """
 
 from __future__ import annotations
@@ -74,7 +76,7 @@ class RegistryClient:
         self.endpoint = endpoint
         self._http = http
         self._endpoint_of = endpoint_of
-        self._permissions = {_origin(httpx.URL(endpoint.base_url)): Permission(endpoint, http)}
+        self._auth_by_origin = {_origin(httpx.URL(endpoint.base_url)): Permission(endpoint, http)}
 
     @classmethod
     @contextlib.asynccontextmanager
@@ -258,19 +260,19 @@ class RegistryClient:
     ) -> httpx.Response:
         """Follows redirects and returns the final response. Each host receives only its own credentials."""
         for hop in range(REDIRECTS_MAX + 1):
-            permission = self._permission_for(url)
+            auth = self._auth_for(url)
             for attempt in range(AUTH_ATTEMPTS_MAX + 1):
-                auth_headers = permission.headers(scope)
+                auth_headers = auth.headers(scope)
                 request = self._http.build_request(method, url, headers={**headers, **auth_headers})
                 response = await self._http.send(request, stream=True)
                 if response.status_code != 401 or attempt == AUTH_ATTEMPTS_MAX:
                     break
                 challenges = parse_challenges(response.headers.get_list("WWW-Authenticate"))
-                if attempt == 0 and auth_headers and not find(challenges, "bearer") and permission.forget_token(scope):
+                if attempt == 0 and auth_headers and not find(challenges, "bearer") and auth.forget_token(scope):
                     await _read_error_text(response)  # Harbor says where to get a token only to a request without one
-                elif permission.can_answer(challenges, auth_headers):
+                elif auth.can_answer(challenges, auth_headers):
                     await _read_error_text(response)
-                    await permission.ask(challenges, scope, auth_headers, redirected=hop > 0)
+                    await auth.ask(challenges, scope, auth_headers, redirected=hop > 0)
                 else:
                     break
             if response.next_request is None:
@@ -279,13 +281,13 @@ class RegistryClient:
             url = response.next_request.url
         raise Unavailable(f"registry {self.endpoint.name} redirects a request more than {REDIRECTS_MAX} times")
 
-    def _permission_for(self, url: httpx.URL) -> Permission:
+    def _auth_for(self, url: httpx.URL) -> Permission:
         origin = _origin(url)
-        if origin not in self._permissions:
-            if len(self._permissions) >= HOSTS_MAX:
+        if origin not in self._auth_by_origin:
+            if len(self._auth_by_origin) >= HOSTS_MAX:
                 raise Unavailable(f"registry {self.endpoint.name} redirects to more than {HOSTS_MAX} hosts")
-            self._permissions[origin] = Permission(self._endpoint_at(url), self._http)
-        return self._permissions[origin]
+            self._auth_by_origin[origin] = Permission(self._endpoint_at(url), self._http)
+        return self._auth_by_origin[origin]
 
     def _endpoint_at(self, url: httpx.URL) -> Endpoint:
         """Returns the settings for a redirect target. A login is sent over plain HTTP only if so configured."""
@@ -300,9 +302,9 @@ class RegistryClient:
         status = response.status_code
         detail = f" ({message})" if message else ""
         if status in (401, 403):
-            permission = self._permission_for(response.url)
-            who = f"user {permission.user}" if permission.user else "strangers"
-            if (other_name := permission.endpoint.name) != name:
+            auth = self._auth_for(response.url)
+            who = f"user {auth.user}" if auth.user else "strangers"
+            if (other_name := auth.endpoint.name) != name:
                 advice = f"; if it is a registry, try `fairway registry login {other_name}`" if status == 401 else ""
                 return AccessDenied(
                     f"registry {name} redirects to {other_name}, which does not let {who} read {what}{detail}{advice}"

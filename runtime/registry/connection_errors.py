@@ -33,7 +33,10 @@ def _causes(error: BaseException) -> list[BaseException]:
 
 
 def _cause_of(error: BaseException) -> BaseException | None:
-    """Returns the direct cause. For a group, which has one error per address tried, that is the first."""
+    """Returns the direct cause.
+
+    For an exception group, which has one error per address tried, that is its first error.
+    """
     return error.exceptions[0] if isinstance(error, BaseExceptionGroup) else error.__cause__ or error.__context__
 
 

@@ -1,4 +1,7 @@
-"""Authenticates to a registry with Basic credentials or Bearer tokens (distribution's "token" specification)."""
+"""Authenticates to a registry with Basic credentials or Bearer tokens (distribution's "token" specification).
+
+`Permission` is this client's authorization at one registry host. It is unrelated to the permissions of tasks.
+"""
 
 from __future__ import annotations
 
