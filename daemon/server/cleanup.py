@@ -97,7 +97,11 @@ async def _stop_tasks(config: Config, runtime: Runtime) -> None:
 
 
 def _saved_view(config: Config) -> HostView:
-    """Loads what the last daemon knew. Without the host's key, only the variables of hooks are missing. Blocks."""
+    """Loads the cluster state that the last daemon saved on this host.
+
+    Without the host's key, the encrypted environment variables of task hooks are missing, but the rest is loaded.
+    Blocks.
+    """
     try:
         identity = Identity.load(config.identity_folder)
     except IdentityBroken as error:

@@ -1,4 +1,8 @@
-"""Runs all components of a host for as long as it belongs to a cluster."""
+"""Runs all components of a host for as long as it belongs to a cluster.
+
+`Parts` holds the components that features share. The *view* is this host's local copy of the cluster's state, and the
+*roster* lists the hosts' addresses in a cluster with several sites.
+"""
 
 from __future__ import annotations
 
@@ -65,11 +69,14 @@ class ClusterHost:
         self._directory = VoterDirectory(config, identity, self._view, machine.sockets)
 
     async def run(
-        self, first: Transaction | None, *, task_status: trio.TaskStatus[RunningHost] = trio.TASK_STATUS_IGNORED
+        self,
+        bootstrap_transaction: Transaction | None,
+        *,
+        task_status: trio.TaskStatus[RunningHost] = trio.TASK_STATUS_IGNORED,
     ) -> bool:
         """Runs until cancelled. If the cluster removes this host, stops all tasks and returns True.
 
-        `first` is the transaction that bootstraps a new cluster. Raises Refused, MemberFault.
+        `bootstrap_transaction` is given only to create a new cluster. Raises Refused, MemberFault.
         """
         identity = self._identity
         async with trio.open_nursery() as nursery:
@@ -77,8 +84,12 @@ class ClusterHost:
             peers.address_of = self._peer_addresses.address_of
             tunnel = TunnelAgent(identity, self._peer_addresses, self._machine.site_tunnel)
             await nursery.start(tunnel.run)
-            voter = await self._start_member(nursery, peers, first) if identity.membership.voter else None
-            if first is not None:
+            voter = (
+                await self._start_raft_member(nursery, peers, bootstrap_transaction)
+                if identity.membership.voter
+                else None
+            )
+            if bootstrap_transaction is not None:
                 identity.save()
             parts = Parts(self._config, self._machine, identity, self._view, self._directory, peers, voter, tunnel)
             await nursery.start(parts.runtime.run)
@@ -89,7 +100,7 @@ class ClusterHost:
                 leadership = voter.leadership
                 nursery.start_soon(leadership.run, [feature.leader_loops for feature in features])
                 with trio.fail_after(FIRST_LEADERSHIP_S_MAX):  # hosts that join at once must find a leader
-                    while first is not None and leadership.current is None:
+                    while bootstrap_transaction is not None and leadership.current is None:
                         await leadership.wait_changed()
             host_methods = methods_of(HOST, [handler for feature in features for handler in feature.host_handlers])
             task_status.started(
@@ -107,7 +118,9 @@ class ClusterHost:
         await unmount_all(parts.host_volumes.host.holds)
         return True
 
-    async def _start_member(self, nursery: trio.Nursery, peers: Peers, first: Transaction | None) -> VoterContext:
+    async def _start_raft_member(
+        self, nursery: trio.Nursery, peers: Peers, bootstrap_transaction: Transaction | None
+    ) -> VoterContext:
         config = self._config
         identity = self._identity
         raft_peers = [
@@ -115,17 +128,17 @@ class ClusterHost:
             for node in identity.membership.nodes
             if node.node_id != identity.node_id
         ]
-        settings = raft_settings(config, identity, first is not None, self._directory.own_address())
+        settings = raft_settings(config, identity, bootstrap_transaction is not None, self._directory.own_address())
         settings = replace(settings, address_of=self._peer_addresses.address_of)
         await trio.to_thread.run_sync(renew_from_disk, identity, settings.state_folder, clock.unix_ms())
         member = self._machine.consensus(settings, raft_peers, self._tls)
         await nursery.start(member.run)
-        if first is not None:
+        if bootstrap_transaction is not None:
             with trio.fail_after(FIRST_LEADERSHIP_S_MAX):
                 async for status in member.role_changes():
                     if status.role == "leader":
                         break
-                await member.propose(first, FIRST_LEADERSHIP_S_MAX)
+                await member.propose(bootstrap_transaction, FIRST_LEADERSHIP_S_MAX)
         leadership = Leadership(
             member,
             identity.node_id,
@@ -144,8 +157,8 @@ def _control_methods(voter: VoterContext, features: Sequence[Feature]) -> Mappin
 
 
 async def _start(nursery: trio.Nursery, parts: Parts, features: Sequence[Feature]) -> None:
-    followers = [follower for feature in features for follower in feature.followers]
-    nursery.start_soon(parts.agent.run, parts.container_host(), followers)
+    listeners = [listener for feature in features for listener in feature.followers]
+    nursery.start_soon(parts.agent.run, parts.container_host(), listeners)
     parts.exchanges.update(item for feature in features for item in feature.exchanges.items())
     for feature in features:
         for collector in feature.metrics:

@@ -1,4 +1,9 @@
-"""Opens the daemon's socket, and runs a `ClusterHost` for as long as the host belongs to a cluster."""
+"""Opens the daemon's socket, and runs a `ClusterHost` for as long as the host belongs to a cluster.
+
+`Parts` holds the components of the running `ClusterHost`. `EarlierState` remembers this machine's earlier memberships,
+and detects that its disk is a clone of another host's. The `Portal` lets gRPC handlers call into trio, and a `Gate`
+authorizes their calls.
+"""
 
 from __future__ import annotations
 
@@ -61,14 +66,15 @@ class Fairwayd:
         self._is_member = False  # whether the files on disk make this host a cluster member
         self._config = config
         self._machine = machine
-        self._control: Mapping[str, Callable[..., Any]] = {}  # methods of the running ClusterHost, by name
+        self._control_methods: Mapping[str, Callable[..., Any]] = {}  # methods of the running ClusterHost, by name
         self._nursery: trio.Nursery | None = None
         # the running ClusterHost's cancel scope, and an event that is set when it has ended
         self._membership_scope: tuple[trio.CancelScope, trio.Event] | None = None
         self._removal: trio.Event | None = None  # set when the running ClusterHost learns of its removal
         self._portal: Portal | None = None
         self._local = LocalApi(config, self, machine)
-        self._only: TextIO | None = None  # the single-instance lock, held for as long as this process lives
+        # The lock that allows only one daemon on this host, held for as long as this process lives.
+        self._only: TextIO | None = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serves until cancelled. Raises Refused if the socket or a port is unavailable, and MemberFault."""
@@ -108,7 +114,10 @@ class Fairwayd:
                 await trio.sleep_forever()
 
     async def enter(self, identity: Identity, first: Transaction | None) -> Parts:
-        """Starts everything that runs in a cluster; see daemon/server/local/api.py."""
+        """Starts everything that runs in a cluster.
+
+        `first` is the transaction that bootstraps a new cluster, if any.
+        """
         assert self._nursery is not None
         await trio.to_thread.run_sync(self.earlier.note_entered)
         self.lost_identity.forget()
@@ -204,7 +213,7 @@ class Fairwayd:
             await self._serve_membership(identity, first, ended, task_status)
         finally:
             if self.leaving and not self._is_member:
-                self.phase = "removed"  # only now: whoever waits for it may join again at once
+                self.phase = "removed"  # set last, because whoever waits for this phase may join again at once
             self._membership_scope = self._removal = None
             ended.set()
 
@@ -219,12 +228,12 @@ class Fairwayd:
             async def run(task_status: trio.TaskStatus[RunningHost]) -> None:
                 removed = await host.run(first, task_status=task_status)
                 if removed:
-                    await trio.to_thread.run_sync(self._leave, identity)
+                    await trio.to_thread.run_sync(self._forget_cluster, identity)
                     nursery.cancel_scope.cancel()
 
             running: RunningHost = await nursery.start(run)
             parts = running.parts
-            self._control = running.control_methods
+            self._control_methods = running.control_methods
             self._removal = parts.agent.removed_from_cluster
             await nursery.start(self.life.report, parts.reports)
             handlers = [
@@ -255,7 +264,7 @@ class Fairwayd:
                 finally:
                     self.parts = None
 
-    def _leave(self, identity: Identity) -> None:
+    def _forget_cluster(self, identity: Identity) -> None:
         """Forgets the cluster that removed this host. The last Raft state is kept for inspection."""
         self._is_member = False
         self.earlier.note_left(identity.membership.cluster_name)
@@ -300,8 +309,8 @@ class Fairwayd:
         parts = self._require_parts()
         served_by = method.rule.served_by
         voter = parts.voter
-        # Without a vote, the store may be too old to know tenants and an account's rights. It then serves only an
-        # operator's diagnosis of the cluster, or an operator who has no leader to ask.
+        # On a learner, the store may be too old to know tenants and an account's rights. A learner therefore serves
+        # only callers without an account, and only if they ask about the whole cluster or no leader is reachable.
         is_diagnosis = method.rule.scope is Scope.CLUSTER or not parts.link.connection.connected
         may_be_stale = is_diagnosis and not caller.has_account
         if voter is not None and served_by is ServedBy.ANY_VOTER and (may_be_stale or voter.has_vote):
@@ -315,7 +324,7 @@ class Fairwayd:
         """Returns the Control method `name`. Raises Refused unless this host is a voter."""
         if self._require_parts().voter is None:
             raise Refused(NOT_A_MEMBER, Kind.NOT_POSSIBLE)
-        return self._control[name]
+        return self._control_methods[name]
 
 
 def keep_private(state_folder: Path) -> None:
@@ -328,7 +337,7 @@ def keep_private(state_folder: Path) -> None:
 
 
 def _known_node(parts: Parts, leads: bool, node_id: str) -> objects.Node | None:
-    """Looks up a node in the newest available state. A learner's store may be stale, and a faulty one is empty."""
+    """Looks up a node in the newest available state. A learner's store may be stale, and a failed store is empty."""
     voter = parts.voter
     if voter is not None and (leads or not parts.link.connection.connected):
         status = voter.member.status()

@@ -66,6 +66,7 @@ class Machine:
     # ---- the kernel ----------------------------------------------------------------------------------
 
     def network(self, on_note: OnNote | None) -> Network:
+        """Returns the host's network. `on_note` answers the heartbeat datagrams that other hosts send to this one."""
         config = self._config
         return Network(
             config.host.state_folder,
@@ -88,9 +89,11 @@ class Machine:
         return Proxy(settings)
 
     async def serve_page(self, orders: AsyncIterable[WebPageOrder]) -> int:
+        """Runs the web page's process, sends it each configuration in `orders`, and returns its exit status."""
         return await serve_page(orders)
 
     def programs(self) -> Programs:
+        """Returns the runner of maintenance programs."""
         return Programs(self._config.host.state_folder, self._config.host.run_folder)
 
     async def run_hook(self, hook: str, arguments: Sequence[str], variables: Mapping[str, str], seconds: float) -> str:
@@ -110,6 +113,7 @@ class Machine:
         return MemoryFiles(self._config.host.run_folder / "secrets")
 
     def holds(self) -> Holds:
+        """Returns the record of which tasks use which volumes, and of their leases."""
         return holds_of(self._config)
 
     def disks(self, holds: Holds, reports: Reports) -> Disks:
@@ -122,6 +126,7 @@ class Machine:
         return Repository(access, self._config.host.state_folder / "restic")
 
     def renewal_thread(self) -> RenewalThread:
+        """Returns the thread that renews the leases of volumes."""
         return RenewalThread()
 
     # ---- consensus -----------------------------------------------------------------------------------
@@ -135,12 +140,15 @@ class Machine:
         return Peers(tls.channel_credentials)
 
     def discovery(self) -> Discovery:
+        """Returns the means by which hosts find a cluster to join."""
         return Discovery()
 
     def web(self) -> Web:
+        """Returns the client for HTTPS requests to identity providers."""
         return Web()
 
     def portal(self, nursery: trio.Nursery) -> Portal:
+        """Returns the bridge through which gRPC handlers call into trio."""
         return Portal(nursery)
 
     def unix_server(

@@ -1,4 +1,7 @@
-"""Announces a daemon's shutdown to its cluster, between SIGTERM and exit."""
+"""Announces a daemon's shutdown to its cluster, between SIGTERM and exit.
+
+`Parts` holds the host's running components, and its `view` is the host's local copy of the cluster's state.
+"""
 
 from __future__ import annotations
 
@@ -21,11 +24,12 @@ POLL_INTERVAL_S = 0.2
 LEADERLESS_S_MAX = 10.0  # longer than an election; when all hosts shut down, nobody is left to move tasks
 VOTE_S_MAX = 20.0
 EXTEND_INTERVAL_S = 5.0
-# without an extension for this long, systemd kills the daemon, and fairway-shutdown.service stops the remaining tasks
+# If the stop timeout is not extended for this long, systemd kills the daemon, and fairway-shutdown.service stops the
+# remaining tasks.
 SILENT_S_MAX = 60
 
 
-async def announce_shutdown(parts: Parts, life: DaemonLifecycle) -> None:
+async def announce_shutdown(parts: Parts, lifecycle: DaemonLifecycle) -> None:
     """Reports the stop to the leader in bounded time. If the host shuts down, its tasks move or stop first."""
     began_s = trio.current_time()
     view = parts.agent.view
@@ -37,7 +41,7 @@ async def announce_shutdown(parts: Parts, life: DaemonLifecycle) -> None:
         if stop == DaemonLife.STOP_HOST_DRAINED:
             logger.warning("this host is not drained: that needs feature level %d", COMPOSE_LEVEL)
         return
-    stop_id = await life.report_stop(stop, parts.reports, view, parts.identity.node_id)
+    stop_id = await lifecycle.report_stop(stop, parts.reports, view, parts.identity.node_id)
     if stop == DaemonLife.STOP_DAEMON:
         await parts.host_volumes.renewer.extend(stop_id)
         return
@@ -50,12 +54,12 @@ async def announce_shutdown(parts: Parts, life: DaemonLifecycle) -> None:
         notify("STATUS=stopping tasks")
         await parts.agent.stop_for_shutdown(began_s)
         if parts.voter is not None and len(view.nodes) > 1:
-            await _lend_vote(parts.voter)
+            await _move_sole_vote(parts.voter)
         nursery.cancel_scope.cancel()
 
 
-async def _lend_vote(voter: VoterContext) -> None:
-    """Moves this host's vote to another host if it is the only one, so that the cluster keeps a leader."""
+async def _move_sole_vote(voter: VoterContext) -> None:
+    """If this host is the only voter, makes another host the voter instead, so that the cluster keeps a leader."""
     if (term := voter.leadership.current) is None:
         return
     with trio.move_on_after(VOTE_S_MAX):
@@ -64,7 +68,7 @@ async def _lend_vote(voter: VoterContext) -> None:
         except Refused as refused:
             logger.warning("the cluster has no leader while this host is off: %s", refused.message)
             return
-        # The new leader needs this host to remove its vote.
+        # Stay up until this host's vote is removed, since the new leader needs it for that majority.
         while has_moved and voter.identity.node_id in voter.member.status().voters:  # noqa: ASYNC110 no event
             await trio.sleep(POLL_INTERVAL_S)
 
@@ -79,14 +83,14 @@ async def _keep_systemd_waiting() -> None:
 async def _wait_drained(parts: Parts, seconds_max: float) -> None:
     """Waits until the leader has drained this host (daemon/leader/reports/shutdown.py)."""
     logger.info("this host shuts down: waiting up to %g s for its tasks to move", seconds_max)
-    began_s = heard_s = trio.current_time()
+    began_s = last_connected_s = trio.current_time()
     view = parts.agent.view
     while (task_count := sum(not ended(task) for task in view.tasks)) or any(
         volume.HasField("move") for volume in view.volumes
     ):
         now_s = trio.current_time()
-        heard_s = now_s if parts.link.connection.connected else heard_s
-        if now_s - began_s >= seconds_max or now_s - heard_s >= LEADERLESS_S_MAX:
+        last_connected_s = now_s if parts.link.connection.connected else last_connected_s
+        if now_s - began_s >= seconds_max or now_s - last_connected_s >= LEADERLESS_S_MAX:
             logger.warning("shutting down after %.0f s; tasks that have not moved: %d", now_s - began_s, task_count)
             return
         notify(f"STATUS=draining; tasks left: {task_count}")

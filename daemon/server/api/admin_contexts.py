@@ -1,4 +1,8 @@
-"""Lets root regain access: a voter signs an admin certificate alone, and has the leader record it when it can."""
+"""Lets root on a voter regain access to the cluster.
+
+The voter signs an admin certificate by itself. It asks the leader to store the admin's account, and keeps retrying
+until that succeeds.
+"""
 
 from __future__ import annotations
 

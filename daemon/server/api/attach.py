@@ -1,4 +1,9 @@
-"""Connects a gRPC stream to the main process of a task's container, for the client that ran it or an observer."""
+"""Connects a gRPC stream to the main process of a task's container, like `docker attach`.
+
+The caller is either the client that ran the task, for which the task waits before it starts, or an *observer* of a task
+that is already running. An `Attachment` holds the events of the first case: `made` (the container exists), `attached`,
+`gone` (the client has left) and `over` (attaching is no longer possible).
+"""
 
 from __future__ import annotations
 
@@ -32,7 +37,7 @@ async def serve_attach(
 ) -> None:
     """Streams until the process ends; a disconnect ends the task. `has_task` tells whether the host has a task."""
     with trio.move_on_after(TASK_WAIT_S_MAX):
-        while not has_task(start.task_id):  # noqa: ASYNC110 the view has no events for single tasks
+        while not has_task(start.task_id):  # noqa: ASYNC110 there is no event for a task's arrival
             await trio.sleep(POLL_INTERVAL_S)
     if not has_task(start.task_id):
         raise Refused("the task is no longer on its host", Kind.NOT_FOUND)

@@ -1,4 +1,4 @@
-"""Connects a gRPC stream to a toolbox container that runs beside a task."""
+"""Connects a gRPC stream to a debug container, which runs an image with tools beside a task."""
 
 from __future__ import annotations
 

@@ -21,19 +21,22 @@ Finder = Callable[[Store, str], Iterable[Message]]
 
 
 def inspect(store: Store, request: control.InspectRequest) -> control.InspectReply:
-    """Returns the objects of a kind that match the name. An empty name matches all, unless the kind has its own
-    finder. Raises Refused if the name or the kind is unknown."""
-    row = STORED_BY_NAME.get(request.kind)
-    if row is None:
+    """Returns the objects of a kind that match the name.
+
+    An empty name matches all, unless the kind has its own lookup function in _FINDERS. Raises Refused if the name or
+    the kind is unknown.
+    """
+    descriptor = STORED_BY_NAME.get(request.kind)
+    if descriptor is None:
         raise Refused(f"there is no kind {request.kind!r}; there are {', '.join(sorted(STORED_BY_NAME))}")
-    find = _FINDERS.get(row.word)
+    find = _FINDERS.get(descriptor.word)
     matches = list(
-        find(store, request.name) if find is not None else _matching_objects(store, row.plural, request.name)
+        find(store, request.name) if find is not None else _matching_objects(store, descriptor.plural, request.name)
     )
     if not matches and (request.name or find is not None):
         raise Refused(f"there is no {request.kind} {request.name!r}", Kind.NOT_FOUND)
     reply = control.InspectReply()
-    getattr(reply, row.plural).extend(map(without_secrets, matches))
+    getattr(reply, descriptor.plural).extend(map(without_secrets, matches))
     fill_specs(reply.tasks)
     for volume in reply.volumes:
         for snapshot in [snapshot for snapshot in volume.snapshots if snapshot.HasField("trash")]:

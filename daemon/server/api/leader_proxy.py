@@ -3,9 +3,9 @@
 The message bytes go through unread. The leader trusts the operator name that a voter forwards, because only a host
 of this cluster can call it with a node's certificate.
 
-A leader that freezes keeps its connections open. A call to it is abandoned once another host leads, and retried
-there if that is safe. A call that cannot be repeated waits for a leader that answers, and goes on to the next one only
-if the first says that it did nothing.
+A leader that freezes keeps its connections open. A call to it is abandoned once another host leads, and retried there
+if that is safe. A call that is not safe to repeat is sent only once a leader answers. It is retried on the next leader
+only if the first leader says that it did nothing.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ POLL_INTERVAL_S = 0.05
 WATCH_S = 0.25  # between checks of who leads while a call is in progress
 ANSWER_S_MAX = 2.0  # a healthy host answers within this time
 _SUPERSEDED = "superseded"  # the code of a former leader's refusal: it did nothing, and knows who leads now
-_SILENCE = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
+_NO_ANSWER_CODES = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
 
 OUTCOME_UNKNOWN = (
     "the host that led has stopped answering: whether this was done is not known. Look, and ask again if it was not"
@@ -61,21 +61,24 @@ class Forwarder:
         self._leader = leader
         self._peers = peers
         self._node_id = node_id
-        self._lost_s: float | None = None  # since when no leader is known
+        self._leaderless_since_s: float | None = None  # since when no leader is known
 
     def leader_heard(self) -> None:
         """Resets the leaderless timer, so that the next outage is timed separately even if no call comes between."""
-        self._lost_s = None
+        self._leaderless_since_s = None
 
     async def redirect(
         self, method: Method, caller: Caller, context: Context, receive: Receive, send: Send, request: Any
     ) -> bool:
-        """Forwards a call, or returns False to run it here. Raises Refused without a leader, or its AioRpcError."""
+        """Forwards a call, or returns False to run it here.
+
+        Raises Refused if there is no leader, or the AioRpcError of the forwarded call.
+        """
         failed_s: float | None = None  # when the first attempt failed
-        patient_until_s = trio.current_time() + ELECTION_S_MAX
+        wait_until_s = trio.current_time() + ELECTION_S_MAX
         while (leader := await self._awaited_leader(_was_forwarded(context))) is not None:
             not_repeatable = not method.is_repeatable(request)
-            if not_repeatable and trio.current_time() < patient_until_s and not await self._still_leads(leader):
+            if not_repeatable and trio.current_time() < wait_until_s and not await self._still_leads(leader):
                 await trio.sleep(POLL_INTERVAL_S)
                 continue
             work = partial(self._forward, leader, method, caller, context, receive, send, request)
@@ -100,8 +103,11 @@ class Forwarder:
         return False
 
     async def _run_unless_frozen(self, leader: Leader, work: Callable[[], Awaitable[None]], needs_leader: bool) -> bool:
-        """Runs `work` and returns whether it finished. Abandons it if `leader` is frozen and another host leads or,
-        with `needs_leader`, this host can reach no leader."""
+        """Runs `work` and returns whether it finished.
+
+        Abandons it if `leader` is frozen and another host leads or,
+        with `needs_leader`, this host can reach no leader.
+        """
         failure: Exception | None = None
         ended = False
         async with trio.open_nursery() as nursery:
@@ -129,11 +135,14 @@ class Forwarder:
         return self._leads() or (current is not None and current.node_id != leader.node_id)
 
     async def _still_leads(self, leader: Leader) -> bool:
-        """Asks the leader whether it still leads, as this host learns that late. Leaves refusals to the call."""
+        """Asks the leader whether it still leads, since this host learns of a change only after a delay.
+
+        If the leader answers with an error, this returns True, and the forwarded call reports the error.
+        """
         try:
             return (await self._ask_who_leads(leader)).node_id == leader.node_id
         except grpc.aio.AioRpcError as error:
-            return error.code() not in _SILENCE
+            return error.code() not in _NO_ANSWER_CODES
 
     async def _ask_who_leads(self, leader: Leader) -> FindLeaderReply:
         stub = self._peers.host(leader.node_id, leader.address, leader.api_port)
@@ -143,7 +152,7 @@ class Forwarder:
         try:
             await self._ask_who_leads(leader)
         except grpc.aio.AioRpcError as error:
-            return error.code() not in _SILENCE
+            return error.code() not in _NO_ANSWER_CODES
         return True
 
     async def _forward(
@@ -173,26 +182,26 @@ class Forwarder:
         if reply is not None:
             await send(reply)
 
-    async def _awaited_leader(self, here_only: bool) -> Leader | None:
+    async def _awaited_leader(self, was_forwarded: bool) -> Leader | None:
         """Returns the leader, or None for this host. Raises Refused if none is elected in time.
 
-        `here_only` means that another host has forwarded the call, so it goes no further.
+        `was_forwarded` means that another host has forwarded the call, so it goes no further.
         """
         while True:
             if self._leads():
-                self._lost_s = None
+                self._leaderless_since_s = None
                 return None
             leader = self._leader()
             fault = self._fault()
             now_s = trio.current_time()
             if leader is not None and leader.node_id != self._node_id:
-                self._lost_s = None
-                if here_only:
+                self._leaderless_since_s = None
+                if was_forwarded:
                     raise Refused(NO_LEADER, Kind.UNAVAILABLE, _SUPERSEDED)
                 return leader
-            if self._lost_s is None:
-                self._lost_s = now_s
-            if fault or now_s >= self._lost_s + ELECTION_S_MAX:
+            if self._leaderless_since_s is None:
+                self._leaderless_since_s = now_s
+            if fault or now_s >= self._leaderless_since_s + ELECTION_S_MAX:
                 raise Refused(STOPPED.format(fault=fault) if fault else self._why_no_leader(), Kind.UNAVAILABLE)
             await trio.sleep(POLL_INTERVAL_S)
 

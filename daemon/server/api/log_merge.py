@@ -12,23 +12,26 @@ from proto import host_pb2 as host
 
 
 class Source:
-    """Buffers the next log lines of one task. Lines are taken in the order of their keys."""
+    """Buffers the next log lines of one task.
+
+    Lines are taken in the order of their sort keys: their timestamps, negated for newest first.
+    """
 
     def __init__(
         self,
         channel: trio.MemoryReceiveChannel[host.LogChunk],
         answer_s_max: float,
-        silent: host.LogChunk | None,
+        timeout_chunk: host.LogChunk | None,
         newest_first: bool,
     ) -> None:
-        """`silent` is the chunk that ends this log if its host does not answer in time."""
+        """`timeout_chunk` is the chunk that ends this log if its host does not answer in time."""
         self._channel = channel
         self._answer_s_max = answer_s_max
-        self._silent = silent
+        self._timeout_chunk = timeout_chunk
         self._sign = -1 if newest_first else 1
         self._chunk = host.LogChunk()
         self._index = 0
-        self._reached = -math.inf  # no later key is lower, as far as its host has said
+        self._reached = -math.inf  # the key that the host's search has reached; no later line has a lower one
         self._ended = False
 
     @property
@@ -44,7 +47,7 @@ class Source:
         """Receives the next chunk if no line is buffered. Returns False at the end of the log."""
         if self.has_lines or self._ended:
             return self.has_lines
-        chunk = self._silent
+        chunk = self._timeout_chunk
         self._ended = True
         with trio.move_on_after(self._answer_s_max):
             try:
@@ -77,8 +80,11 @@ class Source:
         return result
 
     def _next_group(self) -> tuple[int, float]:
-        """Returns the end and key of the next group. In newest-first order, a match stays with its context. Notices
-        have no time and count as newest, so a reader that stops after the first matches has seen them."""
+        """Returns the end index and key of the next group of lines that must stay together.
+
+        In newest-first order, a match stays with its context lines. Fairway's own notices have no time and count as
+        newest, so a reader that stops after the first matches has seen them.
+        """
         lines = self._chunk.lines
         end = self._index + 1
         unix_ns = lines[self._index].unix_ns
@@ -97,7 +103,7 @@ async def merge(sources: Sequence[Source], send: Callable[[host.LogChunk], Await
         if await sources[index].fill():
             heapq.heappush(heap, (sources[index].key, index))
 
-    async with trio.open_nursery() as nursery:  # silent hosts are waited for together
+    async with trio.open_nursery() as nursery:  # in parallel, so that timeouts of several hosts do not add up
         for index in range(len(sources)):
             nursery.start_soon(fill, index)
     while heap:

@@ -1,4 +1,7 @@
-"""Relays task logs from their hosts to an operator: existing lines in time order, then new ones as they arrive."""
+"""Relays task logs from their hosts to an operator: existing lines in time order, then new ones as they arrive.
+
+A `LogPlace` is the position up to which a task's log was relayed. The `Meter` applies the caller's rate limits.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,7 @@ STREAMS_PER_TASK = 0.5  # what one task's log counts against a rate-limited call
 FOLLOW_POLL_S = 1.0
 OUTAGE_NOTICE_S = 5.0  # shorter outages, such as a daemon restart, are not reported
 ANSWER_S_MAX = 10.0
-FIRST_ANSWER_S_MAX = 2.0  # when following: the longest that a silent host delays the others
+FIRST_ANSWER_S_MAX = 2.0  # when following: the longest that an unresponsive host delays the others
 SendChunk = Callable[[host.LogChunk], Awaitable[None]]
 
 
@@ -132,8 +135,10 @@ class LogRelay:
                 nursery.start_soon(self._feed, task, send)
                 answer_s_max = FIRST_ANSWER_S_MAX if will_follow else ANSWER_S_MAX
                 message = f"host {self._context.node_name(task.node_id)} has not answered for {answer_s_max:.0f} s"
-                silent = None if will_follow else self._notice(task, f"the log ends here: {message}", incomplete=True)
-                sources.append(Source(receive, answer_s_max, silent, self._request.search.newest_first))
+                timeout_chunk = (
+                    None if will_follow else self._notice(task, f"the log ends here: {message}", incomplete=True)
+                )
+                sources.append(Source(receive, answer_s_max, timeout_chunk, self._request.search.newest_first))
             await merge(sources, self._send_merged)
             nursery.cancel_scope.cancel()
         if self._missing_logs:
@@ -175,7 +180,7 @@ class LogRelay:
         )
         if self._search is not None:
             host_request.search.CopyFrom(request.search)
-        lost_s = 0.0
+        outage_s = 0.0
         is_reported = False
         self._resume(host_request, position)
         while True:
@@ -193,20 +198,20 @@ class LogRelay:
                 await forward_to(self._notice(task, refused.message, incomplete=refused.kind is not Kind.NOT_FOUND))
                 return
             if host_answered:
-                lost_s = 0.0
+                outage_s = 0.0
                 is_reported = False
-            elif lost_s >= OUTAGE_NOTICE_S and not is_reported:
+            elif outage_s >= OUTAGE_NOTICE_S and not is_reported:
                 await forward_to(self._notice(task, f"{refused.message}; the log goes on when its host answers again"))
                 is_reported = True
             await trio.sleep(FOLLOW_POLL_S)
-            lost_s += FOLLOW_POLL_S
+            outage_s += FOLLOW_POLL_S
             self._resume(host_request, position)
 
     def _resume(self, host_request: host.ReadLogRequest, position: LogPlace) -> None:
         """Updates the request to resume after `position`, if anything was read or searched before."""
         read_unix_ms = position.begin_again()
         if read_unix_ms is None and (scanned_ns := self._scanned_ns.get(host_request.task_id)):
-            # Lines of that millisecond may be before the tail.
+            # If only the last lines were requested, skip that millisecond: it may have lines from before them.
             read_unix_ms = scanned_ns // 1_000_000 + (self._request.tail_lines >= 0)
         if read_unix_ms is not None:
             host_request.tail_lines = -1
@@ -291,11 +296,14 @@ async def _compile_search(request: control.LogsRequest) -> log_search.Search:
 
 @dataclass(frozen=True)
 class _Target:
-    """Holds what a name resolved to when the call began. Its tasks are then found by index, in those apps alone."""
+    """Holds what a name resolved to when the call began.
+
+    Later look-ups of its tasks use an index, and search only `apps`.
+    """
 
     apps: Collection[tuple[str, str]]  # tenant and name
     services: Collection[str] = ()  # by name; empty: all
-    has: Callable[[objects.Task], bool] | None = None  # a filter, if the name is that of single tasks
+    has: Callable[[objects.Task], bool] | None = None  # selects the tasks, if the name is a task's id or SERVICE.SLOT
 
     def tasks(self, store: Store) -> list[objects.Task]:
         tasks = (task for app in self.apps for task in store.table(objects.Task).by("app", app))

@@ -1,4 +1,4 @@
-"""Completes the stored tasks in a reply. Pure."""
+"""Adds specs to the tasks in a reply, since tasks are stored without them. Does no I/O."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from proto import objects_pb2 as objects
 
 
 def fill_specs(tasks: Sequence[objects.Task]) -> None:
-    """Gives the tasks of a reply their specs, in place. Raises Refused where no client could receive the reply."""
+    """Gives the tasks of a reply their specs, in place. Raises Refused if the reply would be too large."""
     if (size_bytes := sum(map(size_with_spec, tasks))) > MESSAGE_BYTES_MAX:
         raise Refused(
             f"the {len(tasks)} tasks have {size_bytes >> 20} MiB with their settings, and a reply holds at most "

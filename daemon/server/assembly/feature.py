@@ -1,4 +1,4 @@
-"""Defines what a feature adds to a host."""
+"""Defines what a feature of the daemon, such as backups or routes, adds to a host."""
 
 from __future__ import annotations
 
@@ -20,9 +20,10 @@ class Feature:
     # By name. These are restarted after an error.
     background_loops: Mapping[str, Callable[[], Awaitable[None]]] = field(default_factory=dict)
     leader_loops: TermLoops = lambda _: ()  # run while this host leads
-    followers: Sequence[Callable[[], None]] = ()  # called at each change of the host's view
+    followers: Sequence[Callable[[], None]] = ()  # called whenever the host's local copy of the state changes
     host_handlers: Sequence[object] = ()
     control_handlers: Sequence[object] = ()
     interceptors: Sequence[Around] = ()  # of the control API; the first feature's is the outermost
-    exchanges: Mapping[str, Exchange] = field(default_factory=dict)  # by the kind of proof in ExchangeRequest
+    # Handlers that exchange a credential for a certificate, by the kind of credential in ExchangeRequest.
+    exchanges: Mapping[str, Exchange] = field(default_factory=dict)
     metrics: Sequence[Collector] = ()

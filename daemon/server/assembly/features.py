@@ -51,6 +51,6 @@ FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     access.accounts,
     agent.disk_guard,
     access.oidc,
-    network.regions,  # after accounts, which ends the streams that this forwards
+    network.regions,  # after `accounts`, whose interceptor must also end the streams forwarded to other regions
     operations.joining_features,
 )

@@ -1,4 +1,8 @@
-"""Connects a host to the leader, for its session and for the calls that it forwards."""
+"""Connects a host to the leader, for its session and for the calls that it forwards.
+
+The *session* is the long-lived stream over which the host gets its state from the leader and reports back. The *view*
+is the host's local copy of that state.
+"""
 
 from __future__ import annotations
 
@@ -73,12 +77,20 @@ class LeaderLink:
         return self._known_leader() or (self.connection.leader if self.connection.connected else None)
 
     def other_leader(self) -> Leader | None:
-        """Returns the leader unless it is this host, whose session with itself may outlast its majority."""
+        """Returns the leader, or None if it is this host.
+
+        A leader's session with itself may stay connected after it has lost its majority, so that session proves
+        nothing.
+        """
         leader = self.leader()
         return leader if leader is not None and leader.node_id != self._node_id else None
 
     def leader_moved(self, leader: Leader) -> None:
-        """Records a new address, but only for the session's leader, or any host could take its place."""
+        """Records the leader's new address.
+
+        It is accepted only from the host that this session is connected to, since any host could otherwise pose as the
+        leader.
+        """
         if self.connection.leader is not None and self.connection.leader.node_id == leader.node_id:
             self._moved.note(leader)
 

@@ -1,4 +1,10 @@
-"""Builds the components of a cluster member that several features share."""
+"""Builds the components of a cluster member that several features share.
+
+`view` is this host's local copy of the part of the cluster's state that concerns it, and `reports` collects what the
+host sends back to the leader. `contact` tracks whether the host is in contact with its cluster, and `boot` which tasks
+may start without a leader. `holds` records which tasks use which volumes. The *roster* lists the hosts' addresses in a
+cluster with several sites (a *stretched* one). `is_copy` means that this machine is a clone of another host.
+"""
 
 from __future__ import annotations
 
@@ -132,7 +138,8 @@ class Parts:
         self.metrics = Registry()
         self.events = EventLog()
         self.revocations = RevocationCache(config.host.state_folder, identity.cluster_id, view)
-        self.exchanges: dict[str, Exchange] = {}  # of all features, for the join port
+        # All features' handlers that exchange a credential for a certificate on the join port.
+        self.exchanges: dict[str, Exchange] = {}
         self.attachments = Attachments()
         self.task_folders = TaskFolders.of(config.host)
         self.runtime = runtime = machine.runtime()
@@ -149,7 +156,7 @@ class Parts:
         self.contact = Contact(
             view, config.timing.heartbeat_ms, self._majority_silent_s, lambda: self.link.connection.is_copy
         )
-        self.boot = Boot(view, self.contact, self._has_own_files, clock.unix_ms)
+        self.boot = Boot(view, self.contact, self._has_task_files_locally, clock.unix_ms)
         self.agent = agent = Agent(
             runtime,
             network_agent,
@@ -199,7 +206,7 @@ class Parts:
         self.file_archives = FileArchives(images, runtime.images, config.host.state_folder / "incoming")
         self.voter_parts = self._build_voter_parts(voter, image_space) if voter is not None else None
 
-        self.subject = subject = HostContext(
+        self.subject = host_context = HostContext(
             identity,
             machine.system,
             runtime,
@@ -220,7 +227,7 @@ class Parts:
         self.garbage = GarbageCollector(
             config, node_id, machine.system, runtime, view, volumes, images, reports, agent, self.metrics, clock.unix_ms
         )
-        self.doctor = DoctorAgent(subject, machine.sockets, reports, self.metrics, self.garbage.cleanup_advice)
+        self.doctor = DoctorAgent(host_context, machine.sockets, reports, self.metrics, self.garbage.cleanup_advice)
 
         sources = partial(secret_sources, voter, peers, link.leader, places.voters)
         self.proxy = ProxyAgent(
@@ -256,7 +263,7 @@ class Parts:
         runtime = self.runtime
         images = self.images
         view = self.view
-        own_files = self._read_own_files if self.voter is not None else None
+        read_files_locally = self._read_task_files_locally if self.voter is not None else None
         return ContainerHost(
             runtime,
             self.network,
@@ -267,7 +274,7 @@ class Parts:
                 view,
                 self.peers,
                 self.places.voters,
-                own_files,
+                read_files_locally,
                 self._secret_cache("tasks"),
             ),
             ProjectFilesAgent(runtime, images, self.volumes, view, config.host.state_folder),
@@ -312,14 +319,14 @@ class Parts:
     def _majority_silent_s(self) -> float:
         return self.voter.member.status().majority_silent_s() if self.voter is not None else 0.0
 
-    def _read_own_files(self, task_id: str) -> ReadTaskFilesReply:
+    def _read_task_files_locally(self, task_id: str) -> ReadTaskFilesReply:
         identity = self.identity
         store = require_voter(self.voter).store
         return read_contents(store, identity.cluster_id, identity.cluster_key, identity.node_id, task_id)
 
-    def _has_own_files(self, task_id: str) -> bool:
+    def _has_task_files_locally(self, task_id: str) -> bool:
         try:
-            self._read_own_files(task_id)
+            self._read_task_files_locally(task_id)
         except Refused:
             return False
         return True
@@ -327,7 +334,8 @@ class Parts:
     async def _ask_renewal(self, request: RenewCertificateRequest) -> RenewCertificateReply:
         identity = self.identity
         if is_out_of_date(identity, clock.unix_ms()):
-            if self.voter is not None and len(self.voter.store.table(Cluster)):  # not if it has lost its state
+            # A voter that has lost its state cannot sign.
+            if self.voter is not None and len(self.voter.store.table(Cluster)):
                 certificate_pem = await trio.to_thread.run_sync(sign_own, identity, self.voter.store, clock.unix_ms())
                 return RenewCertificateReply(certificate_pem=certificate_pem)
             return await renew_by_join_port(

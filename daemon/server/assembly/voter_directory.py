@@ -1,4 +1,8 @@
-"""Looks up the addresses of this host, the leader and the other voters."""
+"""Looks up the addresses of this host, the leader and the other voters.
+
+A `Leader` is a node id with an address and port, and is used here for any voter. The *view* is this host's local copy
+of the cluster's state.
+"""
 
 from __future__ import annotations
 
@@ -19,10 +23,12 @@ from proto.process import ticker
 from proto.process.sockets import Sockets
 from raft.member import Member
 
-REMEMBER_INTERVAL_S = 30.0
+REMEMBER_INTERVAL_S = 30.0  # between checks of whether the voters' addresses on disk are up to date
 REMEMBER_SOON_S = 1.0  # the interval while Raft knows no leader here
-REMEMBER_LEARNER_S = 5.0  # the same for a learner, for which that is normal
-ANNOUNCED_S_MAX = 60.0  # by then the address has come with the cluster's state, or was announced again
+REMEMBER_LEARNER_S = 5.0  # the interval for a learner that knows no leader, which is normal for it
+# How long an address that a voter has announced counts. By then it has come with the cluster's state, or was announced
+# again.
+ANNOUNCED_S_MAX = 60.0
 
 logger = logging.getLogger(__name__)
 

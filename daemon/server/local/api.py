@@ -1,4 +1,9 @@
-"""Serves the local API, by which root creates, joins or leaves a cluster and reads the host's status."""
+"""Serves the local API, by which root creates, joins or leaves a cluster and reads the host's status.
+
+`Parts` holds the running components of a cluster member, and its `view` is the host's local copy of the cluster's
+state. `copy_problem` and `is_copy` are set if this machine is a clone that has another host's identity. `earlier`
+remembers the machine's earlier memberships, and `life` the daemon's starts and stops.
+"""
 
 from __future__ import annotations
 
@@ -164,18 +169,18 @@ class LocalApi:
 
     async def _wait_not_member(self) -> str:
         while True:
-            async with self._membership_lock:  # do not mistake a running command's files for an earlier state
+            async with self._membership_lock:  # or the files of a running init or join would look like leftovers
                 if self._membership.phase not in _MEMBER_PHASES:
-                    return await trio.to_thread.run_sync(self._obstacle)
+                    return await trio.to_thread.run_sync(self._why_cannot_join)
             await self._membership.wait_left()
             await trio.sleep(POLL_INTERVAL_S)
 
-    def _obstacle(self) -> str:
+    def _why_cannot_join(self) -> str:
         return self._membership.copy_problem or self._lost_identity.damage or self._membership.earlier.obstacle()
 
     async def _join_automatically(self, request: control.JoinClusterRequest) -> None:
         async with self._membership_lock:
-            obstacle = await trio.to_thread.run_sync(self._obstacle)
+            obstacle = await trio.to_thread.run_sync(self._why_cannot_join)
             if obstacle or self._membership.phase in _MEMBER_PHASES:
                 return  # an operator was quicker
             reply = await self._join_as_new(request)
@@ -196,7 +201,10 @@ class LocalApi:
         return await join_cluster(self._config, request, description, clock.unix_ms(), sockets, before_saving)
 
     async def _may_join_again(self, request: control.JoinClusterRequest) -> bool:
-        """Returns whether this member has no leader and the token is for its cluster, as after a restore elsewhere."""
+        """Returns whether this member has no leader and the token is for its own cluster.
+
+        That happens after the cluster was restored on another host.
+        """
         parts = self._membership.parts
         if parts is None or parts.link.connection.connected:
             return False
@@ -344,7 +352,9 @@ class LocalApi:
             )
 
     async def _require_settled(self, action: str) -> None:
-        """Waits for a start or removal in progress. Raises Refused if it lasts, or the identity is another host's.
+        """Waits for a start or removal in progress.
+
+        Raises Refused if it takes too long, or if the identity on disk is another host's.
 
         A starting member looks like a new host, but treating it as one would delete the state that is being read. A
         removed host is not new either until it has cleaned up.

@@ -1,4 +1,7 @@
-"""Runs disaster recovery on one host: restores a backup, or recovers a surviving voter."""
+"""Runs disaster recovery on one host: restores a backup, or recovers a surviving voter.
+
+`Parts` holds the running components of a cluster member. A restore is *in place* if the host is still a member.
+"""
 
 from __future__ import annotations
 
@@ -156,7 +159,10 @@ class LocalDisaster:
 
 
 async def _load_files(parts: Parts, backup: BinaryIO) -> None:
-    """Loads the backup's project files. Failures are only logged, since the next deploy sends the files again."""
+    """Loads the files of Compose projects from the backup.
+
+    Failures are only logged, since the next deploy sends the files again.
+    """
     try:
         await parts.file_archives.load(backup)
     except (RuntimeFailure, OSError) as error:

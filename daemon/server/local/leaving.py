@@ -1,4 +1,7 @@
-"""Takes this host out of its cluster: the leader removes it, or the cluster ends if it is the only host."""
+"""Takes this host out of its cluster: the leader removes it, or the cluster ends if it is the only host.
+
+`Parts` holds the host's running components. A *copy* is a cloned machine that has another host's identity.
+"""
 
 from __future__ import annotations
 
@@ -26,8 +29,8 @@ from spec.volumes.trash import is_listed
 logger = logging.getLogger(__name__)
 
 LEADER_S_MAX = 20.0  # to find a leader, including a transfer of leadership from this host
-ATTEMPT_S_MAX = 8.0  # the removal of a voter is a change of its own
-SESSION_S_MAX = 5.0
+ATTEMPT_S_MAX = 8.0  # per request; removing a voter takes an additional Raft membership change
+SESSION_S_MAX = 5.0  # how long to wait for the leader to accept or refuse this host's connection
 REMOVED_S_MAX = 15.0  # until the leader's notice of the removal arrives
 _PAUSE_S = 0.2
 WAS_A_COPY = "It was a copy of another host, which stays in the cluster."
@@ -106,7 +109,7 @@ async def _leave_without_state(parts: Parts, voter: VoterContext, request: leavi
 
 
 async def _transfer_leadership(voter: VoterContext) -> Refused | None:
-    """Transfers leadership, and returns the refusal if that may work later. Raises Refused if it cannot."""
+    """Transfers leadership. If that fails but a retry may work, returns the error. Otherwise it raises Refused."""
     try:
         await hand_over(voter)
     except Refused as refused:

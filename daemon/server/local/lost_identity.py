@@ -1,4 +1,8 @@
-"""Handles a former member whose identity is damaged or missing, and which waits for an operator. All calls block."""
+"""Handles a former member whose identity is damaged or missing, and which waits for an operator. All calls block.
+
+The *identity* is the host's key, certificate and membership on disk. The *saved view* is its copy of the cluster's
+state on disk.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,10 @@ class LostIdentity:
         return identity
 
     def is_lost(self) -> bool:
-        """Returns whether a host outside any cluster lost its identity. One that left has no saved view."""
+        """Returns whether this host, which is running in no cluster, has lost its identity.
+
+        A saved view shows that it was a member, because a host that leaves its cluster deletes the view.
+        """
         return bool(self.damage) or (self._state_folder / saved_view.SNAPSHOT_FILE).exists()
 
     def problem(self) -> str:

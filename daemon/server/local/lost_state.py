@@ -1,8 +1,10 @@
 """Repairs a voter whose database is damaged or empty: it fetches the state again, or may be restored in place.
 
-Starting with an empty folder is always safe. A vote belongs to one log (raft/guard.py), so the new log neither votes
-nor counts for a majority until a leader has removed this member, sent it the state and added it again. That needs a
-leader among the other voters. Until there is one, the damaged files stay in place for `fairway raft recover`.
+Starting with an empty folder is always safe. A Raft vote is tied to one log (raft/guard.py), so the new log neither
+votes nor counts for a majority until a leader has removed this member, sent it the state and added it again. That needs
+a leader among the other voters. Until there is one, the damaged files stay in place for `fairway raft recover`.
+
+`Parts` holds the host's running components.
 """
 
 from __future__ import annotations
@@ -32,17 +34,21 @@ REPAIRS_MAX = 3  # per process: a disk that keeps damaging the file must not be 
 
 
 class Repairs:
-    """Replaces a damaged Raft state. `reenter` is Fairwayd's; `changing` is the lock for membership changes."""
+    """Replaces a damaged Raft state.
+
+    `reenter` stops the host's components, runs a function and starts them again. `membership_lock` is held during any
+    change of this host's membership.
+    """
 
     def __init__(
         self,
         parts: Callable[[], Parts | None],
         reenter: Callable[[Callable[[], Awaitable[None]]], Awaitable[Parts]],
-        changing: trio.Lock,
+        membership_lock: trio.Lock,
     ) -> None:
         self._parts = parts
         self._reenter = reenter
-        self._changing = changing
+        self._membership_lock = membership_lock
         self._repairs_left = REPAIRS_MAX
 
     async def wait_due(self, parts: Parts) -> None:
@@ -64,8 +70,8 @@ class Repairs:
             new_path = await trio.to_thread.run_sync(damaged.set_aside, parts.config.host.state_folder / "raft")
             logger.warning("the damaged state is kept in %s; this host fetches the state from the leader", new_path)
 
-        async with self._changing:
-            if self._parts() is parts:  # else an operator was quicker
+        async with self._membership_lock:
+            if self._parts() is parts:  # otherwise an operator's command has restarted the components meanwhile
                 self._repairs_left -= 1
                 try:
                     await self._reenter(set_aside)
@@ -78,7 +84,7 @@ def lacks_state(parts: Parts) -> bool:
 
 
 async def require_no_other_state(parts: Parts, action: str) -> list[str]:
-    """Raises Refused where another voter has the state. Returns the names of those that do not answer."""
+    """Raises Refused if another voter has the state. Returns the names of the voters that do not answer."""
     answers = await _ask_voters(parts)
     if leading := [node_id for node_id, answer in answers.items() if _leads(answer)]:
         raise Refused(

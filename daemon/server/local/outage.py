@@ -1,4 +1,8 @@
-"""Describes a host without a leader: what runs on it, what waits, and which voters to start."""
+"""Describes a host without a leader: what runs on it, what waits, and which voters to start.
+
+`Parts` holds the host's running components. Its `view` is the host's local copy of the cluster's state, which is
+`complete` once a leader has sent it in full.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ from proto.process.grpc_trio import call
 from spec.zones import stays_on_disconnect
 
 ANSWER_S_MAX = 1.0
-_SILENCE = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
+_NO_ANSWER_CODES = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
 
 
 async def describe_outage(parts: Parts) -> Outage:
@@ -32,7 +36,7 @@ async def describe_outage(parts: Parts) -> Outage:
         try:
             await call(stub.FindLeader(FindLeaderRequest(), timeout=ANSWER_S_MAX))  # type: ignore[arg-type]
         except grpc.aio.AioRpcError as error:
-            if error.code() in _SILENCE:
+            if error.code() in _NO_ANSWER_CODES:
                 outage.silent_voters.append(names[voter.node_id])
 
     async with trio.open_nursery() as nursery:
@@ -40,8 +44,8 @@ async def describe_outage(parts: Parts) -> Outage:
             if voter.node_id in names:
                 nursery.start_soon(ask, voter)
     outage.silent_voters.sort()
-    spare_count = max(len(names) - 1, 0) // 2
-    outage.needed_voter_count = max(len(outage.silent_voters) - spare_count, 0)
+    tolerated_failure_count = max(len(names) - 1, 0) // 2
+    outage.needed_voter_count = max(len(outage.silent_voters) - tolerated_failure_count, 0)
     for task in sorted(view.tasks, key=name_in_cluster):
         if parts.agent.runs(task.meta.id):
             outage.running_tasks.append(name_in_cluster(task))

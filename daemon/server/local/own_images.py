@@ -19,7 +19,9 @@ async def own_images(
 ) -> control.ListImagesReply:
     """Returns this host's images. Raises Refused if containerd does not answer.
 
-    `cluster_images` comes from the view. It names tenants' images, which containerd has only by digest.
+    `cluster_images` comes from this host's copy of the cluster's state. It supplies the names of tenants' images, which
+    containerd has only by digest. `with_project_files` includes the files of Compose projects, which are stored like
+    images.
     """
     try:
         local_images = await runtime.images.list()

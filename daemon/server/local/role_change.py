@@ -15,27 +15,28 @@ from proto.process.backoff import Backoff
 
 logger = logging.getLogger(__name__)
 
-RETRY_S_MIN = 15.0  # each attempt interrupts the host's session
+RETRY_S_MIN = 15.0  # each attempt interrupts the host's connection to the leader
 RETRY_S_MAX = 600.0
 
 
 class RoleChange:
     """Restarts a promoted worker as a voter. It outlives the components that it restarts.
 
-    `reenter` is `Fairwayd.reenter`; `changing` is the lock for membership changes.
+    `parts` returns the running components. `reenter` stops them, runs a function and starts them again.
+    `membership_lock` is held during any change of this host's membership.
     """
 
     def __init__(
         self,
         parts: Callable[[], Parts | None],
         reenter: Callable[[Callable[[], Awaitable[None]]], Awaitable[Parts]],
-        changing: trio.Lock,
-        life: DaemonLifecycle,
+        membership_lock: trio.Lock,
+        lifecycle: DaemonLifecycle,
     ) -> None:
         self._parts = parts
         self._reenter = reenter
-        self._changing = changing
-        self._life = life
+        self._membership_lock = membership_lock
+        self._lifecycle = lifecycle
         self._backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
         self._failure = ""  # of the last attempt
 
@@ -54,21 +55,21 @@ class RoleChange:
             parts.identity.change_role(cluster_key)
 
         async def change() -> None:
-            self._life.cancel_stop()
+            self._lifecycle.cancel_stop()
             try:
                 await trio.to_thread.run_sync(as_voter)
             except OSError as error:
                 self._failure = f"its new role cannot be saved: {error.strerror}"
 
-        async with self._changing:
-            if self._parts() is not parts:  # an operator was quicker
+        async with self._membership_lock:
+            if self._parts() is not parts:  # an operator's command has restarted the components meanwhile
                 return
             logger.info("this host was promoted, and restarts its components as a voter")
             self._failure = ""
-            self._life.begin_role_change()
-            await announce_shutdown(parts, self._life)  # so that the leases of its volumes outlast the restart
+            self._lifecycle.begin_role_change()
+            await announce_shutdown(parts, self._lifecycle)  # so that the leases of its volumes outlast the restart
             if parts.agent.removed_from_cluster.is_set():
-                self._life.cancel_stop()
+                self._lifecycle.cancel_stop()
                 return
             try:
                 await self._reenter(change)

@@ -1,4 +1,7 @@
-"""Keeps the web page's process running on a voter while the page is enabled."""
+"""Keeps the web page's process running on a voter while the page is enabled.
+
+A `WebPageOrder` is the configuration that is sent to the process.
+"""
 
 from __future__ import annotations
 
@@ -86,19 +89,21 @@ class WebPageAgent:
             self._report("")
 
         while True:
-            async with trio.open_nursery() as nursery, aclosing(self._orders(binding)) as orders:
+            async with trio.open_nursery() as nursery, aclosing(self._configurations(binding)) as configurations:
                 nursery.start_soon(note_steady)
                 try:
-                    problem = f"its process ended with status {await self._serve(orders)}; fairwayd's log says why"
+                    problem = (
+                        f"its process ended with status {await self._serve(configurations)}; fairwayd's log says why"
+                    )
                 except OSError as error:
                     problem = f"its process cannot be started: {error}"
                 nursery.cancel_scope.cancel()
             self._report(problem)
             await trio.sleep(backoff.next())
 
-    async def _orders(self, binding: _Binding) -> AsyncGenerator[WebPageOrder, None]:
+    async def _configurations(self, binding: _Binding) -> AsyncGenerator[WebPageOrder, None]:
         store = self._voter.store
-        last_order = None
+        last_configuration = None
         signer_pem = b""
         signed_unix_ms = 0
         identity_pem = b""
@@ -114,7 +119,7 @@ class WebPageAgent:
                 identity_pem = workload_identity(open_authority(cluster, identity.cluster_key), name, signed_unix_ms)
             local_node = store.get(objects.Node, identity.node_id) or objects.Node()
             providers = sorted(store.table(OidcProvider), key=lambda provider: provider.meta.name)
-            order = WebPageOrder(
+            configuration = WebPageOrder(
                 host=binding.host,
                 address=binding.address,
                 port=WEB_PAGE_PORT,
@@ -131,8 +136,8 @@ class WebPageAgent:
                 ],
                 cluster_name=cluster.meta.name,
             )
-            if order != last_order:
-                yield (last_order := order)
+            if configuration != last_configuration:
+                yield (last_configuration := configuration)
             await trio.sleep(POLL_INTERVAL_S_MIN)
             with trio.move_on_after(POLL_INTERVAL_S_MAX):
                 await store.changed(revision)

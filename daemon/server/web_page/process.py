@@ -12,8 +12,11 @@ from proto.process.child_program import python_command
 from proto.web_page_pb2 import WebPageOrder
 
 
-async def serve_page(orders: AsyncIterable[WebPageOrder]) -> int:
-    """Starts the process and sends it each order. Returns its exit status if it ends by itself. Raises OSError."""
+async def serve_page(configurations: AsyncIterable[WebPageOrder]) -> int:
+    """Starts the process and sends it each configuration.
+
+    Returns its exit status if it ends by itself. Raises OSError.
+    """
     process = await trio.lowlevel.open_process(
         [
             *("setpriv", "--no-new-privs", "--inh-caps=-all", "--bounding-set=-all,+setuid,+setgid,+dac_read_search"),
@@ -27,9 +30,9 @@ async def serve_page(orders: AsyncIterable[WebPageOrder]) -> int:
     assert process.stdin is not None
 
     async def send(pipe: trio.abc.SendStream) -> None:
-        async for order in orders:
+        async for configuration in configurations:
             try:
-                await pipe.send_all(order.SerializeToString().hex().encode() + b"\n")
+                await pipe.send_all(configuration.SerializeToString().hex().encode() + b"\n")
             except trio.BrokenResourceError:
                 return
 

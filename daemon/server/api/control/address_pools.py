@@ -1,4 +1,7 @@
-"""Implements the control API's method that grows the address pools."""
+"""Implements the control API's method that grows the address pools.
+
+The pools are the CIDR ranges from which the cluster assigns its internal IP addresses.
+"""
 
 from __future__ import annotations
 

@@ -48,6 +48,9 @@ class ControlAlerts:
 
 
 async def _update_silenced(call: Call) -> None:
-    """Updates which alerts are silenced now, so that the caller sees it. On failure the leader's next round does it."""
+    """Updates which alerts are silenced now, so that the caller sees it.
+
+    If that fails, the leader does it at its next periodic check of alerts.
+    """
     with contextlib.suppress(Refused):
         await call.leading().writer.commit(plan_silenced)

@@ -52,13 +52,13 @@ class ControlApps:
                 call.actor,
                 variable_cipher(draft.store, call.identity),
                 files,
-                checked,
+                is_validated,
                 plan_only=True,
                 is_admin=call.access.rights.is_admin,
             )
             return plan_request(draft, request, deployer)[0]
 
-        checked = await check_if_routed(request.app)
+        is_validated = await check_if_routed(request.app)
         changes = await call.dry_run(plan)
         async with validation_lock(call.store, call.tenant):
             changes.warnings.extend(await validate_app(call, request.app, request.only_services) or ())
@@ -70,30 +70,30 @@ class ControlApps:
         if request.from_release.app:
             call.require_deployer_of(request.from_release.app)
         files = prepared_files(request.app, call.identity)
-        planned_at = 0
+        planned_revision = 0
 
         def plan(draft: Draft) -> Deployed:
-            nonlocal planned_at
-            planned_at = draft.store.revision
+            nonlocal planned_revision
+            planned_revision = draft.store.revision
             deployer = Deployer(
                 call.actor,
                 variable_cipher(draft.store, call.identity),
                 files,
-                checked,
+                is_validated,
                 is_admin=call.access.rights.is_admin,
             )
             changes, app = plan_request(draft, request, deployer)
-            check_held(draft.store, request.app)
-            if changes.other_project and not request.take_over:
+            check_held(draft.store, request.app)  # the caller must have access to the project files that it mounts
+            if changes.other_project and not request.take_over:  # another Compose project deployed this app
                 draft.discard()
             return (changes, app)
 
         async with validation_lock(call.store, call.tenant):
             warnings = await validate_app(call, request.app, request.only_services)
-            checked = warnings is not None
+            is_validated = warnings is not None
             (changes, app), revision = await call.commit_with_revision(plan, request.request_id)
         generation = app.generation  # another deploy may have followed at once
-        if revision <= planned_at and not changes.other_project:  # a repeat: its first try was committed before
+        if revision <= planned_revision and not changes.other_project:  # a retry of a deploy that is already committed
             changes, generation = original_reply(call.store, changes, app, revision)
         reply = control.DeployAppReply(plan=changes, revision=revision)
         reply.plan.warnings.extend(warnings or ())
@@ -101,6 +101,7 @@ class ControlApps:
         reply.app.generation = generation
         reply.app.release = app.release
         reply.urls.extend(urls_of(call.store, app))
+        # These are the services that have yet to show that the new release works.
         reply.unproven.extend(unproven_services(call.store, app, clock.unix_ms()))
         if app.release:
             reply.verdict.CopyFrom(verdict_on(call.store, app, app.release))

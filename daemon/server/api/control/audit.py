@@ -22,7 +22,7 @@ from proto.rules.levels import ACCESS_LEVEL
 from raft.store import Store
 from spec.audit import retention_problem
 
-IDLE_PAGE_S = 15.0  # an empty page tells a follower that the connection is alive
+IDLE_PAGE_S = 15.0  # interval of empty pages, which show a client that follows the log that the stream is alive
 
 
 class ControlAudit:
@@ -47,7 +47,7 @@ class ControlAudit:
                 next_page_s = trio.current_time() + IDLE_PAGE_S
             keeps_following = request.follow and not 0 < request.until_unix_ms < clock.unix_ms()
             if index.has_more(revision) and (keeps_following or revision < last_revision):
-                await call.meter.pay()
+                await call.meter.pay()  # waits as long as the caller's rate limit requires
                 await trio.lowlevel.checkpoint()
             elif keeps_following:
                 last_revision = call.store.revision

@@ -20,7 +20,7 @@ class ControlBackup:
         self._archives = archives
 
     async def create_backup(self, request: control.CreateBackupRequest, call: Call, send: Send) -> None:
-        """Streams all that was committed before the call."""
+        """Streams a backup that includes every change committed before the call."""
         await call.current_store()
         await call.audit()
         seal = request.seal

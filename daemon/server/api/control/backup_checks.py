@@ -1,4 +1,8 @@
-"""Implements the control API's method that verifies a backup target or runs restore drills."""
+"""Implements the control API's method that verifies a backup target or runs restore drills.
+
+In a volume's `backup_status`, `good` is the last backup that succeeded. A `staged` run starts the service on restored
+data that lie beside the volume's own.
+"""
 
 from __future__ import annotations
 

@@ -42,7 +42,11 @@ VOTERS_POLL_S = 0.1
 
 
 async def _wait_drained(context: VoterContext, node: objects.Node) -> None:
-    """Waits until a host that was just drained has measured its anonymous volumes, and others have its images."""
+    """Waits until a host that was just drained can be removed with a full report of what is lost.
+
+    It must have measured the size of its anonymous volumes, and other hosts must have fetched the images that only it
+    has.
+    """
 
     def is_pending() -> bool:
         is_measured = all(volume.trash.HasField("size_bytes") for volume in unclaimed_data(context.store, node))
@@ -57,13 +61,14 @@ async def _wait_drained(context: VoterContext, node: objects.Node) -> None:
 async def remove_node(
     context: VoterContext, request: control.RemoveNodeRequest, actor: str | Author, *, leaves: bool = False
 ) -> control.RemoveNodeReply:
-    """Removes a node, on the leader. `leaves` says that the host asks for it, and deletes its keys.
+    """Removes a node, on the leader. `leaves` means that the host itself asks, and will delete its keys.
 
-    Raises Refused; to remove itself, the leader hands over and raises NotLeading, which sends the call to the next one.
+    Raises Refused. If the node is the leader, it transfers leadership and raises NotLeading, which sends the call to
+    the next leader.
     """
     leading = context.leading()
     node = lookup.find_node(await context.current_store(), request.node)
-    with trio.move_on_after(VOTERS_WAIT_S_MAX):  # a new leader has yet to hear the others
+    with trio.move_on_after(VOTERS_WAIT_S_MAX):  # a new leader may not have heard from all voters yet
         while _missing_voters(context, context.store, node.meta.id):  # noqa: ASYNC110 Raft has no event for it
             await trio.sleep(VOTERS_POLL_S)
     _require_majority_without(context, context.store, node)
@@ -71,8 +76,9 @@ async def remove_node(
         await _wait_drained(context, node)
     is_leader = node.meta.id == context.identity.node_id
     if is_leader and leading.voters.has_few_voters():
-        leading.voters.successor()  # without one, the advice to drain the host would lead nowhere
-    plan_remove_node(Draft(context.store, clock.unix_ms(), new_id), request)  # a refused removal moves no vote
+        leading.voters.successor()  # raises if no host could lead instead, since draining would then not help
+    # A dry run, so that a removal that will be refused does not transfer leadership first.
+    plan_remove_node(Draft(context.store, clock.unix_ms(), new_id), request)
     if is_leader:
         await hand_over(context)
         raise NotLeading(f"{node.meta.name} led the cluster and has handed over; try again to remove it")
@@ -80,7 +86,7 @@ async def remove_node(
     def plan(draft: Draft) -> str:
         _require_majority_without(context, draft.store, node)
         if node.meta.id in (voters := context.member.status().voters):  # two removals at once must conflict
-            if leading.voters.has_few_voters():  # the third voter has lost its vote since this call began
+            if leading.voters.has_few_voters():  # fewer than three voters: one has lost its vote since this call began
                 raise voters_changing()
             other_ids = (voter_id for voter_id in voters if voter_id != node.meta.id)
             for other in filter(None, (draft.store.get(objects.Node, voter_id) for voter_id in other_ids)):
@@ -135,7 +141,10 @@ def _require_majority_without(context: VoterContext, store: Store, node: objects
 
 
 def _forecast_vote(context: VoterContext, node: objects.Node, reply: control.UpdateNodeReply) -> None:
-    """Adds to the reply to a drain whether the single vote leaves the host, or why it stays."""
+    """Adds to the reply to a drain whether the host's Raft vote will move to another host, or why it cannot.
+
+    This applies only to a voter in a cluster with fewer than three voters.
+    """
     voters = context.leading().voters
     has_vote = node.meta.id in context.member.status().voters
     if not has_vote or not voters.has_few_voters() or len(context.store.table(objects.Node)) == 1:
@@ -200,8 +209,8 @@ class ControlCluster:
         store = await call.current_store()
         before = lookup.find_node(store, request.change.node)
         after = plan_update_node(Draft(store, clock.unix_ms(), new_id), request.change)
-        dials = new_dials(store.table(objects.Node), before, after)
-        return control.ProbePathsReply(blocked=await blocked_paths(call.peers, dials))
+        new_paths = new_dials(store.table(objects.Node), before, after)
+        return control.ProbePathsReply(blocked=await blocked_paths(call.peers, new_paths))
 
     async def remove_node(self, request: control.RemoveNodeRequest, call: Call) -> control.RemoveNodeReply:
         return await remove_node(call, request, call)

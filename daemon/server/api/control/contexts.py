@@ -28,7 +28,7 @@ from proto.process import clock
 from raft.store import Store
 from raft.view import unfiltered
 
-CATCH_UP_S_MAX = 1.0  # every command waits for GetContext
+CATCH_UP_S_MAX = 1.0  # short, because every CLI command waits for GetContext
 NODE_NAME_CHARACTERS_MAX = 253
 SHA256_BYTES = 32
 

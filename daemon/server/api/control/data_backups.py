@@ -1,4 +1,9 @@
-"""Implements the control API's methods for backup targets, and for backups and restores of volumes."""
+"""Implements the control API's methods for backup targets, and for backups and restores of volumes.
+
+A *subject* is what a backup is of: a volume, or a target, which stands for the cluster's state. In a `backup_status`,
+`good` is the last backup that succeeded. A *history* is one line of descent of the cluster, and a restore of its state
+begins a new one. A backup from another history is *foreign*.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +46,7 @@ from spec.volumes.storage import full_name
 from storage.restic.process import ResticFailure
 
 WAIT_S = 1.0
-DECISION_S_MAX = 30.0
+DECISION_S_MAX = 30.0  # how long a restore waits to learn which volumes have lost their data
 CHECK_S_MAX = 60.0
 OLD_KEYS_S_MAX = 300.0
 HOSTS_CHECKED_MAX = 50
@@ -75,7 +80,7 @@ class ControlDataBackups:
         with target_errors(request.name):
             host_credentials, initialised = await targets.prepare(self._open_repository, request.access, host_password)
         if initialised:
-            note_effect()  # a second attempt would not know that the repository is new
+            note_effect()  # the call must not be retried: a second attempt would not know that the repository is new
         target = await call.commit(
             lambda draft: targets.plan_set(draft, call.identity, request, host_credentials, initialised)
         )
@@ -202,7 +207,8 @@ class ControlDataBackups:
                 backups, target_names = await self._find_backups(call, volume, request, listings)
                 choice = restore_plan.restore_choice(backups, volume, names_text(target_names, "targets"), request)
                 if restore_plan.lacks_data(volume) and (source := choice.snapshot.target) not in unreadable:
-                    with target_errors(source):  # a restored state may not know of the newest backup
+                    # A cluster restored from a backup may not know of the newest volume backup.
+                    with target_errors(source):
                         repository = self._open_repository(host_access(call.identity, find_target(call.store, source)))
                         unreadable[source] = await repository.unreadable_snapshots()
                 started = await call.commit(lambda draft: restore_plan.plan_restore(draft, choice, request))  # noqa: B023
@@ -213,7 +219,7 @@ class ControlDataBackups:
                 if (request.volume and len(volumes) == 1) or refused.kind is Kind.UNAVAILABLE:
                     raise
                 reply.problems.append(refused.message)
-        if not request.volume:  # a change affects an isolated tenant only if it names it
+        if not request.volume:  # a request affects an isolated tenant only if it names that tenant
             waiting = {tenant_of(volume) for volume in restore_plan.waiting_volumes(unfiltered(call.store))}
             reply.problems.extend(
                 f"volumes of tenant {tenant} wait too; run `fairway volume restore --all --tenant {tenant}`"
@@ -229,8 +235,11 @@ class ControlDataBackups:
         listings: dict[str, list[BackupSnapshot] | Refused],
         slots: bool = False,
     ) -> tuple[list[BackupSnapshot], list[str]]:
-        """Returns a volume's backups, oldest first, and the targets queried. If it lacks its data, all targets are
-        tried before reporting none. `listings` caches their answers, so that an unresponsive one is waited for once."""
+        """Returns a volume's backups, oldest first, and the targets queried.
+
+        If the volume lacks its data, all targets are tried before concluding that it has no backups. `listings` caches
+        their answers, so that an unresponsive target is waited for only once.
+        """
         from daemon.operations.backup.data.restore_plan import lacks_data
 
         async def search_in(names: list[str]) -> tuple[list[BackupSnapshot], list[str]]:
@@ -269,8 +278,11 @@ class ControlDataBackups:
 
 
 async def _to_restore(call: Call, volume_name: str) -> list[Volume]:
-    """Returns the volumes to restore, waiting until it is known which data is lost. That takes a moment after hosts
-    were removed or have joined, and after a scale-down until the tasks have stopped."""
+    """Returns the volumes to restore, waiting until it is known which data is lost.
+
+    That takes a moment after hosts were removed or have joined. After a scale-down, it also waits until the tasks have
+    stopped.
+    """
     from daemon.operations.backup.data.restore_plan import is_undecided, waiting_volumes
 
     store = await call.current_store()
@@ -287,7 +299,11 @@ async def _to_restore(call: Call, volume_name: str) -> list[Volume]:
 
 
 def _find_volume(call: Call, text: str) -> Volume:
-    """Returns the named volume, or a stub, since deleted ones have backups too. Raises Refused if access is denied."""
+    """Returns the named volume.
+
+    If there is none, returns a placeholder with that name, since deleted volumes have backups too. Raises Refused if
+    access is denied.
+    """
     try:
         volume = find_volume(call.store, text)
     except Refused as refused:
@@ -300,7 +316,11 @@ def _find_volume(call: Call, text: str) -> Volume:
 
 
 def _likely_targets(call: Call, volume: Volume, target_name: str) -> list[str]:
-    """Returns the targets that may hold the newest backup. After a change of target, a restored state cannot tell."""
+    """Returns the targets that may hold the newest backup.
+
+    There may be several, because after a change of target, a cluster that was restored from a backup cannot tell which
+    one has it.
+    """
     current_target = _target_of(call, volume, target_name).meta.name
     last_targets = {
         slot_volume.backup_status.good.snapshot.target for slot_volume in runs_plan.with_slots(call.store, volume)
@@ -329,7 +349,10 @@ def _target_of(call: Call, volume: Volume, target_name: str) -> BackupTarget:
 def _volume_snapshots(
     call: Call, snapshots: list[BackupSnapshot], volume: Volume, cluster: str, slots: bool = False
 ) -> list[BackupSnapshot]:
-    """Returns a volume's snapshots. Non-admins get none of another cluster, history or earlier same-named tenant."""
+    """Returns a volume's snapshots.
+
+    Only admins get snapshots from another cluster, from another history, or of an earlier tenant with the same name.
+    """
     name = full_name(volume)
     tenant = tenant_of(volume)
     cluster_id = call.identity.cluster_id
@@ -359,7 +382,11 @@ def _volume_snapshots(
 
 
 async def _host_warnings(call: Call, access: BackupAccess) -> list[str]:
-    """Warns of hosts that cannot use a target. Asks the voters, which hold its secrets; for a folder, others too."""
+    """Warns of hosts that cannot use a target.
+
+    It asks the voters, since only they hold the target's secrets. If the target is a folder, it asks the other hosts
+    too.
+    """
     folder = is_folder(access.repository)
     request = messages.CheckBackupTargetRequest(access=BackupAccess(repository=access.repository) if folder else access)
     ready = (node for node in call.store.table(Node) if node.state == NODE_STATE_READY and (folder or node.voter))

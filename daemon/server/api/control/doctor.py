@@ -1,4 +1,4 @@
-"""Implements the control API's diagnostic methods, which any voter answers, with or without a quorum."""
+"""Implements the control API's methods for `fairway doctor`, path traces and metrics."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from proto.process.grpc_trio import call as answered
 
 
 class ControlDoctor:
-    """Runs on any voter."""
+    """Runs on any voter, with or without a quorum."""
 
     def __init__(self, local_doctor: DoctorAgent, service_findings: ServiceFindings) -> None:
         self._local_doctor = local_doctor

@@ -16,7 +16,7 @@ from daemon.node.rpc.service import Send
 from proto.control_pb2 import ListEventsRequest
 from proto.process import clock
 
-_LAST_POSITION = 1 << 32
+_LAST_POSITION = 1 << 32  # sorts after the position of every event within one store revision
 
 
 class ControlEvents:
@@ -49,7 +49,7 @@ class ControlEvents:
                     await send(event)
             if next_position is not None:
                 start = next_position
-                await call.meter.pay()
+                await call.meter.pay()  # waits as long as the caller's rate limit requires
                 continue
             left_s = (until_unix_ms - clock.unix_ms()) / 1000 if until_unix_ms > 0 else math.inf
             if not request.follow or left_s < 0:

@@ -23,13 +23,13 @@ class ControlGarbage:
 
     async def read_space(self, request: messages.ReadSpaceRequest, call: Call) -> messages.ReadSpaceReply:
         host_request = messages.ReadSpaceRequest(items=request.items)
-        hosts, silent = await self._ask_hosts(
+        hosts, host_errors = await self._ask_hosts(
             call, request.nodes, lambda stub: stub.ReadSpace(host_request, timeout=SPACE_S_MAX)
         )
         for item in (item for host in hosts for item in host.items if item.kind == "volume"):
             if (volume := call.store.get(objects.Volume, item.id)) is not None:  # hosts do not know a folder's tenant
                 item.name = in_tenant(item.name, volume.meta.tenant)
-        return messages.ReadSpaceReply(hosts=hosts, silent=silent)
+        return messages.ReadSpaceReply(hosts=hosts, silent=host_errors)
 
     async def collect_garbage(
         self, request: messages.CollectGarbageRequest, call: Call
@@ -38,10 +38,10 @@ class ControlGarbage:
         host_request = messages.CollectGarbageRequest(
             plan_only=request.plan_only, logs=request.logs, volumes=request.volumes
         )
-        hosts, silent = await self._ask_hosts(
+        hosts, host_errors = await self._ask_hosts(
             call, request.nodes, lambda stub: stub.CollectGarbage(host_request, timeout=COLLECT_S_MAX)
         )
-        return messages.CollectGarbageReply(hosts=hosts, silent=silent)
+        return messages.CollectGarbageReply(hosts=hosts, silent=host_errors)
 
     async def _ask_hosts(
         self, call: Call, names: Sequence[str], ask: Callable[[HostStub], Any]
@@ -50,7 +50,7 @@ class ControlGarbage:
         store = await call.current_store()
         nodes = [lookup.find_node(store, name) for name in names] or list(store.table(objects.Node))
         answers: list[Any] = []
-        silent: list[str] = []
+        host_errors: list[str] = []
 
         async def ask_host(node: objects.Node) -> None:
             try:
@@ -60,7 +60,7 @@ class ControlGarbage:
             except Exception as error:
                 details = getattr(error, "details", None)  # gRPC errors have it
                 message = (details() if callable(details) else "") or str(error)
-                silent.append(f"{node.meta.name}: {message}")
+                host_errors.append(f"{node.meta.name}: {message}")
 
         await ask_each({node.meta.id: node for node in nodes}.values(), ask_host)
-        return sorted(answers, key=lambda answer: answer.node), sorted(silent)
+        return sorted(answers, key=lambda answer: answer.node), sorted(host_errors)

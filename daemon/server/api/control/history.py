@@ -1,4 +1,4 @@
-"""Implements the control API's method that reads history."""
+"""Implements the control API's method that reads the history of metrics, which is gathered from the hosts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Implements the control API's methods for images."""
+"""Implements the control API's methods for images.
+
+An *importer* is the caller that loads, pulls or tags an image, together with the tenants and apps (*scopes*) that get
+the image. *Project files* are files from the folder of a Compose project, which are stored like an image.
+"""
 
 from __future__ import annotations
 
@@ -61,12 +65,12 @@ class ControlImageUpdates:
 
 
 class ControlImages:
-    """Runs on the leader; an image is loaded or pulled there, and the other hosts fetch it from it."""
+    """Runs on the leader; an image is loaded or pulled there, and the other hosts fetch it from the leader."""
 
     def __init__(self, images: ImageStore, loaded: Callable[[], None], pulls: ImagePulls) -> None:
         self._images = images
         self._pulls = pulls
-        self._loaded = loaded
+        self._on_loaded = loaded
 
     async def load_image(self, receive: Receive, call: Call) -> control.LoadImageReply:
         first: control.LoadImageRequest = await receive() or control.LoadImageRequest()
@@ -75,13 +79,13 @@ class ControlImages:
         node_id = call.identity.node_id
         importer = importer_for(call.store, storing_importer(call.access, first.app), first.name, build)
 
-        def arrival(images: Sequence[LoadedImage]) -> Plan[list[objects.Image]]:
+        def plan_storing(images: Sequence[LoadedImage]) -> Plan[list[objects.Image]]:
             return lambda draft: plan_arrival(
                 draft, importer, [NewImage(image, build=build) for image in images], node_id
             )
 
         async def admit(images: Sequence[LoadedImage]) -> None:
-            await call.dry_run(arrival(images))
+            await call.dry_run(plan_storing(images))
 
         try:
             async with limiter.slot(UPLOADS, importer) as reservation:
@@ -89,12 +93,12 @@ class ControlImages:
                     name = await _receive_archive(first, receive, file, reservation)
                     gate = Gate(reservation.grow_to, admit, by_digest=importer.scopes != (SHARED,))
                     images = await self._images.load_archive(Path(file.name), name or None, gate)
-                stored = await call.commit(arrival(images))
+                stored = await call.commit(plan_storing(images))
         except RuntimeFailure as error:
             raise as_refusal(error) from error
         except OSError as error:
             raise Refused(f"the archive could not be stored: {error}", Kind.EXHAUSTED) from error
-        self._loaded()
+        self._on_loaded()
         image_table = call.store.table(objects.Image)
         return control.LoadImageReply(images=[image_table.get(image.meta.id) or image for image in stored])
 

@@ -17,7 +17,8 @@ class ControlJobs:
     async def trigger_job(self, request: control.TriggerJobRequest, call: Call) -> control.TriggerJobReply:
         def plan(draft: Draft) -> tuple[objects.Service, list[str]]:
             job = lookup.find_service(draft.store, request.service)
-            if call.has_committed(request.request_id):  # a retry: do not refuse it as already running
+            # A retry of this call must not be refused because the job now runs.
+            if call.has_committed(request.request_id):
                 return job, []
             return plan_trigger(draft, job), version_warnings(draft, job)
 

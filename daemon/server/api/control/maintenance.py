@@ -1,4 +1,8 @@
-"""Implements the control API's methods for maintenance runs and their schedules. `Inspect` lists both."""
+"""Implements the control API's methods for maintenance runs and their schedules. The `Inspect` method lists both.
+
+A maintenance run drains hosts in turn, to patch, reboot or upgrade them. A *forecast* predicts what that would do to
+one host's tasks. To *seal* a field is to encrypt it with the cluster key.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +42,7 @@ class ControlMaintenance:
         if problems := run_problems(request.spec, request.script):
             raise Refused("; ".join(problems))
         nodes = chosen_nodes(await call.current_store(), request.spec)
-        _require_levels(call.store, request.spec)
+        _require_feature_levels(call.store, request.spec)
         if request.spec.HasField("package"):
             admit_package(call.store, request.spec.package, dry_run=request.dry_run)
             complete_package(request.spec.package, nodes)
@@ -63,13 +67,13 @@ class ControlMaintenance:
     ) -> list[maintenance.HostForecast]:
         from daemon.operations.maintenance.forecast import Forecast, Forecaster  # loads NumPy, which only leaders need
 
-        store = Store()  # a copy: the leader goes on working between hosts
+        store = Store()  # a copy, because the real store changes while this loop yields between hosts
         store.take_over(unfiltered(call.store).tables(), (), call.store.revision)
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
         forecaster = Forecaster(store, nodes, clock.unix_ms())
         consensus = voter_health(call.member.status())
         forecasts = []
-        cut_off = disconnected_hosts(store)
+        disconnected = disconnected_hosts(store)
         spec = spec_for_cluster(spec, len(nodes))
         drains = may_reboot(spec) or not spec.no_drain
         for node in sorted(selected, key=lambda node: node.meta.id == consensus.leader_id):
@@ -82,7 +86,7 @@ class ControlMaintenance:
                     obstacles=[
                         obstacle.words
                         for obstacle in (
-                            *host_obstacles(node, spec, nodes, consensus, (), cut_off),
+                            *host_obstacles(node, spec, nodes, consensus, (), disconnected),
                             *forecast.obstacles,
                         )
                     ],
@@ -112,7 +116,7 @@ class ControlMaintenance:
         schedule = request.schedule
         if problems := schedule_problems(schedule):
             raise Refused("; ".join(problems))
-        _require_levels(await call.current_store(), schedule.spec)
+        _require_feature_levels(await call.current_store(), schedule.spec)
         hosts = await self._forecasts(call, selected_nodes(call.store, schedule.spec)[:HOSTS_MAX], schedule.spec)
         schedule.meta.CopyFrom(objects.Meta(id=new_id(), name=schedule.meta.name, tenant="default", format=1))
         seal_fields(call.identity, schedule)
@@ -126,6 +130,6 @@ class ControlMaintenance:
         return maintenance.RemoveScheduleReply()
 
 
-def _require_levels(store: Store, spec: maintenance.MaintenanceSpec) -> None:
+def _require_feature_levels(store: Store, spec: maintenance.MaintenanceSpec) -> None:
     for level, what in needed_levels(spec):
         require_level(store, level, what)

@@ -1,4 +1,9 @@
-"""Implements the control API's methods that create and remove plain stored objects (spec/forms.py)."""
+"""Implements the control API's generic methods that create and remove simple objects, such as webhooks.
+
+A `Stored` is the descriptor of one kind of object: `word` is its name in the API, and `plural` that of its table. Its
+`form` (spec/forms.py) declares its fields, validates them and fills in defaults (`settle`). A `confined` webhook is
+limited to one tenant. A `Fault` is a rule that injects errors into a service's HTTP traffic.
+"""
 
 from __future__ import annotations
 
@@ -32,15 +37,22 @@ class ControlObjects:
     """Runs on the leader."""
 
     async def create_object(self, request: control.CreateObjectRequest, call: Call) -> control.CreateObjectReply:
-        """Validates and stores an object, sealing its secret fields before the commit."""
+        """Validates and stores an object, encrypting its secret fields before the commit."""
         objects_given = [(field.name, stored) for field, values in request.object.ListFields() for stored in values]
-        row = next((row for row in STORED if row.form and [row.plural] == [name for name, _ in objects_given]), None)
-        if row is None:
+        descriptor = next(
+            (
+                descriptor
+                for descriptor in STORED
+                if descriptor.form and [descriptor.plural] == [name for name, _ in objects_given]
+            ),
+            None,
+        )
+        if descriptor is None:
             raise Refused(f"one object is needed, of {_kind_names()}")
         created_object: Any = objects_given[0][1]
-        form = form_of(row.form)
+        form = form_of(descriptor.form)
         if problems := form.problems(created_object):
-            raise Refused(f"{row.word} {created_object.meta.name}: {'; '.join(map(str, problems))}")
+            raise Refused(f"{descriptor.word} {created_object.meta.name}: {'; '.join(map(str, problems))}")
         form.settle(created_object)
         if isinstance(created_object, Webhook):
             created_object.confined = call.is_for_tenant
@@ -48,33 +60,36 @@ class ControlObjects:
         created_object.meta.tenant = call.tenant
         created_object.meta.format = 1
         seal_fields(call.identity, created_object)
-        await call.commit(lambda draft: plan_create(draft, row, created_object))
+        await call.commit(lambda draft: plan_create(draft, descriptor, created_object))
         reply = control.CreateObjectReply()
-        getattr(reply.object, row.plural).append(without_secrets(created_object))
+        getattr(reply.object, descriptor.plural).append(without_secrets(created_object))
         return reply
 
     async def remove_object(self, request: control.RemoveObjectRequest, call: Call) -> control.RemoveObjectReply:
-        row = next((row for row in STORED if row.form and row.word == request.kind), None)
-        if row is None:
+        descriptor = next(
+            (descriptor for descriptor in STORED if descriptor.form and descriptor.word == request.kind), None
+        )
+        if descriptor is None:
             raise Refused(f"{request.kind!r} is not one of {_kind_names()}")
-        await call.commit(lambda draft: plan_remove(draft, row, request.name))
+        await call.commit(lambda draft: plan_remove(draft, descriptor, request.name))
         return control.RemoveObjectReply()
 
 
-def plan_create(draft: Draft, row: Stored, created_object: Any) -> None:
+def plan_create(draft: Draft, descriptor: Stored, created_object: Any) -> None:
     """Creates the object. Raises Refused (CONFLICT, EXHAUSTED)."""
     store = draft.store
-    table: list[Any] = list(store.table(_kind(row).message))
+    table: list[Any] = list(store.table(_kind(descriptor).message))
     if any(existing.meta.name == created_object.meta.name for existing in table):
         raise Refused(
-            f"there is {with_article(row.word)} {created_object.meta.name} already; remove it first", Kind.CONFLICT
+            f"there is {with_article(descriptor.word)} {created_object.meta.name} already; remove it first",
+            Kind.CONFLICT,
         )
     if not _has_own_limit(created_object) and sum(not _has_own_limit(existing) for existing in table) >= OBJECTS_MAX:
-        raise Refused(f"there are {OBJECTS_MAX} {row.plural} already", Kind.EXHAUSTED)
+        raise Refused(f"there are {OBJECTS_MAX} {descriptor.plural} already", Kind.EXHAUSTED)
     if isinstance(created_object, Webhook):
         plan_webhook(draft, created_object)
         return
-    require_level(store, form_of(row.form).level(created_object), "these options")
+    require_level(store, form_of(descriptor.form).level(created_object), "these options")
     if isinstance(created_object, ClusterAddress):
         check_new_address(store, created_object)
     if isinstance(created_object, Fault):
@@ -83,34 +98,34 @@ def plan_create(draft: Draft, row: Stored, created_object: Any) -> None:
             raise Refused(f"{created_object.service} has no routes and takes no calls in the mesh", Kind.NOT_POSSIBLE)
         created_object.service_id = service.meta.id
         created_object.app = service.app
-        if created_object.meta.tenant != DEFAULT_TENANT:  # older builds derive another unique key
+        if created_object.meta.tenant != DEFAULT_TENANT:  # older versions derive a different unique key for it
             draft.require_feature_level(ACCESS_LEVEL)
             draft.create(created_object)
             return
     draft.create(created_object)
 
 
-def plan_remove(draft: Draft, row: Stored, name: str) -> None:
+def plan_remove(draft: Draft, descriptor: Stored, name: str) -> None:
     """Deletes the object with this name or id. Raises Refused (NOT_FOUND)."""
-    table: Iterable[Any] = draft.store.table(_kind(row).message)
+    table: Iterable[Any] = draft.store.table(_kind(descriptor).message)
     matches = [stored for stored in table if name in (stored.meta.name, stored.meta.id)]
     if len(matches) > 1:
-        raise Refused(f"there is a {row.word} {name!r} in several tenants; choose one with --tenant")
+        raise Refused(f"there is a {descriptor.word} {name!r} in several tenants; choose one with --tenant")
     if matches:
         draft.delete(matches[0])
         return
-    raise Refused(f"there is no {row.word} {name!r}; `{row.ls}` lists them", Kind.NOT_FOUND)
+    raise Refused(f"there is no {descriptor.word} {name!r}; `{descriptor.ls}` lists them", Kind.NOT_FOUND)
 
 
 def _has_own_limit(stored: Any) -> bool:
     return isinstance(stored, Webhook) and stored.confined
 
 
-def _kind(row: Stored) -> StoredKind:
-    kind = kind_of_table(row.plural)
-    assert kind is not None, row.plural
+def _kind(descriptor: Stored) -> StoredKind:
+    kind = kind_of_table(descriptor.plural)
+    assert kind is not None, descriptor.plural
     return kind
 
 
 def _kind_names() -> str:
-    return ", ".join(row.word for row in STORED if row.form)
+    return ", ".join(descriptor.word for descriptor in STORED if descriptor.form)

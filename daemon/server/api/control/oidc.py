@@ -1,4 +1,7 @@
-"""Implements the control API's methods for identity providers and their rules."""
+"""Implements the control API's methods for identity providers and their rules.
+
+A rule gives a grant to the identities that match it. *Sealed* fields are stored encrypted with the cluster key.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """Implements the control API's check of the files beside a Compose file.
 
-It finds the files that the cluster lacks, and those that the app has changed in volumes that are updated from them.
+A deploy uploads ("ships") these project files. The check finds the files that the cluster lacks, and those that the app
+has changed in volumes that are updated from them. Such a volume is *seeded*, and a changed file that an update leaves
+alone is *kept*.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ class ControlProjectFiles:
     async def check_shipped(self, request: shipped.CheckShippedRequest, call: Call) -> shipped.CheckShippedReply:
         call = call.in_tenant(request.tenant)
         store = await call.current_store()
-        # Without an app it is the package of an upgrade, for which only the caller's own copy counts.
+        # A request without an app is about the package of an upgrade. Only a copy that the caller has uploaded counts.
         scopes = app_scopes(store, call.tenant, request.app) if request.app else importer_of(call.access).scopes
         volumes = {
             volume.meta.name: volume for volume in store.table(objects.Volume).by("app", (call.tenant, request.app))

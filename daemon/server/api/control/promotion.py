@@ -1,4 +1,4 @@
-"""Implements the control API's method that promotes a worker."""
+"""Implements the control API's method that promotes a worker to a voter."""
 
 from __future__ import annotations
 
@@ -26,7 +26,8 @@ class ControlPromotion:
         node = find_node(store, request.node)
         voters = call.member.status().voters
         controller = call.leading().voters
-        if answer is not None and not answer.applied_revision:  # each attempt of the host begins with an empty log
+        # Each time the host tries to start as a voter, its Raft log is empty.
+        if answer is not None and not answer.applied_revision:
             controller.send_log_again(node.meta.id)
         return progress(store, node, answer, voters, controller.next_step(), controller.is_behind(node.meta.id))
 

@@ -1,4 +1,8 @@
-"""Implements the control API's methods for regions."""
+"""Implements the control API's methods for regions.
+
+A *pairing* links this cluster to another region. One region issues an invitation token, and the other joins with it. A
+*ticket* is the decoded token. Tickets are stored *sealed*, that is, encrypted.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +43,7 @@ _TOKEN_PROBLEMS = {
 
 class ControlRegions:
     def __init__(self, exchange: RegionController) -> None:
-        self._exchange = exchange
+        self._controller = exchange
 
     async def invite_region(self, request: api.InviteRegionRequest, call: Call) -> api.InviteRegionReply:
         return await call.commit(lambda draft: pairing.plan_invite(draft, request, call.actor))
@@ -51,7 +55,7 @@ class ControlRegions:
         if existing and existing.state == Region.STATE_PAIRING and tickets_of(call.identity, existing).ticket == ticket:
             reply = api.RegionReply(region=existing, own_name=cluster_of(store).region)
         else:
-            reply = await self._begin(ticket, request.terms, call)
+            reply = await self._begin_pairing(ticket, request.terms, call)
         region_id = reply.region.meta.id
         name = ticket.region
         await _wait(
@@ -75,7 +79,7 @@ class ControlRegions:
         reply.region.CopyFrom(without_secrets(region))
         return reply
 
-    async def _begin(self, ticket: Ticket, terms: api.PairingTerms, call: Call) -> api.RegionReply:
+    async def _begin_pairing(self, ticket: Ticket, terms: api.PairingTerms, call: Call) -> api.RegionReply:
         """Starts a pairing. Stores nothing, and leaves the token unused, if this region would refuse it."""
         tickets = RegionTickets(ticket=ticket, key_pem=key_for(call.identity, ticket))
         seal = partial(seal_tickets, call.identity)
@@ -86,7 +90,7 @@ class ControlRegions:
         region = plan(Draft(call.store, clock.unix_ms(), str)).region
         region.meta.id = ""  # it is not stored
         try:
-            await self._exchange.links.connect(region, tickets)
+            await self._controller.links.connect(region, tickets)
         except Refused as refused:
             if refused.kind is not Kind.DENIED:
                 problem = f"cannot reach {ticket.region} at {refused.message}. Its API port and join port must be open"
@@ -132,7 +136,7 @@ class ControlRegions:
         )
         if account is None or account.kind != Account.KIND_REGION:
             raise Refused("this call is for the leaders of other regions", Kind.NOT_POSSIBLE)
-        return await self._exchange.answer(account.meta.id, request)
+        return await self._controller.answer(account.meta.id, request)
 
 
 def _region_summary(region: Region) -> Region:

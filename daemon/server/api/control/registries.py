@@ -1,4 +1,7 @@
-"""Implements the control API's methods for registries. Passwords are sealed on arrival and never returned."""
+"""Implements the control API's methods for registries.
+
+Passwords are encrypted (sealed) on arrival and never returned.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ class ControlRegistries:
             return registries.plan_update(draft, call.tenant, request, sealed)
 
         if sealed or request.credential_helper:
-            candidate = await call.dry_run(plan)  # refuses before a helper runs as root
+            candidate = await call.dry_run(plan)  # an invalid request is refused before its helper runs as root
             candidate.sealed_password = sealed
             await self._pulls.check(importer_of(call.access), candidate)
         registry = await call.commit(plan)

@@ -21,7 +21,7 @@ from raft.view import caller_view
 
 
 class ControlReleases:
-    """Lists on any voter, and rolls back on the leader."""
+    """Lists and compares releases on any voter, and rolls back on the leader."""
 
     async def list_releases(self, request: releases.ListReleasesRequest, call: Call) -> releases.ListReleasesReply:
         store = await call.current_store()
@@ -82,7 +82,11 @@ def urls_of(store: Store, app: objects.App) -> list[str]:
 
 
 def _is_rolled_back(store: Store, app: objects.App, failed: int) -> bool:
-    """Returns whether a failed release is named and was rolled back. Raises Refused if a deploy followed."""
+    """Returns whether the release with the number `failed` (0 for none) has already been rolled back.
+
+    Raises Refused if another deploy has followed it. A release's `back_to` is set if it is a rollback, and names the
+    release that it restored.
+    """
     if failed in (0, app.release):
         return False
     if app.release != failed + 1 or not find_release(store, app).back_to:
@@ -91,4 +95,5 @@ def _is_rolled_back(store: Store, app: objects.App, failed: int) -> bool:
 
 
 def _skipped_services(store: Store, app: objects.App) -> list[str]:
+    """Returns the names of the run-once services whose current version was not run, as after a rollback."""
     return sorted(name for name, service in services_of(store, app).items() if service.skipped)

@@ -19,7 +19,7 @@ class ControlRotation:
     """Runs on the leader."""
 
     def __init__(self, driver: RotationController) -> None:
-        self._driver = driver
+        self._controller = driver
 
     async def start_rotation(self, request: StartRotationRequest, call: Call) -> StartRotationReply:
         peer = call.caller.peer
@@ -38,7 +38,7 @@ class ControlRotation:
         rotation = cluster_of(store).rotation
         reply = GetRotationReply(
             rotation=rotation,
-            waiting_for=self._driver.waiting_for(),
+            waiting_for=self._controller.waiting_for(),
             absent_nodes=sorted(
                 node.meta.name
                 for node in store.table(objects.Node)
@@ -46,6 +46,6 @@ class ControlRotation:
             ),
             cluster_id=call.identity.cluster_id,
         )
-        if request.exposed:
+        if request.exposed:  # also list the secrets that someone with the old keys may know
             reply.exposed.extend(exposed_objects(store, rotation.started_unix_ms or now_unix_ms, now_unix_ms))
         return reply

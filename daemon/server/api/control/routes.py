@@ -66,11 +66,11 @@ class ControlRoutes:
                 reply.silent.append(node.meta.name)
                 return
             lines[:] = sorted(lines + host_lines)[-request.log_lines :]
-            for flow in filter(None, map(names.flow, host_reply.routes)):
-                if (total := sums.setdefault((flow.service, flow.route, flow.caller), flow)) is not flow:
-                    total.requests_per_second += flow.requests_per_second
-                    total.errors_per_second += flow.errors_per_second
-                    for bound, count in flow.within_ms.items():
+            for traffic in filter(None, map(names.flow, host_reply.routes)):
+                if (total := sums.setdefault((traffic.service, traffic.route, traffic.caller), traffic)) is not traffic:
+                    total.requests_per_second += traffic.requests_per_second
+                    total.errors_per_second += traffic.errors_per_second
+                    for bound, count in traffic.within_ms.items():
                         total.within_ms[bound] += count
 
         await ask_each(list(call.store.table(objects.Node)), ask)

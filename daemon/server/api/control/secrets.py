@@ -1,4 +1,4 @@
-"""Implements the control API's methods for secrets and configs. Their content is sealed on arrival."""
+"""Implements the control API's methods for secrets and configs. Secrets are encrypted on arrival."""
 
 from __future__ import annotations
 

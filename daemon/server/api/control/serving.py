@@ -1,4 +1,8 @@
-"""Implements the control API's method that tells a deploy whether its release has worked and is served."""
+"""Implements the control API's method with which a deploy checks that its release has succeeded and receives traffic.
+
+A *fault* is an error that a planner has reported for a service. A host *confirms* a store revision by reporting that it
+has applied it.
+"""
 
 from __future__ import annotations
 

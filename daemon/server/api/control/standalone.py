@@ -1,4 +1,7 @@
-"""Implements the control API's methods for volumes and networks that belong to no app."""
+"""Implements the control API's methods for volumes and networks that belong to no app.
+
+The API calls such a volume or network a *part*.
+"""
 
 from __future__ import annotations
 

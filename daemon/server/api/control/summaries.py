@@ -1,4 +1,7 @@
-"""Implements the control API's paged lists, its overview, and the watch of both."""
+"""Implements the control API's paged lists, its overview of the cluster, and a stream that watches both.
+
+`Tallies` caches the task counts of each service.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,7 @@ QUERIES_MAX = 8
 CHANGES_MAX = 150  # events in the overview; one deploy makes a dozen
 CHANGES_AGE_MS = 3_600_000
 REPLY_INTERVAL_S_MIN = 0.5
-REST_FACTOR = 4  # after a poll, a watch sleeps this many times as long; busy watches slow each other down
+REST_FACTOR = 4  # a watch sleeps this many times as long as its last poll took, so watches back off under load
 IDLE_REPLY_S = 15.0
 POLL_INTERVAL_S = 5.0  # between checks for a leader; the watch ends if two in a row find none
 
@@ -79,7 +82,7 @@ class ControlSummaries:
                 next_reply_s = trio.current_time() + IDLE_REPLY_S
             await trio.sleep(min(max(REPLY_INTERVAL_S_MIN, rest_s), IDLE_REPLY_S))
             await _wait_for_change(call, revision, next_reply_s)
-            await call.meter.pay(1 + len(request.queries))
+            await call.meter.pay(1 + len(request.queries))  # waits as long as the caller's rate limit requires
 
     async def _poll(self, call: Call, request: summaries.WatchRequest, sent: _SentState) -> summaries.WatchReply:
         reply = summaries.WatchReply()
@@ -146,7 +149,11 @@ def _check(call: Call, queries: Sequence[Query]) -> None:
 
 
 async def _wait_for_change(call: Call, revision: int, until_s: float) -> None:
-    """Waits for a new revision or `until_s`. Raises Refused on a cut-off voter, which would otherwise seem idle."""
+    """Waits for a new revision or `until_s`.
+
+    Raises Refused if this voter has lost contact with the leader, since the client would otherwise think that nothing
+    changes.
+    """
     had_leader = True
     while call.store.revision == revision and (trio.current_time() < until_s or not had_leader):
         with trio.move_on_after(POLL_INTERVAL_S):

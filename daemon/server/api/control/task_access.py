@@ -1,4 +1,7 @@
-"""Implements the control API's task operations: restart, stop, signal, inspect, stats, top, cp and port-forward."""
+"""Implements the control API's task operations: restart, stop, signal, inspect, stats, top, cp and port-forward.
+
+`call.require_entry` checks that the caller may run something in a task or read from it.
+"""
 
 from __future__ import annotations
 
@@ -175,7 +178,10 @@ class ControlTaskAccess:
 
 
 def _running_task(store: Store, target: str) -> objects.Task:
-    """Returns the target's task. For a service that is its primary, its first ready task or its first running one."""
+    """Returns the target's task.
+
+    For a service, it prefers the primary task, then the first ready one, then the first running one.
+    """
     ready = [task for task in lookup.find_tasks_of_one_app(store, target) if serving(task) and task.node_id]
     return max(ready, key=is_primary) if ready else lookup.running_task(store, target)
 

@@ -59,7 +59,7 @@ class ControlTasks:
             while True:
                 batches.take()
                 revision = store.revision
-                call.leading()
+                call.leading()  # raises if this host no longer leads
                 reply = views.list_tasks(store, request)
                 reply.ClearField("revision")
                 if reply != last_reply:
@@ -75,7 +75,7 @@ class ControlTasks:
                     async for batch in batches:
                         if batch.resync or any(_may_show(change, request.app, node_ids) for change in batch.changes):
                             break
-                await call.meter.pay()
+                await call.meter.pay()  # waits as long as the caller's rate limit requires
 
     async def logs(self, request: control.LogsRequest, call: Call, send: Send) -> None:
         await LogRelay(call, call.store, request, send, call.meter).run()
@@ -104,7 +104,11 @@ def _may_show(change: Change, app: str, node_ids: Collection[str]) -> bool:
 
 
 def _attachable(store: Store, task_id: str) -> objects.Task:
-    """Returns a task that waits for its client to attach, even without a container yet, or else a running task."""
+    """Returns the task to attach to.
+
+    It must be running, unless it waits for its client to attach before it starts. Such a task need not have a container
+    yet.
+    """
     task = store.get(objects.Task, task_id)
     if task is None or not task.node_id or not spec_of(task).container.attached:
         return lookup.running_task(store, task_id)

@@ -1,4 +1,7 @@
-"""Implements the control API's methods for the trash. Their plans need NumPy, which only a leader loads."""
+"""Implements the control API's methods for the trash. Planners are imported late, as only a leader loads NumPy.
+
+A *removal* is one deletion of an app or volume. The ids of the trash entries that it creates begin with its id.
+"""
 
 from __future__ import annotations
 
@@ -67,6 +70,7 @@ class ControlTrash:
 
 
 def _reseal(call: Call, file: TaskFile, name: str) -> TaskFile:
+    """Returns a copy of a secret or config under a new name. A secret is encrypted again for that name."""
     keys = call.identity.cluster_id, call.identity.cluster_key
     return prepare_file(file.kind, file.meta.tenant, name, content_of(file, *keys), *keys)
 
@@ -89,6 +93,6 @@ async def _wait_removed(call: Call, ids: Sequence[str]) -> None:
 
 async def _wait(is_done: Callable[[], bool]) -> bool:
     with trio.move_on_after(SETTLE_S_MAX):
-        while not is_done():  # noqa: ASYNC110 for seconds
+        while not is_done():  # noqa: ASYNC110 it polls for a few seconds at most
             await trio.sleep(POLL_S)
     return is_done()

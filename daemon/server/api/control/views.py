@@ -1,4 +1,7 @@
-"""Builds the replies to operators' queries from the store. Pure."""
+"""Builds the replies to operators' queries from the store. Pure.
+
+A *fault* is an error that a planner has reported. `schedule_held` means that a job's schedule starts no runs.
+"""
 
 from __future__ import annotations
 
@@ -71,8 +74,11 @@ def without_history(service: objects.Service) -> objects.Service:
 
 
 def list_tasks(store: Store, request: control.ListTasksRequest) -> control.ListTasksReply:
-    """Returns the requested tasks and services, oldest slot first. A task may be named in place of a service. The
-    tasks are as stored, without specs; see daemon/server/api/task_replies.py."""
+    """Returns the requested tasks, sorted, with their services and nodes.
+
+    A task may be named in place of a service. The tasks are as stored, without specs; daemon/server/api/task_replies.py
+    adds those.
+    """
     services, tasks = _select_tasks(store, request)
     sorted_tasks = sorted(tasks, key=task_order)
     return control.ListTasksReply(
@@ -206,7 +212,7 @@ def node_view(store: Store, node: objects.Node, leader_id: str, heard_ms_ago: in
 
 
 def wanted_and_running(tasks: Iterable[objects.Task], services: Iterable[objects.Service]) -> tuple[int, int]:
-    """Returns how many tasks should run permanently, and how many tasks of those services do run."""
+    """Returns how many tasks the services should keep running, and how many are running. Jobs do not count."""
     by_service: dict[str, list[objects.Task]] = {}
     for task in tasks:
         if task.desired == objects.DESIRED_STATE_RUNNING:

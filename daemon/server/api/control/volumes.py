@@ -1,4 +1,4 @@
-"""Implements the control API's methods for volumes. Their plans need NumPy, which only a leader loads."""
+"""Implements the control API's methods for volumes. Planners are imported late, as only a leader loads NumPy."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from spec.volumes.storage import full_name
 
 RELEASE_S_MAX = 15.0  # above the default grace period of a task, and below the time limit of a call
 POLL_S = 0.25
-_NEED_NO_TASKS = ("restore", "remove", "adopt")
+_NEED_NO_TASKS = ("restore", "remove", "adopt")  # changes that require that no task uses the volume
 
 
 class ControlVolumes:
@@ -45,7 +45,7 @@ class ControlVolumes:
         reply: messages.ImportVolumeReply = await call.forward_to(
             volume.node_id, "ImportVolume", with_first(host_request, receive)
         )
-        if volume.backup_status.awaited or volume.backup_status.loading:
+        if volume.backup_status.awaited or volume.backup_status.loading:  # it was waiting for a restore
             await call.commit(lambda draft: plan_imported(draft, volume.meta.id))
         reply.node = call.node_name(volume.node_id)
         reply.volume = full_name(volume)
@@ -84,7 +84,10 @@ class ControlVolumes:
 
 
 async def wait_released(call: Call, volume_name: str) -> None:
-    """Waits for a volume's tasks to stop, which `scale` does not. The plan reports an unknown or still used volume."""
+    """Waits for a volume's tasks to stop, since `fairway scale` returns before they have.
+
+    It raises nothing: the caller's planner reports a volume that is unknown or still in use.
+    """
     with trio.move_on_after(RELEASE_S_MAX), contextlib.suppress(Refused):
-        while is_being_released(call.store, lookup.find_volume(call.store, volume_name)):  # noqa: ASYNC110 for seconds
+        while is_being_released(call.store, lookup.find_volume(call.store, volume_name)):  # noqa: ASYNC110 brief poll
             await trio.sleep(POLL_S)

@@ -1,4 +1,7 @@
-"""Implements the control API's method that tests webhooks."""
+"""Implements the control API's method that tests webhooks.
+
+A `confined` webhook is limited to one tenant.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ from proto.process import clock
 from proto.webhooks_pb2 import Webhook
 from spec.webhooks import gets_alerts
 
-_FOLLOW_STATES = (Webhook.TYPE_JSON, Webhook.TYPE_TEMPLATE, Webhook.TYPE_ALERTMANAGER)
+_TYPES_THAT_TRACK_STATE = (Webhook.TYPE_JSON, Webhook.TYPE_TEMPLATE, Webhook.TYPE_ALERTMANAGER)
 
 
 class ControlWebhooks:
@@ -71,7 +74,7 @@ async def _send_test_alert(call: Call, webhook: Webhook, result: webhooks_pb2.Te
     alert.group = alert.meta.id
     alert.reason = f"{call.actor} ran `fairway alert test`; nothing is wrong"
     answer = await deliver(call, webhook, Message(firing=[alert]))
-    if not answer.problem and webhook.type in _FOLLOW_STATES:
+    if not answer.problem and webhook.type in _TYPES_THAT_TRACK_STATE:
         resolved = deepcopy(alert)
         resolved.state = Alert.STATE_RESOLVED
         resolved.resolved_unix_ms = clock.unix_ms()

@@ -1,4 +1,4 @@
-"""Holds the faults that a chaos experiment injects on this host."""
+"""Injects a chaos experiment's fault on this host, and keeps it in effect for as long as the call lasts."""
 
 from __future__ import annotations
 

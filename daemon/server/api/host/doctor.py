@@ -1,4 +1,4 @@
-"""Reports this host's diagnostics to the doctor."""
+"""Reports this host's diagnostics and metrics to the voter that asks, as for `fairway doctor`."""
 
 from __future__ import annotations
 

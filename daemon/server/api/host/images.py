@@ -21,5 +21,6 @@ class ImagesApi:
         return await self._blobs.find(request, require_node(caller))
 
     async def take_layers(self, receive: Receive, caller: Caller) -> host.TakeLayersReply:
+        """Accepts the layers of an image that the calling host offers to this one."""
         await self._images.take_offered(require_node(caller), receive)
         return host.TakeLayersReply()

@@ -1,4 +1,4 @@
-"""Runs the steps of maintenance on this host."""
+"""Runs the programs and checks with which the leader patches, reboots or upgrades this host."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Handles host sessions, leader discovery, certificate renewal, promotion and leaving the cluster."""
+"""Handles host sessions, leader discovery, certificate renewal, promotion and leaving the cluster.
+
+A *session* is the long-lived stream between a host and the leader. A *relay* is a host that forwards traffic between
+sites. A *copy* is a cloned machine that has another host's identity.
+"""
 
 from __future__ import annotations
 
@@ -76,7 +80,7 @@ class MembershipApi:
     async def read_cluster_key(self, _request: ReadClusterKeyRequest, caller: Caller) -> ReadClusterKeyReply:
         voter = require_voter(self._voter)
         voter.leading()
-        store = await voter.current_store()  # the caller was admitted by a state that may be older
+        store = await voter.current_store()  # the caller was authorized against a state that may be out of date
         node = store.get(Node, require_node(caller))
         if node is None or not has_voter_role(node):
             raise Refused("only a host of role voter gets the cluster key", Kind.DENIED)

@@ -1,4 +1,7 @@
-"""Reinstates the revocations that a restore or a recovery has lost, from the hosts' copies."""
+"""Revokes accounts again after a restore or recovery of the cluster's state has lost their revocation.
+
+Hosts cache the revocations, and return them to the leader.
+"""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ StopTask = Callable[[str, int], Awaitable[objects.TaskStatus]]
 
 class TaskAccessApi:
     def __init__(self, runtime: Runtime, stop_task: StopTask) -> None:
-        """`stop_task` ends a task of this host for an operator (daemon/agent/agent.py)."""
+        """`stop_task` takes a task's id and a grace period in milliseconds, and stops that task."""
         self._runtime = runtime
         self._stop_task = stop_task
         self._copying = CopyRunner(runtime)

@@ -29,8 +29,11 @@ class SecretsApi:
 def read_contents(
     store: Store, cluster_id: str, cluster_key: bytes | None, node_id: str, task_id: str
 ) -> ReadTaskFilesReply:
-    """Returns a task's files for host `node_id`, in the order of its spec. Raises Refused: UNAVAILABLE if this store
-    may be behind, DENIED for another host's task, NOT_FOUND if a version no longer exists."""
+    """Returns a task's secrets and configs for host `node_id`, in the order of its spec.
+
+    Raises Refused: UNAVAILABLE if this store
+    may be behind, DENIED for another host's task, NOT_FOUND if a version no longer exists.
+    """
     if store.get(objects.Node, node_id) is None:
         raise Refused("who asks is not a host of this cluster", Kind.DENIED)
     task = store.get(objects.Task, task_id)

@@ -1,4 +1,7 @@
-"""Serves the logs of this host's tasks, and runs or attaches to processes in them."""
+"""Serves the logs of this host's tasks, and runs or attaches to processes in them.
+
+The *view* is this host's local copy of the part of the cluster's state that concerns it.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +58,11 @@ class TasksApi:
                 size_bytes = 0
 
     async def _open_log(self, request: host.ReadLogRequest) -> LogLines:
-        """Opens a task's log. A follower waits, as it often arrives before the container or even the task does."""
+        """Opens a task's log.
+
+        A request to follow the log waits for it, since the request often arrives before the container exists, or even
+        before this host knows the task.
+        """
         deadline_s = trio.current_time() + TASK_WAIT_S_MAX
         while True:
             try:

@@ -1,4 +1,8 @@
-"""Handles imports, exports, copies and leases of volumes."""
+"""Handles imports, exports, copies and leases of volumes.
+
+A *point* is a named snapshot that hosts send each other to update a copy. A *claim* is the cluster's assignment of a
+volume to one host, which that host keeps by renewing a lease.
+"""
 
 from __future__ import annotations
 
@@ -50,14 +54,20 @@ class VolumesApi:
     async def renew_claims(self, request: storage.RenewClaimsRequest, caller: Caller) -> storage.RenewClaimsReply:
         voter = require_voter(self._voter)
         node_id = require_node(caller)
-        voter.leading().leases.renew(node_id, request)  # a slow majority delays the answer, and must not end the claim
+        # Renew before waiting for the majority too: if that is slow, the lease must not expire meanwhile.
+        voter.leading().leases.renew(node_id, request)
         await voter.current_store()
         return voter.leading().leases.renew(node_id, request)
 
     async def promise(self, request: storage.PromiseRequest, caller: Caller) -> storage.PromiseReply:
+        """Promises the caller not to take over its volumes for the length of a lease.
+
+        The caller asks for this while the leader does not answer.
+        """
         return self._serving.promise(request, require_node(caller))
 
     async def compare_volume(self, request: shipped.CompareVolumeRequest, caller: Caller) -> shipped.VolumeDifferences:
+        """Returns the project files that a deploy would not update in a volume, because the app has changed them."""
         try:
             conflicts = await self._volumes.compare(request.volume_id, request.tree)
         except (StorageFailure, OSError) as error:
