@@ -2,6 +2,9 @@
 
 The *view* (`HostView`) is this host's copy of the cluster state that concerns it. Once the agent has seen a leader's
 complete state, it also stops and removes *orphans*: containers and task networks that belong to no task of the cluster.
+
+A *withdrawal* is the removal of a task from the load balancers of all hosts. A *revision* here is a version number of
+the cluster state.
 """
 
 from __future__ import annotations
@@ -58,9 +61,9 @@ SAVE_RETRY_S = 10.0
 POLL_INTERVAL_S = 30.0  # containers are listed at least this often, regardless of events
 RETRY_S = 1.0
 EXIT_POLL_S_MAX = 5.0
-GONE_REMEMBERED_MAX = 1_000  # tasks; more than can end while one container listing is in flight
+GONE_REMEMBERED_MAX = 1_000  # ids of removed tasks; more than can end while one container listing is in flight
 ORPHAN_WAIT_S_MAX = 2.0
-OLDER_REFUSED_S = 20.0  # how long older revisions are refused; a leader without a quorum steps down far sooner
+OLDER_REFUSED_S = 20.0  # how long state older than the view is refused; a leader without a quorum steps down far sooner
 ALL_KINDS = frozenset({"image", "volume", "floating", "log", "frontend"})
 
 
@@ -153,7 +156,7 @@ class Agent:
     def _refuse_older(self, state: HostState) -> None:
         """Rejects the state of a deposed leader that has not noticed yet, by raising ConnectionAbortedError.
 
-        A leader cannot stay unaware for long, so after `OLDER_REFUSED_S` an older revision is accepted.
+        A deposed leader cannot stay unaware for long, so after `OLDER_REFUSED_S` an older revision is accepted.
         """
         now_s = trio.current_time()
         if state.complete and state.revision < self.view.revision and now_s < self._state_received_s + OLDER_REFUSED_S:
@@ -202,9 +205,10 @@ class Agent:
         return running + [task_id for task_id, runner in self._runners.items() if runner.serves]
 
     def endpoints_corrected(self) -> None:
+        """Propagates the endpoint monitor's changes to the readiness of endpoints."""
         self._network.changed()
-        for follower in self._view_listeners:
-            follower()
+        for listener in self._view_listeners:
+            listener()
 
     # ---- operator requests ---------------------------------------------------------------------------
 
@@ -245,7 +249,10 @@ class Agent:
 
     def may_still_write(self, volume: objects.Volume) -> bool:
         """Returns whether a task that the cluster gave up, and so does not wait for, may still use the volume here.
-        This happens after a restore, or after this host joined with a new key. An unknown task is assumed to use it."""
+
+        This happens after the cluster was restored from a backup, or after this host joined with a new key. A task that
+        the cluster does not know is assumed to use the volume.
+        """
         for task_id, runner in self._runners.items():
             task = runner.task
             lost = task.status.state == objects.TASK_STATE_LOST and task.desired != objects.DESIRED_STATE_RUNNING
@@ -259,11 +266,11 @@ class Agent:
         return self.view.complete and self._containers_known
 
     def network_error(self) -> str:
-        """Returns the error of the last network pass, or "" if it succeeded."""
+        """Returns the error of the last attempt to configure the network, or "" if it succeeded."""
         return self._network.error
 
     def network_applied(self) -> bool:
-        """Returns whether this daemon has set up the network and its last pass succeeded."""
+        """Returns whether this daemon has set up the network and its last update of it succeeded."""
         return self._reports.network_revision > 0 and not self._network.error
 
     # ---- the loops -----------------------------------------------------------------------------------
@@ -315,9 +322,9 @@ class Agent:
         await stop_in_order(tasks, self.view, lambda task: runners[task.meta.id].end_with_host(), began_s)
 
     def _view_changed(self, kinds: Collection[str]) -> None:
-        self._network.changed()  # even if the network is unchanged: it must report the new revision
-        for follower in self._view_listeners:
-            follower()
+        self._network.changed()  # even if the network is unchanged: its agent must report the new revision
+        for listener in self._view_listeners:
+            listener()
         if "image" in kinds:
             self._images.changed()
         else:
@@ -342,15 +349,16 @@ class Agent:
         if not self.view.complete and not self._trusts_saved_view:
             return
         # A clone of a host may have restarted tasks before the leader refused it. The original host runs them.
-        is_copy = not self.view.complete and self._contact is not None and self._contact.is_copy()
-        wanted = {} if is_copy else {task.meta.id: task for task in self.view.tasks}
-        for task_id, task in wanted.items():
+        is_clone = not self.view.complete and self._contact is not None and self._contact.is_copy()
+        assigned_tasks = {} if is_clone else {task.meta.id: task for task in self.view.tasks}
+        for task_id, task in assigned_tasks.items():
             if task_id in self._runners:
                 self._runners[task_id].update(task)
             elif self.view.complete or task_id in self._containers or task.status.state >= objects.TASK_STATE_RUNNING:
-                self._start_runner(task)  # a saved task is not newly started: it may have ended and lost its volume
+                # a task from the saved view never gets its first start: it may have ended since, and lost its volume
+                self._start_runner(task)
         for task_id, runner in list(self._runners.items()):
-            if task_id not in wanted:
+            if task_id not in assigned_tasks:
                 runner.update(None)
                 if runner.gone:
                     del self._runners[task_id]
@@ -374,13 +382,14 @@ class Agent:
             self._restarts,
             self._boot if self._boot is not None and container is not None and self._boot.covers(task) else None,
         )
-        if (end := self._task_state.end(task.meta.id)) is not None:
-            runner.status.CopyFrom(end)
+        if (final_status := self._task_state.end(task.meta.id)) is not None:
+            runner.status.CopyFrom(final_status)
         elif container is not None and container.state == "stopped" and self._task_state.unstarted(task.meta.id):
             container = dataclasses.replace(container, state="created")
         runner.observe(container)
         self._runners[task.meta.id] = runner
-        if not (self.view.complete or runner.runs):  # at once, or a dependant would rely on the saved status
+        # clear the saved status at once, or a task that depends on this one would rely on it
+        if not (self.view.complete or runner.runs):
             runner.status.ready = False
             runner.status.pid = 0
             self.view.note_status(task.meta.id, runner.status)
@@ -406,7 +415,8 @@ class Agent:
         self._reports.task(runner.task.meta.id, runner.status, runner.gone, self._now_unix_ms())
         self.view.note_status(runner.task.meta.id, runner.status)
         if stays_on_disconnect(runner.task.spec) or may_be_pinned(runner.task.spec):
-            self._unsaved.set()  # after a reboot, it must be known whether it had started or ended
+            # the host may restart this task after a reboot, and must then know whether it had started or ended
+            self._unsaved.set()
 
     async def _follow_events(self) -> None:
         async for event in self._runtime.subscribe():
@@ -441,7 +451,8 @@ class Agent:
 
     async def _handle_exit(self, container_id: str) -> None:
         runner = self._runners.get(container_id)
-        if runner is None or self._task_state.unstarted(container_id):  # a half-created one was removed for a retry
+        # if unstarted, a half-created container was removed for a retry
+        if runner is None or self._task_state.unstarted(container_id):
             return
         try:
             with trio.move_on_after(EXIT_POLL_S_MAX):

@@ -46,13 +46,13 @@ class ConditionAgent:
         self._check_done = threading.Event()
         self._check_done.set()
         self._reported: list[NodeCondition] = []
-        self._clean = False
+        self._is_healthy = False
 
     async def run(self) -> None:
         """Polls until cancelled."""
         while True:
             await self.poll()
-            await ticker.sleep(ticker.IDLE_INTERVAL_S if self._clean else POLL_INTERVAL_S)
+            await ticker.sleep(ticker.IDLE_INTERVAL_S if self._is_healthy else POLL_INTERVAL_S)
 
     async def poll(self) -> None:
         """Polls once. A check that hangs is reported, and no other is started until it returns."""
@@ -60,7 +60,8 @@ class ConditionAgent:
             return
         now_s = trio.current_time()
         error = self._containerd_error()
-        if self._answered_s is None or self._clean or not error:  # after a long sleep, the failure may be recent
+        # a healthy host is polled rarely, so the failure may be recent
+        if self._answered_s is None or self._is_healthy or not error:
             self._answered_s = now_s
         test_write = now_s - self._written_s >= TEST_WRITE_INTERVAL_S
         file_systems: list[FileSystem] | None = None
@@ -82,7 +83,7 @@ class ConditionAgent:
             if condition not in self._reported:
                 logger.warning("%s: %s", condition.kind, condition.message)
         self._reported = conditions
-        self._clean = is_clean(readings)
+        self._is_healthy = is_clean(readings)
         self._reports.conditions(SOURCE, conditions)
 
     def _file_systems(self, test_write: bool) -> list[FileSystem]:
@@ -113,8 +114,11 @@ class ClockWatch:
         self._reported: list[NodeCondition] = []
 
     def answered(self, took_s: float, leader_unix_ms: int, now_unix_ms: int) -> None:
-        """Records a time that the leader's clock showed within the last `took_s` seconds; 0 means it sent none."""
+        """Records a time that the leader's clock showed within the last `took_s` seconds; 0 means that the leader sent
+        none."""
         if leader_unix_ms:
-            half_ms = took_s * 500
-            self._reported = clock_condition(now_unix_ms - half_ms - leader_unix_ms, half_ms, bool(self._reported))
+            half_round_trip_ms = took_s * 500
+            self._reported = clock_condition(
+                now_unix_ms - half_round_trip_ms - leader_unix_ms, half_round_trip_ms, bool(self._reported)
+            )
             self._reports.conditions(CLOCK_SOURCE, self._reported)

@@ -18,8 +18,8 @@ from runtime.runtime import Runtime
 
 INTERVAL_S = 30.0
 LACKING_INTERVAL_S = 1.0  # between polls while a required feature is missing
-LISTENERS_PAUSE_S = 3.0  # between polls triggered by listeners: some programs open ports constantly
-FIRST_ANSWER_S_MAX = 3.0  # wait for containerd, before the host is described without it
+LISTENERS_PAUSE_S = 3.0  # between polls triggered by new listening sockets: some programs open ports constantly
+FIRST_ANSWER_S_MAX = 3.0  # how long to wait for containerd before the host is described without it
 
 
 class DescriptionAgent:
@@ -50,7 +50,10 @@ class DescriptionAgent:
                 nursery.cancel_scope.cancel()
 
             async def addresses() -> None:
-                """Waits for an address change: other hosts block their tasks from our ports only at known addresses."""
+                """Waits for an address change.
+
+                Other hosts must learn of it, to firewall their tasks off from this host's ports at the new address too.
+                """
                 await self._system.wait_addresses_changed(self._addresses)
                 nursery.cancel_scope.cancel()
 
@@ -72,7 +75,7 @@ class DescriptionAgent:
         return missing
 
     def _describe(self, missing: list[str]) -> objects.NodeDescription:
-        lacks = self._system.containers_lack()
+        missing_for_containers = self._system.containers_lack()
         desired = self._network.desired
         self._known_listeners = self._network.listeners
         open_ports = (
@@ -82,6 +85,6 @@ class DescriptionAgent:
         description = self._system.describe()
         description.containerd_version = self._runtime.version
         description.missing_features.extend(missing)
-        description.lacks.extend(lacks)
+        description.lacks.extend(missing_for_containers)
         description.listeners.extend(listeners)
         return description

@@ -37,7 +37,10 @@ class DeviceAgent:
             await ticker.sleep(POLL_INTERVAL_S if self._has_specs else ticker.IDLE_INTERVAL_S)
 
     async def poll(self) -> None:
-        """Polls once, leaving out devices whose device files are missing. On failure, the last report stands."""
+        """Polls once, leaving out devices whose device files are missing.
+
+        On failure, the last report remains in effect.
+        """
         try:
             devices, problems = await trio.to_thread.run_sync(self._poll)
         except Exception:  # whatever is in a file must not end the daemon

@@ -26,7 +26,10 @@ UNSENT_LOGS_MAX = 200  # beyond this many unsent logs, the oldest are removed
 
 
 class LogAgent:
-    """Removes logs as the view changes. `in_use` returns whether this host is still busy with a task."""
+    """Removes logs as this host's view of the cluster changes.
+
+    `in_use` returns whether this host is still busy with a task.
+    """
 
     def __init__(self, runtime: Runtime, view: HostView, in_use: Callable[[str], bool]) -> None:
         self._runtime = runtime

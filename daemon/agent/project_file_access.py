@@ -1,7 +1,7 @@
 """Decides which hosts may read a project's files: voters, and hosts with a task that mounts them. Pure.
 
-Only voters know all tasks. Hence every voter keeps the files of all projects, and a worker serves them to voters
-only.
+Project files come from the folder of an app's Compose file, and are stored like images. Only voters know all tasks.
+Hence every voter keeps the files of all projects, and a worker serves them to voters only.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Fetches project files for tasks, unpacks them for the container's user, and removes them when no longer mounted."""
+"""Fetches project files for tasks, unpacks them for the container's user, and removes them when no longer mounted.
+
+Project files come from the folder of an app's Compose file, and are stored like images. A mount's `shipped` field
+refers to them.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +36,7 @@ class ProjectFilesAgent:
         self._files = ProjectFiles(state_folder / "project-files")
         self._incoming = state_folder / "incoming"
         self._ended: set[str] = set()
-        self._unpacking = trio.Lock()  # tasks with the same files often come together
+        self._unpacking = trio.Lock()  # tasks with the same files often start at the same time
 
     async def prepare(self, task: objects.Task, progress: Callable[[str], None]) -> dict[str, Path]:
         """Prepares all project files that the task mounts, and returns their paths by digest. Raises TaskFailure,
@@ -66,21 +70,21 @@ class ProjectFilesAgent:
     async def changed(self, task: objects.Task, keeps_files: bool) -> str:
         """Returns a message about the task's changes to project files, which are discarded, or "" if it made none."""
         changes = []
-        for mounted, copy in self._volumes.own_copies(task.meta.id, task.spec.container.mounts):
-            if mounted.file and keeps_files:
+        for shipped_files, copy in self._volumes.own_copies(task.meta.id, task.spec.container.mounts):
+            if shipped_files.file and keeps_files:
                 continue
             try:
-                files = self._files.path(mounted.digest, await self._owner(task))
+                files = self._files.path(shipped_files.digest, await self._owner(task))
                 names = await trio.to_thread.run_sync(changed_names, files, copy)
             except Exception as error:  # the task may have ended before its files were unpacked
                 logger.debug(
-                    "task %s: what it has changed of %s is not known: %s", task.meta.name, mounted.source, error
+                    "task %s: what it has changed of %s is not known: %s", task.meta.name, shipped_files.source, error
                 )
                 continue
             if names:
                 more = f" and {len(names) - CHANGED_SHOWN_MAX} more" if len(names) > CHANGED_SHOWN_MAX else ""
-                detail = "" if mounted.file else f" ({', '.join(names[:CHANGED_SHOWN_MAX])}{more})"
-                changes.append(f"{mounted.source}{detail}")
+                detail = "" if shipped_files.file else f" ({', '.join(names[:CHANGED_SHOWN_MAX])}{more})"
+                changes.append(f"{shipped_files.source}{detail}")
         return f"its changes to {' and '.join(changes)} are not kept" if changes else ""
 
     async def clean_up(self, ended: objects.Task) -> None:

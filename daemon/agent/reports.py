@@ -17,7 +17,7 @@ from proto.metrics_pb2 import MetricsPort
 from proto.rules.levels import FEATURE_LEVEL
 from proto.storage_pb2 import DiskAge, HostStorage, TrashReport, VolumeFind, VolumeReport
 
-FAULTS_MAX = 1_000  # per planner in one report
+FAULTS_MAX = 1_000  # planning errors per planner in one report
 
 
 class Reports:
@@ -43,19 +43,19 @@ class Reports:
         self._conditions_unsent = False
         self._encryption: EncryptionReport | None = None
         self._encryption_unsent = False
-        self._life = objects.DaemonLife()
-        self._life_unsent = False
+        self._lifecycle = objects.DaemonLife()
+        self._lifecycle_unsent = False
         self._missing_feature = ""  # a missing feature, in addition to those in the description
         self._loads: list[TaskLoad] = []
         self._volumes_discarded: list[str] = []
-        self._volumes_unsent = False
+        self._discarded_unsent = False
         self._volumes_unchanged: list[str] | None = None  # None: not checked yet
         self._unchanged_unsent = False
         self._storage: HostStorage | None = None
-        self._claims: dict[str, VolumeReport] = {}
-        self._claims_unsent: set[str] = set()
-        self._finds: dict[str, VolumeFind] = {}
-        self._finds_unsent: set[str] = set()
+        self._volume_reports: dict[str, VolumeReport] = {}
+        self._volume_reports_unsent: set[str] = set()
+        self._search_results: dict[str, VolumeFind] = {}
+        self._search_results_unsent: set[str] = set()
         self._symptoms: Symptoms | None = None  # None: not checked yet
         self._symptoms_unsent = False
         self._written: WrittenBytes | None = None  # None: not measured yet
@@ -96,22 +96,22 @@ class Reports:
 
     def volume(self, report: VolumeReport) -> None:
         """Notes the full status of one of this host's volumes or copies."""
-        stored = self._claims.setdefault(report.volume_id, VolumeReport())
+        stored = self._volume_reports.setdefault(report.volume_id, VolumeReport())
         if report != stored:
             stored.CopyFrom(report)
-            self._claims_unsent.add(report.volume_id)
+            self._volume_reports_unsent.add(report.volume_id)
             self._has_unsent.set()
 
     def forget_volume(self, volume_id: str) -> None:
-        self._claims.pop(volume_id, None)
-        self._claims_unsent.discard(volume_id)
+        self._volume_reports.pop(volume_id, None)
+        self._volume_reports_unsent.discard(volume_id)
 
     def finds(self, finds: list[VolumeFind]) -> None:
         """Notes what this host has of each volume that the cluster is looking for."""
-        before = self._finds
-        self._finds = {find.volume_id: find for find in finds}
+        before = self._search_results
+        self._search_results = {find.volume_id: find for find in finds}
         changed = {find.volume_id for find in finds if find != before.get(find.volume_id)}
-        self._finds_unsent = self._finds_unsent & self._finds.keys() | changed
+        self._search_results_unsent = self._search_results_unsent & self._search_results.keys() | changed
         if changed:
             self._has_unsent.set()
 
@@ -119,17 +119,18 @@ class Reports:
         """Notes the volumes whose data was deleted here at the cluster's request."""
         if ids != self._volumes_discarded:
             self._volumes_discarded = ids
-            self._volumes_unsent = True
+            self._discarded_unsent = True
             self._has_unsent.set()
 
     def trash(self, report: TrashReport) -> None:
-        """Adds to the next report only. The caller repeats it until the view shows its effect."""
+        """Adds to the next report only. The caller repeats it until the cluster state shows its effect."""
         if report.ByteSize():
             self._trash = self._trash or TrashReport()
             self._trash.MergeFrom(report)
             self._has_unsent.set()
 
     def disk_age(self, age: DiskAge) -> None:
+        """Notes the timestamps on the volume disk, by which the leader detects that the disk was rolled back."""
         self._disk_age = deepcopy(age)
         self._disk_age_unsent = True
         self._has_unsent.set()
@@ -158,9 +159,9 @@ class Reports:
 
     def life(self, life: objects.DaemonLife) -> None:
         """Records how the daemon started, or that it is stopping."""
-        if life != self._life:
-            self._life.CopyFrom(life)
-            self._life_unsent = True
+        if life != self._lifecycle:
+            self._lifecycle.CopyFrom(life)
+            self._lifecycle_unsent = True
             self._has_unsent.set()
 
     def devices(self, devices: list[objects.HostDevice]) -> None:
@@ -184,14 +185,14 @@ class Reports:
             self._has_unsent.set()
 
     def faults(self, planner: str, errors: Mapping[str, str]) -> None:
-        """Notes all objects that a planner cannot handle, by id. Call it before you report the revision."""
+        """Notes all objects that a planner cannot handle, by id. Call it before `network` or `proxy`."""
         if errors != self._faults.get(planner, {}):
             self._faults[planner] = dict(errors)
             self._faults_unsent = True
             self._has_unsent.set()
 
     def written(self, written: WrittenBytes) -> None:
-        """Records the bytes that each tenant stores here outside sized volumes."""
+        """Records the bytes that each tenant stores here outside volumes with a size limit."""
         if written != self._written:
             self._written = written
             self._written_unsent = True
@@ -202,7 +203,10 @@ class Reports:
         self._loads = loads
 
     def repeat_conditions(self) -> None:
-        """Resends all conditions, because the leader ignores those about paths to hosts that are down at the time."""
+        """Resends all conditions.
+
+        The leader ignores a condition about the network path to another host while that host is down.
+        """
         self._conditions_unsent = True
         self._has_unsent.set()
 
@@ -218,7 +222,7 @@ class Reports:
             self._has_unsent.set()
 
     def network(self, revision: int) -> None:
-        """Notes the revision that the balancers and DNS have applied."""
+        """Notes the revision of the cluster state that the load balancers and DNS have applied."""
         self._kernel_revision = revision
         self.proxy(self.proxy_revision)
 
@@ -230,7 +234,10 @@ class Reports:
         self.confirm(self._requested_revision)
 
     def confirm(self, revision: int) -> None:
-        """Notes that the leader waits for this revision. Later ones are not reported unless it asks."""
+        """Notes that the leader waits for this host to apply a revision.
+
+        Later revisions are not reported unless the leader waits for them too.
+        """
         self._requested_revision = revision
         applied = self.network_revision
         confirmed = self._confirmed_revision
@@ -254,7 +261,7 @@ class Reports:
             site_key=self._site_key,
             machine_id=self._machine_id,
             started_unix_ms=self._started_unix_ms,
-            life=self._life,
+            life=self._lifecycle,
             conditions=self._all_conditions(),
             conditions_changed=bool(self._conditions),
             feature_level=FEATURE_LEVEL,
@@ -263,9 +270,9 @@ class Reports:
             symptoms=self._symptoms,
             written=self._written,
             faults=self._all_faults(),
-            volumes=self._claims.values(),
-            finds=self._finds.values(),
-            trash=TrashReport(found=self._trash.found) if self._trash else None,  # the rest may be out of date
+            volumes=self._volume_reports.values(),
+            finds=self._search_results.values(),
+            trash=TrashReport(found=self._trash.found) if self._trash else None,  # its other fields may be out of date
             disk_age=self._disk_age,
             volumes_discarded=self._volumes_discarded,
             volumes_unchanged=self._volumes_unchanged or (),
@@ -287,12 +294,12 @@ class Reports:
             symptoms=self._symptoms if self._symptoms_unsent else None,
             written=self._written if self._written_unsent else None,
             faults=self._all_faults() if self._faults_unsent else None,
-            volumes=[self._claims[volume_id] for volume_id in sorted(self._claims_unsent)],
-            finds=[self._finds[volume_id] for volume_id in sorted(self._finds_unsent)],
+            volumes=[self._volume_reports[volume_id] for volume_id in sorted(self._volume_reports_unsent)],
+            finds=[self._search_results[volume_id] for volume_id in sorted(self._search_results_unsent)],
             trash=self._trash,
             disk_age=self._disk_age if self._disk_age_unsent else None,
-            life=self._life if self._life_unsent else None,
-            volumes_discarded=self._volumes_discarded if self._volumes_unsent else (),
+            life=self._lifecycle if self._lifecycle_unsent else None,
+            volumes_discarded=self._volumes_discarded if self._discarded_unsent else (),
             volumes_unchanged=(self._volumes_unchanged or ()) if self._unchanged_unsent else (),
             volumes_unchanged_known=self._unchanged_unsent,
         )
@@ -333,8 +340,8 @@ class Reports:
         self._faults_unsent = False
         self._written_unsent = False
         self._tasks_unsent.clear()
-        self._claims_unsent.clear()
-        self._finds_unsent.clear()
+        self._volume_reports_unsent.clear()
+        self._search_results_unsent.clear()
         self._images_unsent = self._description_unsent = self._encryption_unsent = self._conditions_unsent = False
-        self._volumes_unsent = self._unchanged_unsent = self._life_unsent = self._symptoms_unsent = False
+        self._discarded_unsent = self._unchanged_unsent = self._lifecycle_unsent = self._symptoms_unsent = False
         self._has_unsent = trio.Event()

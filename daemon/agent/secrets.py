@@ -39,7 +39,11 @@ OwnContents = Callable[[str], ReadTaskFilesReply]
 
 
 class SecretAgent:
-    """Fetches the files of tasks through `own` if this host is a Raft member, and otherwise from `voters`."""
+    """Fetches the secrets and configs of tasks.
+
+    `own` reads them from the local store if this host is a Raft member; otherwise they come from `voters`. `copies` is
+    the encrypted cache on disk.
+    """
 
     def __init__(
         self,
@@ -64,7 +68,7 @@ class SecretAgent:
         if not file_mounts:
             return (), {}
         contents = await (self._cached_contents(task) if stays_on_disconnect(task.spec) else self._contents(task))
-        self._sweep()
+        self._remove_leftovers()
         mounts = []
         variables = {}
         for number, (mount, content) in enumerate(zip(file_mounts, contents, strict=True)):
@@ -86,7 +90,7 @@ class SecretAgent:
         if self._cache is not None:
             self._cache.remove(task_id)
 
-    def _sweep(self) -> None:
+    def _remove_leftovers(self) -> None:
         """Removes secrets that an earlier daemon left behind for tasks that are no longer in the view."""
         if self._view.complete:
             owners = self._memory.owners().union(self._cache.names() if self._cache is not None else ())

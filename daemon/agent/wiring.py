@@ -56,11 +56,11 @@ def description(parts: Parts) -> Iterator[Feature]:
 def tasks(parts: Parts) -> Iterator[Feature]:
     runtime = parts.runtime
     view = parts.view
-    debugging = DebugContainers(runtime, parts.images, view, parts.task_folders)
+    debug_containers = DebugContainers(runtime, parts.images, view, parts.task_folders)
     yield Feature(
-        background_loops={"debug containers": debugging.run},
+        background_loops={"debug containers": debug_containers.run},
         host_handlers=[
-            TasksApi(runtime, view, parts.attachments, debugging),
+            TasksApi(runtime, view, parts.attachments, debug_containers),
             TaskAccessApi(runtime, parts.agent.stop_task),
         ],
     )
@@ -84,18 +84,18 @@ def cut_off(parts: Parts) -> Iterator[Feature]:
 def volumes(parts: Parts) -> Iterator[Feature]:
     host_volumes = parts.host_volumes
     data_guard = parts.data_guard
-    local = parts.volumes
+    local_volumes = parts.volumes
     trash = HostTrash(host_volumes.host, parts.anonymous_volumes, parts.config.garbage.high_percent)
     yield Feature(
         vital_loops=[host_volumes.run],
         background_loops={
-            "unchanged volumes": partial(watch_unchanged, local, parts.view, parts.reports),
+            "unchanged volumes": partial(watch_unchanged, local_volumes, parts.view, parts.reports),
             "presence of volumes": data_guard.run,
             "trash": trash.run,
             "age of the disk": partial(mark_disk_age, parts.config.storage.volumes_folder, parts.view, parts.reports),
         },
         followers=[host_volumes.changed, data_guard.changed, trash.changed],
-        host_handlers=[VolumesApi(parts.voter, local, parts.serving, parts.imports)],
+        host_handlers=[VolumesApi(parts.voter, local_volumes, parts.serving, parts.imports)],
         metrics=[partial(volume_metrics, host_volumes.host)],
     )
     if parts.voter is not None:

@@ -1,7 +1,10 @@
-"""Restarts pinned tasks (see pinned.py) between the start of the daemon and its first contact with a leader.
+"""Restarts pinned tasks between the start of the daemon and its first contact with a leader.
 
-A task waits with its old container in place. A volume moves only after the containers of its tasks are removed, so that
-container proves to the next boot that the saved view is still right about the task.
+A task is *pinned* if no leader can give its slot or its volumes to another host (see pinned.py). The *view* is this
+host's copy of the cluster state, which it saves to disk.
+
+A task waits for its restart with its old container in place. A volume moves only after the containers of its tasks are
+removed, so that container proves to the next boot that the saved view is still right about the task.
 """
 
 from __future__ import annotations
@@ -30,7 +33,8 @@ class Boot:
     def __init__(
         self, view: HostView, contact: Contact, has_files: Callable[[str], bool], now_unix_ms: Callable[[], int]
     ) -> None:
-        self.is_confirmed: Callable[[Endpoint], bool] = lambda _: False  # as in EndpointMonitor
+        # whether the endpoint's host has said that it is ready
+        self.is_confirmed: Callable[[Endpoint], bool] = lambda _: False
         self.shuts_down = False
         self._view = view
         self._contact = contact
@@ -39,6 +43,7 @@ class Boot:
 
     @property
     def is_over(self) -> bool:
+        """Returns whether the boot phase has ended, because a leader has sent its state."""
         return self._view.complete
 
     def covers(self, task: Task) -> bool:
@@ -48,7 +53,10 @@ class Boot:
     async def after(
         self, task: Task, end: TaskStatus, attempt: int, is_wanted: Callable[[], bool], progress: Callable[[str], None]
     ) -> Restart | None:
-        """Waits until the task is due. Returns None if its restart policy ends it, or `is_wanted` turns false."""
+        """Waits until the task may restart after ending with status `end`, and returns that restart.
+
+        Returns None if its restart policy allows none, or `is_wanted` turns false.
+        """
         if (restart := restart_after(task, end, attempt, self._now_unix_ms())) is None:
             return None
         due_s = trio.current_time() + (restart.not_before_unix_ms - self._now_unix_ms()) / 1000
@@ -77,12 +85,13 @@ class Boot:
         for dependency, endpoints in dependencies:
             if not self._is_met(dependency, endpoints, local_tasks):
                 return f"it starts after {dependency.service}"
-        if member := waits_for(task, (other for other in local_tasks if other.service_id == task.service_id)):
-            return f"it starts after {member}"
+        if earlier_replica := waits_for(task, (other for other in local_tasks if other.service_id == task.service_id)):
+            return f"it starts after {earlier_replica}"
         return NO_FILES if task.spec.container.files and not self._has_files(task.meta.id) else ""
 
     def _is_met(self, dependency: Dependency, endpoints: list[Endpoint], local_tasks: list[Task]) -> bool:
-        """Returns whether the dependency is up on any host, or the task ran without it before."""
+        """Returns whether the dependency is up on any host, or has no tasks at all, so that this task ran without it
+        before."""
         local_replicas = [
             task
             for task in local_tasks

@@ -13,8 +13,8 @@ from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX, lengthened_heartb
 class Contact:
     """Tracks the leader's last acknowledgement.
 
-    For `majority_silent_s`, see RaftStatus. `is_copy` returns whether a leader has refused this machine as a clone of
-    another host.
+    `majority_silent_s` returns for how long this host, if it is the leader, has not heard from a majority. `is_copy`
+    returns whether a leader has refused this machine as a clone of another host.
     """
 
     def __init__(
@@ -24,7 +24,7 @@ class Contact:
         self._view = view
         self._heartbeat_ms = heartbeat_ms
         self._majority_silent_s = majority_silent_s
-        self._last_ack_s = trio.current_time()  # a daemon that starts has the whole limit to find its leader
+        self._last_ack_s = trio.current_time()  # a starting daemon gets the full timeout to find its leader
         self._waiters = trio.lowlevel.ParkingLot()
 
     def acknowledged(self, sent_s: float) -> None:
@@ -39,7 +39,10 @@ class Contact:
 
     @property
     def left_s(self) -> float:
-        """Returns the seconds of silence left until the host is `alone`: one heartbeat after its session ends."""
+        """Returns the seconds until the host is `alone`.
+
+        That is one heartbeat after its session with the leader times out.
+        """
         return self._last_ack_s + (SILENCE_HEARTBEATS_MAX + 1) * self.heartbeat_s - trio.current_time()
 
     @property

@@ -1,12 +1,14 @@
 """Keeps load balancing and DNS correct while no leader reports which endpoints are ready.
 
-The host probes the kernels of the hosts that have endpoints, and asks the daemons of its own zone which of their
-tasks are ready. This can only remove endpoints, or restore those that were ready or belong to kept tasks.
-After a boot it asks the daemons of all zones, and also restores the endpoints that a shutdown has withdrawn.
+An *endpoint* is a task's address in a load balancer. This host checks that the hosts with endpoints are reachable,
+which their kernels answer even if their daemons are down. It also asks the daemons of its own zone which of their tasks
+are ready. This can only remove endpoints, or restore those that were ready or belong to kept tasks. After a boot it
+asks the daemons of all zones, and also restores the endpoints that were taken out of balancing when their hosts shut
+down.
 
-A *kept* task is one that stays on its host while that host is disconnected.
-The hosts of a site reconnect one by one, and the leader marks the kept tasks of the later ones as away. For these
-endpoints, probing continues for a while.
+A *kept* task is one that stays on its host while that host is disconnected. The hosts of a site reconnect one by one,
+and the leader marks the kept tasks of those that have not reconnected yet as *away*: not ready, but only for lack of a
+report. For these endpoints, probing continues for a while.
 """
 
 from __future__ import annotations
@@ -44,7 +46,8 @@ ReadyHere = Callable[[], Collection[str] | None]  # returns the ids of this host
 
 
 class EndpointMonitor:
-    """Corrects the readiness of the view's endpoints, and calls `changed` when that changes any."""
+    """Corrects the readiness of the endpoints in this host's view of the cluster, and calls `changed` after each
+    correction."""
 
     def __init__(
         self,
@@ -63,7 +66,8 @@ class EndpointMonitor:
         self._sockets = sockets
         self._ready_here = ready_here
         self._changed = changed
-        self._ready: dict[str, frozenset[str]] = {}  # task ids by node id; for the rest, the leader's state applies
+        # ready task ids by node id; for other hosts, the leader's state applies
+        self._ready: dict[str, frozenset[str]] = {}
         self._misses: Counter[str] = Counter()
         self._last_probe_s: dict[str, float] = {}
         self._disconnected_s = -math.inf  # when the host was last without a leader
@@ -93,11 +97,13 @@ class EndpointMonitor:
                     self._changed()
 
     def _has_sites(self) -> bool:
+        """Returns whether the cluster has several zones or any kept task."""
         zones = {node.meta.labels.get(ZONE_LABEL) for node in self._view.nodes}
         return len(zones) > 1 or any(item.endpoint.kept for _, item in self._view.items_of("endpoint"))
 
     def _has_booted(self) -> bool:
-        """Returns whether this daemon has never heard a leader, and tasks of its saved view have lost their process."""
+        """Returns whether this daemon has never heard from a leader, and tasks of its saved view have lost their
+        process."""
         statuses = () if self._view.complete else [task.status for task in self._view.tasks if wanted(task)]
         return any(status.host_restarts or (status.started_unix_ms and not status.pid) for status in statuses)
 
@@ -108,18 +114,18 @@ class EndpointMonitor:
     async def _probe_while_leaderless(self) -> None:
         while True:
             began_s = trio.current_time()
-            alone = self._contact.alone
+            is_leaderless = self._contact.alone
             endpoints = (item.endpoint for _, item in self._view.items_of("endpoint"))
             if not self._has_booted():  # after a boot, hosts that were down may have come up too
                 endpoints = (endpoint for endpoint in endpoints if not endpoint.suspended)
-            node_ids = {endpoint.node_id for endpoint in endpoints if alone or endpoint.away}
-            if alone:
+            node_ids = {endpoint.node_id for endpoint in endpoints if is_leaderless or endpoint.away}
+            if is_leaderless:
                 self._disconnected_s = began_s
             elif not node_ids or began_s > self._disconnected_s + RETURN_S_MAX:
                 return
             if self._booted != self._has_booted():
                 self._booted = not self._booted
-                self._restorable = _uniform_services(self._view) if self._booted else set()
+                self._restorable = _single_version_services(self._view) if self._booted else set()
             self._correct()
             nodes = list(filter(None, map(self._view.node, sorted(node_ids - {self._node_id}))))
             nodes.sort(key=lambda node: (self._last_probe_s.get(node.meta.id, -math.inf), not self._is_same_zone(node)))
@@ -180,7 +186,7 @@ class EndpointMonitor:
                 self._ready.pop(node_id, None)
 
 
-def _uniform_services(view: HostView) -> set[str]:
+def _single_version_services(view: HostView) -> set[str]:
     """Returns the ids of the services in which every ready task gets traffic: they have one version and no primary."""
     versions = {(item.endpoint.service_id, item.endpoint.generation) for _, item in view.items_of("endpoint")}
     counts = Counter(service_id for service_id, _ in versions)

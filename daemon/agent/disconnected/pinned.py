@@ -1,4 +1,4 @@
-"""Decides which tasks a host may start from its saved view, and which services they wait for. Pure.
+"""Decides which tasks a host may start from its saved cluster state, and which services they wait for. Pure.
 
 A task is pinned if no leader can give its slot or its volumes to another host while this one is silent. To start it
 again is then as safe as to let it run through a partition.
@@ -45,7 +45,7 @@ def obstacle(task: Task, view: HostView) -> str:
     ids = volume_ids(task, view)
     for name in names:
         volume = view.volume(ids.get(name, ""))
-        if volume is None or _can_leave(volume):
+        if volume is None or _can_move_to_other_host(volume):
             return f"another host may have taken over volume {name}"
         if _is_busy(volume):
             return f"an operation on volume {name} is unfinished"
@@ -55,7 +55,7 @@ def obstacle(task: Task, view: HostView) -> str:
     return "" if names or names_host or has_own_volumes(spec) else "another host may have replaced it"
 
 
-def _can_leave(volume: Volume) -> bool:
+def _can_move_to_other_host(volume: Volume) -> bool:
     """Returns whether a leader would fail the volume over, or create it again on another host."""
     if driver_of(volume.storage) not in (LOCAL, IMAGE, BLOCK) or fails_over(volume.storage):
         return True
@@ -65,12 +65,12 @@ def _can_leave(volume: Volume) -> bool:
 def _is_busy(volume: Volume) -> bool:
     if volume.HasField("claim") and (volume.claim.state != Claim.STATE_ACTIVE or volume.claim.revoked):
         return True
-    is_restored = is_staging(volume) or bool(volume.backup_status.loading or waits_for_restore(volume))
-    return is_restored or is_changing(volume) or volume.HasField("search") or volume.removing or volume.discard
+    is_being_restored = is_staging(volume) or bool(volume.backup_status.loading or waits_for_restore(volume))
+    return is_being_restored or is_changing(volume) or volume.HasField("search") or volume.removing or volume.discard
 
 
 def dependencies(task: Task, view: HostView) -> list[tuple[Dependency, Frontend]]:
-    """Returns the services that must be up before the task starts.
+    """Returns the services that must be up before the task starts, each with its load balancer entry (`Frontend`).
 
     A dependency that runs to completion, such as a migration, does not run again. Its own dependencies replace it.
     """

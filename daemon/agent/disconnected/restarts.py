@@ -1,6 +1,7 @@
 """Decides when a host restarts a kept task by itself, and in which order after a reboot.
 
-A *kept* task is one that stays on its host while that host is disconnected. For *pinned* tasks, see pinned.py.
+A *kept* task is one that stays on its host while that host is disconnected. A *pinned* task is one whose slot and
+volumes no leader can give to another host (see pinned.py).
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from daemon.state.tasks import Restart, alive, next_restart
 from proto import objects_pb2 as objects
 from spec.zones import stays_on_disconnect
 
-TURN_WAIT_S_MAX = 120.0  # with a leader, a task that restarts waits for no dependency at all
+# limit on the wait for dependencies; with a leader, a restarting task would not wait for them at all
+TURN_WAIT_S_MAX = 120.0
 POLL_INTERVAL_S = 0.25
 
 
@@ -27,7 +29,7 @@ def waits_for(task: objects.Task, local_tasks: Iterable[objects.Task]) -> str:
     conditions = {dependency.service: dependency.condition for dependency in task.spec.depends_on}
     in_order = is_ordered(task.spec) and not task.spec.stateful.unordered_restarts
     for other in local_tasks:
-        if (other.meta.tenant, other.app) != (task.meta.tenant, task.app) or not _comes_up(other):
+        if (other.meta.tenant, other.app) != (task.meta.tenant, task.app) or not _is_restarted_by_host(other):
             continue
         if other.service_id == task.service_id:
             must_wait = in_order and other.slot < task.slot and not other.status.ready
@@ -42,7 +44,7 @@ def waits_for(task: objects.Task, local_tasks: Iterable[objects.Task]) -> str:
     return ""
 
 
-def _comes_up(task: objects.Task) -> bool:
+def _is_restarted_by_host(task: objects.Task) -> bool:
     has_run = task.status.state == objects.TASK_STATE_RUNNING
     return alive(task) and (stays_on_disconnect(task.spec) or (has_run and may_be_pinned(task.spec)))
 
@@ -50,7 +52,7 @@ def _comes_up(task: objects.Task) -> bool:
 def restart_after(
     task: objects.Task, final_status: objects.TaskStatus, attempt: int, now_unix_ms: int
 ) -> Restart | None:
-    """Returns the restart that the task's policy calls for after this end, if any. Pure."""
+    """Returns the restart that the task's policy calls for after `final_status`, if any. Pure."""
     ended_task = deepcopy(task)
     ended_task.status.CopyFrom(final_status)
     ended_task.attempt = attempt
@@ -67,13 +69,14 @@ class Restarts:
         self._now_unix_ms = now_unix_ms
 
     async def after(self, task: objects.Task, end: objects.TaskStatus, attempt: int) -> Restart | None:
-        """Returns the restart to perform, or None if a leader can replace the task or its restart policy ends it.
-        A clone of a host restarts nothing, since the original runs the task."""
+        """Returns the restart to perform, or None if a leader can replace the task or its restart policy allows no
+        restart. A clone of a host restarts nothing, since the original runs the task."""
         if await self._contact.leader_answers() or self._contact.is_copy():
             return None
         return restart_after(task, end, attempt, self._now_unix_ms())
 
     async def wait_turn(self, task: objects.Task, progress: Callable[[str], None]) -> None:
+        """Waits, for a limited time, until no other task of this host has to start before this one."""
         last_message = ""
         with trio.move_on_after(TURN_WAIT_S_MAX):
             while blocker := waits_for(task, self._view.tasks):

@@ -1,7 +1,8 @@
 """Watches the host's file systems, reports the tenants' disk usage, and stops tasks that use too much.
 
-The loop sleeps until the tasks change or a file system's usage moves by a step. Only then are folders measured.
-The *ballast* is disk space that the daemon reserves, and releases when the disk is full.
+The loop sleeps until the tasks change or a file system's usage changes by a threshold, the *step*. Only then are the
+*locations* measured: the folders that tasks write to, and the deleted files that they hold open. The *ballast* is disk
+space that the daemon reserves, and releases when the disk is full.
 """
 
 from __future__ import annotations
@@ -33,8 +34,8 @@ logger = logging.getLogger(__name__)
 
 CHANGE_PAUSE_S = 0.1  # minimum pause between rounds that are triggered by task changes
 CHANGE_PAUSE_PER_TASK_S = 0.005
-SLICE_PAUSE_S = 0.2  # between slices of measuring while there is no hurry
-QUOTA_POLL_S = 1.0  # while a task with a limit runs
+SLICE_PAUSE_S = 0.2  # between two time slices of a measurement, unless the disk is nearly full
+QUOTA_POLL_S = 1.0  # while a task of a tenant with a disk quota runs
 QUOTA_COST_FACTOR = 20  # the pause after a quota measurement, as a multiple of its duration
 REFRESH_S_MIN = 30.0  # this long after a full measurement, even a small change triggers another
 REFRESH_COST_FACTOR = 200  # or this multiple of the measurement's duration, if that is longer
@@ -64,7 +65,7 @@ class DiskGuard:
         self._file_systems: dict[int, FileSystem] = {}  # by device
         self._devices: dict[Path, int] = {}  # by root
         self._located_s = -math.inf
-        self._unlocated = False
+        self._has_unlocated_roots = False
         self._locations: dict[Location, LocationInfo] = {}
         self._versions: list[int] = []
         self._changed = trio.Event()
@@ -87,8 +88,8 @@ class DiskGuard:
             while True:
                 await self._wait(await self._round())
         finally:
-            for system in self._file_systems.values():
-                system.close()
+            for file_system in self._file_systems.values():
+                file_system.close()
 
     def _view_versions(self) -> list[int]:
         return [self._view.version(kind) for kind in _WATCHED_KINDS]
@@ -105,14 +106,19 @@ class DiskGuard:
         await self._locate(self._location_finder.roots(self._locations))
         usages: dict[FileSystem, DiskUsage] = {}
         async with trio.open_nursery() as nursery:
-            for device, system in self._file_systems.items():
-                nursery.start_soon(self._inspect, system, self._locations_on(device), usages)
+            for device, file_system in self._file_systems.items():
+                nursery.start_soon(self._inspect, file_system, self._locations_on(device), usages)
         if runners is not None:
             self._apply_quotas()
-        return {system: usages[system] for system in self._file_systems.values() if system in usages}
+        return {
+            file_system: usages[file_system] for file_system in self._file_systems.values() if file_system in usages
+        }
 
     async def _locate(self, roots: Mapping[Path, bool]) -> None:
-        """Finds the file systems of `roots`, and rechecks periodically: a disk may have been mounted there."""
+        """Finds the file systems of the folders in `roots`, which maps each to whether it gets a ballast.
+
+        This is repeated periodically, because a disk may have been mounted on a folder.
+        """
         if roots.keys() == self._devices.keys() and trio.current_time() < self._located_s + LOCATE_INTERVAL_S:
             return
         self._located_s = trio.current_time()
@@ -128,9 +134,9 @@ class DiskGuard:
             if device not in self._file_systems:
                 existing = old_systems.pop(device, None) if old_devices.get(root) == device else None
                 self._file_systems[device] = existing or FileSystem(self._meter, folder, keeps_ballast)
-        self._unlocated = roots.keys() != self._devices.keys()
-        for system in old_systems.values():
-            system.close()
+        self._has_unlocated_roots = roots.keys() != self._devices.keys()
+        for file_system in old_systems.values():
+            file_system.close()
 
     def _locations_on(self, device: int) -> dict[Location, LocationInfo]:
         return {
@@ -140,37 +146,42 @@ class DiskGuard:
         }
 
     async def _inspect(
-        self, system: FileSystem, locations: Mapping[Location, LocationInfo], usages: dict[FileSystem, DiskUsage]
+        self, file_system: FileSystem, locations: Mapping[Location, LocationInfo], usages: dict[FileSystem, DiskUsage]
     ) -> None:
         now_s = trio.current_time()
-        (step, _) = self._step(system)
+        (step, _) = self._step(file_system)
 
         def measure() -> tuple[DiskUsage, Snapshot | None]:
-            usage = system.usage()
-            full_scan = system.usage_at_scan_start is None or pressure.has_moved(
-                system.usage_at_scan_start, usage, step
+            usage = file_system.usage()
+            full_scan = file_system.usage_at_scan_start is None or pressure.has_moved(
+                file_system.usage_at_scan_start, usage, step
             )
-            if not (full_scan or system.is_measuring or system.locations_changed(locations)):
+            if not (full_scan or file_system.is_measuring or file_system.locations_changed(locations)):
                 return usage, None
-            snapshot = system.measure(locations, full_scan, now_s)
+            snapshot = file_system.measure(locations, full_scan, now_s)
             return snapshot.usage, snapshot
 
-        if (answer := await self._calls.ask(system, measure)) is None:
+        if (answer := await self._calls.ask(file_system, measure)) is None:
             return
-        usages[system], snapshot = answer
+        usages[file_system], snapshot = answer
         if snapshot is not None:
-            self._stop(pressure.culprits(system.history, locations))
-        if system.ballast_is_due(usages[system]):  # only now, or the culprit would take it
-            await self._calls.ask(system, system.reconcile_ballast)
+            self._stop(pressure.culprits(file_system.history, locations))
+        # release it only after the stop, or the offending task would fill the freed space
+        if file_system.ballast_is_due(usages[file_system]):
+            await self._calls.ask(file_system, file_system.reconcile_ballast)
 
-    def _step(self, system: FileSystem) -> tuple[Amount, float]:
+    def _step(self, file_system: FileSystem) -> tuple[Amount, float]:
         """Returns the change in usage that triggers a full measurement, and the time until which that step applies."""
-        if system.usage_at_scan_start is None:
+        if file_system.usage_at_scan_start is None:
             return Amount(), math.inf
-        step = pressure.step(system.usage_at_scan_start)
+        step = pressure.step(file_system.usage_at_scan_start)
         now_s = trio.current_time()
-        refresh_s = system.scan_start_s + max(REFRESH_S_MIN, REFRESH_COST_FACTOR * system.cost_s)
-        quota_s = system.scan_start_s + QUOTA_COST_FACTOR * system.cost_s if self._has_limits() else math.inf
+        refresh_s = file_system.scan_start_s + max(REFRESH_S_MIN, REFRESH_COST_FACTOR * file_system.cost_s)
+        quota_s = (
+            file_system.scan_start_s + QUOTA_COST_FACTOR * file_system.cost_s
+            if self._has_writers_with_quota()
+            else math.inf
+        )
         if now_s >= refresh_s:
             return step._replace(bytes=min(step.bytes, quota.REPORT_STEP_BYTES)), math.inf
         if now_s >= quota_s:
@@ -178,32 +189,32 @@ class DiskGuard:
         return step, min(quota_s, refresh_s)
 
     async def _wait(self, usages: Mapping[FileSystem, DiskUsage]) -> None:
-        if any(system.is_measuring and pressure.is_tight(usage) for system, usage in usages.items()):
+        if any(file_system.is_measuring and pressure.is_tight(usage) for file_system, usage in usages.items()):
             return
         has_writers = any(info.writers for info in self._locations.values())
-        poll_s_max = QUOTA_POLL_S if self._has_limits() else ticker.IDLE_INTERVAL_S
+        poll_s_max = QUOTA_POLL_S if self._has_writers_with_quota() else ticker.IDLE_INTERVAL_S
 
-        async def watch(system: FileSystem, step: Amount, poll_s: float) -> None:
+        async def watch(file_system: FileSystem, step: Amount, poll_s: float) -> None:
             def is_due(measured: DiskUsage) -> bool:
-                usage = system.without_ballast(measured)
-                return system.ballast_is_due(usage) or pressure.has_moved(
-                    system.usage_at_scan_start or usage, usage, step
+                usage = file_system.without_ballast(measured)
+                return file_system.ballast_is_due(usage) or pressure.has_moved(
+                    file_system.usage_at_scan_start or usage, usage, step
                 )
 
-            await self._meter.wait_until(system.folder, is_due, poll_s)
+            await self._meter.wait_until(file_system.folder, is_due, poll_s)
             nursery.cancel_scope.cancel()
 
         async with trio.open_nursery() as nursery:
             scope = nursery.cancel_scope
-            if len(usages) < len(self._file_systems) or self._unlocated or not self._versions:
+            if len(usages) < len(self._file_systems) or self._has_unlocated_roots or not self._versions:
                 scope.deadline = trio.current_time() + (ticker.IDLE_INTERVAL_S if self._versions else QUOTA_POLL_S)
-            for system, usage in usages.items():
-                step, until_s = self._step(system)
+            for file_system, usage in usages.items():
+                step, until_s = self._step(file_system)
                 scope.deadline = min(
-                    scope.deadline, trio.current_time() + SLICE_PAUSE_S if system.is_measuring else until_s
+                    scope.deadline, trio.current_time() + SLICE_PAUSE_S if file_system.is_measuring else until_s
                 )
                 nursery.start_soon(
-                    watch, system, step, min(pressure.poll_s(usage), poll_s_max) if has_writers else poll_s_max
+                    watch, file_system, step, min(pressure.poll_s(usage), poll_s_max) if has_writers else poll_s_max
                 )
             await trio.sleep(CHANGE_PAUSE_S + CHANGE_PAUSE_PER_TASK_S * self._view.count("task"))
             await self._changed.wait()
@@ -220,14 +231,14 @@ class DiskGuard:
                 limits[tenant.meta.name] = limit - elsewhere
         return limits
 
-    def _has_limits(self) -> bool:
+    def _has_writers_with_quota(self) -> bool:
         limits = self._quota_bytes_by_tenant()
         return bool(limits) and any(info.writers and info.tenant in limits for info in self._locations.values())
 
     def _apply_quotas(self) -> None:
         sizes: dict[Location, Amount] = {}
         written: dict[str, int] = {}
-        for snapshot in (system.history[-1] for system in self._file_systems.values() if system.history):
+        for snapshot in (file_system.history[-1] for file_system in self._file_systems.values() if file_system.history):
             written.update(snapshot.written)
             for location, size in snapshot.sizes.items():
                 if location in self._locations:

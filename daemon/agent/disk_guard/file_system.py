@@ -1,6 +1,7 @@
-"""Tracks one watched file system: the scans of its write locations, its history and its ballast.
+"""Tracks one watched file system: the sizes of its locations over time, and its ballast.
 
-The *ballast* is disk space that the daemon reserves, and releases when the disk is full.
+A *location* is a folder that tasks write to, or a task's open deleted files. A `Snapshot` is a measurement of all
+locations at one moment. The *ballast* is disk space that the daemon reserves, and releases when the disk is full.
 """
 
 from __future__ import annotations
@@ -64,14 +65,14 @@ class FileSystem:
             self._scans.pop(location).close()
         self._sizes = {location: size for location, size in self._sizes.items() if location in locations}
         due = (location for location in locations if everything or location not in self._sizes)
-        wanted = dict.fromkeys([*self._queue, *due])
-        self._queue = {location: None for location in wanted if location in locations and location not in self._scans}
+        queued = dict.fromkeys([*self._queue, *due])
+        self._queue = {location: None for location in queued if location in locations and location not in self._scans}
         began_s = self._meter.scan_clock_s()
         while self.is_measuring and self._meter.scan_clock_s() < began_s + SLICE_S:
             self._advance(locations)
         self.cost_s += self._meter.scan_clock_s() - began_s
-        sharing = {task_id for info in locations.values() if len(info.writers) > 1 for task_id in info.writers}
-        written = {task_id: self._meter.written_bytes(task_id) for task_id in sharing}
+        shared_writers = {task_id for info in locations.values() if len(info.writers) > 1 for task_id in info.writers}
+        written = {task_id: self._meter.written_bytes(task_id) for task_id in shared_writers}
         snapshot = Snapshot(now_s, self.usage(), dict(self._sizes), written)
         self.history = pressure.with_snapshot(self.history, snapshot, locations)
         return snapshot
@@ -111,7 +112,7 @@ class FileSystem:
         try:
             self._ballast = self._meter.ballast(self.folder, _ballast_bytes(usage))
         except OSError as error:
-            self._keeps_ballast = error.errno == errno.ENOSPC  # else it would fail again
+            self._keeps_ballast = error.errno == errno.ENOSPC  # any other error would recur
             logger.warning("no space can be held in reserve in %s: %s", self.folder, error.strerror)
 
     def close(self) -> None:
@@ -121,5 +122,8 @@ class FileSystem:
 
 
 def _ballast_bytes(usage: DiskUsage) -> int:
-    """Returns a size above `pressure.min_growth`, so that a task that also consumes the ballast is detected."""
+    """Returns the ballast's size.
+
+    It exceeds the least growth for which a task is stopped, so that a task that fills the released space is detected.
+    """
     return pressure.min_growth(usage, BYTES) * 5 // 4

@@ -49,7 +49,7 @@ class Ballast:
 
 class DiskMeter:
     def __init__(self, groups: Groups) -> None:
-        self._groups = groups
+        self._cgroups = groups
 
     def locate(self, folder: Path) -> tuple[int, Path]:
         """Returns the folder's device number and the nearest folder that exists. Raises OSError."""
@@ -100,14 +100,14 @@ class DiskMeter:
         """Measures the deleted files that a container holds open on the file system of `beside`."""
         sizes: dict[tuple[int, int], int] = {}
         try:
-            geometry = _geometry(os.statvfs(beside))
+            disk_size = _disk_size(os.statvfs(beside))
         except OSError:
             return Amount()
-        for process_id in process_ids(self._groups.of(container_id)):
+        for process_id in process_ids(self._cgroups.of(container_id)):
             for count, link in enumerate(_descriptors(process_id), start=1):
                 with contextlib.suppress(OSError):
                     # The overlay of a container has a device number of its own, and the size of the disk below it.
-                    if os.readlink(link).endswith(" (deleted)") and _geometry(os.statvfs(link)) == geometry:  # noqa: PTH115
+                    if os.readlink(link).endswith(" (deleted)") and _disk_size(os.statvfs(link)) == disk_size:  # noqa: PTH115
                         status = os.stat(link)  # noqa: PTH116 - a Path for each of thousands would cost more
                         if not status.st_nlink:
                             sizes[status.st_dev, status.st_ino] = status.st_blocks * 512
@@ -118,19 +118,20 @@ class DiskMeter:
     def written_bytes(self, container_id: str) -> int:
         """Returns the bytes that a container's processes, and their reaped children, have written to disks."""
         total = 0
-        for process_id in process_ids(self._groups.of(container_id)):
+        for process_id in process_ids(self._cgroups.of(container_id)):
             number = kernel_text(f"/proc/{process_id}/io").partition("\nwrite_bytes: ")[2].partition("\n")[0]
             total += int(number or 0)
         return total
 
     def kill(self, container_id: str) -> None:
         """Kills the processes of a container. This is quick, and needs no answer from containerd."""
-        for process_id in filter(None, process_ids(self._groups.of(container_id))):  # 0: in another namespace
+        # 0 stands for a process in another PID namespace
+        for process_id in filter(None, process_ids(self._cgroups.of(container_id))):
             with contextlib.suppress(OSError):
                 os.kill(process_id, signal.SIGKILL)
 
 
-def _geometry(status: os.statvfs_result) -> tuple[int, int]:
+def _disk_size(status: os.statvfs_result) -> tuple[int, int]:
     return status.f_blocks, status.f_frsize
 
 

@@ -23,7 +23,11 @@ NOTHING = Amount()
 
 
 class DiskUsage(NamedTuple):
-    """Describes how full a file system is. `free` is what unprivileged processes can use. A size of 0 is ignored."""
+    """Describes how full a file system is.
+
+    `free` is what unprivileged processes can use. A resource whose size is 0 is not counted by the file system, and is
+    ignored.
+    """
 
     size: Amount
     used: Amount
@@ -45,7 +49,10 @@ class Location(NamedTuple):
 
 @dataclass(frozen=True)
 class LocationInfo:
-    """Describes a location and its owners. `root` is the configured folder above it, or None for any file system."""
+    """Describes a location and its owners.
+
+    `root` is the configured folder above it, or None if it can be on any file system.
+    """
 
     root: Path | None
     path: Path | None

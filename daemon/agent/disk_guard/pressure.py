@@ -4,6 +4,9 @@ The *growth window* is the most recent period in which usage grew by as much as 
 `min_growth`. Only growth in that window counts against a task, not its total size or the data that it overwrites.
 If tasks caused less than half of that growth, no task is stopped.
 Tasks are stopped as late as is safe for the rate at which they grow.
+
+A *resource* is bytes or inodes. A *location* is a folder that tasks write to, or a task's open deleted files. A
+`Snapshot` is a measurement of all locations at one moment.
 """
 
 from __future__ import annotations
@@ -29,12 +32,12 @@ MIN_GROWTH_CAP = Amount(192 << 20, 50_000)  # `min_growth` is a 16th of the file
 # A 10th of the file system, capped at this, stays free however slowly a task grows.
 FLOOR_MAX = Amount(512 << 20, 100_000)
 REACTION_S = 2.0  # this many seconds of growth are kept free too, up to a fifth of the file system in all
-HORIZON_S = 600.0  # a task that needs longer to fill the rest is left to the alert disk-filling
-URGENT_S = 30.0  # a task that would fill the rest sooner gets no grace period
+HORIZON_S = 600.0  # a task that needs longer to fill the free space is not stopped; the `disk-filling` alert covers it
+URGENT_S = 30.0  # a task that would fill the free space sooner gets no grace period
 RATE_MAX = Amount(4 << 30, 200_000)  # per second; the file system is polled before this rate could fill it
 POLL_S_MIN = 0.05
 STEPS = 8  # locations are measured again when 1/STEPS of the free space has been used
-SNAPSHOTS_MAX = 16  # for each resource; a growth window spans fewer steps
+SNAPSHOTS_MAX = 16  # kept for each resource; more than the steps that a growth window can span
 SHARED_WRITE_BYTES_MIN = 16 << 20  # smaller writes do not show which task made a shared volume grow
 
 
@@ -97,8 +100,8 @@ def with_snapshot(
 
 
 def _window_starts(history: Sequence[Snapshot], resource: int) -> list[Snapshot]:
-    """Returns the snapshots at which a growth window can begin: a step apart, and emptier than all later ones. So
-    neither frequent measurements nor fluctuating usage evict older history."""
+    """Returns the snapshots at which a growth window can begin: they are a `step` apart, and each has less usage than
+    all later ones. Thus neither frequent measurements nor fluctuating usage evict older history."""
     starts: list[Snapshot] = []
     for snapshot in history:
         used = snapshot.usage.used[resource]
@@ -123,6 +126,7 @@ def _limited_resources(usage: DiskUsage) -> list[int]:
 
 
 def _margin(usage: DiskUsage, resource: int, rate: float) -> float:
+    """Returns how much of a resource must stay free while its usage grows at `rate`."""
     size = usage.size[resource]
     return min(min(size / 10, FLOOR_MAX[resource]) + min(rate, RATE_MAX[resource]) * REACTION_S, size / 5)
 
@@ -152,13 +156,8 @@ def _culprits(
         for task_id in active_writers(locations[location], start.written, now.written):
             by_task.setdefault(task_id, Counter())[location] = amount
     growing = {task_id: task_growth for task_id, task_growth in sorted(by_task.items()) if task_growth.total() > 0}
-    if (
-        2
-        * sum(
-            growth[location] for location in {location for task_growth in growing.values() for location in task_growth}
-        )
-        < total_growth
-    ):
+    growing_locations = {location for task_growth in growing.values() for location in task_growth}
+    if 2 * sum(growth[location] for location in growing_locations) < total_growth:
         return
     max_growth = max((task_growth.total() for task_growth in growing.values()), default=0)
     for task_id, task_growth in growing.items():
@@ -171,7 +170,10 @@ def _culprits(
 
 
 def active_writers(info: LocationInfo, before: Mapping[str, int], now: Mapping[str, int]) -> list[str]:
-    """Returns the heaviest writers of a shared location, or all of them without figures, as after fallocate(2)."""
+    """Returns the tasks that wrote most to a shared location.
+
+    If their write counters barely moved, as after fallocate(2), returns all of its writers.
+    """
     bytes_by_task = {task_id: max(now.get(task_id, 0) - before.get(task_id, 0), 0) for task_id in info.writers}
     max_bytes = max(bytes_by_task.values(), default=0)
     return [

@@ -1,6 +1,7 @@
 """Decides which tasks push their tenant over its disk quota. Pure.
 
-A tenant that is over its quota keeps its data and its tasks. Only a task that keeps growing is stopped.
+A tenant that is over its quota keeps its data and its tasks. Only a task that keeps growing is stopped. A *location* is
+a folder that tasks write to, or a task's open deleted files.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ class QuotaEnforcer:
     """Remembers the size that each location had when its tenant was last within its quota."""
 
     def __init__(self) -> None:
-        self._allowed: dict[Location, int] = {}
+        self._baseline_bytes: dict[Location, int] = {}
         self._written: dict[str, int] = {}
 
     def verdicts(
@@ -50,16 +51,16 @@ class QuotaEnforcer:
         used = bytes_by_tenant(sizes, locations)
         excess = Counter({tenant: used[tenant] - allowed for tenant, allowed in limits.items()})
         by_task: dict[str, Counter[Location]] = {}
-        before = self._allowed
-        self._allowed = {}
+        before = self._baseline_bytes
+        self._baseline_bytes = {}
         for location, size in sizes.items():
             info = locations[location]
             allowed = before.get(location, 0 if info.began_empty else size.bytes)
             is_over = excess[info.tenant] > 0
-            # Without a writer it starts afresh, so that a task that is started again is judged by its own growth.
-            self._allowed[location] = min(allowed, size.bytes) if is_over and info.writers else size.bytes
+            # A location without a writer gets a new baseline, so that a restarted task is judged by its own growth.
+            self._baseline_bytes[location] = min(allowed, size.bytes) if is_over and info.writers else size.bytes
             for task_id in active_writers(info, self._written, written):
-                by_task.setdefault(task_id, Counter())[location] = size.bytes - self._allowed[location]
+                by_task.setdefault(task_id, Counter())[location] = size.bytes - self._baseline_bytes[location]
         self._written = dict(written)
         verdicts = []
         for task_id, growth in sorted(by_task.items()):

@@ -16,8 +16,11 @@ from spec.volumes.trash import is_listed
 
 
 class StoredVolumes:
-    """Finds the `local` volumes that matter. One without a writer cannot grow, and counts only for the usage of an
-    isolated tenant."""
+    """Finds the volumes with the `local` driver that the disk guard must measure.
+
+    A volume that no task writes to cannot grow, so it is measured only if it counts towards the usage of an isolated
+    tenant.
+    """
 
     def __init__(self, config: StorageConfig, view: HostView) -> None:
         self._view = view
@@ -26,7 +29,7 @@ class StoredVolumes:
         self._position: int | None = None
         self._volumes: dict[str, Volume] = {}  # by id
         self._ids: dict[tuple[str, str, str], str] = {}  # by tenant, app and name
-        self._by_tenant: dict[str, dict[Location, LocationInfo]] = {}  # without writers
+        self._by_tenant: dict[str, dict[Location, LocationInfo]] = {}  # their `writers` are left empty
 
     def locations(self, tasks: Iterable[Task]) -> dict[Location, LocationInfo]:
         """Returns the named volumes that `tasks` can write to, and all volumes of isolated tenants."""

@@ -1,4 +1,4 @@
-"""Finds the locations outside sized volumes that this host's tasks write to."""
+"""Finds the locations that this host's tasks write to, except volumes with a size limit of their own."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ from storage import mount_plan
 from storage.errors import StorageFailure
 from storage.volumes import LocalVolumes
 
-CONTAINERD_S_MAX = 0.5  # timeout for containerd; writable layers that it has not named by then are queried again
+# timeout for containerd; writable layers whose folders it has not returned by then are queried again
+CONTAINERD_S_MAX = 0.5
 
 
 class WriteLocations:
@@ -37,13 +38,15 @@ class WriteLocations:
         self._stored_volumes = StoredVolumes(config.storage, view)
         self._began_unix_ms = clock.unix_ms()
         self._containerd_folder: Path | None = None
-        self._layers: dict[tuple[str, int], Path | None] = {}  # by container id and the host's restarts of its task
+        # by container id and how often the host has restarted its task
+        self._layers: dict[tuple[str, int], Path | None] = {}
         self._image_volumes: dict[str, tuple[str, ...]] = {}  # by digest
         self.is_complete = False  # containerd answered every query of `find`
 
     def roots(self, locations: Mapping[Location, LocationInfo]) -> dict[Path, bool]:
-        """Maps the folders whose file systems are watched to whether they get a ballast. Pools get none, since open
-        files would keep them from being unmounted. Nor do logs, which may be in memory."""
+        """Maps the folders whose file systems are watched to whether they get a *ballast*: open files that reserve disk
+        space. Storage pools get none, since open files would keep them from being unmounted. Nor does the log folder,
+        which may be in memory."""
         config = self._config
         ballast_roots = (config.host.state_folder, self._containerd_folder, config.storage.volumes_folder)
         other_roots = (config.logs.folder, *(info.root for info in locations.values()))
@@ -80,7 +83,7 @@ class WriteLocations:
                 if task.image_digest not in self._image_volumes:
                     config = await self._runtime.images.config(task.image_digest)
                     self._image_volumes[task.image_digest] = tuple(config.volumes)
-            except RuntimeFailure:  # it is not created yet
+            except RuntimeFailure:  # the container is not created yet
                 complete = False
         self.is_complete = complete
 

@@ -1,11 +1,12 @@
 """Holds the floating addresses assigned to this host, for as long as the leader is known to consider it up.
 
-The leader moves an address after `host_down_ms` without a report from its host. A report arrives after it was sent,
-so an address that expires within `host_down_ms` of sending the last acknowledged report is gone before another host
-takes it. The kernel itself drops it then (net/overlay/floating.py), whatever fairwayd does.
+The leader moves an address after `host_down_ms` without a report from its host. The host holds each address under a
+*lease* that ends within `host_down_ms` of sending its last acknowledged report. The leader received that report later,
+so the lease ends before another host takes the address. The kernel itself then drops the address
+(net/overlay/floating.py), whatever fairwayd does.
 
-While the leader is slow or there is none, the host renews its leases by itself, as long as it is not cut off
-(failsafe.py) and no other machine answers for the address.
+While the leader is slow or there is none, the host renews its leases by itself, as long as it is not cut off from the
+voters (`Failsafe` checks that) and no other machine answers for the address.
 """
 
 from __future__ import annotations
@@ -27,8 +28,8 @@ POLL_INTERVAL_S = 0.25  # while an address is held
 ANNOUNCE_AFTER_S = (0.0, 0.3, 1.0, 3.0)  # an announcement may be lost
 OVERDUE_SHARE = 0.42  # fraction of the lease after which an acknowledgement is overdue, leaving time to probe
 PROBE_SHARE = 0.11  # fraction of the lease to wait for answers to the probes
-# Consecutive connected rounds before a lapsed address is taken again: a single probe can miss its new holder while a
-# partition ends.
+# Consecutive probe rounds in which the host must not be cut off before it takes an expired address again: a single
+# probe can miss its new holder while a partition ends.
 RETAKE_ROUNDS_MIN = 3
 # The lease on a cluster's only voter. No other host can become leader, so its addresses can outlast a stall or a
 # restart of fairwayd.
@@ -47,7 +48,7 @@ class FloatingAgent:
         failsafe: Failsafe | None = None,
         majority_silent_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
-        """For `majority_silent_s`, see RaftStatus."""
+        """`majority_silent_s` returns for how long this host, if it is the leader, has not heard from a majority."""
         self._majority_silent_s = majority_silent_s
         self._view = view
         self._node_id = node_id
@@ -69,7 +70,7 @@ class FloatingAgent:
 
     def acknowledged(self, sent_s: float) -> None:
         """Records that the leader received the report sent at `sent_s` (trio's clock)."""
-        # A leader that is cut off still acknowledges its own reports, while the others count its silence already.
+        # A leader that is cut off still acknowledges its own reports, while the other hosts already count it as silent.
         self._acknowledged_s = min(sent_s, trio.current_time() - self._majority_silent_s())
         if self._failsafe is not None:
             self._failsafe.forget()
@@ -92,7 +93,11 @@ class FloatingAgent:
                     await self._wake.wait()
 
     def _sleep_s(self) -> float:
-        """Returns the time to sleep. The kernel counts whole seconds, which leaves little once a reply is overdue."""
+        """Returns the time to sleep.
+
+        It ends when an acknowledgement becomes overdue: the kernel counts a lease in whole seconds, which leaves little
+        time for probing after that.
+        """
         if not self._renewed_s:
             return float("inf")
         overdue_in_s = max(self._renewed_s.values()) + self._lease_s * OVERDUE_SHARE - trio.current_time()
@@ -110,7 +115,7 @@ class FloatingAgent:
         self._in_kernel_s = dict(self._renewed_s)
 
     async def _renew_without_leader(self, failsafe: Failsafe) -> bool:
-        """Renews or yields leases while acknowledgements are overdue, and returns whether one may have changed."""
+        """Renews or gives up leases while acknowledgements are overdue. Returns whether any may have changed."""
         started_s = trio.current_time()
         timeout_s = self._lease_s * PROBE_SHARE
         overdue_s = started_s - self._lease_s * OVERDUE_SHARE

@@ -30,8 +30,11 @@ def is_cut_off(voters: Collection[str], reached: Collection[str], leaders: Colle
 
 
 class Failsafe:
-    """Asks the voters. `leader_of` returns the id of the leader that a voter follows, empty for none, and None where
-    its daemon fails to answer."""
+    """Asks the voters whether this host is cut off.
+
+    `leader_of` returns the id of the leader that a voter follows, "" if it follows none, and None if its daemon fails
+    to answer.
+    """
 
     def __init__(
         self,
@@ -52,7 +55,7 @@ class Failsafe:
     async def is_cut_off(self, voters: Sequence[objects.Node], timeout_s: float) -> bool:
         reached: set[str] = set()
 
-        async def probe_hosts(voter: objects.Node) -> None:
+        async def probe_host(voter: objects.Node) -> None:
             if await self._sockets.answers(self._address_of(voter.meta.id, voter.address), voter.api_port, timeout_s):
                 reached.add(voter.meta.id)
 
@@ -63,7 +66,7 @@ class Failsafe:
 
         async with trio.open_nursery() as nursery:
             for voter in voters:
-                nursery.start_soon(probe_hosts, voter)
+                nursery.start_soon(probe_host, voter)
                 nursery.start_soon(ask, voter)
         leaders = {self._leaders.get(node_id, "") for node_id in reached} - {""}
         return is_cut_off([voter.meta.id for voter in voters], reached, leaders)

@@ -1,4 +1,7 @@
-"""Collects this host's garbage: scans its file systems, plans, and removes items one at a time."""
+"""Collects this host's garbage: scans its file systems, plans, and removes items one at a time.
+
+An *item* is anything that uses disk space, such as an image, a log or a volume (see plan.py).
+"""
 
 from __future__ import annotations
 
@@ -82,13 +85,13 @@ class GarbageCollector:
         self._reports = reports
         self._disk_space = images.room
         self._in_use = tasks.busy_with
-        self._settled = tasks.settled
+        self._tasks_known = tasks.settled
         self._now_unix_ms = now_unix_ms
         self._node_id = node_id
         self._observer = Observer(config, system, runtime, volumes, view)
         self._collecting = trio.Lock()
         self.on_volume_pruned: Callable[[], None] = lambda: None
-        self._unused_unix_ms: dict[str, int] = {}  # image digest -> when it was needed last, or seen first
+        self._unused_unix_ms: dict[str, int] = {}  # image digest -> when it was last needed, or first seen
         self._full_reasons: dict[int, str] = {}  # id of a file system that stays full -> the reason
         self._items: Sequence[Item] = ()  # found by the last scan
         self._freed = metrics.counter("fairway_garbage_freed_bytes_total", "Freed on this host's disks.", ("kind",))
@@ -101,18 +104,18 @@ class GarbageCollector:
         next_round_s = next_full_s + FIRST_ROUND_S
         backoff = Backoff(NO_PROGRESS_WAIT_S, NO_PROGRESS_WAIT_S_MAX)
         while True:
-            steady = False
+            is_far_from_full = False
             try:
                 self._disk_space.folders = await self._observer.image_folders()
                 self._update_last_used()
                 systems = await self._observer.file_systems()
                 full = any(file_system.used_percent >= self._settings.high_percent for file_system in systems)
-                steady = garbage_plan.stay_below(systems, self._settings.high_percent, ticker.IDLE_INTERVAL_S)
+                is_far_from_full = garbage_plan.stay_below(systems, self._settings.high_percent, ticker.IDLE_INTERVAL_S)
                 now_s = trio.current_time()
-                if full and not self._settled() and now_s >= next_full_s:  # what is needed is not known yet
+                if full and not self._tasks_known() and now_s >= next_full_s:  # what is needed is not known yet
                     next_full_s = now_s + backoff.delay
-                    self._items = await self._observer.items(self._need(), self._now_unix_ms())
-                elif self._settled() and (now_s >= next_round_s or (full and now_s >= next_full_s)):
+                    self._items = await self._observer.items(self._host_needs(), self._now_unix_ms())
+                elif self._tasks_known() and (now_s >= next_round_s or (full and now_s >= next_full_s)):
                     next_round_s = now_s + ROUND_S
                     done = await self._round()
                     next_full_s = trio.current_time() + (0 if done else backoff.delay)
@@ -124,7 +127,7 @@ class GarbageCollector:
             except Failures as error:
                 logger.warning("garbage is not collected: %s", error)
                 next_full_s = trio.current_time() + NO_PROGRESS_WAIT_S
-            await ticker.sleep(ticker.IDLE_INTERVAL_S if steady else POLL_INTERVAL_S)
+            await ticker.sleep(ticker.IDLE_INTERVAL_S if is_far_from_full else POLL_INTERVAL_S)
 
     def cleanup_advice(self) -> Mapping[int, str]:
         """Returns advice on freeing space for each file system, as of the last scan."""
@@ -136,7 +139,7 @@ class GarbageCollector:
     ) -> messages.CollectedGarbage:
         """Removes all unneeded items of the kinds that an operator asks for. With `alone` it also works before a
         leader has sent its state, and then removes only what is certainly unneeded. Raises Refused."""
-        if not self._settled() and not alone:
+        if not self._tasks_known() and not alone:
             raise Refused("it has not heard from a leader yet", Kind.UNAVAILABLE)
         requested_kinds = set(MANUAL_COLLECTION_KINDS)
         requested_kinds |= {kind for kind, wanted in (("log", request.logs), ("volume", request.volumes)) if wanted}
@@ -159,7 +162,7 @@ class GarbageCollector:
         try:
             systems = await self._observer.file_systems()
             self._update_last_used()
-            items = self._items = await self._observer.items(self._need(), self._now_unix_ms())
+            items = self._items = await self._observer.items(self._host_needs(), self._now_unix_ms())
         except Failures as error:
             raise Refused(str(error), Kind.NOT_POSSIBLE) from error
         settings = self._settings
@@ -180,13 +183,17 @@ class GarbageCollector:
             reply.items.extend(_space_item(item) for item in largest)
         return reply
 
-    def _need(self) -> Need:
+    def _host_needs(self) -> Need:
         view = self._view
         node_id = self._node_id
         nodes = self._hosts_up()
         digests = {image.manifest_digest for image in view.images}
-        spare = {digest for digest in digests if items_plan.other_retaining_hosts(view.images, nodes, digest, node_id)}
-        return Need(self._images.needed(), spare, self._unused_unix_ms, self._in_use, self._settled(), view.images)
+        kept_elsewhere = {
+            digest for digest in digests if items_plan.other_retaining_hosts(view.images, nodes, digest, node_id)
+        }
+        return Need(
+            self._images.needed(), kept_elsewhere, self._unused_unix_ms, self._in_use, self._tasks_known(), view.images
+        )
 
     def _hosts_up(self) -> set[str]:
         return {node.meta.id for node in self._view.nodes if node.state != objects.NODE_STATE_DOWN}
@@ -209,7 +216,7 @@ class GarbageCollector:
     ) -> tuple[list[Item], GarbagePlan]:
         now = self._now_unix_ms()
         self._update_last_used()
-        items = self._items = await self._observer.items(self._need(), now)
+        items = self._items = await self._observer.items(self._host_needs(), now)
         settings = self._settings
         plan = garbage_plan.plan(systems, items, now, settings.high_percent, settings.low_percent, requested_kinds)
         return items, plan
@@ -254,7 +261,9 @@ class GarbageCollector:
             self._removed.add(item.kind)
             reply.freed_bytes += removal.frees_bytes
             reply.removed.append(_space_item(item, removal))
-            logger.info("freed %d KiB: %s %s (%s)", removal.frees_bytes >> 10, item.kind, item.name, _WHY[removal.why])
+            logger.info(
+                "freed %d KiB: %s %s (%s)", removal.frees_bytes >> 10, item.kind, item.name, _REASON_TEXTS[removal.why]
+            )
 
     async def _remove(self, item: Item) -> bool:
         """Removes an item, or returns False if it is needed again."""
@@ -314,7 +323,7 @@ class GarbageCollector:
         durable.write(self._path, json.dumps(self._unused_unix_ms).encode())
 
 
-_WHY: Mapping[str, str] = {
+_REASON_TEXTS: Mapping[str, str] = {
     "age": "unused for long",
     "disk": "the disk is full beyond its high watermark",
     "asked": "an operator asked",

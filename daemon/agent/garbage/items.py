@@ -1,4 +1,7 @@
-"""Turns what was found on a host's disks into items that are either removable or needed. Pure."""
+"""Turns what was found on a host's disks into items that are either removable or needed. Pure.
+
+A parameter `sure` is true once the leader has told this host what is needed.
+"""
 
 from __future__ import annotations
 
@@ -15,12 +18,12 @@ from storage.volumes import LocalVolume
 
 COPIES_KEPT = 2  # copies of an image that other hosts must have before this one evicts it
 PARTIAL_KEPT_MS = 6 * 3_600_000  # how long the complete layers of a failed pull are kept for a retry
-UPLOAD_KEPT_MS = 6 * 3_600_000  # how long an archive is kept that was being loaded when the daemon ended
+UPLOAD_KEPT_MS = 6 * 3_600_000  # how long to keep an image archive that was being loaded when the daemon ended
 DAY_MS = 86_400_000
 UNCHANGED_KEPT_MS = DAY_MS  # for an unused volume that has only its initial data; less if the disk fills
 UNSURE = "the leader has not yet said what is needed"
-LOOSE = "loose"  # an item's id
-CONTAINERS = "containers"  # an item's id
+LOOSE = "loose"  # the id of the item for layers that belong to no image or container
+CONTAINERS = "containers"  # the id of the item for layers that containers use
 
 
 @dataclass(frozen=True)
@@ -41,8 +44,11 @@ def image_items(
     sure: bool,
     known: Iterable[objects.Image] = (),
 ) -> list[Item]:
-    """Returns the items of the image store. `needed` has the digests that tasks here use, and is complete if `sure`.
-    `spare` has those that other hosts keep. `known` has the cluster's images, which name their tenants."""
+    """Returns the items of the image store.
+
+    `needed` has the digests that tasks here use, and is complete if `sure`. `spare` has the digests of images that
+    other hosts keep. `known` has the cluster's images, for adding their tenants to the names.
+    """
     items = []
     labels = {image.manifest_digest: _label(image) for image in sorted(known, key=scope_of, reverse=True)}
     for image in space.images:
@@ -93,9 +99,12 @@ def volume_items(
     unchanged: Collection[str] = (),
     trashed: Collection[str] = (),
 ) -> list[Item]:
-    """Returns an item for each volume. A named volume unknown to the cluster is removed only on request: a restored
-    backup may predate it. `unchanged` volumes are exempt: they have only their initial data, which another host now
-    has too."""
+    """Returns an item for each volume.
+
+    A named volume that is not `known` to the cluster is removed only on request: the cluster may have been restored
+    from a backup that predates it. `unchanged` volumes are removed without a request: they have only their initial
+    data, which another host now has too.
+    """
     items = []
     for volume, folder in volumes:
         parts = {f"volume/{volume.id}": folder.size_bytes}

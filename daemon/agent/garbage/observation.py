@@ -35,7 +35,7 @@ class Need:
 
     digests: Collection[str]  # of images that tasks here use
     spare: Collection[str]  # digests of the images that other hosts keep
-    unused_unix_ms: Mapping[str, int]  # digest -> when one was needed last
+    unused_unix_ms: Mapping[str, int]  # digest -> when the image was last needed
     in_use: Callable[[str], bool]  # whether this host is busy with a task
     sure: bool  # whether a leader has confirmed all this since the daemon started
     images: Sequence[objects.Image] = ()  # all images of the cluster
@@ -67,40 +67,42 @@ class Observer:
     async def items(self, need: Need, now_unix_ms: int) -> list[Item]:
         """Lists the items on this host's disks. Raises RuntimeFailure, OSError, StorageFailure."""
         config = self._config
-        images = await self.image_folders()
-        logs = config.logs.folder
-        volumes = config.storage.volumes_folder
-        state = config.host.state_folder
+        image_folders = await self.image_folders()
+        log_root = config.logs.folder
+        volume_root = config.storage.volumes_folder
+        state_folder = config.host.state_folder
         items: list[Item] = []
-        if images:
+        if image_folders:
             space = await self._runtime.spaces.look()
-            device = await trio.to_thread.run_sync(_device, images[0])
+            device = await trio.to_thread.run_sync(_device, image_folders[0])
             items += items_plan.image_items(
                 space, device, need.digests, need.spare, need.unused_unix_ms, need.sure, need.images
             )
         counter = _EntryCounter()
-        log_folders = await trio.to_thread.run_sync(_folders, logs, counter)
+        log_folders = await trio.to_thread.run_sync(_folders, log_root, counter)
         keep_days = config.garbage.log_keep_days
-        items += items_plan.log_items(log_folders, _device(logs), need.in_use, keep_days, need.sure)
+        items += items_plan.log_items(log_folders, _device(log_root), need.in_use, keep_days, need.sure)
         local_volumes = await self._volumes.list()
-        folders = {folder.id: folder for folder in await trio.to_thread.run_sync(_folders, volumes, counter)}
+        folders = {folder.id: folder for folder in await trio.to_thread.run_sync(_folders, volume_root, counter)}
         known_ids = self._view.kept_volumes(local_volumes)
         pairs = [(volume, folders[volume.id]) for volume in local_volumes if volume.id in folders]
         unknown_ids = [volume.id for volume in local_volumes if not volume.task_id and volume.id not in known_ids]
         unchanged = await self._volumes.unchanged(unknown_ids) if unknown_ids else ()
         trashed = {volume.meta.id for volume in self._view.volumes if in_trash(volume)}
         trashed |= await trio.to_thread.run_sync(
-            lambda: {volume_id for volume_id in unknown_ids if pool_note(volumes / volume_id)}
+            lambda: {volume_id for volume_id in unknown_ids if pool_note(volume_root / volume_id)}
         )
-        items += items_plan.volume_items(pairs, _device(volumes), known_ids, need.in_use, need.sure, unchanged, trashed)
-        uploads = await trio.to_thread.run_sync(_uploads, state / INCOMING)
-        items += items_plan.upload_items(uploads, _device(state), now_unix_ms)
+        items += items_plan.volume_items(
+            pairs, _device(volume_root), known_ids, need.in_use, need.sure, unchanged, trashed
+        )
+        uploads = await trio.to_thread.run_sync(_uploads, state_folder / INCOMING)
+        items += items_plan.upload_items(uploads, _device(state_folder), now_unix_ms)
         return items
 
-    def _data_folders(self, images: Iterable[Path]) -> list[tuple[Path, str]]:
+    def _data_folders(self, image_folders: Iterable[Path]) -> list[tuple[Path, str]]:
         config = self._config
         return [
-            *((folder, "images") for folder in images),
+            *((folder, "images") for folder in image_folders),
             (config.logs.folder, "logs"),
             (config.storage.volumes_folder, "volumes"),
             (config.host.state_folder, "state"),

@@ -51,7 +51,7 @@ class Item:
     id: str
     name: str  # for display
     file_system: int
-    parts: Mapping[str, int]  # name, unique on the file system -> bytes
+    parts: Mapping[str, int]  # bytes by part name, which is unique on the file system
     needed_by: str = ""  # why it must be kept; empty: it is removable
     unused_unix_ms: int = 0  # when it was last needed
     keep_ms: int | None = None  # removed when unused for this long; None: never removed for its age alone
@@ -183,7 +183,8 @@ def _largest(items: Iterable[Item]) -> str:
 
 
 def format_retention_reasons(items: Iterable[Item], file_system: int) -> str:
-    """Explains why no more can be freed: the reasons that retain the most bytes, without numbers that change."""
+    """Explains why no more can be freed: the reasons that retain the most bytes, without their sizes, which would keep
+    changing the message."""
     bytes_by_reason: Counter[str] = Counter()
     for item in items:
         if item.file_system == file_system and item.needed_by:

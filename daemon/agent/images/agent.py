@@ -4,6 +4,9 @@ In a small cluster every host fetches every image, so that a task can start anyw
 only voters do; other hosts prefetch only for updates of their tasks (daemon/state/images.py). An image that a task
 needs now does not queue behind prefetches. When the disk fills, images that no task here needs are evicted
 (daemon/agent/garbage/). Project files are kept by voters, and by workers while a task there mounts them.
+
+Project files are the files from an app's Compose project that its tasks mount; they are stored and sent like images.
+While the leader pulls an image, it *offers* each finished layer to hosts, so that they can fetch it early.
 """
 
 from __future__ import annotations
@@ -45,12 +48,12 @@ RETRY_S_MAX = 30.0
 ENSURE_TRIES_MAX = 3
 LAYERS_AT_ONCE_MAX = 4
 OFFERED_AT_ONCE_MAX = 2  # offered layers that are fetched in parallel
-OFFERED_KEPT_S = 120.0  # how long offered layers are kept after the last one, until the whole image is here
+OFFERED_KEPT_S = 120.0  # how long to keep offered layers after the last offer, while waiting for the whole image
 NEEDED_AT_ONCE_MAX = 2  # images that are fetched in parallel for waiting tasks
 UNKNOWN_KEPT_S = 60.0  # before an image that the cluster does not have is removed
 POLL_INTERVAL_S = 30.0
 PROGRESS_POLL_S = 0.5
-PROGRESS_STEP_PERCENT = 10  # each step is a write to the store
+PROGRESS_STEP_PERCENT = 10  # each progress report is a write to the store
 
 
 class ImageAgent:
@@ -82,7 +85,7 @@ class ImageAgent:
         self._prefetch_digests: set[str] | None = None  # digests to fetch before a task needs them; None: all
         self._fetch_locks: dict[str, trio.Lock] = {}  # by digest
         self._fetch_progress: dict[str, tuple[int, int]] = {}  # digest -> (bytes fetched, total bytes), during a fetch
-        self._names: set[tuple[str, str]] = set()  # id and digest of the view's images at the last pass
+        self._image_records: set[tuple[str, str]] = set()  # id and digest of the view's images at the last pass
         self._prefetch_lock = trio.Lock()  # one image at a time: they share the link and the disk
         self._needed_slots = trio.Semaphore(NEEDED_AT_ONCE_MAX)  # needed images do not queue behind prefetches
 
@@ -119,10 +122,11 @@ class ImageAgent:
                 await self._wake.wait()
 
     async def _reconcile(self) -> bool:
-        """Fetches and removes images, and returns whether all wanted images that fit are here now."""
+        """Fetches and removes images, and returns whether all that this host should have, and has room for, are here
+        now."""
         self.follow_tasks()
         await self._report()
-        self._report_new_names()
+        self._report_reloaded_images()
         complete = True
         needed = self.needed()
         keeps_files = project_file_access.is_voter(self._view.node(self._node_id))
@@ -149,14 +153,14 @@ class ImageAgent:
         self._local_digests = digests
         self._reported.unpark_all()
 
-    def _report_new_names(self) -> None:
+    def _report_reloaded_images(self) -> None:
         """Repeats the report if an image that was already here has been loaded again elsewhere.
 
         The new record of the image lists only the host that loaded it.
         """
-        old_names = self._names
-        self._names = {(image.meta.id, image.manifest_digest) for image in self._view.images}
-        new_images = (image for image in self._view.images if (image.meta.id, image.manifest_digest) not in old_names)
+        old_records = self._image_records
+        self._image_records = {(image.meta.id, image.manifest_digest) for image in self._view.images}
+        new_images = (image for image in self._view.images if (image.meta.id, image.manifest_digest) not in old_records)
         if any(
             image.manifest_digest in self._local_digests and self._node_id not in image.node_ids for image in new_images
         ):
@@ -171,7 +175,7 @@ class ImageAgent:
             return
         slots = trio.Semaphore(OFFERED_AT_ONCE_MAX)
 
-        async def take(layer: Blob) -> None:
+        async def fetch_layer(layer: Blob) -> None:
             try:
                 await store(layer)
             except RuntimeFailure as error:
@@ -185,7 +189,7 @@ class ImageAgent:
                     offered: OfferedLayer | None = first
                     while offered is not None:
                         await slots.acquire()
-                        nursery.start_soon(take, Blob(offered.digest, offered.size_bytes, ""))
+                        nursery.start_soon(fetch_layer, Blob(offered.digest, offered.size_bytes, ""))
                         offered = await receive()
                 with trio.move_on_after(OFFERED_KEPT_S):
                     while first.manifest_digest not in self._local_digests:
@@ -234,7 +238,7 @@ class ImageAgent:
 
     @contextlib.asynccontextmanager
     async def _reporting_progress(self, digest: str, name: str, progress: Callable[[str], None]) -> AsyncIterator[None]:
-        """Reports the image's progress, whichever task is doing the work."""
+        """Reports the progress of fetching and unpacking the image, even if another caller is doing that work."""
 
         async def report_progress() -> None:
             while True:

@@ -1,7 +1,7 @@
 """Chooses the hosts to fetch an image's blobs from, and the order of the blobs. Pure.
 
-The nearest host comes first. So does the rarest blob, so that hosts that fetch at the same time can soon serve each
-other.
+The nearest host is asked first. The blob that the fewest hosts have is fetched first, so that hosts that fetch at the
+same time can soon serve each other.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, S
 from proto import objects_pb2 as objects
 
 HOLDERS_ASKED_MAX = 8
-OTHERS_ASKED_MAX = 8  # hosts that may be fetching it too
+OTHERS_ASKED_MAX = 8  # hosts without the whole image, which may be fetching it too
 ZONE_LABEL = "zone"
 
 

@@ -22,7 +22,7 @@ from runtime.images.manifests import Blob
 
 CALL_S_MAX = 2.0
 ASK_AGAIN_S = 1.0  # other hosts get blobs all the time while they fetch the same image
-SILENCE_S_MAX = 15.0  # longest pause in a download; the sender may be held up by its bandwidth
+SILENCE_S_MAX = 15.0  # longest pause in a download; the sender may be delayed by its bandwidth limit
 BUSY_S_MAX = 1800.0  # longest wait while all hosts that have a blob are busy sending
 BUSY_WAIT_S = 0.5
 
@@ -37,7 +37,8 @@ class ImageSources:
     def __init__(
         self, manifest_digest: str, view: HostView, peers: Peers, own_id: str, *, project_files: bool = False
     ) -> None:
-        """`project_files` is true if the image holds project files, which only some hosts serve to this one."""
+        """`project_files` is true if the image holds files of a Compose project, which only some hosts serve to this
+        one."""
         self._project_files = project_files
         self._manifest_digest = manifest_digest
         self._view = view
@@ -50,7 +51,8 @@ class ImageSources:
         self._reading: Counter[str] = Counter()
         self._queried_s = -ASK_AGAIN_S
         self._query_lock = trio.Lock()
-        self._read_from: dict[str, set[str]] = {}  # blob -> hosts that sent it whole; a reread means it was corrupt
+        # blob digest -> hosts that sent all of it; if it is read again, their data was corrupt
+        self._read_from: dict[str, set[str]] = {}
 
     @property
     def holders(self) -> set[str]:
@@ -136,7 +138,8 @@ class ImageSources:
         try:
             reply = await call(stub.FindBlobs(request, timeout=CALL_S_MAX))
         except grpc.aio.AioRpcError as error:
-            if error.code() is not grpc.StatusCode.UNIMPLEMENTED:  # a host of an earlier version has all or nothing
+            # a host of an earlier version lacks this call, and has all layers or none
+            if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
                 self._silent.add(node.meta.id)
         else:
             self._layers_by_host[node.meta.id] = set(reply.held)

@@ -20,7 +20,7 @@ from runtime.cgroups import Groups
 from runtime.inside import usage
 
 INTERVAL_S_MIN = 1.0
-INTERVAL_S_MAX = 10.0  # older measurements soon expire
+INTERVAL_S_MAX = 10.0  # a longer interval would let measurements expire
 SHARE_MAX = 0.02  # fraction of a core for measuring, unless the interval would exceed INTERVAL_S_MAX
 TASKS_MAX = 1_000  # measured on one host; the rest keep an average weight, and their load is unknown
 
@@ -29,7 +29,7 @@ TASKS_MAX = 1_000  # measured on one host; the rest keep an average weight, and 
 class _MeasuredTask:
     task_id: str
     process_id: int
-    scale: objects.Autoscale  # of its service; empty where it has none
+    scale: objects.Autoscale  # its service's autoscaling settings; empty if there are none
 
 
 class LoadAgent:
@@ -38,7 +38,7 @@ class LoadAgent:
     def __init__(self, view: HostView, reports: Reports, groups: Groups, inside: InsideTasks) -> None:
         self._view = view
         self._reports = reports
-        self._groups = groups
+        self._cgroups = groups
         self._inside = inside
         self._cpu: dict[str, tuple[float, float]] = {}  # task id -> (when, CPU seconds until then)
         self._scraper = Scraper(inside)
@@ -92,7 +92,7 @@ class LoadAgent:
         }
 
     def _tasks(self) -> list[tuple[objects.Task, objects.Frontend]]:
-        """Returns the tasks to measure, each with its service's frontend."""
+        """Returns the tasks to measure, each with its service's balancing and scaling settings (`Frontend`)."""
         services = self._services()
         if not services:
             return []
@@ -115,13 +115,13 @@ class LoadAgent:
             if connections is None:
                 continue
             load = TaskLoad(task_id=task.task_id, connections=connections)
-            if cpu_s := usage.cpu_ns(self._groups, task.task_id) / 1e9:
+            if cpu_s := usage.cpu_ns(self._cgroups, task.task_id) / 1e9:
                 self._cpu[task.task_id] = (now_s, cpu_s)
                 since_s, used_s = before.get(task.task_id, (now_s, cpu_s))
                 if now_s > since_s:
                     load.cpu_millis = max(round(1000 * (cpu_s - used_s) / (now_s - since_s)), 0)
                     load.cpu_known = True
-            _measure_for_autoscaling(task, self._groups, self._inside, load)
+            _measure_for_autoscaling(task, self._cgroups, self._inside, load)
             loads.append(load)
         return loads, clock.thread_cpu_s() - began_s
 

@@ -38,6 +38,8 @@ class Source:
 
 @dataclass(frozen=True)
 class _Page:
+    """Identifies one metrics URL of a task."""
+
     source: Source
     port: int
     path: str
@@ -51,7 +53,7 @@ class Scraper:
     """Scrapes tasks and remembers their latest values."""
 
     def __init__(self, inside: InsideTasks) -> None:
-        self.boundary = FaultBoundary("scraping")  # by task id
+        self.boundary = FaultBoundary("scraping")  # catches and records unexpected errors, by task id
         self._inside = inside
         self._scraped_s: dict[tuple[str, int, str], float] = {}  # by page
         self._values: dict[str, dict[bytes, ScrapedValue]] = {}  # by task and metric
@@ -64,15 +66,15 @@ class Scraper:
             for metric in source.metrics:
                 page = _Page(source, metric.port, metric.path or PATH_DEFAULT)
                 pages.setdefault(page.key, (page, []))[1].append(metric)
-        wanted = {
+        current_keys = {
             (task_id, metric_key(metric))
             for (task_id, _, _), (_, page_metrics) in pages.items()
             for metric in page_metrics
         }
         self._scraped_s = {key: scraped_s for key, scraped_s in self._scraped_s.items() if key in pages}
-        self._counters = {key: counter for key, counter in self._counters.items() if key in wanted}
+        self._counters = {key: counter for key, counter in self._counters.items() if key in current_keys}
         self._values = {
-            task_id: {key: value for key, value in values.items() if (task_id, key) in wanted}
+            task_id: {key: value for key, value in values.items() if (task_id, key) in current_keys}
             for task_id, values in self._values.items()
         }
         self._values = {task_id: values for task_id, values in self._values.items() if values}

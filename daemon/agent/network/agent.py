@@ -24,7 +24,7 @@ from proto.process.signals import Signal
 
 logger = logging.getLogger(__name__)
 
-INTERVAL_S_MIN = 0.02  # changes that come closer together share a pass
+INTERVAL_S_MIN = 0.02  # changes that come closer together are applied at once
 BACK_OFF_S_MIN = 0.2
 BACK_OFF_S_MAX = 5.0
 LEADER_WAIT_S_MAX = 5.0
@@ -32,7 +32,7 @@ CONDITION = "network"
 
 
 class NetworkAgent:
-    """Applies the newest desired network, one pass at a time."""
+    """Applies the newest desired network configuration, one update at a time."""
 
     def __init__(
         self, network: Network, node_id: str, view: HostView, reports: Reports, metadata_service: bool = False
@@ -53,15 +53,18 @@ class NetworkAgent:
 
     def changed(self) -> None:
         """Signals a change of the view that may affect the network."""
-        # Checked here, since a pass could miss a brief loss of tasks. The end of the loss counts too, since other hosts
-        # may give up connections until then.
+        # While the leader counts this host's tasks as lost, other hosts may drop their connections to them. So both the
+        # start and the end of that period are signalled. It is checked here, since the loop could miss a short period.
         if has_lost_tasks(self._view) != self._has_lost_tasks:
             self._has_lost_tasks = not self._has_lost_tasks
             self._network.challenges.host_returned()
         self._wake.set()
 
     async def wait_applied(self) -> None:
-        """Returns when the kernel has the view's present revision. After a restore, that may be a lower one."""
+        """Returns when the kernel reflects the current revision of the cluster state.
+
+        After the cluster is restored from a backup, that revision may be lower than before.
+        """
         while self._applied_revision != self._view.revision:
             await self._applied.next.wait()
 
@@ -104,7 +107,8 @@ class NetworkAgent:
                 await self._wake.wait()
 
     async def _wait_for_leader(self) -> None:
-        """Waits a while for a leader: after a restart the kernel is newer than the saved view, which is a fallback."""
+        """Waits a while for a leader: after a restart the kernel's configuration is newer than the saved cluster state,
+        which is only a fallback."""
         with trio.move_on_after(LEADER_WAIT_S_MAX):
             while not self._view.complete:
                 await self._wake.wait()

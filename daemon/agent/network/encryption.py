@@ -43,18 +43,19 @@ class EncryptionAgent:
         self._network = network
         self._reports = reports
         self._encryption: Encryption | None = None
-        self._wanted = trio.Event()
+        self._is_enabled = trio.Event()
 
     def note(self, encryption: Encryption) -> None:
-        """Reports the keys after `encryption` was applied, so that the leader gets them before the new revision."""
+        """Reports the keys after `encryption` was applied, so that the leader gets them before it hears that the change
+        is applied."""
         self._encryption = encryption
         if encryption.sending or any(encryption.receiving):
-            self._wanted.set()
+            self._is_enabled.set()
         self._poll()
 
     async def run(self) -> None:
         """Polls the WireGuard devices until cancelled, once the cluster has asked for any."""
-        await self._wanted.wait()
+        await self._is_enabled.wait()
         while True:
             await ticker.sleep(POLL_INTERVAL_S)
             self._poll()

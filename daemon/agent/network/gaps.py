@@ -9,7 +9,7 @@ from daemon.node.host.view import HostView
 from net.keyed import ChangeTracker, KeyedCollection, count
 from net.model import ENDPOINT_KEY, Endpoint
 
-HOLD_S = 6.5  # Linux repeats a first packet after 1, 3 and 7 s, so no client waits longer than that for its refusal
+HOLD_S = 6.5  # Linux resends a SYN after 1, 3 and 7 s, so a client is refused after 7 s at the latest
 
 
 class Gaps:
@@ -22,17 +22,19 @@ class Gaps:
 
     @property
     def due_s(self) -> float:
+        """Returns when the next gap ends."""
         return min(self._until_s.values(), default=math.inf)
 
     def held(self, view: HostView, endpoints: KeyedCollection[Endpoint], now_s: float) -> list[str]:
         """Returns the ids of the services whose new connections should wait.
 
-        Services that follow a primary are left out: their clients are refused, which makes them retry sooner.
+        Services whose traffic goes only to their primary task are left out: their clients are refused, which makes them
+        retry sooner.
         """
         for pair in self._endpoints.advance(endpoints):
-            for endpoint, step in zip(pair, (-1, 1), strict=True):
+            for endpoint, delta in zip(pair, (-1, 1), strict=True):
                 if endpoint is not None and (endpoint.ready or endpoint.stopping):
-                    count(self._serving, (endpoint.service_id,), step)
+                    count(self._serving, (endpoint.service_id,), delta)
                     self._until_s[endpoint.service_id] = now_s + HOLD_S
         self._until_s = {
             service_id: until_s

@@ -1,4 +1,8 @@
-"""Derives the services that this host's proxy and its part of the mesh handle. Pure."""
+"""Derives the services that this host's proxy and its part of the mesh handle. Pure.
+
+A `Frontend` is a service's entry in the load balancer, and an `Endpoint` that of one task. `WEB_PAGE` is the service id
+under which the proxy serves Fairway's own web page.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,10 @@ from proto.objects_pb2 import Endpoint, Frontend
 
 
 class HttpServices:
-    """Tracks proxied services. A removed mesh member stays, without routes, until its last task here has ended."""
+    """Tracks proxied services.
+
+    A removed service that is in the mesh stays, without routes, until its last task here has ended.
+    """
 
     def __init__(self) -> None:
         self.services: list[Frontend] = []  # of the apps that use the proxy
@@ -25,10 +32,11 @@ class HttpServices:
         self._keys: set[str] = set()  # the view's keys for `_current`
         self._position = self._cluster_version = -1
         self._endpoints = _EndpointsByService()
-        self._page: tuple[int, list[Endpoint]] = (-1, [])  # (version of the nodes, web page endpoints)
+        self._web_page: tuple[int, list[Endpoint]] = (-1, [])  # (version of the nodes, web page endpoints)
         self._mesh: tuple[object, Mesh | None] = (None, None)  # (inputs, the mesh computed from them)
 
     def follow(self, view: HostView) -> None:
+        """Updates `services` and `members` from the host's view of the cluster."""
         changed_keys = view.changed_since(self._position, "frontend")
         self._position = view.position
         version = self._cluster_version
@@ -56,13 +64,13 @@ class HttpServices:
         for task in view.tasks:
             if task.address and not ended(task):
                 local_addresses.setdefault(task.service_id, []).append(task.address)
-        leaving = {
+        removed_ids = {
             service_id
             for service_id in self.members.keys() & local_addresses.keys()
             if view.frontend(service_id) is None
         }
         self.services = self._current + [
-            _unreachable(service) for service in self.services if service.service_id in leaving
+            _without_routes(service) for service in self.services if service.service_id in removed_ids
         ]
         meshed = (service.service_id for service in self.services if service.http.HasField("mesh"))
         self.members = {
@@ -97,9 +105,9 @@ class HttpServices:
         """Returns the endpoints of `services`, by service id. Each list stays the same object until it changes."""
         endpoints = self._endpoints.of(view, (service.service_id for service in self.services))
         if WEB_PAGE in endpoints:
-            if self._page[0] != view.version("node"):
-                self._page = view.version("node"), page_endpoints(view.nodes)
-            endpoints[WEB_PAGE] = self._page[1]
+            if self._web_page[0] != view.version("node"):
+                self._web_page = view.version("node"), page_endpoints(view.nodes)
+            endpoints[WEB_PAGE] = self._web_page[1]
         return endpoints
 
 
@@ -139,7 +147,7 @@ def _uses_proxy(service: Frontend) -> bool:
     return service.HasField("http") or service.HasField("export")
 
 
-def _unreachable(service: Frontend) -> Frontend:
+def _without_routes(service: Frontend) -> Frontend:
     copy = deepcopy(service)
     copy.ClearField("vip")
     copy.ClearField("export")

@@ -1,4 +1,9 @@
-"""Derives the desired state of the kernel and resolver from the host's view of the cluster. Pure."""
+"""Derives the desired state of the kernel and resolver from the host's view of the cluster. Pure.
+
+The view consists of *items*, each with a kind and a key. A *frontend* is a service's entry in the load balancer, and an
+*endpoint* that of one task. A `FaultBoundary` catches and records the error of one object, so that the others are still
+converted.
+"""
 
 from __future__ import annotations
 
@@ -75,7 +80,7 @@ class NetworkView:
         self._http = HttpServices()
         self._calls = RegionCalls(node_id, PLANNER)
         self._values = SafeValues(PLANNER)
-        self._site: str | None = None  # this host's zone, in a stretched cluster
+        self._site: str | None = None  # this host's zone, if the cluster spans several sites
         self._hosts = self._host_converter(None)
         self._task_boundary = FaultBoundary(PLANNER)  # by the key of a task's or endpoint's item
         self._reset_caches()
@@ -102,8 +107,10 @@ class NetworkView:
             self._reset_caches()
 
     def desired(self, view: HostView, silent: Collection[str] = (), now_s: float = 0.0) -> model.DesiredNetwork | None:
-        """Returns the desired network, or None while the cluster or this host's own node is unknown. `silent` has
-        the ids of the nodes to avoid."""
+        """Returns the desired network, or None while the cluster or this host's own node is unknown.
+
+        `silent` has the ids of the hosts that do not answer, whose endpoints are avoided.
+        """
         clusters = self._convert_all(view, "cluster", lambda item: _config(item.cluster, self._metadata_service))
         local_node = view.node(self._node_id) if clusters and clusters[0].stretched else None
         if (site := zone_of(local_node) if local_node is not None else None) != self._site:
@@ -117,12 +124,13 @@ class NetworkView:
         self._calls.follow(view, self._http.services)
         endpoints = self.suspensions.apply(self._endpoints.of(view), now_s)
         frontends = self._frontends.of(view)
-        held_frontends = filter(None, map(frontends.get, self.gaps.held(view, endpoints, now_s)))
+        # New connections to a service that has just lost its last task wait for the next one.
+        waiting_frontends = filter(None, map(frontends.get, self.gaps.held(view, endpoints, now_s)))
         return model.DesiredNetwork(
             config=clusters[0],
             local=local,
             hosts=hosts,
-            frontends=frontends.updated(replace(frontend, held=True) for frontend in held_frontends),
+            frontends=frontends.updated(replace(frontend, held=True) for frontend in waiting_frontends),
             endpoints=endpoints.updated(
                 replace(endpoint, avoided=True) for endpoint in avoided_endpoints(endpoints, silent)
             ),
@@ -154,7 +162,7 @@ class NetworkView:
         )
 
     def _task(self, item: HostItem) -> model.LocalTask | None:
-        """Converts a task. An unreadable one joins no network, and its policies still apply."""
+        """Converts a task. One that cannot be converted joins no network, and its policies still apply."""
         task = item.task
 
         def without_networks() -> model.LocalTask | None:
@@ -164,7 +172,10 @@ class NetworkView:
 
     @staticmethod
     def _host_converter(local_node: objects.Node | None) -> _ConvertedItems[model.Host]:
-        """Returns the converter of nodes. `local_node` is this host in a stretched cluster, and otherwise None."""
+        """Returns the converter of nodes.
+
+        `local_node` is this host if the cluster spans several sites, and otherwise None.
+        """
         return _ConvertedItems("node", model.HOST_KEY, lambda item: _host(item.node, item.partial, local_node))
 
     def _convert_all(self, view: HostView, kind: str, convert: Callable[[HostItem], Any]) -> tuple[Any, ...]:
@@ -194,7 +205,10 @@ class NetworkView:
 
 
 def _local_task(task: objects.Task) -> model.LocalTask | None:
-    """Converts a task that may still have processes. A lost one does, until this host has stopped it."""
+    """Converts a task that may still have processes.
+
+    A task that the leader counts as lost may have some until this host has stopped it.
+    """
     if gone(task) or (ended(task) and task.status.state != objects.TASK_STATE_LOST) or not task.spec.networks:
         return None
     return model.LocalTask(
@@ -238,7 +252,7 @@ def _host(node: objects.Node, partial: bool, local_node: objects.Node | None) ->
         others = []
     elif local_node is not None and node.meta.id == local_node.meta.id:
         others.append(site_address(node))
-    metrics = node.description.metrics_port
+    metrics_port = node.description.metrics_port
     return model.Host(
         node_id=node.meta.id,
         name=node.meta.name,
@@ -255,7 +269,7 @@ def _host(node: objects.Node, partial: bool, local_node: objects.Node | None) ->
         in_other_site=in_other_site,
         public_address=_canonical_address(node.public_address),
         serves_routes=serves_ingress(node),
-        open_metrics_port=metrics.number if metrics.open_to_tasks else 0,
+        open_metrics_port=metrics_port.number if metrics_port.open_to_tasks else 0,
     )
 
 

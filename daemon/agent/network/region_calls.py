@@ -1,7 +1,8 @@
 """Computes which local services may call which services in other regions, and what the gateway exports. Pure.
 
 A `Crossing` is a permitted call from this host's tasks to a service in another region, or to a local service that can
-fail over to one.
+fail over to one. An *import* is a service that another region exports to this one. An `Offer` is an exported port with
+the services of one region that may call it. A `Frontend` is a service's entry in the load balancer.
 """
 
 from __future__ import annotations
@@ -28,15 +29,17 @@ class RegionCalls:
     """Caches the cross-region calls. Its values stay the same objects until one of their inputs changes."""
 
     def __init__(self, node_id: str, planner: str) -> None:
-        self.boundary = RoundFaultBoundary(planner)  # a service with a fault neither calls other regions nor is called
+        # catches errors by service; a service with one neither calls other regions nor is called
+        self.boundary = RoundFaultBoundary(planner)
         self.regions: model.Regions | None = None
         self.crossings: list[Crossing] = []
         self.fallbacks: Fallbacks = {}
         self.offers: list[Offer] = []
         self._node_id = node_id
         self._inputs: object = None
-        self._remotes: tuple[object, list[tuple[PeerRegion, model.Import]]] = (None, [])  # the nearest first
-        self._reach = Reachability(planner)
+        # (inputs, imports with the nearest first)
+        self._remotes: tuple[object, list[tuple[PeerRegion, model.Import]]] = (None, [])
+        self._reachability = Reachability(planner)
 
     def follow(self, view: HostView, services: Sequence[Frontend]) -> None:
         """Updates the values from the view. `services` must include all exported services."""
@@ -66,7 +69,7 @@ class RegionCalls:
         if inputs == self._inputs:
             return
         self._inputs = inputs
-        self._reach.follow(view)
+        self._reachability.follow(view)
         self._follow_peers(view)
         self.crossings = []
         self.fallbacks = {}
@@ -78,16 +81,16 @@ class RegionCalls:
             for target in exported:
                 self.boundary.run(target.service_id, self._add_export, target, peers)
         self.boundary.end_round()
-        triples = frozenset(
+        allowed_flows = frozenset(
             (source, crossing.vip, crossing.port) for crossing in self.crossings for source in crossing.sources
         )
-        regions = model.Regions(cluster.region, tuple(imported for _, imported in self._remotes[1]), triples)
+        regions = model.Regions(cluster.region, tuple(imported for _, imported in self._remotes[1]), allowed_flows)
         self.regions = self.regions if regions == self.regions else regions
 
     def retry(self) -> None:
         """Makes the next `follow` retry whatever failed."""
         self._inputs = None
-        self._reach.retry()
+        self._reachability.retry()
 
     def _follow_peers(self, view: HostView) -> None:
         if self._remotes[0] != (versions := (view.version("region"), view.version("import"))):
@@ -99,13 +102,13 @@ class RegionCalls:
             self._remotes = versions, sorted(remotes, key=lambda pair: _distance(pair[0]))
 
     def _add_calls(self, caller: Frontend, addresses: tuple[str, ...], exported: Sequence[Frontend]) -> None:
-        source = self._reach.values.frontend(caller)
-        reach = self._reach
+        source = self._reachability.values.frontend(caller)
+        reachability = self._reachability
         allowed = [
             Remote(peer, target, port.number)
             for peer, target in self._remotes[1]
             for port in target.ports
-            if may_call(reach.policies, reach.networks, source, target, port.number)
+            if may_call(reachability.policies, reachability.networks, source, target, port.number)
         ]
         self.crossings += [
             Crossing(caller, addresses, imported.target.vip, imported.port, imported)
@@ -114,15 +117,18 @@ class RegionCalls:
         ]
         for target in (imported for imported in exported if imported.export.failover and imported.vip):
             for port in target.export.ports:
-                if reach.allows(caller, target, port):
+                if reachability.allows(caller, target, port):
                     failovers = [imported for imported in allowed if _is_failover_for(imported, target, port)]
                     self.fallbacks[caller.service_id, target.service_id, port] = failovers
-                    if port != mesh_port(target):  # the mesh has those calls already
+                    if port != mesh_port(target):  # the mesh already handles calls to this port
                         self.crossings.append(Crossing(caller, addresses, target.vip, port, target))
 
     def _for_routes(self, target: Frontend, port: int) -> list[Remote]:
-        """Returns failover targets for routes, which call as their service but are exempt from its egress policies."""
-        source = self._reach.values.frontend(target)
+        """Returns the failover targets for requests that arrive through the service's routes.
+
+        Such requests have the identity of the service, but are exempt from its egress policies.
+        """
+        source = self._reachability.values.frontend(target)
         return [
             remote
             for peer, imported in self._remotes[1]
@@ -136,9 +142,11 @@ class RegionCalls:
         ]
 
     def _add_export(self, target: Frontend, peers: Sequence[PeerRegion]) -> None:
-        value = self._reach.values.frontend(target)
+        value = self._reachability.values.frontend(target)
         for peer, port in ((peer, port) for peer in peers for port in target.export.ports):
-            if callers := allowed_callers(self._reach.policies, self._reach.networks, value, peer.name, port):
+            if callers := allowed_callers(
+                self._reachability.policies, self._reachability.networks, value, peer.name, port
+            ):
                 self.offers.append(Offer(target, port, peer, callers))
         if target.export.failover:
             for port in target.export.ports:

@@ -1,8 +1,9 @@
 """Decides how long this host keeps the connections of tasks whose hosts are down. Pure.
 
-The endpoint of such a task is *suspended*: it gets no new connections, but its existing ones are kept.
-The leader removes a suspended endpoint when it gives the task up. That may never happen if no replacement can come, so
-a host drops the endpoint by itself once the task's clients would be better off with another task (`relieved`).
+The endpoint of such a task is *suspended*: it gets no new connections, but its existing ones are kept. The leader
+removes a suspended endpoint when it gives the task up. That may never happen if no replacement can come, so a host
+drops the endpoint by itself a while after it is marked `relieved`, which means that other tasks of its service are
+ready.
 """
 
 from __future__ import annotations
@@ -22,7 +23,9 @@ RELIEVED_S_MAX = 60.0
 
 @dataclass
 class _Suspension:
-    refuse_s: float  # not at once, since connections that are being opened must first move to other tasks
+    # when new connections are refused; not at once, since connections that are being opened must first move to other
+    # tasks
+    refuse_s: float
     drop_s: float = math.inf
 
 

@@ -1,4 +1,4 @@
-"""Tracks how far other hosts have taken this host's tasks out of balancing, as the leader last reported. Pure."""
+"""Tracks whether all hosts have taken this host's tasks out of load balancing, as the leader last reported. Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ from proto.host_pb2 import HostInstruction
 
 @dataclass(frozen=True)
 class Withdrawals:
-    """Holds the revision that all live hosts have applied, and later revisions for single services, by service id."""
+    """Holds the revisions of the cluster state that all live hosts have applied.
+
+    `of_all` holds for every service. `of_services` has later revisions for individual services, by service id.
+    """
 
     of_all: int = 0
     of_services: Mapping[str, int] = field(default_factory=dict)
@@ -21,5 +24,8 @@ class Withdrawals:
         return cls(instruction.cluster_network_revision, dict(instruction.service_revisions))
 
     def cover(self, service_id: str, withdrawn_at: int | None) -> bool:
-        """Returns whether all live hosts have stopped sending to a task; see `HostView.withdrawn_at`."""
+        """Returns whether all live hosts have stopped sending to a task.
+
+        `withdrawn_at` is the revision that took the task out of load balancing, or None if it is still in.
+        """
         return withdrawn_at is not None and max(self.of_all, self.of_services.get(service_id, 0)) >= withdrawn_at

@@ -3,9 +3,12 @@
 The session ends on any error, and as soon as this host learns of another leader. It is then reopened, forever, with a
 bounded wait between tries: a host without its cluster has nothing else to do.
 
-A slow leader gets less work, not more. A host has at most one report with changes and one heartbeat in flight on the
-stream. It keeps its session with a silent leader, and asks other hosts whether another one leads. Its waits grow with
-the size of the cluster.
+Reports travel on a gRPC stream. Heartbeats travel as UDP datagrams (*pulses* in the protocol), or on the stream if
+those go unanswered.
+
+Hosts avoid adding load to a slow leader. A host has at most one report with changes and one heartbeat in flight on the
+stream. It keeps its session with a silent leader, and asks other hosts whether another one leads. Its timeouts and its
+heartbeat interval grow with the size of the cluster.
 """
 
 from __future__ import annotations
@@ -36,16 +39,16 @@ from proto.rules.metadata import COPY_OF_HOST
 
 logger = logging.getLogger(__name__)
 
-FIND_WAIT_S = 1.0  # before other hosts are asked
+FIND_WAIT_S = 1.0  # how long to wait for hosts to name the leader, before asking further ones
 FIND_CALL_RETRIES = 8  # the timeout of a FindLeader call, as a multiple of the longest retry pause
 RETRY_S_MIN = 0.05
 RETRY_S_USUAL = 1.0  # the longest pause in a small cluster
 RETRY_S_MAX = 8.0  # the longest pause in any cluster
-RETRIES_PER_SECOND = 10  # target rate for all hosts together
+RETRIES_PER_SECOND = 10  # target rate of reconnection attempts, for all hosts together
 RETRY_HEARTBEATS_MAX = 2  # the longest retry pause in a large cluster, in heartbeats
 CONNECT_HEARTBEATS_MAX = 6  # the connection timeout in a large cluster, in heartbeats
 SENT_TIMES_MAX = 1_000
-REPORT_INTERVAL_S_MIN = 0.02  # changes that come closer together share a report
+REPORT_INTERVAL_S_MIN = 0.02  # changes that come closer together are sent in one report
 MOVED = "this host has another address now"
 SILENT = "the leader is silent"
 PATIENCE_S_MAX = 60.0  # how long the session with a silent leader is kept
@@ -62,7 +65,10 @@ class SessionHost(Protocol):
         """Returns the address at which other hosts currently reach this one."""
 
     def next_report(self) -> HostReport:
-        """Returns the changes since the previous report, and always the network revision."""
+        """Returns the changes since the previous report.
+
+        It always has the revision that the host's network has applied.
+        """
 
     async def wait_report(self) -> None:
         """Returns when there is something new to report."""
@@ -94,16 +100,17 @@ class _Session:
     sent_s: deque[tuple[int, float]] = field(default_factory=lambda: deque(maxlen=SENT_TIMES_MAX))
     changes_sequence: int = 0  # of the last report that carried changes
     committed: trio.Event = field(default_factory=trio.Event)  # set when that report is committed
-    told_heartbeat_ms: int = 0  # the interval that the leader assigned, or 0 if it is not longer than configured
-    shortened: trio.CancelScope = field(default_factory=trio.CancelScope)  # ends the wait for the next heartbeat
+    assigned_heartbeat_ms: int = 0  # the leader's interval, or 0 if it is not longer than configured
+    # cancelled when the interval is shortened, to send the next heartbeat early
+    shortened: trio.CancelScope = field(default_factory=trio.CancelScope)
     instruction_count: int = 0
-    pulse_key: bytes = field(default=b"", repr=False)
-    pulse_number: int = 0
+    datagram_key: bytes = field(default=b"", repr=False)  # signs heartbeat datagrams
+    datagram_number: int = 0
     datagrams: DatagramPath = field(default_factory=DatagramPath)
 
 
 class LeaderConnection:
-    """Keeps a session open; `connected` says whether the leader is heard in it."""
+    """Keeps a session open; `connected` says whether the leader currently answers in it."""
 
     def __init__(
         self,
@@ -141,7 +148,7 @@ class LeaderConnection:
         self._relay_heard = relay_heard
         self._configured_ms = heartbeat_ms
         self._configured_silence_ms_max = silence_ms_max
-        self._lengthened_ms = 0  # the heartbeat interval if it is longer than configured, else 0
+        self._long_heartbeat_ms = 0  # the heartbeat interval if it is longer than configured, else 0
         self._heartbeat_assigned = False
         self._search: LeaderSearch  # set at the start of `run`
         self._fell_silent = False  # whether the last session ended because the leader was silent
@@ -149,34 +156,34 @@ class LeaderConnection:
 
     @property
     def _heartbeat_s(self) -> float:
-        return (self._lengthened_ms or self._configured_ms) / 1000
+        return (self._long_heartbeat_ms or self._configured_ms) / 1000
 
     @property
     def _silence_s_max(self) -> float:
-        return max(self._configured_silence_ms_max, heartbeats.SILENCE_HEARTBEATS_MAX * self._lengthened_ms) / 1000
+        return max(self._configured_silence_ms_max, heartbeats.SILENCE_HEARTBEATS_MAX * self._long_heartbeat_ms) / 1000
 
     @property
     def _retry_s_max(self) -> float:
         return min(max(self._host_count() / RETRIES_PER_SECOND, RETRY_S_USUAL), RETRY_S_MAX)
 
-    def _extended_heartbeat_ms(self, heartbeat_ms: int) -> int:
+    def _if_longer_than_configured(self, heartbeat_ms: int) -> int:
         return heartbeat_ms if heartbeat_ms > self._configured_ms else 0
 
     async def run(self) -> None:
-        """Holds sessions, one after the other, until cancelled or stopped."""
+        """Runs sessions, one after the other, until cancelled or stopped."""
         with self._running:
             async with trio.open_nursery() as nursery:
                 self._search = LeaderSearch(nursery, self._ask_for_leader)
-                await self._hold_sessions()
+                await self._run_sessions()
 
     def stop(self) -> None:
         self._running.cancel()
 
-    async def _hold_sessions(self) -> None:
+    async def _run_sessions(self) -> None:
         failures = 0
         while True:
             if not self._heartbeat_assigned:
-                self._lengthened_ms = self._extended_heartbeat_ms(
+                self._long_heartbeat_ms = self._if_longer_than_configured(
                     heartbeats.lengthened_heartbeat_ms(self._host_count())
                 )
             leader = self._known_leader() or self._successor or await self._find()
@@ -184,15 +191,18 @@ class LeaderConnection:
             self._successor = None
             has_lasted = leader is not None and await self._session(leader)
             failures = 0 if has_lasted else failures + 1
-            if leader is not None and self._lengthened_ms:
+            if leader is not None and self._long_heartbeat_ms:
                 await self._peers.forget_unconnected(leader.node_id)
             with trio.move_on_after(self._retry_s(failures)):
                 await self._leader_changed()
 
     def _retry_s(self, failures: int) -> float:
-        """Returns a random delay, since all hosts lose their leader at once. After silence it is short: hosts notice
-        that at different times, and have little time left."""
-        if self._lengthened_ms and (failures or not self._fell_silent):
+        """Returns the delay before the next session.
+
+        It is random, since all hosts lose their leader at once. The first delay after a leader fell silent is short:
+        hosts detect the silence at different times anyway, and have little time left before they count as down.
+        """
+        if self._long_heartbeat_ms and (failures or not self._fell_silent):
             min_s = RETRY_S_MIN
             max_s = self._heartbeat_s * min(max(failures - 1, 1), RETRY_HEARTBEATS_MAX)
         else:
@@ -211,14 +221,19 @@ class LeaderConnection:
         return leader
 
     async def _ask_all(self, candidates: list[Leader]) -> Leader | None:
-        if self._retry_s_max == RETRY_S_USUAL and not self._lengthened_ms:
+        if self._retry_s_max == RETRY_S_USUAL and not self._long_heartbeat_ms:
             return await self._search.ask_at_once(candidates, FIND_WAIT_S)
-        return await self._search.ask_in_turn(candidates, max(FIND_WAIT_S, self._lengthened_ms / 2000), self.leader)
+        return await self._search.ask_in_turn(candidates, max(FIND_WAIT_S, self._long_heartbeat_ms / 2000), self.leader)
 
     def _prepare_channel(self, peer: Leader) -> None:
-        """Gives the handshake time in a large cluster, where all hosts connect at once. Repeats would add to that."""
-        if self._lengthened_ms:
-            self._peers.channel(peer.node_id, peer.address, peer.api_port, CONNECT_HEARTBEATS_MAX * self._lengthened_ms)
+        """Allows more time for the connection handshake in a large cluster.
+
+        All hosts connect at once there, and repeating handshakes that timed out would add to the load.
+        """
+        if self._long_heartbeat_ms:
+            self._peers.channel(
+                peer.node_id, peer.address, peer.api_port, CONNECT_HEARTBEATS_MAX * self._long_heartbeat_ms
+            )
 
     async def _ask_for_leader(self, candidate: Leader) -> Leader | None:
         self._prepare_channel(candidate)
@@ -230,7 +245,7 @@ class LeaderConnection:
             )
         except grpc.aio.AioRpcError as error:
             self._check_removed(error)
-            if self._lengthened_ms:
+            if self._long_heartbeat_ms:
                 await self._peers.forget_unconnected(candidate.node_id)
             return None
         if not reply.node_id:
@@ -285,7 +300,7 @@ class LeaderConnection:
             self._note_heartbeat(session, instruction)
             self._note_heard(session)
             session.instruction_count += 1
-            session.pulse_key = instruction.pulse_key or session.pulse_key
+            session.datagram_key = instruction.pulse_key or session.datagram_key
             self._note_acknowledged(session, instruction)
             await self._host.instructed(instruction)
         self.error = "the leader ended the session"
@@ -301,7 +316,10 @@ class LeaderConnection:
         self.is_copy = False
 
     async def _watch_silence(self, session: _Session, leader: Leader) -> None:
-        """Ends the session if the leader is silent and there is a reason to try again."""
+        """Ends the session with a silent leader once another leader is known, or after `PATIENCE_S_MAX`.
+
+        If datagrams are blocked, it ends the session as soon as the leader falls silent.
+        """
         while not self._fell_silent:
             with trio.move_on_at(session.heard_s + self._silence_s_max) as session.silence:
                 await trio.sleep_forever()
@@ -310,7 +328,8 @@ class LeaderConnection:
             self.connected = False
             self.error = SILENT
             with trio.CancelScope() as session.heard_again:
-                if not session.datagrams.is_blocked:  # else nothing could tell that the stream is stuck
+                # without datagrams, a stuck stream could not be told from a slow leader
+                if not session.datagrams.is_blocked:
                     with trio.move_on_after(PATIENCE_S_MAX):
                         await self._wait_for_successor(leader)
                 self._fell_silent = True
@@ -319,7 +338,7 @@ class LeaderConnection:
 
     async def _wait_for_successor(self, leader: Leader) -> None:
         """Returns when another host names another leader, or another address of this one."""
-        pauses = Backoff(max(RETRY_S_USUAL / 4, self._lengthened_ms / 2000), self._retry_s_max)
+        pauses = Backoff(max(RETRY_S_USUAL / 4, self._long_heartbeat_ms / 2000), self._retry_s_max)
         while True:
             others = [candidate for candidate in self._candidates() if candidate != leader]
             named_leader = self._known_leader() or await self._ask_all(others)
@@ -331,9 +350,9 @@ class LeaderConnection:
     def _note_heartbeat(self, session: _Session, instruction: HostInstruction) -> None:
         """Applies a shorter heartbeat interval at once, and a longer one from the report that confirms it."""
         self._heartbeat_assigned = True
-        session.told_heartbeat_ms = self._extended_heartbeat_ms(instruction.heartbeat_ms)
-        if session.told_heartbeat_ms < self._lengthened_ms:
-            self._lengthened_ms = session.told_heartbeat_ms
+        session.assigned_heartbeat_ms = self._if_longer_than_configured(instruction.heartbeat_ms)
+        if session.assigned_heartbeat_ms < self._long_heartbeat_ms:
+            self._long_heartbeat_ms = session.assigned_heartbeat_ms
             session.shortened.cancel()
 
     def _note_acknowledged(self, session: _Session, instruction: HostInstruction) -> None:
@@ -352,7 +371,7 @@ class LeaderConnection:
 
     async def _send(self, session: _Session, scope: trio.CancelScope) -> None:
         report = self._host.first_report()
-        report.heartbeat_ms = self._lengthened_ms
+        report.heartbeat_ms = self._long_heartbeat_ms
         address = report.address
         heartbeat = HostReport()
         while True:
@@ -386,48 +405,48 @@ class LeaderConnection:
     async def _next_report(self, session: _Session, heartbeat: HostReport) -> HostReport:
         """Returns a report once there are changes and the previous ones are committed, or at the next heartbeat."""
         now_s = trio.current_time()
-        beat_s = ticker.next_tick(self._heartbeat_s)
+        next_heartbeat_s = ticker.next_tick(self._heartbeat_s)
         with trio.move_on_at(now_s + self._heartbeat_s) as session.shortened:
             await session.committed.wait()
-            session.shortened.deadline = beat_s
+            session.shortened.deadline = next_heartbeat_s
             await self._host.wait_report()
             await trio.sleep_until(now_s + REPORT_INTERVAL_S_MIN)
         if session.committed.is_set():
             report = self._host.next_report()
-            self._lengthened_ms = session.told_heartbeat_ms
+            self._long_heartbeat_ms = session.assigned_heartbeat_ms
         else:
             report = HostReport(network_revision=heartbeat.network_revision)
-        report.heartbeat_ms = self._lengthened_ms
+        report.heartbeat_ms = self._long_heartbeat_ms
         return report
 
     async def _send_datagram(self, session: _Session) -> bool:
         """Sends a heartbeat datagram, and returns whether that takes the place of one on the stream."""
         path = session.datagrams
-        if not session.pulse_key or trio.current_time() < path.paused_until_s:
+        if not session.datagram_key or trio.current_time() < path.paused_until_s:
             return False
         instruction_count = session.instruction_count
-        was_in_step = not session.sent_s
+        all_reports_acknowledged = not session.sent_s
         with trio.move_on_after(self._heartbeat_s * WAIT_HEARTBEATS):
             session.nursery.start_soon(self._exchange_datagrams, session, answered := trio.Event())
             await answered.wait()
         if answered.is_set() or path.expects_late_answer(trio.current_time(), self._heartbeat_s):
             return True
-        # A leader before 0.18.0 ignores a datagram that crosses a message on the stream.
-        if was_in_step and session.instruction_count == instruction_count:
+        # A leader before 0.18.0 ignores a datagram while a message is in flight on the stream, so that is not a miss.
+        if all_reports_acknowledged and session.instruction_count == instruction_count:
             path.note_missed()
         return False
 
     async def _exchange_datagrams(self, session: _Session, answered: trio.Event) -> None:
         sent_s = trio.current_time()
-        session.pulse_number += 1
-        pulse = heartbeats.HeartbeatDatagram(session.pulse_number, session.sequence, session.instruction_count)
-        data = heartbeats.write_heartbeat(session.pulse_key, self._node_id, pulse)
+        session.datagram_number += 1
+        datagram = heartbeats.HeartbeatDatagram(session.datagram_number, session.sequence, session.instruction_count)
+        data = heartbeats.write_heartbeat(session.datagram_key, self._node_id, datagram)
         reply = await session.transport.pulse(data, self._heartbeat_s * ANSWER_HEARTBEATS_MAX)
-        answer = heartbeats.read_answer(session.pulse_key, reply or b"")
+        answer = heartbeats.read_answer(session.datagram_key, reply or b"")
         if answer == heartbeats.STUCK:
             self._fell_silent = True
             raise ConnectionAbortedError("the stream to the leader is stuck")
-        if answer is None or (answer.number != pulse.number and answer != heartbeats.NO_MAJORITY):
+        if answer is None or (answer.number != datagram.number and answer != heartbeats.NO_MAJORITY):
             return
         answered.set()
         session.datagrams.note_answer(sent_s, trio.current_time(), self._heartbeat_s)
@@ -435,11 +454,11 @@ class LeaderConnection:
             return
         self._note_heard(session)
         self._acknowledge(session, sent_s, answer.leader_unix_ms)
-        if session.instruction_count == pulse.instruction_count:  # else the stream has delivered something newer
+        if session.instruction_count == datagram.instruction_count:  # else the stream has delivered something newer
             await self._host.instructed(HostInstruction(cluster_network_revision=answer.cluster_network_revision))
 
     def _acknowledge(self, session: _Session, sent_s: float, leader_unix_ms: int) -> None:
-        """Passes an acknowledgement on, unless a later one has overtaken it."""
+        """Passes an acknowledgement to the host, unless that of a later report has already arrived."""
         if sent_s >= session.acknowledged_s:
             session.acknowledged_s = sent_s
             self._host.acknowledged(sent_s, leader_unix_ms)

@@ -1,6 +1,7 @@
 """Distinguishes a slow leader from a firewall that drops heartbeat datagrams. Pure.
 
-Behind such a firewall, heartbeats must be sent on the stream at once. But doing so would slow a slow leader further.
+Behind such a firewall, heartbeats must be sent on the session's gRPC stream at once. But that costs the leader more,
+and would slow a slow leader further.
 """
 
 from __future__ import annotations
@@ -10,14 +11,17 @@ import math
 from proto.process.backoff import Backoff
 
 WAIT_HEARTBEATS = 0.25  # an answer within this many heartbeats is on time
-GAP_HEARTBEATS_MAX = 2  # between two answers of a slow leader
+GAP_HEARTBEATS_MAX = 2  # the longest expected gap between two answers of a slow leader, in heartbeats
 SLOW_HEARTBEATS = 30  # how long the leader counts as slow after a late answer
 PAUSE_S_MIN = 4.0  # between tries while datagrams are dropped
 PAUSE_S_MAX = 120.0
 
 
 class DatagramPath:
-    """Holds what one session has learned. `is_blocked` means that the stream has overtaken the last datagram."""
+    """Tracks whether one session's datagrams arrive.
+
+    `is_blocked` means that the last datagram went unanswered, while a later heartbeat on the stream was answered.
+    """
 
     def __init__(self) -> None:
         self.is_blocked = False
@@ -25,10 +29,10 @@ class DatagramPath:
         self._backoff = Backoff(PAUSE_S_MIN, PAUSE_S_MAX)
         self._answered_s = -math.inf
         self._slow_until_s = -math.inf
-        self._is_in_doubt = False
+        self._last_was_missed = False
 
     def note_answer(self, sent_s: float, now_s: float, heartbeat_s: float) -> None:
-        self.is_blocked = self._is_in_doubt = False
+        self.is_blocked = self._last_was_missed = False
         self.paused_until_s = -math.inf
         self._backoff.reset()
         self._answered_s = now_s
@@ -39,11 +43,11 @@ class DatagramPath:
         return now_s < min(self._slow_until_s, self._answered_s + GAP_HEARTBEATS_MAX * heartbeat_s)
 
     def note_missed(self) -> None:
-        self._is_in_doubt = True
+        self._last_was_missed = True
 
     def note_stream_answer(self, now_s: float) -> None:
-        if self._is_in_doubt:
-            self._is_in_doubt = False
+        if self._last_was_missed:
+            self._last_was_missed = False
             self.is_blocked = True
             self.paused_until_s = now_s + self._backoff.delay
             self._backoff.increase()

@@ -1,7 +1,7 @@
-"""Asks other hosts who leads.
+"""Asks other hosts which host is the leader.
 
 A host has at most one call to each of them in flight, and keeps it open after it has stopped waiting. Calls that
-expired or were cancelled in a slow voter's queue would cost it work for nothing, until it answered none in time.
+expired or were cancelled in a slow voter's queue would waste the voter's time, until it answered no call in time.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ CANDIDATES_MAX = 16  # hosts that are asked in one try
 
 @dataclass(frozen=True)
 class Leader:
-    """Identifies the leader and its address."""
+    """Identifies the leader, or a host to ask about it, with its address."""
 
     node_id: str
     address: str
@@ -45,14 +45,17 @@ class LeaderSearch:
         return await self._ask_together(candidates[:VOTERS_MAX] + others, wait_s)
 
     async def ask_in_turn(self, candidates: list[Leader], wait_s: float, former: Leader | None) -> Leader | None:
-        """Asks in random order, so that each voter gets its share of the hosts. The `former` leader comes last."""
+        """Asks in random order, one at a time, to spread the load over the voters.
+
+        The `former` leader is the last voter asked.
+        """
         best = candidates[:VOTERS_MAX]
         others = candidates[VOTERS_MAX:]
         random.shuffle(best)
         best.sort(key=lambda leader: leader == former)
         for candidate in best + random.sample(others, min(len(others), 1)):
-            if named := await self._ask_together([candidate], wait_s):
-                return named
+            if leader := await self._ask_together([candidate], wait_s):
+                return leader
         return None
 
     def forget(self) -> None:

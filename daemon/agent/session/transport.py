@@ -1,4 +1,7 @@
-"""Carries a host's session: over gRPC and datagrams to another host, or by plain calls if this host is the leader."""
+"""Carries a host's session: over gRPC and datagrams to another host, or by plain calls if this host is the leader.
+
+In a session, the leader sends instructions, and the host sends reports and heartbeats.
+"""
 
 from __future__ import annotations
 

@@ -25,7 +25,7 @@ class Attachment:
     gone: trio.Event = field(default_factory=trio.Event)  # the client has left
     over: trio.Event = field(default_factory=trio.Event)
     problem: str = ""
-    exit_code: int = 0  # of a program that is not there or cannot be run; else 0
+    exit_code: int = 0  # the shell's code if the task's program is missing or not executable; else 0
 
 
 class Attachments:

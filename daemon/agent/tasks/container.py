@@ -65,9 +65,9 @@ from storage.volumes import LocalVolumes
 
 HOST_GATEWAY = "host-gateway"  # in extra_hosts, stands for the host that runs the task
 IDLE_POLL_S = 0.1
-ADMISSION_S_USUAL = 1.0
-LINGER_S = 1.2  # a first packet that got lost on its way here comes again after one second (RFC 6298)
-LINGER_ALONE_S = 0.3  # when no other task serves, some requests are lost anyway
+ADMISSION_S_USUAL = 1.0  # how long the firewall usually needs to admit a new task's traffic
+LINGER_S = 1.2  # wait for late connections before a stop: a lost SYN is resent after one second (RFC 6298)
+LINGER_ALONE_S = 0.3  # the same when no other task of the service is ready; some requests are lost then anyway
 SHIMS_MAX = 4  # containerd shims per service on a host
 LABEL_TASK = "fairway.task"
 LABEL_SERVICE = "fairway.service"
@@ -118,8 +118,9 @@ class ContainerHost:
         self.hand_over = self._hooks.hand_over
         self._init_tasks = InitTasks(runtime, images, view)
         self._ipv6_servers = Ipv6Servers(network, runtime)
-        self._keep_data: set[str] = set()  # ids of tasks with anonymous volumes
-        self._filled_targets: dict[str, list[str]] = {}  # by task id
+        self._with_anonymous_volumes: set[str] = set()  # ids of tasks with anonymous volumes
+        # by task id: mount points of volumes that began with files of an image
+        self._filled_targets: dict[str, list[str]] = {}
         self._probe_limiter = trio.CapacityLimiter(PROBES_AT_ONCE_MAX)
         self.withdrawn = withdrawn
         self.changed = changed
@@ -153,13 +154,14 @@ class ContainerHost:
         if task.spec.container.init_tasks:
             with self._runtime.hold_log(task.meta.id):
                 with trio.move_on_after(ADMISSION_S_USUAL):  # init tasks may call other services, as a migration does
-                    await self._admitted(task)
+                    await self._wait_for_firewall(task)
                 await self._init_tasks.run(task, request, progress)
                 await self._create(request, progress)
         else:
             await self._create(request, progress)
-            with trio.move_on_after(ADMISSION_S_USUAL):  # the endpoints that it needs may have come with the task
-                await self._admitted(task)
+            # the addresses of the services that it calls may have arrived with the task, and not be applied yet
+            with trio.move_on_after(ADMISSION_S_USUAL):
+                await self._wait_for_firewall(task)
         if task.spec.container.attached:
             progress("waits for its client to attach")
             await self._attachments.wait_attached(task.meta.id)
@@ -258,7 +260,7 @@ class ContainerHost:
         allowed = self._guard.mounts(task)
         subpaths = self._mounted_subpaths() if project_files else {}
         if anonymous_ids := await self._anonymous.open(task, targets):
-            self._keep_data.add(task.meta.id)
+            self._with_anonymous_volumes.add(task.meta.id)
         try:
             prepared = await self._volumes.prepare(
                 task.meta.id,
@@ -273,9 +275,9 @@ class ContainerHost:
             )
             if await trio.to_thread.run_sync(has_empty_data, task.spec, prepared):
                 self._task_state.note_new_volume(task.meta.id)
-            if fresh := [mount for mount in prepared if mount.wants_image_content]:
+            if fresh_mounts := [mount for mount in prepared if mount.wants_image_content]:
                 await self._runtime.images.with_files(
-                    task.image_digest, partial(fill_from_image, fresh, task.image_digest)
+                    task.image_digest, partial(fill_from_image, fresh_mounts, task.image_digest)
                 )
         except VolumeFull as error:
             for name, opened_volume in open_volumes.items():
@@ -286,8 +288,10 @@ class ContainerHost:
             raise
         for opened_volume in open_volumes.values():
             await trio.to_thread.run_sync(opened_volume.set_owner)
-        if volumes := {need.target for need in needs if isinstance(need, mount_plan.VolumeNeed) and not need.subpath}:
-            mounted = [prepared_mount for prepared_mount in prepared if prepared_mount.target in volumes]
+        if volume_targets := {
+            need.target for need in needs if isinstance(need, mount_plan.VolumeNeed) and not need.subpath
+        }:
+            mounted = [prepared_mount for prepared_mount in prepared if prepared_mount.target in volume_targets]
             self._filled_targets[task.meta.id] = await trio.to_thread.run_sync(filled_targets, mounted)
         return tuple(runtime_mount(mount, task.spec.container.isolation.runtime) for mount in prepared)
 
@@ -303,7 +307,7 @@ class ContainerHost:
         return subpaths
 
     def keeps_data(self, task: objects.Task) -> bool:
-        return task.meta.id in self._keep_data
+        return task.meta.id in self._with_anonymous_volumes
 
     def filled_targets(self, task: objects.Task) -> Sequence[str]:
         return self._filled_targets.get(task.meta.id, ())
@@ -338,7 +342,7 @@ class ContainerHost:
 
         async def wait_reachable(report_readiness: Callable[[Readiness], None]) -> None:
             await listeners.wait(report_readiness)
-            await self._wait_admitted(task, report_readiness)
+            await self._wait_for_firewall_and_report(task, report_readiness)
 
         def check_context() -> excuses.CheckContext:
             if self._restore_gate.is_closed(task):
@@ -373,16 +377,16 @@ class ContainerHost:
 
         return ProbeTarget(address_within(task), connect, execute, self._probe_limiter)
 
-    async def _wait_admitted(self, task: objects.Task, report: Callable[[Readiness], None]) -> None:
+    async def _wait_for_firewall_and_report(self, task: objects.Task, report: Callable[[Readiness], None]) -> None:
         """Waits until this host's firewall admits traffic to the task, or its first clients would be refused."""
         with trio.move_on_after(ADMISSION_S_USUAL) as timeout:
-            await self._admitted(task)
+            await self._wait_for_firewall(task)
         if not timeout.cancelled_caught:
             return
         report(Readiness(False, message="running; this host's firewall does not let anyone reach it yet"))
-        await self._admitted(task)
+        await self._wait_for_firewall(task)
 
-    async def _admitted(self, task: objects.Task) -> None:
+    async def _wait_for_firewall(self, task: objects.Task) -> None:
         if task.spec.networks:
             await self._network.admitted(task.meta.id)
 
@@ -417,11 +421,12 @@ class ContainerHost:
     async def written(self, task: objects.Task, up_unix_ms: int) -> Written:
         """Classifies what the task has written to its writable layer.
 
-        The layers of an isolated tenant's stopped tasks would escape its quota. A stateful member may keep its role in
-        a file, which must end with it.
+        A layer that counts as written is kept for the task's successor, so some tasks always count as having written
+        nothing. The kept layers of an isolated tenant would escape its quota. A task of a stateful service may record
+        its role in a file, which must not outlive the task.
         """
         if await self._anonymous.keep_changed_files(task, up_unix_ms):
-            self._keep_data.add(task.meta.id)
+            self._with_anonymous_volumes.add(task.meta.id)
         if not (is_job(task.spec) or task.spec.HasField("stateful") or self._guard.is_isolated(task)):
             with contextlib.suppress(NotFound):
                 return await self._runtime.written(layer_of(task), up_unix_ms)
@@ -439,7 +444,8 @@ class ContainerHost:
     async def _remove_container(self, task: objects.Task, keeps_layer: bool) -> None:
         """Removes the task's containers.
 
-        Never releases a kept layer: the task may come from an outdated view, and have passed it on.
+        Never deletes a writable layer that was kept for a successor: this host's record of the task may be outdated,
+        and a successor may already have the layer.
         """
         if keeps_layer:
             await self._runtime.layers.keep(layer_of(task))
@@ -452,7 +458,7 @@ class ContainerHost:
         await self._volumes.release(task.meta.id)
         await self._anonymous.close(task)
         self._filled_targets.pop(task.meta.id, None)
-        self._keep_data.discard(task.meta.id)
+        self._with_anonymous_volumes.discard(task.meta.id)
         self._folders.remove(task.meta.id)
         self._secrets.remove(task.meta.id)
         await self._project_files.clean_up(task)
@@ -463,8 +469,8 @@ class ContainerHost:
 def shim_group(task: objects.Task) -> str:
     """Returns the key of the task's containerd shim.
 
-    Tasks of a service share shims to save processes. A shim creates containers serially, so there is one per concurrent
-    start. Versions with different isolation do not share.
+    Tasks of a service share shims to save processes. A shim creates containers serially, so a service gets several, for
+    tasks that start concurrently. Tasks with different isolation settings do not share a shim.
     """
     isolation = task.spec.container.isolation
     parts = [task.meta.tenant, task.app, task.service, str(task.slot % SHIMS_MAX), isolation.runtime]

@@ -1,4 +1,4 @@
-"""Runs toolbox containers beside this host's tasks. Each shares only one task's network, processes and IPC.
+"""Runs debug containers beside this host's tasks. Each shares only one task's network, processes and IPC.
 
 They belong to the client that requested them and are not cluster tasks. They end with that client, with the task, or
 when the daemon restarts. The agent leaves containers with LABEL_DEBUG to this module.
@@ -114,7 +114,8 @@ class DebugContainers:
                 hostname=host_name(expand_templates(task, self._view).spec.container, task),
                 files=self._files(task.meta.id),
                 joined=Joins(task.meta.id, joining.ALL),
-                confined=apparmor.confines(process_id),  # must match the task, or it could not inspect its processes
+                # must match the task, or the debug container could not inspect the task's processes
+                confined=apparmor.confines(process_id),
             )
         )
 

@@ -16,8 +16,9 @@ from net.network import Network
 from proto.objects_pb2 import Task
 from runtime.health.healthcheck import Excuse
 
-STARTING_S_MAX = 240.0  # after this, a never-healthy task fails its release, even if it keeps running
-NEVER_HEALTHY_S_MAX = 600.0  # after this, it is replaced, unless it is filling a new volume
+# after this, a task that has never been healthy makes its release fail, even if it keeps running
+STARTING_S_MAX = 240.0
+NEVER_HEALTHY_S_MAX = 600.0  # after this, such a task is replaced, unless it is filling a new volume
 
 
 @dataclass(frozen=True)
@@ -27,9 +28,10 @@ class CheckContext:
     down: frozenset[str] = frozenset()  # dependencies without a ready task, including completed ones
     starting: frozenset[str] = frozenset()  # those of `down` that have a task
     is_alone: bool = True  # no task of its own service is ready
-    is_restoring: bool = False  # a failure ends the restore, and brings the old data back
+    # one of its volumes is being restored; a failure of the task ends that, and brings the old data back
+    is_restoring: bool = False
     has_new_volume: bool = False
-    all_ports_silent: bool = False
+    all_ports_silent: bool = False  # it answers on none of its declared ports
 
 
 def observe(task: Task, view: HostView, network: Network, has_new_volume: bool, all_ports_silent: bool) -> CheckContext:
@@ -52,7 +54,7 @@ def excuse_at_start(context: CheckContext, age_s: float) -> Excuse | None:
     if context.has_new_volume:
         return Excuse("it may still be filling its new volume", is_early and context.is_alone)
     if context.down and (context.starting or age_s < NEVER_HEALTHY_S_MAX):
-        return Excuse(_is_down(context.down), is_early and bool(context.starting))
+        return Excuse(_down_message(context.down), is_early and bool(context.starting))
     if age_s >= NEVER_HEALTHY_S_MAX:
         return None
     if context.all_ports_silent:
@@ -67,8 +69,9 @@ class Excuses:
         self._observe = observe
         self._was_healthy = was_healthy
         self._began_s = trio.current_time()
-        self._optional: frozenset[str] = frozenset()  # dependencies without which the last two good checks passed
-        # Dependencies without any task at the last good check. A check may pass just as its dependency ends.
+        self._optional: frozenset[str] = frozenset()  # dependencies that had no task at the last two checks that passed
+        # Dependencies without any task at the last check that passed. One check is not enough to call them optional,
+        # since it may pass just as its dependency ends.
         self._absent: frozenset[str] | None = None
 
     def after_check(self, passed: bool) -> Excuse | None:
@@ -82,8 +85,8 @@ class Excuses:
         if not self._was_healthy:
             return excuse_at_start(context, trio.current_time() - self._began_s)
         missing = context.down - self._optional
-        return Excuse(_is_down(missing)) if missing else None
+        return Excuse(_down_message(missing)) if missing else None
 
 
-def _is_down(names: frozenset[str]) -> str:
+def _down_message(names: frozenset[str]) -> str:
     return f"its dependency {min(names)} is down"

@@ -20,7 +20,7 @@ from spec.formatting import program_text
 logger = logging.getLogger(__name__)
 
 POST_START_S_MAX = 600.0  # timeout of one hook
-HAND_OVER_S_MAX = 300.0  # timeout of one run of the command
+HAND_OVER_S_MAX = 300.0  # timeout of one run of the `hand_over` command
 END_SEEN_S = 0.5  # time to notice that the container has exited, which ends its hooks too
 OUTPUT_BYTES_MAX = 4096  # only the end of the output is kept
 MESSAGE_CHARACTERS_MAX = 200
@@ -70,7 +70,7 @@ class TaskHooks:
         return round(1000 * (trio.current_time() - began_s))
 
     async def hand_over(self, task: objects.Task) -> str:
-        """Runs the `hand_over` command of the task's primary probe, and returns why it failed, or ""."""
+        """Runs the `hand_over` command, which makes a primary give up its role. Returns why it failed, or ""."""
         with trio.move_on_after(HAND_OVER_S_MAX):
             return await self._run(task, objects.Hook(command=task.spec.container.probes.primary.hand_over))
         return f"it has not ended within {HAND_OVER_S_MAX:.0f} s"

@@ -1,7 +1,8 @@
 """Keeps IPv6-only servers reachable, although clients try IPv4 first and nginx is given only IPv4 addresses.
 
-The server's host reports it (listeners.py). Its clients then try IPv6 first, and its names have both addresses for
-nginx too. Since nginx resolves names only when it reads its configuration, it is reloaded if it started before that.
+A server's host reports that the server listens only on IPv6 (listeners.py). Its clients then try IPv6 first, and DNS
+gives nginx both of its addresses. Since nginx resolves names only when it reads its configuration, it is reloaded if it
+started before that.
 """
 
 from __future__ import annotations
@@ -23,19 +24,18 @@ logger = logging.getLogger(__name__)
 POLL_S_MIN = 0.25
 RELOAD = ("nginx", "-s", "reload")
 RELOAD_MS_MAX = 10_000
-RELOAD_TRIES_MAX = 8  # it fails until nginx has written its process id
+RELOAD_TRIES_MAX = 8  # a reload fails until nginx has written its process id
 
 
 class Ipv6Servers:
     def __init__(self, network: Network, runtime: Runtime) -> None:
         self._network = network
         self._runtime = runtime
-        self._resolved_services: dict[
-            str, set[str]
-        ] = {}  # id of an nginx task -> services whose IPv6 addresses it has got
+        # id of an nginx task -> services whose IPv6 addresses it has got
+        self._resolved_services: dict[str, set[str]] = {}
 
     async def prepare(self, task: Task) -> None:
-        """Adapts a task that is about to start."""
+        """Adapts a task that is about to start to the IPv6-only servers that exist now."""
         await self._prefer_ipv6_if_needed(task)
         if task.runs_nginx:
             self._resolved_services[task.meta.id] = self._ipv6_only_peers(task)
@@ -44,13 +44,14 @@ class Ipv6Servers:
         self._resolved_services.pop(task_id, None)
 
     async def follow(self, task: Task) -> None:
-        """Adapts a running task to such servers as they appear."""
-        preferred_at: int | None = None  # the network's `mend_count` when the preference was last set
+        """Adapts a running task to IPv6-only servers as they appear."""
+        # `repair_count` when IPv6 was last preferred; a repair of task interfaces undoes that preference
+        preferred_at: int | None = None
         while True:
             changed = self._network.ipv6_needs_changed.next
-            mend_count = self._network.mend_count
-            if preferred_at != mend_count and await self._prefer_ipv6_if_needed(task):
-                preferred_at = mend_count
+            repair_count = self._network.mend_count
+            if preferred_at != repair_count and await self._prefer_ipv6_if_needed(task):
+                preferred_at = repair_count
             if task.runs_nginx:
                 servers = self._ipv6_only_peers(task)
                 if servers - self._resolved_services.get(task.meta.id, set()):

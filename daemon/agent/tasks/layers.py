@@ -22,7 +22,11 @@ RETRY_S = 60.0
 
 
 class LayerRemover:
-    """Removes the kept layers that the leader no longer names, and saves those that were left behind."""
+    """Removes the kept layers that the leader no longer lists.
+
+    A layer that the leader marks as left behind, because no successor took it over, is first saved as an anonymous
+    volume. The leader lists both in the "log" entries, of which there is one for each task that it remembers.
+    """
 
     def __init__(self, runtime: Runtime, view: HostView) -> None:
         self._runtime = runtime

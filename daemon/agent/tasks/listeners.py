@@ -39,7 +39,7 @@ class Listeners:
         self._task = task
         self._pid = pid
         self._report = report
-        self._last = last_readiness
+        self._last_readiness = last_readiness
         self._ports = last_readiness.ports or Ports()
         # Tasks that share its network start only once it is ready, and they may be the ones that listen.
         self._declared = frozenset(() if task.spec.container.network_shared else declared_tcp_ports(task.spec))
@@ -47,7 +47,8 @@ class Listeners:
             self._ports.listens and task.spec.networks and not task.spec.container.network_shared
         )
         self._wait_done = last_readiness.ready or task.spec.container.probes.HasField("ready") or not is_server
-        # The members of a cluster must reach each other before any is healthy. Explicit probes decide alone.
+        # The tasks of a clustered program must reach each other before any is healthy, so a listening task is reported
+        # as `starting` until it is ready. That does not apply if the service declares probes.
         self._is_starting = not (
             last_readiness.ready or task.status.up_unix_ms or task.spec.container.HasField("probes")
         )
@@ -59,13 +60,13 @@ class Listeners:
         return bool(self._declared) and self._declared <= self._ports.silent
 
     def report(self, readiness: Readiness) -> None:
-        self._last = readiness
+        self._last_readiness = readiness
         self._poll()
         self._is_starting = self._is_starting and not readiness.ready
         self._report(replace(readiness, ports=self._ports, starting=self._is_starting and self._listens))
 
     async def wait(self, report: Report) -> None:
-        """Waits for the ports that the task is expected to listen on. A ready probe decides without them."""
+        """Waits for the ports that the task is expected to listen on. A task with a readiness probe does not wait."""
         if self._wait_done:
             return
         poll_s = POLL_S_MIN
@@ -73,8 +74,8 @@ class Listeners:
         with await self._network.inside.sockets(self._pid) as sockets:
             while True:
                 answering = self._answering_ports(sockets)
-                is_alone = bool(self._task.spec.networks) and not self._network.serves(self._task.service_id)
-                wait = port_wait(self._task.spec, self._ports, answering, sockets.listening(), is_alone)
+                no_other_task_ready = bool(self._task.spec.networks) and not self._network.serves(self._task.service_id)
+                wait = port_wait(self._task.spec, self._ports, answering, sockets.listening(), no_other_task_ready)
                 began_s = since_s.setdefault((self._declared & answering, bool(answering)), trio.current_time())
                 if trio.current_time() >= began_s + wait.seconds_max:
                     break
@@ -87,7 +88,7 @@ class Listeners:
         self._wait_done = True
 
     async def follow(self, task_status: trio.TaskStatus[None]) -> None:
-        """Reports the ports that take only IPv6, and the silent ones that begin to answer."""
+        """Reports the ports that accept only IPv6, and the silent ones that begin to answer."""
         with contextlib.ExitStack() as stack:
             with contextlib.suppress(NetworkError):  # its process has ended
                 self._sockets = stack.enter_context(await self._network.inside.sockets(self._pid))
@@ -96,7 +97,7 @@ class Listeners:
             while True:
                 await ticker.sleep(self._poll_s(trio.current_time() - began_s))
                 if self._poll():
-                    self.report(self._last)
+                    self.report(self._last_readiness)
 
     def _poll_s(self, age_s: float) -> float:
         if age_s < STARTING_S and (self._ports.silent or not self._listens):

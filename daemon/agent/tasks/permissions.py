@@ -49,11 +49,11 @@ class HostGuard:
         return Requester.of(task).is_strict or (cluster is not None and confines(cluster))
 
     def is_isolated(self, task: objects.Task) -> bool:
-        """Returns whether the task's tenant is isolated. A host's view contains only isolated tenants."""
+        """Returns whether the task's tenant is isolated. The leader tells hosts only about isolated tenants."""
         return any(item.tenant.meta.name == task.meta.tenant for _, item in self._view.items_of("tenant"))
 
     def own_log_receiver(self, task: objects.Task) -> bool:
-        """Returns whether the task's logs are sent even if their receiver turns out to be this host."""
+        """Returns whether the task may send its logs to a log server on this host itself."""
         access = HostAccess(LOG_RECEIVER, str(receiver_of(task.spec.container.logging)))
         return not denied_access(
             [access], Requester.of(task), task.node_id, self._host_permissions, self._permissions()
@@ -72,7 +72,11 @@ class HostGuard:
         return spec
 
     def closed_to_logs(self, task: objects.Task) -> tuple[str, ...]:
-        """Returns CIDRs that count as this host for the log receiver, since the host can reach all tenants' tasks."""
+        """Returns the CIDRs in which a log server needs the same permission as one on this host.
+
+        In a strict cluster these are the cluster's address pools: the host sends the logs, and can reach all tenants'
+        tasks.
+        """
         cluster = self._view.cluster
         return pools_of(cluster.network) if cluster is not None and Requester.of(task).is_strict else ()
 

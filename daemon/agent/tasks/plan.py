@@ -1,4 +1,7 @@
-"""Chooses the next step for one task from its desired and observed state. Pure."""
+"""Chooses the next step for one task from its desired and observed state. Pure.
+
+A *kept* or *pinned* task is one that its host may restart without a leader (see daemon/agent/disconnected/).
+"""
 
 from __future__ import annotations
 
@@ -50,16 +53,16 @@ def next_step(
     desired: objects.DesiredState.ValueType, state: objects.TaskState.ValueType, observed: Observation
 ) -> Step:
     """Returns the next step. `desired` and `state` are as in proto Task; an unknown task is desired STOPPED."""
-    wanted = desired == objects.DESIRED_STATE_RUNNING and not observed.failing
-    if wanted and observed.restarting:
+    should_run = desired == objects.DESIRED_STATE_RUNNING and not observed.failing
+    if should_run and observed.restarting:
         return Step.RESTART
     if observed.container is Container.RUNNING:
-        if wanted and state not in ENDED:
+        if should_run and state not in ENDED:
             return Step.WATCH
         return Step.STOP if observed.withdrawn else Step.AWAIT_WITHDRAWAL
     if observed.container is Container.STOPPED:
         return Step.CLEAN_UP if state in ENDED else Step.RECORD_EXIT
-    if state in ENDED or not wanted:
+    if state in ENDED or not should_run:
         return Step.DONE if observed.cleaned else Step.CLEAN_UP
     if observed.container is Container.ABSENT and state in RAN:
         return Step.RECORD_VANISHED

@@ -1,7 +1,8 @@
 """Decides for how long a task's declared ports hold back its readiness. Pure.
 
-Files often list a port that the program does not use, so only the ports on which the task's predecessor answered are
-required (daemon/state/succession.py). The others are waited for briefly, and then count as *silent*.
+Compose files often list a port that the program does not use, so only the ports on which the task's predecessor
+answered are required (daemon/state/succession.py). The others are *untried*: they are waited for briefly, and then
+count as *silent*.
 """
 
 from __future__ import annotations
@@ -14,21 +15,21 @@ from daemon.state.services import declared_tcp_ports
 from proto.objects_pb2 import ServiceSpec
 
 # Each timeout counts from when the task last began to answer on a declared port, or on its first undeclared one.
-FURTHER_PORT_S_MAX = 5.0
-FIRST_PORT_S_MAX = 240.0  # it may be a slow server, and no client would gain from a shorter wait
-FIRST_DECLARED_PORT_S_MAX = 20.0
-UNDECLARED_PORT_S_MAX = 30.0
-REQUIRED_PORT_S_MAX = 30.0  # while no other task serves the ports that do answer
+FURTHER_PORT_S_MAX = 5.0  # another declared port already answers
+FIRST_PORT_S_MAX = 240.0  # no port answers yet; it may be a slow server, and no client would gain from a shorter wait
+FIRST_DECLARED_PORT_S_MAX = 20.0  # only undeclared ports answer, or the service also declares UDP ports
+UNDECLARED_PORT_S_MAX = 30.0  # no port is declared, but the task is expected to listen
+REQUIRED_PORT_S_MAX = 30.0  # a required port is missing, but another answers and no other task of the service is ready
 
 
 @dataclass(frozen=True)
 class Ports:
-    """Holds the declared ports that a task need not listen on, as in TaskStatus."""
+    """Describes a task's ports. It need not listen on the `silent` and `untried` ones."""
 
     silent: frozenset[int] = frozenset()
     untried: frozenset[int] = frozenset()
-    ipv6_only: bool = False  # one of its ports, declared or not, takes no IPv4
-    ipv4_only: bool = False  # none of its ports takes IPv6
+    ipv6_only: bool = False  # one of its ports, declared or not, does not accept IPv4
+    ipv4_only: bool = False  # none of its ports accepts IPv6
     listens: bool = False  # it listens on any TCP port, or is expected to
 
 
@@ -51,10 +52,10 @@ def port_wait(spec: ServiceSpec, ports: Ports, answering: Set[int], listening: S
         return PortWait(0)
     numbers = ", ".join(map(str, sorted(missing)))
     message = f"running; nothing listens on port {numbers} yet"
-    if is_hidden := missing <= listening:
+    if is_loopback_only := missing <= listening:
         message = f"running; port {numbers} answers on 127.0.0.1 only: have it listen on 0.0.0.0"
     serves_some = not declared.isdisjoint(answering)
-    if spec.http.port in missing or (is_hidden and not answering):
+    if spec.http.port in missing or (is_loopback_only and not answering):
         return PortWait(math.inf, message)
     if missing - ports.untried:
         return PortWait(REQUIRED_PORT_S_MAX if is_alone and serves_some else math.inf, message)

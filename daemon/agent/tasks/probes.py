@@ -1,8 +1,9 @@
 """Runs one task's start, live, ready and primary probes, together with its health check.
 
-A task is ready when it is reachable, its start probe has passed once, and its ready probe and health check pass. It
-is replaced when its start probe, live probe or health check fails; excuses.py has the exceptions for the last. With a
-primary probe, it is ready only once its role is known.
+A task is ready when it is reachable, its start probe has passed once, and its ready probe and health check pass. It is
+replaced when its start probe, live probe or health check fails; `find_excuse` can *spare* a task whose health check
+fails, if replacing it would not help. A primary probe tells whether the task is its service's primary; with one, the
+task is ready only once that role is known.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class TaskProbes:
         self._target = target
         self._report = report
         self._was_ready = known.ready or known.health in SEEN_READY
-        self._failure = ""  # why it is to be replaced
+        self._failure = ""  # why the task is to be replaced
         self._tolerated_problem = ""  # what is wrong with a task that runs on despite being unhealthy
         self._failed = trio.Event()
         self._blockers: dict[str, str] = {}  # what keeps it from being ready -> a message for users
@@ -74,9 +75,9 @@ class TaskProbes:
             if self._probes.HasField("live"):
                 nursery.start_soon(run_probe, Kind.LIVE, self._probes.live, self._target, self._note_live)
             if self._probes.HasField("ready"):
-                delays_recovery = not self._probes.HasField(
-                    "primary"
-                )  # a standby that flapped may be the only one to take over
+                # A task whose readiness flapped normally waits before it gets traffic again. A standby does not, since
+                # it may be the only task that can take over.
+                delays_recovery = not self._probes.HasField("primary")
                 ready_args = (
                     Kind.READY,
                     self._probes.ready,

@@ -31,7 +31,10 @@ class Stage:
 
 
 class RestoreGate:
-    """Holds back readiness. `held` has the ids of tasks that would otherwise be ready; `stages` is by volume id."""
+    """Keeps tasks from becoming ready while one of their volumes is being restored.
+
+    `held` has the ids of the tasks that would otherwise be ready. `stages` has the staged restores, by volume id.
+    """
 
     def __init__(self, view: HostView, open_volume: OpenVolume) -> None:
         self.held: set[str] = set()
@@ -42,7 +45,7 @@ class RestoreGate:
 
     async def open(self, task_id: str, volume: Volume, progress: Callable[[str], None]) -> TaskVolume:
         """Opens a volume for a task: its own data, or those of a staged restore. A task that has to wait does so
-        before it opens the volume, which can then grow offline."""
+        before it opens the volume, so that the volume can be enlarged while it is unmounted."""
         await self._wait_for_turn(task_id, volume, progress)
         task_volume = await self._open_volume(task_id, volume, progress)
         folder = await self._wait_for_turn(task_id, volume, progress)
@@ -67,7 +70,10 @@ class RestoreGate:
         return task.desired == DESIRED_STATE_RUNNING and task.service_id in stage.service_ids
 
     def end_checks(self, task_id: str) -> None:
-        """Stops the checks of a held task before it loads a dump and is replaced: a failure would stop it midway."""
+        """Stops the health checks of a task in `held` before it loads a database dump.
+
+        A failed check would stop the task midway, and it is replaced after the load anyway.
+        """
         if task_id in self._checks:
             self._checks[task_id].cancel()
 

@@ -1,4 +1,7 @@
-"""Acts on the role of a running task with a `primary` probe: hands it over on request, and resets former clients."""
+"""Manages the primary role of a running task, which the task has while it passes its `primary` probe.
+
+On request, the task is made to hand the role over. After it has lost the role, its clients' connections are reset.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +36,7 @@ class RoleHost(Protocol):
 
 
 class TaskRole:
-    """Manages the primary role of one task, which `update` reports.
+    """Manages the primary role of one task. Call `update` when the role or the leader's request changes.
 
     `note_problem` is called with the reason why the hand-over fails, and with "" once it no longer does.
     """
@@ -92,7 +95,10 @@ class TaskRole:
             backoff.increase()
 
     async def _reset_clients_when_demoted(self, task: objects.Task, pid: int) -> None:
-        """Resets client connections after a demotion. Waits for the balancers first, or clients would come back."""
+        """Resets client connections after a demotion.
+
+        It first waits until no load balancer sends to the task, or clients would reconnect to it.
+        """
         while True:
             await self._wait(lambda: self._demoted)
             with trio.move_on_after(WITHDRAWAL_S_MAX):

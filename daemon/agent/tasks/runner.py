@@ -1,8 +1,10 @@
 """Drives one task of this host from assignment to removal: observe, plan (plan.py), apply, repeat.
 
-A task that ends stays ended, and the leader decides on a replacement. Only a kept or pinned task (see
-daemon/agent/disconnected/) is restarted here, and only while no leader answers. A runner can start at any point of a
-task's life, as after a restart of the daemon.
+A task that ends stays ended, and the leader decides on a replacement. A task is restarted here only while no leader
+answers, and only if it is *kept* (`on_disconnect: keep`) or *pinned* (it cannot move to another host); see
+daemon/agent/disconnected/. A runner can start at any point of a task's life, as after a restart of the daemon.
+
+Before a task stops, it is *withdrawn*: taken out of the load balancers of all hosts.
 """
 
 from __future__ import annotations
@@ -61,7 +63,7 @@ class Readiness:
     primary: bool = False  # it passes its primary probe
     spared: bool = False  # it is unhealthy, but is not replaced (excuses.py)
     ports: Ports | None = None  # None: unchanged
-    starting: bool = False  # as in TaskStatus
+    starting: bool = False  # it listens and is not ready yet, but its peers may already reach it
 
 
 class TaskHost(RoleHost, ScanHost, Protocol):
@@ -155,8 +157,8 @@ class TaskRunner:
         # Balancers, including this host's own, may not have seen this status yet, and may still send to the task.
         self._was_ready = self.status.ready or self.status.state in MAY_HAVE_CLIENTS
         self._wake = trio.Event()
-        self._scans = Scans(host, task, self.status, lambda: self._on_report(self), now_unix_ms)
-        self._role = TaskRole(host, self._wait_withdrawn, self._note_hand_over)
+        self._layer_scans = Scans(host, task, self.status, lambda: self._on_report(self), now_unix_ms)
+        self._role = TaskRole(host, self._wait_withdrawn, self._note_hand_over_problem)
 
     def update(self, task: objects.Task | None) -> None:
         """Sets the desired state. None means that the cluster no longer knows the task, so it must stop."""
@@ -165,7 +167,7 @@ class TaskRunner:
             self.task = task
             self._report_if_misjudged()
             self._role.update(task, self.status.primary)
-            self._scans.update(task)
+            self._layer_scans.update(task)
         if desired != self._desired:
             self._desired = desired
             self._wake.set()
@@ -191,10 +193,13 @@ class TaskRunner:
 
     @property
     def _may_restart(self) -> bool:
-        """Returns whether the host may restart the task. It then stays RUNNING: the leader never moves a state back."""
-        wanted = self._desired == objects.DESIRED_STATE_RUNNING and not self._ended_by_operator
-        boots = self._boot is not None and (self._restart is not None or not self._boot.is_over)
-        return (self._restarts is not None or boots) and wanted and not self._stopped_for_disk
+        """Returns whether the host may restart the task.
+
+        The task then stays RUNNING, because the leader never returns a task to an earlier state.
+        """
+        should_run = self._desired == objects.DESIRED_STATE_RUNNING and not self._ended_by_operator
+        restarts_after_boot = self._boot is not None and (self._restart is not None or not self._boot.is_over)
+        return (self._restarts is not None or restarts_after_boot) and should_run and not self._stopped_for_disk
 
     @property
     def _stopped_for_disk(self) -> bool:
@@ -229,7 +234,7 @@ class TaskRunner:
 
     async def _stop_with_host(self) -> None:
         with contextlib.suppress(RuntimeFailure):
-            await self._scans.scan()
+            await self._layer_scans.scan()
         self.status.ready = False
         self._progress("its host shuts down")
         try:
@@ -252,14 +257,17 @@ class TaskRunner:
             self._wake.set()
 
     def observe_listed(self, container: ObservedContainer | None) -> None:
-        """Records a state from a listing. That may predate the current step, so only an exit or removal counts."""
+        """Records the container's state from a list of all containers.
+
+        The list may predate the current step, so only an exit or removal counts.
+        """
         if self._container is Container.RUNNING and (container is None or container.state == "stopped"):
             self.observe(container)
 
     async def run(self) -> None:
         """Steps until nothing of the task is left on the host; `gone` is true then."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._scans.run)
+            nursery.start_soon(self._layer_scans.run)
             await self._take_steps()
             nursery.cancel_scope.cancel()
 
@@ -302,7 +310,7 @@ class TaskRunner:
 
     async def _apply(self, step: Step) -> None:
         if step in (Step.RECORD_EXIT, Step.RECORD_VANISHED, Step.CLEAN_UP):
-            await self._scans.scan()
+            await self._layer_scans.scan()
         match step:
             case Step.START:
                 self._set_state(objects.TASK_STATE_PREPARING)
@@ -405,7 +413,8 @@ class TaskRunner:
             return
         if self._container is not Container.STOPPED:  # it may have ended already
             self._container = Container.RUNNING
-            self._observed = None  # it may describe a half-made container that this one has replaced
+            # the last observation may describe a half-created container that this one has replaced
+            self._observed = None
         self.status.started_unix_ms = self._now_unix_ms()
         self.status.pid = pid
         self.status.filled_targets[:] = self._host.filled_targets(self.task)
@@ -436,7 +445,7 @@ class TaskRunner:
             await self._wake.wait()
             nursery.cancel_scope.cancel()
 
-    def _note_hand_over(self, problem: str) -> None:
+    def _note_hand_over_problem(self, problem: str) -> None:
         if self.status.hand_over_problem != problem[:MESSAGE_CHARACTERS_MAX]:
             self.status.hand_over_problem = problem[:MESSAGE_CHARACTERS_MAX]
             self._on_report(self)
@@ -470,7 +479,7 @@ class TaskRunner:
         self._was_ready = self._was_ready or readiness.ready
         if readiness.ready:
             self._withdrawn = False
-            self._scans.note_ready()
+            self._layer_scans.note_ready()
         readiness = replace(
             readiness, message=readiness.message[:MESSAGE_CHARACTERS_MAX], ports=readiness.ports or before.ports
         )

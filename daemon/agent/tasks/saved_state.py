@@ -1,7 +1,7 @@
 """Saves the task state that the next daemon needs and cannot get from containerd.
 
-A container without a process looks the same before its start and during its removal. The files are in memory: they
-outlive the daemon, and no stale ones survive a power cut.
+A container without a process looks the same before its start and during its removal. The marker files are on a tmpfs:
+they outlive the daemon, and no stale ones survive a power cut.
 """
 
 from __future__ import annotations
@@ -20,12 +20,14 @@ logger = logging.getLogger(__name__)
 
 _UNSTARTED = "unstarted"
 _NEW_VOLUME = "new-volume"
-_END = ".end"  # beside the task's folder, which may be removed before the leader has heard of the end
+# suffix of the file with the final status; it is beside the task's folder, which may be removed before the leader has
+# heard of the end
+_END = ".end"
 
 
 @dataclass(frozen=True)
 class SavedTaskState:
-    folder: Path  # `TaskFolders.notes`
+    folder: Path  # has a subfolder of marker files for each task id
 
     def note_creating(self, task_id: str) -> None:
         """Marks the task as unstarted, before its container is created. Raises OSError."""

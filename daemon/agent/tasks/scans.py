@@ -1,4 +1,7 @@
-"""Keeps a task's status up to date on whether it has written data outside its volumes."""
+"""Keeps a task's status up to date on whether it has written data outside its volumes.
+
+Only what a task writes after its start-up, from `up_unix_ms` on, counts as data.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,8 @@ from runtime.written import Written
 
 logger = logging.getLogger(__name__)
 
-START_MS_MIN = 2_000  # a task without ports or checks is ready before its program has started
+# least start-up time assumed: a task without ports or checks is ready before its program has started
+START_MS_MIN = 2_000
 START_MS_ASSUMED = 60_000  # start-up time assumed for a task that became ready under an earlier version
 INTERVAL_S = 20.0
 TIME_SHARE_MAX = 0.01  # fraction of the time spent scanning, so a large layer is scanned less often
@@ -30,7 +34,10 @@ class ScanHost(Protocol):
         """Returns whether a task that was started here has anonymous volumes."""
 
     async def written(self, task: Task, up_unix_ms: int) -> Written:
-        """Scans the task's writable layer, and its project files for `keeps_data`. Raises RuntimeFailure."""
+        """Scans the task's writable layer.
+
+        Also checks its copies of project files, which may change `keeps_data`. Raises RuntimeFailure.
+        """
 
 
 class Scans:

@@ -30,9 +30,9 @@ def joined_by(task: objects.Task) -> Joins | None:
         (joining.PROCESSES, sharing.processes),
         (joining.IPC, sharing.ipc),
         (joining.NETWORK, task.spec.container.network_of),
-        (joining.USERS, task.spec.container.isolation.user_namespace),  # it owns the other namespaces
+        (joining.USERS, task.spec.container.isolation.user_namespace),  # a user namespace owns the other namespaces
     )
-    return Joins(task.shares_with, tuple(kind for kind, is_wanted in namespaces if is_wanted))
+    return Joins(task.shares_with, tuple(kind for kind, is_shared in namespaces if is_shared))
 
 
 def network_owner(task: objects.Task, view: HostView) -> objects.Task:
@@ -44,7 +44,10 @@ def network_owner(task: objects.Task, view: HostView) -> objects.Task:
 
 @asynccontextmanager
 async def network_maker(task: objects.Task, runtime: Runtime) -> AsyncIterator[Callable[[Path], None] | None]:
-    """Yields the function that creates the task's network namespace, or None if any will do. Raises RuntimeFailure."""
+    """Yields the function that creates the task's network namespace, or None if the default way will do.
+
+    Raises RuntimeFailure.
+    """
     if not task.shares_with or not task.spec.container.isolation.user_namespace:
         yield runtime.network_maker(task.spec.container)
         return

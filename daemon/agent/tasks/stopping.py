@@ -20,7 +20,8 @@ from runtime.runtime import Runtime
 logger = logging.getLogger(__name__)
 
 AFTER_HOOKS_MS_MIN = 2_000  # grace time that remains however long the pre_stop hooks took
-# systemd forces a shutdown after 30 minutes (JobTimeoutSec= of reboot.target). A database needs its signal before that.
+# systemd forces a shutdown after 30 minutes (JobTimeoutSec= of reboot.target). A database must get its stop signal
+# before that.
 ORDER_S_MAX = 25 * 60
 
 
@@ -36,7 +37,7 @@ async def _stop_signal(runtime: Runtime, task: Task) -> int | str:
     spec = task.spec.container
     try:
         return oci_spec.stop_signal(spec, await runtime.images.config(task.image_digest))
-    except RuntimeFailure as error:  # an image that was removed meanwhile must not keep its task
+    except RuntimeFailure as error:  # the task must stop even if its image was removed meanwhile
         logger.warning("task %s: its image does not tell its stop signal: %s", task.meta.name, error)
         return spec.stop_signal
 
@@ -44,7 +45,7 @@ async def _stop_signal(runtime: Runtime, task: Task) -> int | str:
 async def stop_in_order(
     tasks: Iterable[Task], view: HostView, stop: Callable[[Task], Awaitable[None]], began_s: float
 ) -> None:
-    """Calls `stop` for each task, once it has returned for those that depend on the task.
+    """Calls `stop` for each task, after all tasks that depend on it have stopped.
 
     Tasks stop waiting for others ORDER_S_MAX after `began_s`, when the host began to stop (trio's clock).
     """
@@ -62,10 +63,10 @@ async def stop_in_order(
         stopped[task.meta.id].set()
 
     async with trio.open_nursery() as nursery:
-        for app, members in apps.items():
-            needs = needs_of((task.service, task.spec) for task in members)
+        for app, app_tasks in apps.items():
+            needs = needs_of((task.service, task.spec) for task in app_tasks)
             for frontend in view.frontends_of(*app):  # an indirect dependency may go through another host
                 needs.setdefault(frontend.service, set(frontend.depends_on))
-            for task in members:
+            for task in app_tasks:
                 names = dependants_of(task.service, needs)
-                nursery.start_soon(stop_after, task, [other for other in members if other.service in names])
+                nursery.start_soon(stop_after, task, [other for other in app_tasks if other.service in names])

@@ -63,7 +63,11 @@ OpenVolume = Callable[[str, objects.Volume, Callable[[str], None]], Awaitable[Ta
 
 
 def runtime_mount(mount: PreparedMount, runtime: str) -> BindMount | TmpfsMount:
-    """Converts a mount for the runtime. A sandbox hides its mounts, so a whole volume is only checked beforehand."""
+    """Converts a mount for the runtime.
+
+    The `identity` of the source lets the host verify afterwards that the right folder was mounted. A sandboxed runtime
+    hides its mounts, so there the mount of a whole volume is checked only beforehand.
+    """
     if mount.source is None:
         return TmpfsMount(mount.target, mount.tmpfs_size_bytes, mount.tmpfs_mode, mount.read_only, mount.tmpfs_options)
     check_identity = mount.exposed or not any(name in runtime for name in _SANDBOXES)
@@ -72,7 +76,10 @@ def runtime_mount(mount: PreparedMount, runtime: str) -> BindMount | TmpfsMount:
 
 
 def with_volumes(request: ContainerRequest, opened: Mapping[str, TaskVolume]) -> ContainerRequest:
-    """Adds the devices and the fencing number. `opened` is keyed by the task's names for its volumes."""
+    """Adds block volumes as devices, and a fencing token as an environment variable.
+
+    `opened` is keyed by the task's names for its volumes.
+    """
     if not any(opened_volume.volume.HasField("claim") for opened_volume in opened.values()):
         return request
     spec = objects.ContainerSpec()

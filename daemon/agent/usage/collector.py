@@ -26,7 +26,7 @@ from runtime.oci.build import PIDS_DEFAULT
 logger = logging.getLogger(__name__)
 
 INTERVAL_S = 15.0
-BIND_MOUNTS_MAX = 48  # bind mounts whose disks are watched; if all hang, DiskCalls still has spare threads
+BIND_MOUNTS_MAX = 48  # bind mounts whose disks are watched; if all of those hang, DiskCalls still has spare threads
 SAMPLE_REUSED_S = 0.5
 RATE_S_MIN = 1.0  # over a shorter time, the start of a container would look like a peak
 _ALIVE = (objects.TASK_STATE_RUNNING, objects.TASK_STATE_STOPPING)
@@ -49,15 +49,14 @@ class UsageCollector:
     ) -> None:
         self.latest: UsageSample | None = None
         self._view = view
-        self._groups = groups
+        self._cgroups = groups
         self._system = system
         self._pools = pools
         self._disk_calls = DiskCalls()
         self._volumes = volumes
         self._cpu_s: Mapping[str, float] = {}
-        self._ended_task_ids: set[str] = (
-            set()
-        )  # tasks whose end was counted: a new session can bring back an older status
+        # tasks whose end was counted: a new session with the leader can bring back an older status
+        self._ended_task_ids: set[str] = set()
         self._listeners: list[Listener] = []
         self._last_reading: UsageSample | None = None
         self._reading_lock = trio.Lock()
@@ -130,7 +129,7 @@ class UsageCollector:
                 rates = task_rates(previous_counters[task.task_id], task.counters, seconds)
             elif age_s <= 2 * INTERVAL_S:
                 rates = task_rates(_AT_START, task.counters, max(age_s, RATE_S_MIN))
-            if task.started_unix_ms < self._began_unix_ms:  # the previous daemon has counted those
+            if task.started_unix_ms < self._began_unix_ms:  # the previous daemon has counted its OOM kills so far
                 self._oom_kills_seen.setdefault(task.task_id, task.counters.oom_kills)
             self._count_oom_kills(task.task_id, task.slot, task.counters.oom_kills)
             tasks.append(dataclasses.replace(task, rates=rates))
@@ -151,7 +150,7 @@ class UsageCollector:
         )
 
     def _read(self, tasks: Sequence[tuple[str, int]]) -> tuple[HostCounters, list[Counters | None], float, int]:
-        counters = [read_counters(self._groups, task_id, process_id) for task_id, process_id in tasks]
+        counters = [read_counters(self._cgroups, task_id, process_id) for task_id, process_id in tasks]
         return self._system.counters(), counters, clock.monotonic_s(), clock.unix_ms()
 
     def _status_changes(self, task: objects.Task, status: objects.TaskStatus) -> None:
@@ -160,7 +159,7 @@ class UsageCollector:
             return
         self._ended_task_ids.add(task.meta.id)
         if status.out_of_memory:
-            last = read_counters(self._groups, task.meta.id, 0)
+            last = read_counters(self._cgroups, task.meta.id, 0)
             self._count_oom_kills(task.meta.id, slot_of(task), max(last.oom_kills if last is not None else 0, 1))
         succeeded = status.state == objects.TASK_STATE_EXITED and not status.exit_code
         if task.desired == objects.DESIRED_STATE_RUNNING and not (succeeded and is_job(task.spec)):

@@ -27,7 +27,7 @@ class Rates(NamedTuple):
     sent_bytes_per_s: float = 0.0
     read_bytes_per_s: float = 0.0
     written_bytes_per_s: float = 0.0
-    throttled_ratio: float = 0.0  # of a task's CPU periods
+    throttled_ratio: float = 0.0  # the fraction of a task's CPU periods in which it was throttled
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,4 +1,8 @@
-"""Gives each volume of this host its role (see role.py), renews their leases, and opens them for tasks."""
+"""Runs a role for each volume of this host, renews the volumes' leases, and opens them for tasks.
+
+A *claim* is a host's numbered right to write to a volume. The host's *role* (role.py) is `Primary` if it has the claim,
+and `Copy` otherwise. A *hold* is the local record of a volume's mounts, tasks and lease, which the fence reads.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +35,7 @@ class HostVolumes:
         self.renewer = Renewer(host.holds, host.peers, leader, thread)
         self._changed = Signal()
         self._leased: dict[str, Claim] = {}
-        self._wanted: dict[str, Volume] = {}
+        self._volumes: dict[str, Volume] = {}
         self._from_saved: dict[str, Volume] = {}  # from the saved view, for tasks that restart without a leader
 
     def changed(self) -> None:
@@ -59,7 +63,7 @@ class HostVolumes:
         holds = self.host.holds
         for volume_id in [name for name, (until_s, _) in holds.leases().items() if until_s is not None]:
             if (fencing := holds.last_fencing(volume_id)) is not None and task_id in fencing.tasks:
-                name = self._wanted[volume_id].meta.name if volume_id in self._wanted else volume_id
+                name = self._volumes[volume_id].meta.name if volume_id in self._volumes else volume_id
                 reason = self.renewer.why_ended(volume_id)
                 return FenceKill(
                     volume_id, f"killed by the fence, because the lease of volume {name} ran out: {reason}"
@@ -77,9 +81,8 @@ class HostVolumes:
             while True:
                 changed = self._changed.next
                 versions = host.view.version("volume"), host.view.version("copy")
-                if (
-                    host.view.complete and versions != applied_versions
-                ):  # a saved view may ask for what has long been done
+                # Only a view from a leader is complete. One from disk may ask for operations that are long done.
+                if host.view.complete and versions != applied_versions:
                     applied_versions = versions
                     self._reconcile(nursery)
                 elif not host.view.complete:
@@ -98,11 +101,11 @@ class HostVolumes:
     def _reconcile(self, nursery: trio.Nursery) -> None:
         host = self.host
         volumes = (*host.view.copies, *host.view.volumes)
-        self._wanted = {volume.meta.id: volume for volume in volumes if volume.HasField("claim")}
+        self._volumes = {volume.meta.id: volume for volume in volumes if volume.HasField("claim")}
         self._follow_claims()
-        for volume_id in sorted(self._wanted.keys() | host.roles.keys() | host.holds.keys()):
+        for volume_id in sorted(self._volumes.keys() | host.roles.keys() | host.holds.keys()):
             role = host.roles.get(volume_id)
-            volume = self._wanted.get(volume_id)
+            volume = self._volumes.get(volume_id)
             if role is None:
                 self._start_role(nursery, volume_id)
             elif volume is None or self._role_key(volume) != self._role_key(role.volume):
@@ -113,7 +116,7 @@ class HostVolumes:
 
     def _reconcile_saved(self, nursery: trio.Nursery) -> None:
         for volume_id in sorted(self._from_saved.keys() - self.host.roles.keys()):
-            self._wanted[volume_id] = self._from_saved[volume_id]
+            self._volumes[volume_id] = self._from_saved[volume_id]
             self._start_role(nursery, volume_id)
 
     def _start_role(self, nursery: trio.Nursery, volume_id: str) -> None:
@@ -123,15 +126,15 @@ class HostVolumes:
     def _follow_claims(self) -> None:
         """Passes the leased claims to the renewer, even expired ones: their tasks may run until a copy takes over."""
         claimed = (
-            volume for volume in self._wanted.values() if volume.node_id == self.host.node_id and volume.claim.lease_ms
+            volume for volume in self._volumes.values() if volume.node_id == self.host.node_id and volume.claim.lease_ms
         )
         leased = [volume for volume in claimed if volume.claim.state != Claim.STATE_RELEASED]
         self._leased = {volume.meta.id: volume.claim for volume in leased}
         self.renewer.follow(self._leased)
         for volume in leased:
             hold = self.host.holds.get(volume.meta.id, Hold())
-            covered = all(hold.covers(copy.node_id) for copy in retained_copies(volume))
-            if not covered or not hold.leased(volume.claim.number, clock.boot_s()):
+            lease_covers_copies = all(hold.covers(copy.node_id) for copy in retained_copies(volume))
+            if not lease_covers_copies or not hold.leased(volume.claim.number, clock.boot_s()):
                 self.renewer.renew_now()
 
     def _role_key(self, volume: Volume) -> tuple[object, ...]:
@@ -140,7 +143,7 @@ class HostVolumes:
         return volume.node_id, volume.claim.number, copy and (copy.id, copy.discard)
 
     def _is_claimed_here(self, volume_id: str) -> bool:
-        return volume_id in self._wanted and self._wanted[volume_id].node_id == self.host.node_id
+        return volume_id in self._volumes and self._volumes[volume_id].node_id == self.host.node_id
 
     async def _run_roles(self, volume_id: str) -> None:
         """Runs a volume's successive roles."""
@@ -148,7 +151,7 @@ class HostVolumes:
         while True:
             if not self._is_claimed_here(volume_id):
                 await self._unmount_unclaimed(host.roles[volume_id])
-            if (volume := self._wanted.get(volume_id)) is None:
+            if (volume := self._volumes.get(volume_id)) is None:
                 break
             before = host.roles[volume_id]
             role = host.roles[volume_id] = (Primary if self._is_claimed_here(volume_id) else Copy)(host, volume)
@@ -196,7 +199,8 @@ class HostVolumes:
 
 
 def _stays_here(volume: Volume) -> bool:
-    """Returns whether no other host can take the volume over, and a saved view would repeat no operation on it."""
+    """Returns whether no other host can take the volume over, and it has no pending operation that a saved view could
+    repeat."""
     has_request = volume.HasField("move") or volume.HasField("restore") or volume.HasField("conversion")
     busy = has_request or volume.HasField("refill") or volume.removing or volume.discard
     return volume.created and volume.claim.state == Claim.STATE_ACTIVE and not volume.claim.lease_ms and not busy

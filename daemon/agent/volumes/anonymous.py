@@ -1,7 +1,8 @@
 """Chooses the folders of a task's anonymous volumes, and reports them so that the leader stores them as volumes.
 
-Those of a job, and a task's own copies of project files, are reported only when the task has ended and written to them.
-The exception is a single file that the task has changed after its start.
+The volumes of a job, and a task's writable copies of project files, are reported only when the task has ended and
+written to them. The exception is the copy of a single project file, which is reported as soon as the task changes it
+after its start-up.
 """
 
 from __future__ import annotations
@@ -29,7 +30,11 @@ from storage.volumes import LocalVolume, LocalVolumes
 
 
 def folder_id(view: HostView, volumes: LocalVolumes, task: Task, target: str) -> str:
-    """Returns the id of a task's anonymous volume. `Task.inherits` covers those that the leader did not know yet."""
+    """Returns the id of a task's anonymous volume.
+
+    If the leader does not know the volume yet, it is found through `Task.inherits`, the id of the earlier task that
+    created it.
+    """
     key = target_key(target)
     inherited = anonymous_id(task.inherits or task.meta.id, target)
     stored = view.volume(inherited) or Volume()
@@ -44,6 +49,7 @@ def folder_id(view: HostView, volumes: LocalVolumes, task: Task, target: str) ->
 
 
 def is_leaving(volume: Volume) -> bool:
+    """Returns whether the volume is being removed or is in the trash."""
     return volume.removing or in_trash(volume)
 
 
@@ -60,7 +66,8 @@ class AnonymousVolumes:
         self._volumes = volumes
         self._image_volumes = image_volumes
         self._changed_files: dict[str, str] = {}  # volume id -> mount point, for those the leader may not know yet
-        self._unfilled: set[str] = set()  # ids of the volumes that a layer is still to be copied into
+        # ids of the volumes that a container's writable layer is still being copied into
+        self._unfilled: set[str] = set()
         self._written: set[tuple[str, str]] = set()  # (volume id, last task id) of volumes that were found to have data
 
     async def open(self, task: Task, targets: Iterable[str]) -> dict[str, str]:
@@ -129,7 +136,8 @@ class AnonymousVolumes:
             self._host.disks.folders_changed.set()
 
     async def unknown(self) -> tuple[list[FoundVolume], bool]:
-        """Returns the folders that the leader should store, and whether no other is still in question."""
+        """Returns the folders that the leader should store, and whether that list is complete: a task may still use a
+        folder that is reported only later."""
         volumes = []
         is_complete = True
         for folder in await self._unknown_folders():
@@ -205,7 +213,8 @@ def _has_changed(file: Path, since_unix_ms: int) -> bool:
 def _is_blank(data: Path) -> bool:
     """Returns whether nothing was written to the folder.
 
-    A folder with a claim is never blank: it was given a name and other storage, which a restored cluster has forgotten.
+    A folder that records a claim (a host's right to write to it) is never blank. Its volume was given a name and
+    another storage driver, which a cluster that was restored from a backup has forgotten.
     """
     return initial_files.is_unwritten(data) and not find_in(data.parent).claim
 

@@ -1,4 +1,7 @@
-"""Runs the steps of `volume convert` on the volume's host. storage/conversion.py does the work."""
+"""Runs the steps of `volume convert` on the volume's host. storage/conversion.py does the work.
+
+A `Role` is this host's handler of one volume.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,11 @@ from storage.drivers.driver import Driver
 
 
 def _target_driver(role: Role) -> Driver:
-    """Returns the driver of the new storage. After the switch only its folder matters, which is then the old one."""
+    """Returns the driver of the new storage.
+
+    Once the cluster has switched to the new storage, `volume.conversion.pool` names the old storage pool. Only the
+    returned driver's folder matters then, and it is the volume's old folder.
+    """
     volume = role.volume
     converted = Volume(meta=volume.meta, app=volume.app, storage=volume.conversion.storage)
     converted.claim.CopyFrom(Claim(number=volume.claim.number))
@@ -30,13 +37,16 @@ async def finish(role: Role) -> None:
     """Puts the new data in place, if the cluster has switched to it."""
     if role.volume.conversion.copied:
         await conversion.replace_old(
-            _target_driver(role).folder, role.driver, role.volume.conversion.id, _note(role.volume)
+            _target_driver(role).folder, role.driver, role.volume.conversion.id, _trash_note(role.volume)
         )
         role.host.disks.note_set_aside()
 
 
-def _note(volume: Volume) -> FoundVolume | None:
-    """Returns the note for the old image if entries of the trash lie in it. Copying them would keep tasks waiting."""
+def _trash_note(volume: Volume) -> FoundVolume | None:
+    """Returns the record with which the old disk image moves to the trash, or None if it holds no trash entries.
+
+    Copying those entries to the new storage would keep tasks waiting.
+    """
     if not inner_entries(volume):
         return None
     note = new_note(Trashed.CAUSE_CONVERTED, volume)

@@ -1,7 +1,8 @@
 """Keeps a volume that has held data from being recreated empty: tasks wait while its data is missing.
 
-It also reports which *plain folders* (volumes without a claim) exist, what this host has of the volumes that the leader
-searches for, and which data here is unused.
+It also reports which *plain folders* exist, what this host has of the volumes that the leader searches for, and which
+data here is unused. A plain folder is a volume without a *claim*, which is a host's numbered right to write to a volume
+that can move.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ class DataGuard:
         open_claimed: OpenVolume,
         may_still_write: Callable[[Volume], bool] = lambda _: False,
     ) -> None:
-        """For `may_still_write`, see `Agent.may_still_write`."""
+        """`may_still_write` returns whether a task that the cluster has given up may still use a volume here."""
         self._may_still_write = may_still_write
         self._host = host
         self._plain = plain
@@ -79,7 +80,7 @@ class DataGuard:
             try:
                 if not volume.HasField("claim"):
                     return TaskVolume(await self.folder(volume), volume)
-                _check_found(volume)
+                _check_not_searched_for(volume)
                 return await self._open_claimed(task_id, volume, progress)
             except StorageFailure as error:
                 if not isinstance(cause := error.__cause__ or error, Missing) or self._is_booting(task_id):
@@ -90,7 +91,10 @@ class DataGuard:
                 await changed.wait()
 
     def _is_booting(self, task_id: str) -> bool:
-        """Returns whether the host restarts a pinned task. That must fail rather than wait, as it counts as running."""
+        """Returns whether the host is restarting the task by itself after a boot.
+
+        Such a start must fail rather than wait, because the cluster counts the task as running.
+        """
         item = self._host.view.item(f"task/{task_id}")
         return (
             item is not None
@@ -100,7 +104,7 @@ class DataGuard:
 
     async def folder(self, volume: Volume) -> Path:
         """Returns the data folder of a volume without a claim. Raises Missing or StorageFailure."""
-        _check_found(volume)
+        _check_not_searched_for(volume)
         view = self._host.view
         volume_id = volume.meta.id
         if not await trio.to_thread.run_sync(self._exists, volume_id) and not self._may_create(volume):
@@ -110,7 +114,8 @@ class DataGuard:
             return self._plain.path(volume_id)
         path = await self._plain.ensure(volume_id, volume.app, volume.meta.name)
         self._seen.add(volume_id)
-        while self._is_enforced and (view.volume(volume_id) or Volume()).fresh:  # no data before the cluster knows
+        # no task may write before the cluster knows that the folder exists
+        while self._leader_marks_fresh and (view.volume(volume_id) or Volume()).fresh:
             changed = self._changed.next
             self._host.reports.forget_volume(volume_id)  # force a resend: the volume may have been reset since
             self._host.reports.volume(VolumeReport(volume_id=volume_id, active=True))
@@ -118,13 +123,14 @@ class DataGuard:
         return path
 
     @property
-    def _is_enforced(self) -> bool:
-        """Returns whether the leader marks new volumes as fresh; an older one does not."""
+    def _leader_marks_fresh(self) -> bool:
+        """Returns whether the leader marks volumes whose folders are yet to be created as `fresh`; an older leader does
+        not."""
         cluster = self._host.view.cluster
         return cluster is not None and cluster.feature_level >= DATA_LEVEL
 
     def _may_create(self, volume: Volume) -> bool:
-        return volume.fresh or not (self._is_enforced or volume.meta.id in self._seen)
+        return volume.fresh or not (self._leader_marks_fresh or volume.meta.id in self._seen)
 
     def _exists(self, volume_id: str) -> bool:
         return replica.has_data(self._plain.path(volume_id).parent)
@@ -139,7 +145,7 @@ class DataGuard:
                     if await self._rehearsal_data.update():
                         self._host.disks.note_set_aside()
                     await self._report_folders()
-                    await self._report_finds()
+                    await self._report_search_results()
                     await self._report_unused()
                 except (StorageFailure, OSError) as error:
                     logger.warning("cannot look for the data of volumes: %s", error)
@@ -168,7 +174,7 @@ class DataGuard:
                 problem = str(replica.missing_data_error(self._plain.path(volume_id).parent))
                 reports.volume(VolumeReport(volume_id=volume_id, missing=True, problem=problem))
 
-    async def _report_finds(self) -> None:
+    async def _report_search_results(self) -> None:
         finds = []
         for volume in self._host.view.sought:
             finds.append(find := await self._host.disks.find(volume.meta.id))
@@ -187,7 +193,7 @@ class DataGuard:
         self._host.disks.report_unused([folder for folder in unused if folder.find.volume_id not in unchanged])
 
 
-def _check_found(volume: Volume) -> None:
+def _check_not_searched_for(volume: Volume) -> None:
     if volume.search.restored:
         raise Missing(volume.problem or SEARCHING)
 

@@ -1,4 +1,4 @@
-"""Writes timestamps to the default pool's disk, so that the leader notices when that disk is rolled back."""
+"""Writes timestamps to the disk of the volumes, so that the leader notices when that disk is rolled back."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from spec.volumes.trash import is_named
 logger = logging.getLogger(__name__)
 
 MARK = ".age"
-MARK_INTERVAL_S = 300.0  # a disk that goes back by less may not be noticed
+MARK_INTERVAL_S = 300.0  # a rollback by less than this may not be noticed
 POLL_INTERVAL_S = 10.0
 
 
@@ -29,18 +29,18 @@ async def mark_disk_age(pool: Path, view: HostView, reports: Reports) -> None:
         if trio.current_time() >= due_s and view.has_trash and any(map(is_named, view.volumes)):
             due_s = trio.current_time() + MARK_INTERVAL_S
             try:
-                await trio.to_thread.run_sync(_advance, pool / MARK, age, clock.unix_ms())
+                await trio.to_thread.run_sync(_write_timestamp, pool / MARK, age, clock.unix_ms())
                 reports.disk_age(age)
             except OSError as error:
                 logger.warning("%s cannot be written: %s", pool / MARK, error)
         await ticker.sleep(POLL_INTERVAL_S)
 
 
-def _advance(path: Path, age: DiskAge, now_unix_ms: int) -> None:
+def _write_timestamp(path: Path, age: DiskAge, now_unix_ms: int) -> None:
     if not age.first_unix_ms:
         with contextlib.suppress(FileNotFoundError, ValueError):
             age.found_unix_ms = int(path.read_text())
-    mark = max(now_unix_ms, age.found_unix_ms + 1, age.last_unix_ms + 1)
-    durable.write(path, f"{mark}\n".encode())
-    age.first_unix_ms = age.first_unix_ms or mark
-    age.last_unix_ms = mark
+    timestamp = max(now_unix_ms, age.found_unix_ms + 1, age.last_unix_ms + 1)
+    durable.write(path, f"{timestamp}\n".encode())
+    age.first_unix_ms = age.first_unix_ms or timestamp
+    age.last_unix_ms = timestamp

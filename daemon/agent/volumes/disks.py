@@ -1,4 +1,8 @@
-"""Reports this host's pools and CSI drivers to the cluster, and gives each volume its driver."""
+"""Reports this host's pools and CSI drivers to the cluster, and gives each volume its driver.
+
+A *pool* is a folder or block device that stores volumes. `Holds` records the mounted volumes and their leases for the
+fence.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +49,10 @@ _FENCE_UNIT = ("Restart=on-failure", "StartLimitIntervalSec=0", "RestartSec=500m
 
 
 def mounts_folder(config: Config) -> Path:
-    """Returns the folder of volume mounts. It is beside the run folder, because that is deleted recursively."""
+    """Returns the folder of volume mounts.
+
+    It is beside the run folder rather than in it, because the run folder is deleted recursively.
+    """
     run = config.host.run_folder
     return run.with_name(f"{run.name}-volumes")
 
@@ -81,7 +88,7 @@ class Disks:
         self.set_aside_count = 0  # folders moved to the trash since the daemon started
         self.folders_changed = Signal()
         self._unused: Sequence[UnusedData] = ()
-        self._threads = {name: trio.CapacityLimiter(1) for name in self.places}  # a hung disk blocks just one
+        self._threads = {name: trio.CapacityLimiter(1) for name in self.places}  # a hung disk blocks just one thread
 
     @property
     def folders(self) -> list[Path]:
@@ -136,6 +143,7 @@ class Disks:
         return unused
 
     def note_set_aside(self) -> None:
+        """Signals that a folder may have been moved to the trash."""
         self.set_aside_count += 1
         self.folders_changed.set()
 
@@ -156,7 +164,7 @@ class Disks:
 
     async def run(self, changed: Callable[[], None]) -> None:
         """Polls the pools until cancelled, and calls `changed` when one fails or recovers."""
-        with contextlib.suppress(OSError):  # the description says why
+        with contextlib.suppress(OSError):  # the pool's description reports the problem
             await trio.Path(self._config.volumes_folder).mkdir(mode=0o711, parents=True, exist_ok=True)
         while True:
             async with trio.open_nursery() as nursery:
@@ -169,13 +177,13 @@ class Disks:
             self._report()
             # the default pool has a condition of its own
             self._reports.conditions("storage", pool_conditions(pool_states[1:], problems))
-            quiet = (
+            polls_rarely = (
                 len(pool_states) == 1
                 and not self._config.csi
                 and pool_states[0].free_bytes
                 and not pool_states[0].problem
             )
-            await ticker.sleep(POLL_DEFAULT_S if quiet else POLL_INTERVAL_S)
+            await ticker.sleep(POLL_DEFAULT_S if polls_rarely else POLL_INTERVAL_S)
 
     async def _poll(self, place: pools.PoolPlace, changed: Callable[[], None]) -> None:
         pool = Pool(name=place.name, classes=place.classes, problem=f"{place.path} does not answer")

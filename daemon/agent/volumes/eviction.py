@@ -1,6 +1,7 @@
 """Makes room in a pool or a volume by having entries of the trash deleted.
 
-The host only asks. The leader decides, so that an entry cannot be evicted and restored at the same time.
+A *pool* is a folder or disk that stores volumes. The host only requests an eviction. The leader decides, so that an
+entry cannot be evicted and restored at the same time.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from storage.drivers.driver import Driver
 
 POLL_S = 0.25
 ENTRY_S_MAX = 60.0  # wait for one entry's deletion; then the work that needs its space is tried regardless
-STUCK_S = 300.0  # after such a timeout, nothing waits for this long, or an import would wait at each step
+STUCK_S = 300.0  # after such a timeout, evictions are skipped for this long, or an import would wait at each step
 FREED_S = 1.0  # btrfs frees the space of a snapshot a moment after its deletion
 VOLUME_FREE_SHARE_MIN = 0.1  # fraction that a volume keeps free for its tasks
 FREE_SHARE_MIN = 0.05
@@ -42,7 +43,7 @@ def lacks_room(status: os.statvfs_result, share_min: float, more_bytes: int = 0)
 
 
 def is_futile(entries: Sequence[Entry], status: os.statvfs_result, more_bytes: int) -> bool:
-    """Returns whether that much would not fit even without these entries. Pure."""
+    """Returns whether `more_bytes` would not fit even without these entries. Pure."""
     if not all(entry.record.HasField("size_bytes") for entry in entries):
         return False
     sizes = (max(entry.record.size_bytes, entry.is_whole * entry.volume.size_bytes) for entry in entries)
@@ -52,7 +53,7 @@ def is_futile(entries: Sequence[Entry], status: os.statvfs_result, more_bytes: i
 def pool_victim(entries: Sequence[Entry], status: os.statvfs_result, high_percent: int) -> Entry | None:
     """Returns the trash entry to evict from a pool's disk, if any. Pure.
 
-    Above the watermark, entries are evicted only if that can get the disk below it, so that a disk that is always that
+    Above `high_percent`, entries are evicted only if that can get the disk below it, so that a disk that is always that
     full still has a trash.
     """
     if lacks_room(status, FREE_SHARE_MIN):
@@ -101,7 +102,7 @@ class Evictor:
         return await self._free(partial(self.in_pool, pool), partial(self.pool_status, pool), more_bytes)
 
     async def free_volume(self, driver: Driver, more_bytes: int) -> bool:
-        """Works like `free_pool` within a mounted volume. The caller must not hold the lock of its role."""
+        """Works like `free_pool` within a mounted volume. The caller must not hold the volume's `Role.lock`."""
 
         def entries() -> list[Entry]:
             return inner_entries(self._view.volume(driver.volume.meta.id) or Volume())

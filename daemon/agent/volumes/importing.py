@@ -31,7 +31,7 @@ from storage.errors import InvalidMount, NoSpace, StorageFailure
 from storage.trash import has_entry, swap
 from storage.volumes import LocalVolumes
 
-IMPORTS_MAX = 4  # at once; restores have their own limit
+IMPORTS_MAX = 4  # concurrent imports; restores have their own limit
 ROOM_STEP_BYTES = 4 << 20  # archive bytes between two checks of the free space
 STORED_S_MAX = 5.0
 POLL_S = 0.05
@@ -41,7 +41,7 @@ Receive = Callable[[], Awaitable[bytes | None]]
 @dataclass(frozen=True)
 class ImportResult:
     trash_id: str  # the trash entry of the replaced data
-    left_count: int  # files of a restored folder that existed, and were left as they are
+    left_count: int  # when restoring a single folder: the files that already existed and were not overwritten
 
 
 class VolumeImports:
@@ -98,7 +98,7 @@ class VolumeImports:
         return reply
 
     async def fill(self, target: messages.VolumeTarget, unpack: Callable[[Path], Awaitable[None]]) -> ImportResult:
-        """Swaps in the data that `unpack` puts beside the volume's folder (storage/volume_import.py)."""
+        """Replaces the volume's data with what `unpack` puts beside its folder (storage/volume_import.py)."""
         left_count = 0
         async with self.beside(target) as path:
             if not target.path:
@@ -124,13 +124,14 @@ class VolumeImports:
             return ""
         trash_id = target.trash_id
         if trash_id != "" and await trio.to_thread.run_sync(has_entry, path.parent, trash_id):
-            trash_id = ""  # a new leader repeats a restore, and the id belongs to what the first one has replaced
+            # a new leader is repeating a restore, and the id is taken by the data that the first attempt replaced
+            trash_id = ""
         note = new_note(Trashed.CAUSE_REPLACED, volume, trash_id)
         note.trash.path = target.path
         return note.trash.id if await trio.to_thread.run_sync(volume_import.keep_replaced, path, note) else ""
 
     async def wait_stored(self, trash_id: str) -> None:
-        """Waits until the cluster lists a new entry, so that the printed undo works at once."""
+        """Waits until the cluster lists a new trash entry, so that the undo command shown to the user works at once."""
 
         def is_stored() -> bool:
             return any(entry.id == trash_id for volume in self._view.volumes for entry in entries_of(volume))
@@ -148,7 +149,7 @@ class VolumeImports:
             yield f"the trash has given up {count} of its entries meanwhile, as `fairway events` shows"
 
     async def _wait_released(self, target: messages.VolumeTarget) -> None:
-        """Waits until this host has heard that the tasks are gone, and an earlier leader's call has ended."""
+        """Waits until the volume's tasks are known to be gone, and any import by an earlier leader has ended."""
         with trio.move_on_after(STORED_S_MAX):
             while True:
                 volume = self._view.volume(target.volume_id) or Volume()
@@ -200,7 +201,8 @@ class VolumeImports:
     def _check(self, target: messages.VolumeTarget, holds_data: bool) -> None:
         if (volume := self._view.volume(target.volume_id)) is not None:
             check_unused(volume, self._view.tasks)
-        if self._host.pins[target.volume_id] > 1:  # its reader would miss what is deleted meanwhile
+        # an export or clone is reading it too, and would miss what is deleted meanwhile
+        if self._host.pins[target.volume_id] > 1:
             name = f"volume {target.app}/{target.volume}"
             raise Refused(f"{name} is being exported or cloned; try again when that is done", Kind.NOT_POSSIBLE)
         if holds_data and not target.replace:

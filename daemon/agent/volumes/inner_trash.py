@@ -1,4 +1,7 @@
-"""Lists, measures and deletes the entries of the trash that lie within a mounted volume."""
+"""Lists, measures and deletes the entries of the trash that lie within a mounted volume.
+
+A `Role` is this host's handler of one volume.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,10 @@ logger = logging.getLogger(__name__)
 
 
 async def list_replaced(role: Role) -> None:
-    """Reports the volume's earlier contents. Those of a plain folder lie in its pool instead."""
+    """Reports the volume's earlier contents that were replaced.
+
+    A volume without a file system of its own keeps them in its storage pool instead.
+    """
     role.host.disks.note_set_aside()
     if role.volume.storage.driver not in (IMAGE, CSI):
         return
@@ -43,7 +49,7 @@ async def list_replaced(role: Role) -> None:
 
 
 def trash_steps(role: Role) -> dict[str, Callable[[], Awaitable[str | None]]]:
-    """Returns the work that the entries need, by the key of its result."""
+    """Returns the deletions and measurements that are due, by the key under which each result is reported."""
     steps: dict[str, Callable[[], Awaitable[str | None]]] = {}
     for entry in inner_entries(role.volume):
         if entry.snapshot is None and entry.record.end:

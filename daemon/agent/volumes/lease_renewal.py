@@ -1,4 +1,9 @@
-"""Renews this host's leases, with a thread and connections of its own: nothing else in the daemon delays it."""
+"""Renews this host's leases, with a thread and connections of its own: nothing else in the daemon delays it.
+
+While the leader does not answer, the host asks each volume's *successors*, the hosts that could take it over, for a
+*promise* to wait (see leases.py). A *claim* is a host's numbered right to write to a volume. `Holds` records the leases
+for the fence.
+"""
 
 from __future__ import annotations
 
@@ -25,8 +30,8 @@ from storage.holds import Holds, Successor
 logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 0.1  # between checks for a new leader, and between retries of a failed call
-ANSWER_S_MAX = 10.0  # rounds go on meanwhile, so a slow answer still counts
-STALL_S_MAX = 60.0  # renewal ends if the main thread stalls this long; its volumes are better off elsewhere
+ANSWER_S_MAX = 10.0  # further renewal requests are sent meanwhile, so a slow answer still counts
+STALL_S_MAX = 60.0  # renewal ends if the main thread stalls this long; another host should then take the volumes over
 EXTEND_S_MAX = 3.0
 UNUSED_S_MAX = 60.0  # a connection is closed after being unused for this long
 NICE = -20
@@ -57,7 +62,7 @@ class RenewalThread:
 
 
 class Renewer:
-    """Renews leases. Its public methods are for the main thread, and `holds.lock` guards the plan."""
+    """Renews leases. Its public methods are for the main thread, and `holds.lock` guards the `LeasePlan`."""
 
     def __init__(self, holds: Holds, peers: Peers, leader: Callable[[], Leader | None], thread: RenewalThread) -> None:
         self._holds = holds
@@ -71,7 +76,7 @@ class Renewer:
         self._failed = False  # whether the last call to the leader failed
         self._asks_successors = self._stopped = False
         self._thread = thread
-        self._followed = trio.Event()
+        self._claims_changed = trio.Event()
         self._answered = trio.Event()
         self._extended = trio.Event()
         self._token = trio.lowlevel.current_trio_token()
@@ -82,7 +87,7 @@ class Renewer:
         """Passes the host's current claims to the lease plan."""
         with self._holds.lock:
             self._plan.follow(claims)
-        self._followed.set()
+        self._claims_changed.set()
 
     def renew_now(self) -> None:
         self._thread.wake()
@@ -109,9 +114,9 @@ class Renewer:
         started = False
         try:
             while True:
-                self._followed = trio.Event()
+                self._claims_changed = trio.Event()
                 if (period_s := self._plan.period_s) is None:
-                    await self._followed.wait()
+                    await self._claims_changed.wait()
                     continue
                 before = self._leader
                 self._leader = self._find_leader()

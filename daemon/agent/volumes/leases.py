@@ -4,12 +4,14 @@ The leader starts a lease, and names the *successors*: the hosts that could take
 does not answer, the lease is extended as far as every successor has promised to wait (promises.py). Three rules
 ensure a single writer:
 
-- A lease counts from before the request.
-- A promise counts only if it arrives while the lease is running. A successor that has taken over has waited for the
-  end of the lease, so whatever it says later has no effect.
-- The successors change only together with the end of the lease, and no data are sent to other hosts (`Hold.covers`).
+- A lease counts from the moment before its request was sent.
+- A promise counts only if it arrives while the lease is running. A successor that has taken over has waited for the end
+  of the lease, so whatever it says later has no effect.
+- The successors change only in a reply that also sets a new end of the lease. The volume's data are sent only to
+  successors (`Hold.covers`).
 
-All times are readings of `clock.boot_s`.
+A *claim* is a host's numbered right to write to a volume. A `Hold` is the local record of one volume's lease. All times
+are readings of `clock.boot_s`.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from storage.holds import Hold, Successor, Terms
 
 RENEW_S_MAX = 1.0
 RENEWALS_PER_LEASE_MIN = 6
-LATE_RENEWALS = 2.5  # periods without an answer of the leader, before the successors are asked
+LATE_RENEWALS = 2.5  # renewal periods without an answer from the leader, before the successors are asked
 
 
 @dataclass
@@ -32,7 +34,8 @@ class _Renewal:
     claim: int
     lease_s: float
     granted_s: float = -math.inf  # send time of the newest request that the leader granted
-    promised_s: dict[str, float] = field(default_factory=dict)  # the same for each successor
+    # by successor: send time of the newest request that it promised
+    promised_s: dict[str, float] = field(default_factory=dict)
     asked_s: float = -math.inf  # time of the last round during which the lease was running
     refused: bool = False  # whether the leader refused in its last answer
     why_ended: str = ""  # why the previous lease ended
@@ -51,7 +54,8 @@ class LeasePlan:
         self._renewals: dict[str, _Renewal] = {}
         for volume_id, hold in holds.items():
             if hold.terms is not None and hold.until_s:
-                # The leader honours an extension only until it hears of this daemon.
+                # The previous daemon may have got a longer lease for its restart. The leader honours that only until it
+                # hears from this daemon.
                 hold.until_s = min(hold.until_s, now_s + hold.terms.lease_s)
                 self._renewals[volume_id] = _Renewal(hold.terms.claim, hold.terms.lease_s)
 
@@ -104,7 +108,7 @@ class LeasePlan:
             if now_s - renewal.granted_s > LATE_RENEWALS * renewal.period_s:
                 for successor in hold.terms.successors:
                     requests.setdefault(successor, []).append(volume_id)
-                _extend(hold, renewal, now_s)  # enough by itself where no host could take over
+                _extend(hold, renewal, now_s)  # without successors, no promise is needed
         return requests
 
     def promised(self, node_id: str, volume_ids: Iterable[str], sent_s: float, now_s: float) -> None:
@@ -152,6 +156,6 @@ def _why_ended(hold: Hold, renewal: _Renewal) -> str:
         for successor in successors or ()
         if renewal.promised_s.get(successor.node_id, 0) < renewal.asked_s
     ]
-    copies = f", nor did {', '.join(late)}, which could take over" if late else ""
+    successor_text = f", nor did {', '.join(late)}, which could take over" if late else ""
     advice = "Check the voters and the network" + (", or raise the volume's `lease`" if successors is not None else "")
-    return f"no leader answered for {lease}{copies}. {advice}"
+    return f"no leader answered for {lease}{successor_text}. {advice}"

@@ -1,4 +1,4 @@
-"""Exports metrics for the volumes whose claims this host holds."""
+"""Exports metrics for the volumes of which this host is the primary (the writer)."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Serves a volume whose claim this host holds: mounts it for tasks, applies requested changes, and hands it over.
 
 A *claim* is a host's numbered right to write to a volume. A *point* is a saved state of the volume that is sent to its
-copies.
+copies. A *final* point is taken after unmounting, before the volume moves to another host. A *pin* marks an import,
+export or clone that is using the volume. The *hold* is the local record of the volume's tasks and lease.
 """
 
 from __future__ import annotations
@@ -41,9 +42,10 @@ from storage.replica import Missing, point_prefix
 POLL_INTERVAL_S = 0.1  # while it waits for other volumes or tasks of this host
 IDLE_S = 2.0  # how long an unused volume stays mounted, for the next task
 ATTACHED_IDLE_S = 60.0  # attaching a disk is slow
-SOURCE_S_MAX = 30.0
+SOURCE_S_MAX = 30.0  # how long `keep_mounted` waits for the volume to become usable
 MEASURE_S = 5.0
-OTHER_COPIES_S_MAX = 2.0  # a move waits for the other copies: one that misses the final point is later resent in full
+# how long a move waits for the copies on other hosts: one that misses the final point is later resent in full
+OTHER_COPIES_S_MAX = 2.0
 UNMOUNT_S = 1.0  # from the fence's last check until it has unmounted
 
 
@@ -68,7 +70,11 @@ class Primary(Role):
 
     @property
     def usable(self) -> bool:
-        """Returns whether tasks may use it. Until the cluster knows that the data is here, it may reassign it."""
+        """Returns whether tasks may use the volume.
+
+        They may not until the cluster knows that the data is here, since it could still assign the volume to another
+        host.
+        """
         volume = self.volume
         busy = volume.HasField("restore") or volume.HasField("conversion") or volume.search.restored
         busy = busy or volume.discard or self.scope.cancel_called
@@ -84,8 +90,8 @@ class Primary(Role):
         return not self._dirty
 
     @property
-    def _ends_unmounted(self) -> bool:
-        """Returns whether it is time for a final point, on which the next host can build."""
+    def _needs_final_point(self) -> bool:
+        """Returns whether a final point is due, from which the next host can replicate incrementally."""
         releasing = self.volume.claim.state == Claim.STATE_RELEASING
         return releasing and bool(self.driver.final_suffix) and not self._has_users
 
@@ -114,7 +120,7 @@ class Primary(Role):
                 if not self.usable:
                     raise StorageFailure("its claim has ended")
                 self._forget_tasks()
-                await self._apply_changes()  # ext4 may grow only between two tasks
+                await self._apply_changes()  # it may be possible to enlarge ext4 only while no task uses it
                 if task_id and task_id not in self.hold.tasks:
                     self.hold.tasks.append(task_id)
                     self.host.holds.save()
@@ -180,7 +186,8 @@ class Primary(Role):
         return not self.leased or (fencing is not None and fencing.at_s > since_s - UNMOUNT_S)
 
     async def _promised_s(self) -> float:
-        """Returns how long the previous holder may still write under this host's promise."""
+        """Returns how long the previous holder may still write because this host promised it to wait before taking
+        over."""
         wait_s = self.host.promises.wait_s(self.volume, clock.boot_s())
         if not wait_s or self.report.active:
             return 0
@@ -188,6 +195,7 @@ class Primary(Role):
         return 0 if record.primary and not record.released else wait_s
 
     def _covered_copies(self) -> list[VolumeCopy]:
+        """Returns the copies whose hosts the lease names as possible successors. Only these may be sent data."""
         return [copy for copy in retained_copies(self.volume) if self.hold.covers(copy.node_id)]
 
     async def _serve(self) -> float:
@@ -260,7 +268,8 @@ class Primary(Role):
         has_snapshots = volume.storage.driver != CSI and DriverCapability.SNAPSHOT in capabilities(volume.storage)
         if has_snapshots and volume.claim.state == Claim.STATE_GRANTED and not volume.conversion.copied:
             points = await self.driver.points()
-            await self._mount()  # raises where the fence has hidden them
+            # raises if the fence has unmounted the volume, which would make the snapshots look missing
+            await self._mount()
             for missing in {snapshot.id for snapshot in volume.snapshots if snapshot.handle} - {*points}:
                 report.failed[missing] = "it had not been copied when the volume's host was lost, or it was removed"
             self.note_snapshots(points)
@@ -286,7 +295,7 @@ class Primary(Role):
             if not self._used_s:
                 self.host.holds.save()
             self._used_s = trio.current_time()
-            if self._has_final_point:  # mounting changes the image
+            if self._has_final_point:  # mounting changes the disk image
                 self._sender.newest = None
                 self._dirty = True
             await self.replica.check()
@@ -295,7 +304,7 @@ class Primary(Role):
             raise StorageFailure("its lease has run out")
 
     async def _make_readable(self) -> None:
-        if is_incremental(self.volume.storage) and not (self._ends_unmounted or self._has_final_point):
+        if is_incremental(self.volume.storage) and not (self._needs_final_point or self._has_final_point):
             await self._mount()
 
     async def _apply_changes(self) -> None:
@@ -341,7 +350,7 @@ class Primary(Role):
         await self.driver.grow(self._in_use or self._sender.busy)
 
     async def _replicate(self) -> float:
-        """Takes replication points at half the interval: the other half is for sending them."""
+        """Takes a point after half the replication interval, which leaves the other half for sending it."""
         volume = self.volume
         sender = self._sender
         copies = retained_copies(volume) if is_incremental(volume.storage) else []
@@ -357,7 +366,7 @@ class Primary(Role):
             if self._used_s and not sender.busy and DriverCapability.REPLICATE in capabilities(volume.storage):
                 sender.newest = None
                 self._dirty = True
-                with contextlib.suppress(NoTracker):  # that is no problem until it has a copy
+                with contextlib.suppress(NoTracker):  # changes need not be tracked until the volume has a copy
                     await sender.prune()
             return math.inf
         self._dirty |= sender.newest is None
@@ -366,7 +375,8 @@ class Primary(Role):
             try:
                 await self._take_point()
                 self._point_problem = ""
-            except (StorageFailure, OSError) as error:  # as when it is full: no reason to fail over
+            # for example when the volume is full, which is no reason to fail over
+            except (StorageFailure, OSError) as error:
                 self._point_problem = format_error(error)
         self._report_copies()
         return max(self._due_s - trio.current_time(), 0) if self._dirty else math.inf
@@ -376,7 +386,7 @@ class Primary(Role):
         await self._sender.prune()
         in_use = self._in_use
         taken_unix_ms = clock.unix_ms()
-        suffix = self.driver.final_suffix if self._ends_unmounted else ""
+        suffix = self.driver.final_suffix if self._needs_final_point else ""
         name = f"{point_prefix(self.report.claim, taken_unix_ms)}{new_id()[:8]}{suffix}"
         await self.driver.mark(name)
         self._sender.newest = Point(name, taken_unix_ms, is_final=bool(suffix))
@@ -418,7 +428,7 @@ class Primary(Role):
         if self._has_users:
             return POLL_INTERVAL_S
         if DriverCapability.ATTACH not in capabilities(volume.storage) and not self._delivered:
-            if self._dirty or sender.newest is None or self._ends_unmounted != self._has_final_point:
+            if self._dirty or sender.newest is None or self._needs_final_point != self._has_final_point:
                 if not is_incremental(volume.storage):
                     await self.driver.unmount()
                 await self._take_point()
@@ -430,8 +440,8 @@ class Primary(Role):
             if not self._delivered:
                 return math.inf
             self._release_s = trio.current_time() + OTHER_COPIES_S_MAX
-        others_follow = any(not copy.current and not copy.problem for copy in sender.copies(self.clean))
-        if self._has_final_point and others_follow and trio.current_time() < self._release_s:
+        others_catching_up = any(not copy.current and not copy.problem for copy in sender.copies(self.clean))
+        if self._has_final_point and others_catching_up and trio.current_time() < self._release_s:
             return POLL_INTERVAL_S
         sender.follow(())
         if not sender.busy:

@@ -1,7 +1,7 @@
-"""Tracks this host's promises not to take a volume over from its holder for the length of a lease. Pure.
+"""Tracks this host's promises not to take a volume over from its current writer for the length of a lease. Pure.
 
 A promise outlasts a restart and a power cut, because a daemon assumes that it has promised every volume just before it
-started. So it needs no disk, and a slow one does not delay it.
+started. So promises are not written to disk, and a slow disk does not delay them.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
 """Keeps the data that a rehearsal wrote on this host from being mistaken for that of any other cluster.
 
 A rehearsal's volumes have the ids of the original's, and their folders stay when the host leaves. So the host records
-which volumes it had in a rehearsal, and sets their folders aside once it belongs to a cluster with another history.
+which volumes it had in a rehearsal, and moves their folders to the trash once it belongs to a cluster that does not
+descend from that rehearsal. A *history* is an id that a cluster gets each time it is made from a backup;
+`Cluster.histories` lists those that led to it.
 """
 
 from __future__ import annotations
@@ -21,7 +23,8 @@ from storage.replica import set_aside
 
 logger = logging.getLogger(__name__)
 
-RECORD = ".rehearsal"  # in the first pool: the id of the history, then those of its volumes, one on each line
+# a file in the first storage pool: the rehearsal's history id, then the ids of its volumes, one per line
+RECORD = ".rehearsal"
 
 
 class RehearsalData:
@@ -33,7 +36,10 @@ class RehearsalData:
         self._recorded: list[str] | None = None  # None: not read yet
 
     async def update(self) -> int:
-        """Follows a complete view, and returns how many folders it has set aside. Raises OSError."""
+        """Updates the record from the leader's state, and returns how many folders it moved to the trash.
+
+        Raises OSError.
+        """
         if (cluster := self._view.cluster) is None:
             return 0
         if self._recorded is None:

@@ -1,4 +1,4 @@
-"""Deletes the data of plain folders that leave the trash, or that are removed without it.
+"""Deletes volumes that are plain folders, when they are purged from the trash or removed without going there.
 
 A volume's data is deleted only when the cluster says that no task uses it any more (`discard`), and the cluster
 forgets the volume only after its host has confirmed the deletion. If a volume disappears from the state in any other
@@ -22,7 +22,7 @@ RETRY_S = 5.0
 
 
 class VolumeRemover:
-    """Deletes volumes as the view asks, one at a time, retrying until it succeeds."""
+    """Deletes the volumes that the leader marks for deletion, one at a time, retrying until it succeeds."""
 
     def __init__(self, volumes: LocalVolumes, view: HostView, reports: Reports) -> None:
         self._volumes = volumes

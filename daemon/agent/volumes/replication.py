@@ -1,6 +1,7 @@
 """Keeps the copies of one volume up to date. Each copy has a sender of its own, so that none waits for another.
 
-A *point* is a saved state of the volume. It is sent in full, or as the changes since a point that the copy has.
+A *point* is a saved state of the volume. It is sent in full, or as the changes since a point that the copy has. A
+`Role` is this host's handler of the volume.
 """
 
 from __future__ import annotations
@@ -49,8 +50,8 @@ class _Sender:
     status: VolumeCopy  # as reported to the leader
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     has: Point | None = None  # the newest point that the copy is known to have
-    needs: set[str] | None = None  # points that it builds on or sends; None: not known yet
-    stored_unix_ms: int = 0  # the copy's age, as the cluster had it last
+    needs: set[str] | None = None  # points that its transfers send or use as their base; None: not known yet
+    stored_unix_ms: int = 0  # the time of the copy's newest point, as last recorded by the cluster
     busy: bool = False
     failures: int = 0  # consecutive failures
     refusals: int = 0  # how many of the latest failures were refusals by the other host
@@ -79,25 +80,29 @@ class ReplicationSender:
         self._readable = readable
         self._nursery = nursery
         self._senders: dict[str, _Sender] = {}
-        self._inherited: set[str] | None = None  # points from before this role
+        self._inherited: set[str] | None = None  # points that existed before this sender was created
 
     async def read_sent(self) -> None:
-        """Reads the record of the points that were sent from this data. Data without a record counts as the newest."""
+        """Reads the record of which points this host has sent to which copy.
+
+        Without a record, this host's data counts as newer than every copy.
+        """
         volume = self._role.volume
         newest_unix_ms = max([clock.unix_ms(), *(copy.taken_unix_ms for copy in volume.copies)])
         first = point_prefix(volume.claim.number, newest_unix_ms + 1)
         self._sent = await trio.to_thread.run_sync(SentPoints, self._role.driver.folder, first)
 
     def follow(self, copies: Collection[VolumeCopy]) -> None:
-        wanted = {copy.id: copy for copy in copies}
-        for copy_id in self._senders.keys() - wanted.keys():
+        """Starts and stops senders, so that there is one for each of `copies`."""
+        copies_by_id = {copy.id: copy for copy in copies}
+        for copy_id in self._senders.keys() - copies_by_id.keys():
             self._senders[copy_id].scope.cancel()
-        for copy_id in sorted(wanted.keys() - self._senders.keys()):
-            self._senders[copy_id] = _Sender(VolumeCopy(id=copy_id, node_id=wanted[copy_id].node_id))
+        for copy_id in sorted(copies_by_id.keys() - self._senders.keys()):
+            self._senders[copy_id] = _Sender(VolumeCopy(id=copy_id, node_id=copies_by_id[copy_id].node_id))
             self._nursery.start_soon(self._run, self._senders[copy_id])
-        for copy_id, copy in wanted.items():
+        for copy_id, copy in copies_by_id.items():
             sender = self._senders[copy_id]
-            if copy.taken_unix_ms < sender.stored_unix_ms:  # its host has lost it
+            if copy.taken_unix_ms < sender.stored_unix_ms:  # the copy's host has lost data
                 sender.has = None
                 sender.status.taken_unix_ms = 0
                 self._role.changed.set()
@@ -125,7 +130,7 @@ class ReplicationSender:
         return [sender.status for sender in self._senders.values()]
 
     async def prune(self) -> None:
-        """Deletes the points that no copy builds on."""
+        """Deletes the points that no copy needs as the base of its next transfer."""
         driver = self._role.driver
         points = await driver.points()
         if self._inherited is None:
@@ -150,7 +155,8 @@ class ReplicationSender:
                         sender.refusals = 0
                         sender.status.problem = ""
                         sender.out_of_space = False
-                except* Exception as errors:  # also one that comes in a group with the cancellation of this sender
+                # also catches an error that is grouped with the cancellation of this sender
+                except* Exception as errors:
                     error = innermost(errors)
                     sender.failures += 1
                     code = error.code() if isinstance(error, grpc.aio.AioRpcError) else None
@@ -186,7 +192,7 @@ class ReplicationSender:
             await self._readable()
             local_points = {*await role.driver.points()}
             if is_incremental(role.volume.storage) and point.name not in local_points:
-                self.newest = None  # it was lost, and the role makes another
+                self.newest = None  # the point was lost, and the role takes another
                 return False
             common = [name for name in local_points.intersection(remote.points) if name.startswith(COPY_PREFIX)]
             parent = max((name for name in common if name != point.name and not sender.out_of_space), default="")
@@ -218,7 +224,8 @@ class ReplicationSender:
                 while data := await program.receive_some(CHUNK_BYTES):
                     await send_channel.send(WriteCopyRequest(data=bytes(data)))
                     stalled.relative_deadline = STALLED_S_MAX
-            await send_channel.send(WriteCopyRequest(end=True))  # only now: the program has succeeded
+            # only after the program that produces the stream has succeeded
+            await send_channel.send(WriteCopyRequest(end=True))
             await send_channel.send(None)
 
         try:

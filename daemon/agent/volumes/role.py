@@ -1,7 +1,8 @@
 """Defines a host's role for one volume under one claim. `Copy` is here; `Primary` is in primary.py.
 
 A *claim* is a host's numbered right to write to a volume. A *point* is a saved state of the volume that is sent to its
-copies.
+copies. A *hold* is the local record of a volume's mounts, tasks and lease, which the fence reads. A *pool* is a folder
+or disk that stores volumes.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ logger = logging.getLogger(__name__)
 RETRY_S = 2.0
 ABSENT_S = 10.0  # between two checks for a missing copy
 STEPS_AT_ONCE_MAX = 16
-TRANSFERS_AT_ONCE_MAX = 32  # each is a process; enough that a few large ones hold up no other
+TRANSFERS_AT_ONCE_MAX = 32  # each is a process; high enough that a few large transfers do not block the rest
 EXPECTED = (StorageFailure, OSError, Refused, grpc.aio.AioRpcError)
 
 
@@ -63,7 +64,8 @@ class VolumeHost:
     disks: Disks
     holds: Holds
     has_task: Callable[[str], bool]  # whether anything of the task with this id may still be here
-    is_copy: Callable[[], bool] = lambda: False  # whether the leader has given this host's place to another machine
+    # whether this machine is a clone of a host, which the leader has refused
+    is_copy: Callable[[], bool] = lambda: False
     promises: Promises = field(default_factory=lambda: Promises(clock.boot_s()))
     roles: dict[str, Role] = field(default_factory=dict)
     pins: Counter[str] = field(default_factory=Counter)  # by volume id: imports, exports and clones under way
@@ -76,7 +78,7 @@ class VolumeHost:
         return Evictor(self.view, self.reports, self.disks, self.statvfs)
 
     async def make_room(self, volume_id: str, size_bytes: int) -> bool:
-        """Evicts entries of the trash until that much can be written to an open volume; False if that is futile."""
+        """Evicts entries of the trash until `size_bytes` can be written to an open volume; False if that is futile."""
         volume = self.view.volume(volume_id) or Volume()
         if driver_of(volume.storage) == LOCAL:
             return await self.evictor.free_pool(volume.pool, size_bytes)
@@ -154,7 +156,8 @@ class Role:
                 await changed.wait()
 
     def note_snapshots(self, points: Collection[str]) -> None:
-        """Reports snapshots that the cluster does not know, as after a restore, so that it adds them again."""
+        """Reports snapshots that the cluster does not know, as after it was restored from a backup, so that it adds
+        them again."""
         known_ids = {self.volume.source.snapshot.id, *(snapshot.id for snapshot in self.volume.snapshots)}
         self.report.unknown_snapshots[:] = sorted(
             point for point in {*points} - known_ids if not point.startswith(COPY_PREFIX)
@@ -165,7 +168,11 @@ class Role:
 
     @contextlib.contextmanager
     def operation(self) -> Iterator[None]:
-        """Scopes work outside `run`. It fails when the role or lease ends: open files outlive the fence's unmount."""
+        """Wraps work on the volume that happens outside `run`.
+
+        The work fails when the role or lease ends, because its open files would still be writable after the fence has
+        unmounted the volume.
+        """
         with trio.CancelScope() as scope:
             self._operations.add(scope)
             self.limit_operations()
@@ -196,19 +203,22 @@ class Copy(Role):
     """Maintains this host's copy of a volume whose claim another host holds."""
 
     @property
-    def _entry(self) -> VolumeCopy:
+    def _copy_record(self) -> VolumeCopy:
         entry = copy_on(self.volume, self.host.node_id)
         assert entry is not None
         return entry
 
     @property
     def pool(self) -> str:
-        return self._entry.pool
+        return self._copy_record.pool
 
     async def _become_copy(self, sent: str = "") -> None:
-        """Sets aside data that the volume lacks. `sent` is the newest point that the volume has sent here."""
+        """Moves the local data to the trash if it has changes that the primary lacks.
+
+        `sent` is the newest point that the primary has sent here.
+        """
         record = await self.replica.record()
-        is_ahead = record.point > sent if sent else self._entry.ahead and self._entry.discard
+        is_ahead = record.point > sent if sent else self._copy_record.ahead and self._copy_record.discard
         if record.primary and not record.released:
             note = new_note(Trashed.CAUSE_DIVERGED, self.volume)
         elif is_ahead and record.taken_unix_ms:
@@ -221,24 +231,25 @@ class Copy(Role):
         self.host.disks.note_set_aside()
 
     async def step(self) -> float:
-        if self._entry.discard and not self.report.discarded:
+        if self._copy_record.discard and not self.report.discarded:
             self.host.disks.check(self.pool)
-            if driver_of(self.volume.storage) in (LOCAL, IMAGE):  # a restored backup may take the primary for a copy
+            # a cluster that was restored from a backup may mistake the primary's data for a copy
+            if driver_of(self.volume.storage) in (LOCAL, IMAGE):
                 await self._become_copy()
             await self.replica.delete()
-            self.report.discarded = self._entry.id
-        elif self.volume.storage.copies and not self._entry.discard:
+            self.report.discarded = self._copy_record.id
+        elif self.volume.storage.copies and not self._copy_record.discard:
             return await self._check_age()
         return math.inf
 
     async def _check_age(self) -> float:
-        """Corrects the cluster if this copy is older than it thinks, or gone, or is back with its disk."""
-        entry = self._entry
+        """Reports if this copy is older than the cluster has recorded, is missing, or has reappeared with its disk."""
+        copy_record = self._copy_record
         taken_unix_ms = (await self.replica.record()).taken_unix_ms
         taken_unix_ms = taken_unix_ms if await self.driver.is_whole() else 0
         del self.report.copies[:]
-        if taken_unix_ms < entry.taken_unix_ms or (taken_unix_ms and not entry.taken_unix_ms):
-            self.report.copies.add(id=entry.id, taken_unix_ms=taken_unix_ms)
+        if taken_unix_ms < copy_record.taken_unix_ms or (taken_unix_ms and not copy_record.taken_unix_ms):
+            self.report.copies.add(id=copy_record.id, taken_unix_ms=taken_unix_ms)
             self.host.reports.forget_volume(self.id)  # force a resend of an identical report
         return math.inf if taken_unix_ms else ABSENT_S
 
@@ -260,7 +271,7 @@ class Copy(Role):
     async def _prepare(self, sent: str = "") -> None:
         if self.volume.search.restored:
             raise StorageFailure(SEARCHING)
-        if self._entry.discard:
+        if self._copy_record.discard:
             raise StorageFailure("its copy there is being removed")
         self.host.disks.check(self.pool)
         await self._become_copy(sent)

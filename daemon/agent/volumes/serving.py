@@ -1,4 +1,8 @@
-"""Serves other hosts' requests for the volumes here: copies, imports and exports."""
+"""Serves other hosts' requests for the volumes here: copies, imports and exports.
+
+A *claim* is a host's numbered right to write to a volume. A *point* is a saved state of a volume that is sent to its
+copies.
+"""
 
 from __future__ import annotations
 
@@ -32,6 +36,7 @@ class VolumeServing:
         self._data_guard = data_guard
 
     def promise(self, request: messages.PromiseRequest, node_id: str) -> messages.PromiseReply:
+        """Promises the calling host not to take its volumes over for the length of a lease."""
         promised_ids = self._host.promises.give(node_id, {*request.volume_ids}, self._host.view.copies, clock.boot_s())
         return messages.PromiseReply(volume_ids=promised_ids)
 

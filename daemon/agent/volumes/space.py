@@ -13,8 +13,11 @@ _calls = DiskCalls()
 
 
 def is_full(status: os.statvfs_result, was_full: bool) -> bool:
-    """Returns whether under 1% (at most 64 MiB) or 16 inodes are free. Clearing takes twice that, to avoid flapping."""
-    counts_inodes = status.f_files > 0  # btrfs does not
+    """Returns whether under 1% (at most 64 MiB) or 16 inodes are free.
+
+    A volume that `was_full` needs twice as much free space, to avoid flapping.
+    """
+    counts_inodes = status.f_files > 0  # btrfs does not count them
     return lacks_bytes(status, was_full) or (counts_inodes and status.f_favail < (1 + was_full) * RESERVE_INODES)
 
 

@@ -1,4 +1,8 @@
-"""Tells the leader what this host has set aside and how large it is, and keeps the trash from filling the disks."""
+"""Tells the leader what this host has in the trash and how large it is, and keeps the trash from filling the disks.
+
+A *pool* is a folder or disk that stores volumes. A folder that is moved to the trash gets a *note*: a file that records
+where it came from.
+"""
 
 from __future__ import annotations
 
@@ -111,16 +115,16 @@ class HostTrash:
 
     async def _watch_space(self) -> bool:
         host = self._host
-        holders = [volume for volume in host.view.volumes if eviction_order(entries_of(volume))]
-        for pool in sorted({holder.pool or DEFAULT_POOL for holder in holders if in_trash(holder)}):
+        volumes_with_entries = [volume for volume in host.view.volumes if eviction_order(entries_of(volume))]
+        for pool in sorted({volume.pool or DEFAULT_POOL for volume in volumes_with_entries if in_trash(volume)}):
             await self._watch_pool(pool)
-        for volume in holders:
+        for volume in volumes_with_entries:
             role = host.roles.get(volume.meta.id)
             if isinstance(role, Primary) and (role.hold.tasks or host.pins[role.id]) and not in_trash(volume):
                 status = await space.measure(role.driver)
                 if status is not None and lacks_room(status, VOLUME_FREE_SHARE_MIN):
                     host.evictor.ask(eviction_order(inner_entries(volume))[0])
-        return bool(holders)
+        return bool(volumes_with_entries)
 
     async def _watch_pool(self, pool: str) -> None:
         evictor = self._host.evictor
@@ -134,12 +138,14 @@ class HostTrash:
 
 
 def _notes_in(known_ids: Collection[str], unchecked: Sequence[Volume], pool: Path) -> list[FoundVolume]:
-    """Returns the notes of a pool's unknown folders, after taking in what earlier versions set aside. Blocks."""
+    """Returns the notes of a pool's unknown folders, after moving to the trash the folders that earlier Fairway
+    versions kept outside it. Blocks."""
     if pool.is_block_device():
         return []
     for volume in unchecked:
         folder = pool / volume.meta.id
-        if pool_note(folder) is not None:  # the cluster has it now, and may restore it
+        # the cluster now knows this folder and may restore it, so its note is obsolete
+        if pool_note(folder) is not None:
             erase.record(folder / NOTE)
             durable.sync(folder)
         take_in_old_folders(folder, partial(new_note, Trashed.CAUSE_REPLACED, volume))

@@ -1,4 +1,4 @@
-"""Writes the notes with which a host sets data aside."""
+"""Creates notes: the records of origin and cause that a host stores with data that it moves to the trash."""
 
 from __future__ import annotations
 

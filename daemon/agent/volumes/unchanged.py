@@ -15,7 +15,8 @@ from storage.volumes import LocalVolumes
 
 logger = logging.getLogger(__name__)
 
-POLL_INTERVAL_S = 5.0  # a first write within this time before the host is lost stays on that host
+# if the host is lost within this time of a volume's first write, the volume is recreated without that write
+POLL_INTERVAL_S = 5.0
 
 
 async def watch_unchanged(volumes: LocalVolumes, view: HostView, reports: Reports) -> None:
