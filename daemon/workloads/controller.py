@@ -1,4 +1,8 @@
-"""Runs the leader's loops that carry on with restarts of apps and with clones of volumes."""
+"""Runs the leader's loops that advance restarts of apps and clones of volumes.
+
+`Admit` runs a plan with the rights of the account that requested it. A fault boundary records an error of one object,
+so that the others are still planned.
+"""
 
 from __future__ import annotations
 

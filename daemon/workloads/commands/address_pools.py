@@ -1,8 +1,9 @@
 """Grows the cluster's address pools. Pure.
 
 A pool grows to a network that contains it, so that no address in use changes and hosts still match it by one prefix.
-The host pool may come to enclose the VIP pool, as the default one does at its first step; no host gets a block
-there.
+The *host pool* provides each host's block of task addresses, and the *VIP pool* the virtual IPs of services. The host
+pool may grow to enclose the VIP pool, as the default host pool does when it first grows; no host gets a block inside
+the VIP pool.
 """
 
 from __future__ import annotations
@@ -32,18 +33,20 @@ def grown(store: Store, request: GrowPoolsRequest) -> objects.Cluster:
     require_level(store, MONITORING_LEVEL, "larger address pools")
     cluster = deepcopy(next(iter(store.table(objects.Cluster))))
     settings = cluster.network
-    hosts = _larger_pool("host pool", settings.host_pool, request.host_pool)
-    vips = _larger_pool("VIP pool", settings.vip_pool, request.vip_pool)
-    if hosts.subnet_of(vips):
-        raise Refused(f"the VIP pool {vips} would contain the host pool {hosts}")
+    host_pool = _larger_pool("host pool", settings.host_pool, request.host_pool)
+    vip_pool = _larger_pool("VIP pool", settings.vip_pool, request.vip_pool)
+    if host_pool.subnet_of(vip_pool):
+        raise Refused(f"the VIP pool {vip_pool} would contain the host pool {host_pool}")
     for node in store.table(objects.Node):
-        if node.network.block and IPv4Network(node.network.block).overlaps(vips):
-            raise Refused(f"{vips} contains {node.network.block}, the block of host {node.meta.name}", Kind.CONFLICT)
+        if node.network.block and IPv4Network(node.network.block).overlaps(vip_pool):
+            raise Refused(
+                f"{vip_pool} contains {node.network.block}, the block of host {node.meta.name}", Kind.CONFLICT
+            )
     for text, description in _in_use(store, settings):
-        if pool := _newly_covering(text, settings, [hosts, vips]):
+        if pool := _newly_covering(text, settings, [host_pool, vip_pool]):
             raise Refused(f"{pool} would contain {text}, {description}", Kind.CONFLICT)
-    settings.host_pool = str(hosts)
-    settings.vip_pool = str(vips)
+    settings.host_pool = str(host_pool)
+    settings.vip_pool = str(vip_pool)
     return cluster
 
 
@@ -61,26 +64,26 @@ def plan_grow_pools(
         return reply
     pools = [IPv4Network(cidr) for cidr in (after.network.host_pool, after.network.vip_pool)]
     added = [pool for pool in pools if str(pool) not in (before.network.host_pool, before.network.vip_pool)]
-    silent_hosts: list[str] = []
+    unanswered_hosts: list[str] = []
     cut_off: dict[str, list[str]] = {}  # host names, by the network's description
-    hidden: dict[str, list[str]] = {}
+    partly_hidden: dict[str, list[str]] = {}
     for node in sorted(draft.store.table(objects.Node), key=lambda node: node.meta.name):
         if node.meta.id not in routes_by_node:
-            silent_hosts.append(node.meta.name)
+            unanswered_hosts.append(node.meta.name)
         for network in routes_by_node.get(node.meta.id, ()):
             if _newly_covering(network.cidr, before.network, added):
                 cut_off.setdefault(network_text(network), []).append(node.meta.name)
             elif any(pool.subnet_of(IPv4Network(network.cidr)) for pool in added):
-                hidden.setdefault(network_text(network), []).append(node.meta.name)
+                partly_hidden.setdefault(network_text(network), []).append(node.meta.name)
     problems = [f"{names_text(names, 'hosts')} would be cut off from {cidr}" for cidr, names in cut_off.items()]
-    if silent_hosts:
-        problems.append(f"the routes of {names_text(silent_hosts, 'hosts')} are not known, for lack of an answer")
+    if unanswered_hosts:
+        problems.append(f"the routes of {names_text(unanswered_hosts, 'hosts')} are not known, for lack of an answer")
     if problems and not request.force:
         raise Refused(f"{'; '.join(problems)}; --force grows the pool all the same", Kind.CONFLICT)
     reply.warnings.extend(problems)
     reply.warnings.extend(
         f"the part of {cidr} that lies in the pool is out of reach for {names_text(names, 'hosts')} now"
-        for cidr, names in hidden.items()
+        for cidr, names in partly_hidden.items()
     )
     draft.update(after)
     return reply

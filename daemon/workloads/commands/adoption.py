@@ -1,4 +1,7 @@
-"""Makes a volume adopt unused data on a host. Its previous data stay on their host and become unused. Pure."""
+"""Makes a volume adopt unused data on a host. Its previous data stay on their host and become unused. Pure.
+
+A folder's `find` describes the volume data that its host found in it.
+"""
 
 from __future__ import annotations
 
@@ -18,11 +21,14 @@ from proto.storage_pb2 import UnusedData
 from spec.volumes.storage import IMAGE, LOCAL, driver_of, full_name
 from spec.volumes.trash import undo_command
 
-FIRST_BACKUP_MS = 300_000  # delay of the first backup, so that the service runs again, which a dump needs
+FIRST_BACKUP_MS = 300_000  # delay of the first backup, since a database dump needs the service to run again
 
 
 def adopt(draft: Draft, volume: Volume, node: Node) -> Volume:
-    """Adopts the data into `volume`, which is being edited, and returns it with the folder's id. Raises Refused."""
+    """Adopts the data into `volume`, which is being edited, and returns it.
+
+    The volume takes the id of the adopted folder. Raises Refused.
+    """
     data = _choose(draft, volume, node)
     _check(draft, volume, node, data)
     stop_users(draft, volume, f"volume {volume.meta.name} has adopted other data")
@@ -53,9 +59,8 @@ def _begin_series(draft: Draft, volume: Volume) -> None:
 def _choose(draft: Draft, volume: Volume, node: Node) -> UnusedData:
     unused = [data for host, data in unused_data.all_unused(draft.store) if host.meta.id == node.meta.id]
     unknown = [folder for folder in unused if draft.store.get(Volume, folder.find.volume_id) is None]
-    matches = [
-        folder for folder in unused if folder.find.volume_id == volume.meta.id
-    ]  # the others were set aside before
+    # A folder with the volume's own id is preferred: the others were set aside earlier.
+    matches = [folder for folder in unused if folder.find.volume_id == volume.meta.id]
     matches = matches or [folder for folder in unknown if (folder.app, folder.name) == (volume.app, volume.meta.name)]
     if not matches and (set_aside_data := unused_data.set_aside(draft.store).get(volume.meta.id)):
         raise _refusal(volume, "; ".join(unused_data.format_set_aside(full_name(volume), set_aside_data)))

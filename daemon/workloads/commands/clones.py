@@ -1,6 +1,7 @@
-"""Finishes the clones that have a temporary snapshot, and removes that snapshot afterwards. Pure.
+"""Finishes the volume clones that are made from a temporary snapshot, and removes that snapshot afterwards. Pure.
 
-The clone and its snapshot are stored together. The clone's host waits until the clone has the snapshot's handle.
+The records of the clone and its snapshot are created in one transaction. The clone's host then waits until the snapshot
+has been taken and its *handle*, the storage driver's name for it, has been passed to the clone.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ def plan_clones(draft: Draft) -> None:
 def _pass_snapshot(draft: Draft, clone: Volume) -> None:
     source = draft.store.get(Volume, clone.source.volume_id) or Volume()
     snapshot = next((snapshot for snapshot in source.snapshots if snapshot.id == clone.source.snapshot.id), None)
-    if snapshot is None:  # it could not be taken, so the clone has never had data
+    if snapshot is None:  # the snapshot could not be taken, so the clone has never had data
         draft.edit(clone).removing = True
     elif snapshot.handle:
         draft.edit(clone).source.snapshot.handle = snapshot.handle

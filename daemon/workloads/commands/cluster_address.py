@@ -1,4 +1,4 @@
-"""Validates a new cluster address. Pure."""
+"""Validates a new cluster address: an IP address or DNS name at which the whole cluster is reached. Pure."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from proto.rules.addresses import is_in
 from raft.store import Store
 from raft.view import unfiltered
 
-ADDRESSES_MAX = 32  # each runs its own hook
+ADDRESSES_MAX = 32  # each may run a hook command of its own
 
 
 def check_new_address(store: Store, new: ClusterAddress) -> None:

@@ -43,12 +43,12 @@ def convert(draft: Draft, named_volume: Volume, storage: Storage) -> None:
         if not volume.node_id:
             change_storage(draft, volume, storage)
             continue
-        home = nodes[volume.node_id]
+        host_node = nodes[volume.node_id]
         converted = Volume(meta=volume.meta, storage=storage)
         if message := conversion_obstacle(draft, volume, storage):
             raise Refused(f"volume {full_name(volume)} cannot be converted: {message}", Kind.NOT_POSSIBLE)
-        claims.claim_folder(volume, home)
-        pool = draft.pools.reserve(home, converted)
+        claims.claim_folder(volume, host_node)
+        pool = draft.pools.reserve(host_node, converted)
         volume.conversion.CopyFrom(VolumeConversion(id=draft.new_id(), storage=storage, pool=pool))
 
 

@@ -1,4 +1,9 @@
-"""Plans operators' changes to jobs: their settings, their schedules and manual runs. Pure."""
+"""Plans operators' changes to jobs: their settings, their schedules and manual runs. Pure.
+
+A service's *generation* is the number of its version. A *retiring* service is one that the newest release lacks, and
+that stays until that release has worked. While a release waits for its migrations, a service *keeps* its previous
+version (`transition.kept_generation`) for scheduled and one-off runs.
+"""
 
 from __future__ import annotations
 
@@ -22,8 +27,8 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.levels import WORKLOADS_LEVEL
 
-NAME_CHARACTERS_MAX = 63  # a label of DNS
-ONCE_CHARACTERS = 6
+NAME_CHARACTERS_MAX = 63  # the length of a DNS label
+ONCE_CHARACTERS = 6  # characters of a one-off job's id that go into its name
 
 
 def completion_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> list[str]:
@@ -87,7 +92,7 @@ def version_warnings(draft: Draft, service: objects.Service) -> list[str]:
 def _version_to_run(draft: Draft, service: objects.Service, *, waits: bool = False) -> objects.Service:
     """Returns the version of the service to run: the previous one, until the release's migrations have succeeded.
 
-    Raises Refused if the service is new, unless its task `waits` for them.
+    Raises Refused if the service is new, unless `waits` says that its task will wait for those migrations.
     """
     if not service.transition.HasField("kept_generation"):
         return service
@@ -114,13 +119,14 @@ def plan_run_once(
     """Creates a one-off job with one task like the service's, but without its ports and routes. Raises Refused."""
     identifier = id_of(request.request_id) if request.request_id else draft.new_id()
     job = draft.store.get(objects.Service, identifier)
-    if job is not None:  # the answer to the first try was lost
+    if job is not None:  # this is a retry, because the reply to the first request was lost
         return job
     name = f"{service.app}/{service.meta.name}"
     if service.removing:
         raise Refused(f"service {name} is being removed", Kind.NOT_POSSIBLE)
     service = _version_to_run(draft, service)
-    # No task uses the volumes of a slot that was stopped for filling them, and they may have to be cleaned up.
+    # If a slot's task was stopped for filling a disk, its volumes are unused. The one-off task gets them, so that the
+    # operator can clean them up.
     tasks = draft.store.table(objects.Task).by("service", service.meta.id)
     stopped_slots = {task.slot for task in tasks if wanted(task) and is_disk_stopped(task)}
     if request.slot and request.slot not in stopped_slots:

@@ -1,4 +1,8 @@
-"""Runs the hosts' firewall and DNS planners on an app or on policies, to reject what hosts could not apply. Pure."""
+"""Runs the hosts' firewall and DNS planners on an app or on policies, to reject what hosts could not apply. Pure.
+
+A `Frontend` is a service's entry in the load balancer. A `Part` names one piece of a service's firewall rules, such as
+its ports or one policy rule.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,7 @@ def has_rules(spec: objects.ServiceSpec) -> bool:
 
 
 def sample_network(app: control.AppSpec, values: SafeValues | None = None) -> model.DesiredNetwork:
-    """Returns the network of a host that runs one task of each service. Names stand for ids."""
+    """Returns the network of a host that runs one task of each service. Names are used as ids."""
     values = values or SafeValues(faults.PLANNER)
     frontends = []
     for name in sorted(name for name in app.services if app.services[name].networks):
@@ -65,7 +69,7 @@ def check_policies(policies: Mapping[int, objects.Policy]) -> None:
         candidate = objects.Policy()
         candidate.CopyFrom(stored)
         candidate.meta.id = name
-        # As the policy of a service it selects nothing else, so the work is linear.
+        # Each policy is attached to a dummy service. It then selects no other service, so the work stays linear.
         frontends.append(
             model.Frontend(name, name, name, stored.meta.tenant, "", (), ("any",), policy=values.policy(candidate))
         )

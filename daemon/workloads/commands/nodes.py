@@ -68,12 +68,15 @@ def plan_update_node(draft: Draft, request: control.UpdateNodeRequest, actor: st
 
 
 def without_its_route_keys(store: Store, cluster: objects.Cluster, node: objects.Node) -> objects.Cluster:
-    """Returns the cluster with its route keys rotated, if the departing node had them."""
+    """Returns the cluster with the TLS keys of its routes rotated, if the departing node had them."""
     return _with_new_route_keys(cluster) if _had_route_keys(store, node) and _issues_route_keys(store) else cluster
 
 
 def _had_route_keys(store: Store, node: objects.Node) -> bool:
-    """Returns whether the host has had the keys of routes. The only voter gives its vote away before its removal."""
+    """Returns whether the host has had the TLS keys of routes.
+
+    A host that is no voter now may have been one: the only voter hands its vote to another host before its removal.
+    """
     may_have_voted = has_voter_role(node) and bool(few_voters(store.table(objects.Node).by_id()))
     return node.voter or may_have_voted or serves_ingress(node)
 
@@ -83,7 +86,8 @@ def _issues_route_keys(store: Store) -> bool:
 
 
 def _with_new_route_keys(cluster: objects.Cluster) -> objects.Cluster:
-    """Bumps the key epoch, so the leader reorders every certificate (network/ingress/certificates/controller.py)."""
+    """Bumps the key epoch, so that the leader orders every certificate anew
+    (network/ingress/certificates/controller.py)."""
     after = deepcopy(cluster)
     after.route_key_epoch += 1
     return after
@@ -128,17 +132,17 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
     if not request.force:
         _check_removable(node, [task for task in tasks if not ended(task)], volumes)
         _check_none_set_aside(node, set_aside)
-        _check_none_kept(node, tasks)
-        _check_none_unclaimed(store, node)
+        _check_no_disconnected_tasks(node, tasks)
+        _check_no_unremoved_data(store, node)
         _check_images_copied(node, images)
     for lease in leases_held_by(store, node.meta.id):
         draft.delete(lease)
     for task in tasks:
         lose_task(draft, task, f"host {node.meta.name} was removed from the cluster")
-    volumes = [_guarded(volume) for volume in volumes] if cluster_of(store).strict else volumes
+    volumes = [_with_wait_for_restore(volume) for volume in volumes] if cluster_of(store).strict else volumes
     for volume in volumes:
         after = deepcopy(volume)
-        if not volume.HasField("claim"):  # volumes with a claim must wait until their leases end
+        if not volume.HasField("claim"):  # a claim (the host's right to write) must last until its lease ends
             if has_held_data(volume):
                 note_loss(after)
             after.node_id = ""
@@ -166,10 +170,10 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
         volume for volume in volumes if volume not in taken_over and is_guarded(volume) and has_held_data(volume)
     ]:
         message += f" The tasks of {_volumes_text(waiting)} wait for `fairway volume restore --all`."
-    if empty := [volume for volume in volumes if volume not in taken_over and volume not in waiting]:
-        starts = "they start empty on other hosts" if len(empty) > 1 else "it starts empty on another host"
-        message += f" What it held of {_volumes_text(empty)} is no longer in the cluster; {starts}."
-    if waiting or any(map(has_held_data, empty)):
+    if starting_empty := [volume for volume in volumes if volume not in taken_over and volume not in waiting]:
+        starts = "they start empty on other hosts" if len(starting_empty) > 1 else "it starts empty on another host"
+        message += f" What it held of {_volumes_text(starting_empty)} is no longer in the cluster; {starts}."
+    if waiting or any(map(has_held_data, starting_empty)):
         message += " The data stay on its disks: if it joins again, `fairway volume adopt` brings them back."
     if set_aside:
         message += f" The old data that a failover had set aside there are given up: {_volumes_text(set_aside)}."
@@ -189,8 +193,11 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
     return message
 
 
-def _guarded(volume: objects.Volume) -> objects.Volume:
-    """Returns a copy of the volume whose tasks wait for an operator, even if it has no backups."""
+def _with_wait_for_restore(volume: objects.Volume) -> objects.Volume:
+    """Returns a copy of the volume, marked so that its tasks wait for an operator rather than start without its data.
+
+    The mark is set even if the volume has no backups.
+    """
     after = deepcopy(volume)
     if has_held_data(volume):
         after.backup_status.guarded = True
@@ -244,7 +251,7 @@ def unclaimed_data(store: Store, node: objects.Node) -> list[objects.Volume]:
     If the host is down, only those that are known to hold data count.
     """
 
-    def is_unclaimed(volume: objects.Volume) -> bool:
+    def is_unremoved(volume: objects.Volume) -> bool:
         record = volume.trash
         if is_named(volume) or is_evictable(volume) or volume.removing or volume.anonymous.blank:
             return False
@@ -252,10 +259,10 @@ def unclaimed_data(store: Store, node: objects.Node) -> list[objects.Volume]:
         by_update = record.cause == record.CAUSE_LEFT_BEHIND and not record.displaced
         return is_known and not (by_update or record.reviewed or record.foreign)
 
-    return [volume for volume in store.table(objects.Volume) if volume.node_id == node.meta.id and is_unclaimed(volume)]
+    return [volume for volume in store.table(objects.Volume) if volume.node_id == node.meta.id and is_unremoved(volume)]
 
 
-def _check_none_unclaimed(store: Store, node: objects.Node) -> None:
+def _check_no_unremoved_data(store: Store, node: objects.Node) -> None:
     def describe(volume: objects.Volume) -> str:
         return whole_entry(volume).origin + (f" (entry {volume.trash.id})" if in_trash(volume) else "")
 
@@ -268,7 +275,8 @@ def _check_none_unclaimed(store: Store, node: objects.Node) -> None:
         )
 
 
-def _check_none_kept(node: objects.Node, tasks: list[objects.Task]) -> None:
+def _check_no_disconnected_tasks(node: objects.Node, tasks: list[objects.Task]) -> None:
+    """Refuses if the host may still run tasks that have `on_disconnect: keep`."""
     if names := sorted(f"{task.app}/{task.meta.name}" for task in tasks if kept(task)):
         raise Refused(
             f"{node.meta.name} may only be cut off, and still run {names_text(names, 'tasks')}. To replace its tasks: "
@@ -278,7 +286,10 @@ def _check_none_kept(node: objects.Node, tasks: list[objects.Task]) -> None:
 
 
 def _check_images_copied(node: objects.Node, images: list[objects.Image]) -> None:
-    """Refuses to remove the last holder of an image. From a host that is down, no other can fetch it any more."""
+    """Refuses to remove the last holder of an image.
+
+    A host that is down may be removed, since no other host can fetch the image from it anyway.
+    """
     if images and node.state != objects.NODE_STATE_DOWN:
         raise Refused(
             f"{node.meta.name} has the only copy of {_images_text(images)}. Other hosts are still fetching, or have no "

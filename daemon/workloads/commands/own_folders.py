@@ -13,11 +13,14 @@ _CONTAINERD_ROOT = Path("/var/lib/containerd")
 
 
 def mount_warnings(permission: Permission, config: Config) -> list[str]:
-    """Returns the warnings, for the folders in the leader's `config` and the defaults that other hosts may use."""
+    """Returns the warnings for a permission.
+
+    It checks the folders in the leader's `config`, and the default folders, which other hosts may use.
+    """
     if permission.kind != MOUNT or not permission.value.startswith("/"):
         return []
     path = permission.value
-    paths = [path, path.removeprefix("/var") if is_below(path, "/var/run") else path]  # a link to /run
+    paths = [path, path.removeprefix("/var") if is_below(path, "/var/run") else path]  # /var/run is a link to /run
     exposed = {
         str(folder): content
         for folder, content in (*_folders(config), *_folders(Config()))

@@ -1,4 +1,8 @@
-"""Implements `fairway allow`, which grants and revokes tasks' access to their hosts. Pure; raises Refused."""
+"""Implements `fairway allow`, which grants and revokes tasks' access to their hosts. Pure; raises Refused.
+
+A *delegated* permission is for everybody who may deploy or exec in its tenant, not only for admins. A *limit* is an
+entry that makes a kind of access need a permission where it otherwise needs none.
+"""
 
 from __future__ import annotations
 
@@ -46,8 +50,10 @@ _RECEIVER_EXAMPLES = "unix:///run/fluent.sock, tcp://127.0.0.1:24224 or /etc/ssl
 
 
 def plan_allow(draft: Draft, request: control.AllowRequest, actor: str, tenant: str = "") -> Permission:
-    """Grants a permission and returns it as stored; an existing one is left unchanged. `tenant` is the one that the
-    call names. Raises Refused."""
+    """Grants a permission and returns it as stored; an existing one is left unchanged.
+
+    `tenant` is the tenant that the API call names, if any. Raises Refused.
+    """
     new_permission = _validated(draft.store, request.permission, request.node, tenant)
     names_tenant = bool(tenant) or (bool(new_permission.tenant) and new_permission.tenant in Strictness(draft.store))
     new_permission.delegated = names_tenant and not new_permission.limit and not request.admins_only
@@ -60,7 +66,7 @@ def plan_allow(draft: Draft, request: control.AllowRequest, actor: str, tenant: 
     new_permission.actor = actor
     new_permission.since_unix_ms = draft.now_unix_ms
     others = [permission for permission in cluster.permissions if _identity(permission) != _identity(new_permission)]
-    if request.admins_only:  # takes back one that was delegated
+    if request.admins_only:  # replaces the same permission if that was delegated
         others = [existing for existing in others if _identity(existing)[:-1] != _identity(new_permission)[:-1]]
     set_permissions(draft, [*others, new_permission])
     if tenant:
@@ -104,7 +110,7 @@ def plan_disallow(draft: Draft, request: control.DisallowRequest, tenant: str = 
             f"there is no permission for {description} with these options; `fairway allow ls` lists permissions",
             Kind.NOT_FOUND,
         )
-    names = _names(store)
+    names = _node_names(store)
     removed = [
         PermissionView(permission=permission, node=names.get(permission.node_id, permission.node_id))
         for permission in matches
@@ -124,7 +130,7 @@ def without_permissions_on(cluster: objects.Cluster, node_id: str) -> objects.Cl
 
 def permission_views(store: Store) -> list[PermissionView]:
     """Returns all stored permissions, followed by those from the hosts' own configuration."""
-    names = _names(store)
+    names = _node_names(store)
     views = [
         PermissionView(permission=permission, node=names.get(permission.node_id, permission.node_id))
         for permission in _cluster(store).permissions
@@ -237,5 +243,5 @@ def _cluster(store: Store) -> objects.Cluster:
     return next(iter(store.table(objects.Cluster)))
 
 
-def _names(store: Store) -> dict[str, str]:
+def _node_names(store: Store) -> dict[str, str]:
     return {node.meta.id: node.meta.name for node in store.table(objects.Node)}

@@ -22,8 +22,10 @@ AFTER_MS_MAX = 86_400_000
 def plan_rebalance(
     draft: Draft, request: control.RebalanceRequest, out_of_time: OutOfTime = lambda: False, tenant: str = ""
 ) -> control.RebalanceReply:
-    """Applies the request, and returns the moves that could be planned in the time allowed. `tenant` is the
-    target's, if the call names one. Raises Refused."""
+    """Applies the request, and returns the moves that could be planned in the time allowed.
+
+    `tenant` is the tenant of the service to rebalance, if the API call names one. Raises Refused.
+    """
     store = draft.store
     before = next(iter(store.table(objects.Cluster)), None)
     if before is None:
@@ -36,18 +38,18 @@ def plan_rebalance(
         _check(request.settings)
         after.rebalance.CopyFrom(request.settings)
     elif request.stop:
-        _set_requested(after.rebalancing, asked=False)
+        _set_requested(after.rebalancing, requested=False)
     elif not request.status_only:
         service_id = service.meta.id if service is not None else ""
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
         services = in_scope(store, service_id)
-        trial = draft.scratch()
-        moves, complete = planned_moves(trial, services, nodes, out_of_time)
+        scratch_draft = draft.scratch()
+        moves, complete = planned_moves(scratch_draft, services, nodes, out_of_time)
         reply.moves.extend(_moves(moves))
         reply.more = not complete
-        reply.left_alone.extend(_left_alone(trial, services, nodes))
+        reply.left_alone.extend(_left_alone(scratch_draft, services, nodes))
         if (reply.moves or reply.more) and not request.plan_only:
-            _set_requested(after.rebalancing, asked=True)
+            _set_requested(after.rebalancing, requested=True)
             after.rebalancing.moves = 0
             after.rebalancing.service_id = service_id
             after.rebalancing.target = name_in_cluster(service) if service is not None else ""
@@ -59,8 +61,8 @@ def plan_rebalance(
     return reply
 
 
-def _set_requested(state: objects.Rebalancing, asked: bool) -> None:
-    state.asked = asked
+def _set_requested(state: objects.Rebalancing, requested: bool) -> None:
+    state.asked = requested
     state.target = ""
     state.service_id = ""
 

@@ -33,7 +33,7 @@ def plan_restart(draft: Draft, target: str) -> control.RestartReply:
 
 
 def with_restart(before: objects.ServiceSpec, spec: objects.ServiceSpec) -> objects.ServiceSpec:
-    """Copies the last restart's marker into a spec from a file, so that deploying it replaces no task."""
+    """Copies the marker of the last restart into a spec from a Compose file, so that deploying it replaces no task."""
     if not before.restarted:
         return spec
     marked_spec = deepcopy(spec)
@@ -42,7 +42,10 @@ def with_restart(before: objects.ServiceSpec, spec: objects.ServiceSpec) -> obje
 
 
 def dependencies_first(specs: Mapping[str, objects.ServiceSpec]) -> list[str]:
-    """Returns the names sorted, but with each `restart` dependency before its dependants. There are no cycles."""
+    """Returns the names sorted, but with each dependency that has `restart: true` before its dependants.
+
+    There are no cycles.
+    """
     ordered: dict[str, None] = {}
 
     def add(name: str) -> None:
@@ -70,7 +73,7 @@ def restart_service(draft: Draft, service: objects.Service) -> control.RestartRe
     if service.stopped:
         start_with_dependencies(draft, [service])
         return control.RestartReply(service=draft.edit(service), message=f"{name}: it was stopped, and is started")
-    if reason := _update_waits(store, service):
+    if reason := _rollout_wait_reason(store, service):
         raise Refused(
             f"a restart would start the new version of {name}, which {reason}. Deploy again when that is fixed, or "
             f"give up the new version first: `fairway service rollback {name}`",
@@ -96,7 +99,7 @@ def restart_service(draft: Draft, service: objects.Service) -> control.RestartRe
     return control.RestartReply(service=after, message=f"{name}: its tasks are replaced{dependants_note}")
 
 
-def _update_waits(store: Store, service: objects.Service) -> str | None:
+def _rollout_wait_reason(store: Store, service: objects.Service) -> str | None:
     """Returns what a deployed version waits for before it may start. A restart must not bypass that wait."""
     rollout = service.rollout
     if rollout.generation != service.generation or rollout.released or rollout.back_to:
@@ -115,7 +118,7 @@ def _restarted_service(
     # The changed number makes this a new version, so no running task can be carried over into it.
     after.spec.restarted = service.generation + 1
     start_rollout(service, after, [reason], now_unix_ms, together=together)
-    after.rollout.released = not _update_waits(store, service)  # the restart itself waits for no other service
+    after.rollout.released = not _rollout_wait_reason(store, service)  # the restart itself waits for no other service
     return after
 
 
@@ -134,7 +137,8 @@ def _restart_task(draft: Draft, target: str) -> control.RestartReply:
         raise Refused(f"the service of {target} is gone", Kind.NOT_POSSIBLE)
     _checked_name(service)
     for task in tasks:  # two of them while one replaces the other
-        waits_for_scan(draft, task)  # its successor does the waiting
+        # requests a scan of the task's writable layer; its replacement waits for the result
+        waits_for_scan(draft, task)
         edited = draft.edit(task)
         request_stop(edited, RESTARTED)
         edited.ClearField("absence")  # a lost task is not to be resumed

@@ -1,4 +1,4 @@
-"""Cancels the runs of jobs and migrations, and holds schedules. Pure; raises Refused.
+"""Cancels the runs of jobs and migrations, and pauses schedules. Pure; raises Refused.
 
 Each function returns the service, and a message for the operator.
 """
@@ -19,7 +19,10 @@ from spec.formatting import names_text
 
 
 def plan_cancel(draft: Draft, service: Service, number: int) -> tuple[Service, str]:
-    """Ends one run, or all active ones. They are not tried again, and count as failed unless they have a schedule."""
+    """Ends one run, or all active ones.
+
+    They are not tried again, and count as failed unless their job has a schedule.
+    """
     draft.require_feature_level(ORDER_LEVEL)
     name = f"{service.app}/{service.meta.name}"
     after = draft.edit(service)
@@ -27,7 +30,7 @@ def plan_cancel(draft: Draft, service: Service, number: int) -> tuple[Service, s
     if is_job(service.spec):
         numbers = {run.number for run in active_runs(service)}
     elif is_migration(draft.store, service) or service.migration_generation:
-        numbers = set(sorted(map(run_number, tasks))[:1])  # a later one waits for it
+        numbers = set(sorted(map(run_number, tasks))[:1])  # only the oldest run; a later one waits for it
     else:
         raise Refused(f"{name} is no job or migration{_other_runs(draft, service)}", Kind.NOT_POSSIBLE)
     if not (numbers := numbers & {number} if number else numbers):
@@ -52,7 +55,7 @@ def _other_runs(draft: Draft, service: Service) -> str:
 
 
 def plan_pause(draft: Draft, service: Service, paused: bool) -> tuple[Service, str]:
-    """Holds or resumes a schedule. The times that pass meanwhile are skipped."""
+    """Pauses or resumes a schedule. Runs that fall due during the pause are skipped."""
     draft.require_feature_level(ORDER_LEVEL)
     name = f"{service.app}/{service.meta.name}"
     after = draft.edit(service)

@@ -1,5 +1,10 @@
-"""Plans changes to secrets and configs, and picks the versions that a deployed app gets. Pure: secrets arrive
-already sealed (daemon/node/identity/file_sealing.py)."""
+"""Plans changes to secrets and configs, and picks the versions that a deployed app gets.
+
+Pure: secrets arrive already encrypted (daemon/node/identity/file_sealing.py).
+
+A *file* here is a secret or a config; each of its versions is one `TaskFile`. A *prepared* file is one from the request
+that is ready to be stored.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +33,7 @@ from spec.files import content_problem, file_name_problem
 from spec.http.files import all_files, proxy_files
 
 DEPLOY_BYTES_MAX = 1 << 20  # new content in one deploy, which must fit in one transaction
-FILES_MAX = 5_000  # versions of one tenant
+FILES_MAX = 5_000  # versions of all files of one tenant
 
 
 def check_file(kind: int, name: str, content: bytes) -> None:
@@ -151,8 +156,11 @@ class AppFiles:
         return create_version(self.draft, prepared, newest, self.app)
 
     def _current_version(self, versions: Sequence[objects.TaskFile]) -> objects.TaskFile | None:
-        """Returns the version that the app has, which after a rollback is not the newest. Raises Refused if the name
-        has another owner; one that only another app's earlier releases have is free."""
+        """Returns the version that the app has, which after a rollback is not the newest.
+
+        Raises Refused if the name has another owner. A name counts as free if only another app's earlier releases use
+        it.
+        """
         if not versions:
             return None
         newest = versions[-1]
@@ -263,7 +271,8 @@ def move_services(draft: Draft, file: objects.TaskFile, before: int) -> list[str
         elif new_tasks:
             start_rollout(service, after, [reason], draft.now_unix_ms, together=len(users))
             after.rollout.released = service.transition.retiring and not rollout_unfinished(service)
-            if file.kind == objects.FILE_KIND_SECRET and not rollout_unfinished(service):  # else it would promote code
+            # a new secret skips the canary steps, unless an unfinished rollout's code would skip them with it
+            if file.kind == objects.FILE_KIND_SECRET and not rollout_unfinished(service):
                 after.rollout.step = len(after.spec.rollout.steps)
         if new_tasks:
             moved.append(f"{service.app}/{service.meta.name}")

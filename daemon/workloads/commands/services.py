@@ -64,7 +64,8 @@ def plan_scale(draft: Draft, service: objects.Service, replicas: int) -> objects
     after = draft.edit(service)
     after.spec.replicas = replicas
     if not replicas and any(is_migrating(draft, task) for task in draft.tasks_of(service.meta.id)):
-        after.cancelled_generation = service.generation  # else its dependants would go on without it
+        # cancel the running migration, or its dependants would start without it
+        after.cancelled_generation = service.generation
     elif replicas > service.spec.replicas:
         after.cancelled_generation = 0
     if tasks_max(after.spec) > 1 and (after.spec.container_name or after.spec.fixed_addresses):
@@ -112,7 +113,7 @@ def plan_remove_app(draft: Draft, request: control.RemoveAppRequest, cause: Caus
 
 
 def app_trash_id(draft: Draft, request: control.RemoveAppRequest) -> str:
-    """Returns the id under which the drafted removal puts data into the trash; empty if it has none for it."""
+    """Returns the id under which the drafted removal puts data into the trash; empty if the app has no such data."""
     app = _app_or_its_volumes(draft.store, request)
     has_named = any(added_entry_id(draft, volume_id) for volume_id in draft.changed(objects.Volume))
     return removal_of(app) if has_named or anonymous_volumes.of_app(draft, app.meta.tenant, app.meta.name) else ""
@@ -134,7 +135,10 @@ def _app_or_its_volumes(store: Store, request: control.RemoveAppRequest) -> obje
 
 
 def mark_removing(draft: Draft, services: Sequence[objects.Service]) -> list[objects.Service]:
-    """Marks services of one app as being removed together. Returns the drafts of those that were not marked yet."""
+    """Marks services of one app as being removed together.
+
+    Returns the editable copies of those that were not marked yet.
+    """
     needs = needs_of((service.meta.name, service.spec) for service in services)
     needed = set().union(*needs.values())
     marked = [draft.edit(service) for service in services if not service.removing]

@@ -1,4 +1,4 @@
-"""Creates and removes volumes and networks that belong to no app, which files refer to as `external`. Pure.
+"""Creates and removes volumes and networks that belong to no app, which Compose files refer to as `external`. Pure.
 
 A *part* is a volume or a network.
 """

@@ -1,4 +1,4 @@
-"""Marks services as stopped or started; the orchestrator then takes their tasks in order. Pure."""
+"""Marks services as stopped or started; the orchestrator then stops or starts their tasks in dependency order. Pure."""
 
 from __future__ import annotations
 
@@ -48,7 +48,10 @@ def plan_start(draft: Draft, request: ServicesRequest) -> list[str]:
 
 
 def start_with_dependencies(draft: Draft, services: Sequence[Service]) -> list[str]:
-    """Starts the stopped ones among these services of one app and their dependencies. Returns their names."""
+    """Starts `services` and their dependencies, as far as they are stopped, and returns the names of those it started.
+
+    All must belong to one app.
+    """
     app_services = draft.store.table(Service).by("app", (services[0].meta.tenant, services[0].app))
     needed = with_dependencies(
         {service.meta.name: service.spec for service in app_services}, [service.meta.name for service in services]
@@ -64,7 +67,8 @@ def start_with_dependencies(draft: Draft, services: Sequence[Service]) -> list[s
 def mark_started(service: Service, now_unix_ms: int) -> None:
     """Marks a stopped service as started, in place.
 
-    The time that it was stopped counts neither against a deadline nor as time for which its version has worked.
+    The time that it was stopped counts neither against a job's deadline nor as time for which the service's version has
+    run without failing.
     """
     service.stopped = False
     if service.rollout.settled_unix_ms:

@@ -1,4 +1,7 @@
-"""Chooses the volume and host that imported data go to. Pure."""
+"""Chooses the volume and host that imported data go to. Pure.
+
+A *template* is a volume that stands for one volume per slot or host, and holds no data itself.
+"""
 
 from __future__ import annotations
 
@@ -48,8 +51,10 @@ def plan_import(draft: Draft, target: VolumeTarget, tenant: str = DEFAULT_TENANT
     check_unused(volume, store.table(objects.Task))
     requested_node_id = lookup.find_node(store, target.node).meta.id if target.node else ""
     if volume.node_id and requested_node_id not in ("", volume.node_id):
-        holder = store.get(objects.Node, volume.node_id)
-        raise Refused(f"{name} is on {holder.meta.name if holder else volume.node_id} already", Kind.NOT_POSSIBLE)
+        current_node = store.get(objects.Node, volume.node_id)
+        raise Refused(
+            f"{name} is on {current_node.meta.name if current_node else volume.node_id} already", Kind.NOT_POSSIBLE
+        )
     if not volume.node_id:
         bind(draft, volume, lookup.find_node(store, requested_node_id or host_for(draft, volume)))
     clear_holder(volume)
@@ -113,7 +118,11 @@ def volume_to_fill(
 
 
 def host_for(draft: Draft, volume: objects.Volume) -> str:
-    """Picks a host: one with the app's other volumes, since a service may need them all; else the one with fewest."""
+    """Picks a host for a new volume.
+
+    It prefers one with the app's other volumes, since a service may need them all, and then the one with the fewest
+    volumes.
+    """
     store = draft.store
     ready = {
         node.meta.id: node

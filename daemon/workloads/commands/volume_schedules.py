@@ -32,7 +32,7 @@ def check_schedule(draft: Draft, volume: Volume, policy: BackupPolicy) -> None:
 
 
 def change_schedule(draft: Draft, volume: Volume, requested: BackupPolicy | None, force: bool) -> None:
-    """Changes the schedule of a stored volume. Fields that `requested` omits stay; None stops backups."""
+    """Changes the schedule of a stored volume. Fields that `requested` omits are unchanged; None stops backups."""
     app = (volume.meta.tenant, volume.app)
     if key := key_in_file(volume, draft.store.table(Service).by("app", app)):
         raise Refused(

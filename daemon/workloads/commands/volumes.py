@@ -1,4 +1,10 @@
-"""Plans operators' volume commands. Pure. The volume's host does the work, and the volume shows the result."""
+"""Plans operators' volume commands.
+
+Pure. The volume's host does the work, and reports the result in the volume's record.
+
+A *claim* is a host's numbered right to write to a volume. A `Group` is a set of volumes that must be on the same host,
+its `home`. A *template* is a volume that stands for one volume per task.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +51,7 @@ from spec.volumes.trash import can_be_kept, in_trash, listed_snapshots
 
 
 def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
-    """Applies a volume command, and returns the id of the volume that will show the result. Raises Refused."""
+    """Applies a volume command, and returns the id of the volume whose record will have the result. Raises Refused."""
     store = draft.store
     stored = find_volume(store, request.volume, exact=request.remove)
     volume = draft.edit(stored)
@@ -61,15 +67,15 @@ def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
     level = DATA_LEVEL if request.HasField("convert") else STORAGE_LEVEL
     match request.WhichOneof("change"):
         case "grow_bytes":
-            _check_single(draft, volume)
+            _check_not_template(draft, volume)
             if request.grow_bytes > SIZE_BYTES_MAX:
                 raise Refused(f"a volume has at most {bytes_text(SIZE_BYTES_MAX)}")
             grow(draft, volume, request.grow_bytes)
         case "snapshot":
             _snapshot(draft, volume, request.snapshot)
         case "remove_snapshot":
-            _check_open(draft, volume)
-            _check_uncloned(store, volume)
+            _check_ready_for_snapshots(draft, volume)
+            _check_not_being_cloned(store, volume)
             _remove_snapshot(draft, volume, find_snapshot(volume, request.remove_snapshot), request.force)
         case "restore":
             _restore(draft, volume, request.restore)
@@ -88,7 +94,7 @@ def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
         case "stop_backups" if request.stop_backups:
             change_schedule(draft, stored, None, request.force)
         case "adopt":
-            _check_single(draft, volume)
+            _check_not_template(draft, volume)
             volume = adopt(draft, volume, find_node(store, request.adopt))
         case _:
             raise Refused("the request names no change")
@@ -129,13 +135,13 @@ def _nodes(store: Store) -> dict[str, Node]:
     return {node.meta.id: node for node in store.table(Node)}
 
 
-def _check_single(draft: Draft, volume: Volume) -> None:
+def _check_not_template(draft: Draft, volume: Volume) -> None:
     if is_template(draft, volume):
         raise _refusal(volume, f"stands for one volume per task; name one of them, such as {full_name(volume)}.1")
 
 
-def _check_open(draft: Draft, volume: Volume) -> Node:
-    _check_single(draft, volume)
+def _check_ready_for_snapshots(draft: Draft, volume: Volume) -> Node:
+    _check_not_template(draft, volume)
     require(draft, volume, DriverCapability.SNAPSHOT, "take snapshots")
     check_data_not_missing(volume)
     node = draft.store.get(Node, volume.node_id)
@@ -148,13 +154,13 @@ def _check_open(draft: Draft, volume: Volume) -> Node:
     return node
 
 
-def _check_uncloned(store: Store, volume: Volume) -> None:
+def _check_not_being_cloned(store: Store, volume: Volume) -> None:
     for clone in clones_of(store, volume):
         raise _refusal(volume, f"is being cloned to {full_name(clone)}")
 
 
 def _snapshot(draft: Draft, volume: Volume, name: str) -> None:
-    _check_open(draft, volume)
+    _check_ready_for_snapshots(draft, volume)
     if problem := part_name_problem(name):
         raise Refused(f"snapshot {problem}")
     check_new_snapshot(volume, name)
@@ -180,7 +186,7 @@ def _remove_snapshot(draft: Draft, volume: Volume, snapshot: VolumeSnapshot, for
 
 
 def _restore(draft: Draft, volume: Volume, name: str) -> None:
-    _check_open(draft, volume)
+    _check_ready_for_snapshots(draft, volume)
     if DriverCapability.ATTACH in capabilities(volume.storage):
         raise _refusal(volume, "cannot be restored in place; clone the snapshot instead")
     check_unused(volume, draft.store.table(objects.Task))
@@ -198,13 +204,13 @@ def begin_roll_back(draft: Draft, volume: Volume, snapshot: VolumeSnapshot, tras
 
 
 def _clone(draft: Draft, volume: Volume, name: str, snapshot: str) -> Volume:
-    node = _check_open(draft, volume)
+    node = _check_ready_for_snapshots(draft, volume)
     clone = new_volume(draft, volume.meta.tenant, name)
     clone.storage.CopyFrom(volume.storage)
     clone.source.volume_id = volume.meta.id
     if snapshot:
         clone.source.snapshot.CopyFrom(find_snapshot(volume, snapshot))
-    else:  # clones.py takes it from here
+    else:  # take a temporary snapshot, which clones.py removes afterwards
         draft.require_feature_level(ORDER_LEVEL)
         _snapshot(draft, volume, f"clone-{clone.meta.id[:12]}")
         volume.snapshots[-1].clone_id = clone.meta.id
@@ -214,14 +220,15 @@ def _clone(draft: Draft, volume: Volume, name: str, snapshot: str) -> Volume:
 
 
 def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
-    _check_single(draft, volume)
+    _check_not_template(draft, volume)
     nodes = _nodes(draft.store)
     name = target.meta.name
     if force and volume.claim.csi_node_ids:
         claims.note_detached(volume, own_too=volume.node_id != target.meta.id)
         waits = volume.claim.state == Claim.STATE_GRANTED and volume.problem and not volume.HasField("search")
         if waits and volume.node_id == target.meta.id:
-            claims.grant(volume, target, volume.pool)  # its host reports again, even if the problem is unchanged
+            # a new claim makes its host report again, even if the problem is unchanged
+            claims.grant(volume, target, volume.pool)
     if force and volume.search.finds.get(target.meta.id, VolumeFind()).kind:
         take_found(draft, volume, target)
         return
@@ -273,7 +280,8 @@ def _reset(draft: Draft, volume: Volume) -> None:
         raise _refusal(volume, "is not missing its data; to empty it, import an empty archive with --replace")
     if volume.HasField("backup_status"):
         status.awaited = status.loading = False
-        status.series = draft.new_id()  # or backups of the empty volume would push out those with the data
+        # start a new backup series, or backups of the empty volume would expire those with the data
+        status.series = draft.new_id()
 
 
 def give_up_data(draft: Draft, volume: Volume, reason: str) -> None:
@@ -297,10 +305,10 @@ def _remove(draft: Draft, volume: Volume, force: bool) -> None:
             advice = f"remove that service first, for example with `fairway rm {service.app}`, which keeps the volumes"
             raise _refusal(volume, f"is used by {service.app}/{service.meta.name}; {advice}")
     check_unused(volume, draft.store.table(objects.Task))
-    _check_uncloned(draft.store, volume)
+    _check_not_being_cloned(draft.store, volume)
     if in_trash(volume) and not force:
         raise _refusal(volume, "holds changes that were lost in a failover; --force deletes them for good")
-    if volume.removing and force:  # its hosts cannot delete it: what they have stays there
+    if volume.removing and force:  # its hosts have failed to delete it, so forget it and leave its data on them
         draft.delete(volume)
     mark_removed(draft, volume)
 

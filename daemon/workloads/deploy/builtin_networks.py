@@ -20,8 +20,11 @@ BRIDGE = "bridge"
 
 
 def resolve_builtin_networks(store: Store, app: control.AppSpec, tenant: str) -> tuple[control.AppSpec, list[str]]:
-    """Returns the app with each built-in network turned into its `network_mode`, and warnings; the same app if it
-    names none. Raises Refused if a service combines `host` or `none` with other networks."""
+    """Returns the app with each built-in network turned into its `network_mode`, and a list of warnings.
+
+    An app that names no built-in network is returned as it is. Raises Refused if a service combines `host` or `none`
+    with other networks.
+    """
     builtin = {key: network.shared_name or key for key, network in app.networks.items() if network.external}
     builtin = {key: name for key, name in builtin.items() if name in (HOST, NONE, BRIDGE)}
     if not builtin:

@@ -11,16 +11,18 @@ from spec.service import SERVICE
 
 
 def spec_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> tuple[list[str], list[str]]:
-    """Returns the changes that need new tasks, and those that apply without replacing tasks. As in Compose, another
-    pull policy is no change, since `deploy --pull` sets it too."""
+    """Returns the changes that need new tasks, and those that apply without replacing tasks.
+
+    As in Compose, a different pull policy does not count as a change, since `deploy --pull` sets it too.
+    """
     if before.container.pull_policy != after.container.pull_policy:
         before = deepcopy(before)
         before.container.pull_policy = after.container.pull_policy
     if before == after:
         return [], []
-    by_restarts = SERVICE.all_changes(before, after)
-    reasons = by_restarts[True]
-    in_place_changes = by_restarts[False]
+    changes_by_needs_restart = SERVICE.all_changes(before, after)
+    reasons = changes_by_needs_restart[True]
+    in_place_changes = changes_by_needs_restart[False]
     if before.http.port != after.http.port:
         reasons.append(f"serves HTTP on port {after.http.port}" if after.http.port else "serves no HTTP")
     for kind in ("networks", "volumes"):

@@ -1,4 +1,7 @@
-"""Resolves `external: true` and `name` of an app's networks and volumes, and checks for name clashes. Pure."""
+"""Resolves `external: true` and `name` of an app's networks and volumes, and checks for name clashes. Pure.
+
+A *part* is a network or a volume. Its *shared name* is the Compose key `name`, by which other apps refer to it.
+"""
 
 from __future__ import annotations
 
@@ -56,10 +59,10 @@ def resolve_external(store: Store, tenant: str, app: control.AppSpec) -> None:
             reason = f"volume {external_name(volume)} ({name} in the file) is being removed with app {volume.app}"
             raise Refused(f"{reason}; deploy again when another is there", Kind.NOT_POSSIBLE)
     for spec in services:
-        _settle_service(spec, external_networks, external_volumes)
+        _set_external_ids(spec, external_networks, external_volumes)
 
 
-def _settle_service(
+def _set_external_ids(
     spec: objects.ServiceSpec, networks: dict[str, objects.Network], volumes: dict[str, objects.Volume]
 ) -> None:
     for network in spec.networks:

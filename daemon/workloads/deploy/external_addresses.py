@@ -22,7 +22,7 @@ from spec.app import DEFAULT_TENANT
 def check_floating(store: Store, app: control.AppSpec, tenant: str) -> None:
     """Checks the app's floating addresses.
 
-    Raises Refused unless they are not the cluster's, belong to one tenant, and are allowed.
+    Raises Refused if one is an address of the cluster, belongs to another tenant, or lacks a permission.
     """
     services_by_address = {
         floating_ip: name for name in sorted(app.services) for floating_ip in app.services[name].floating_addresses
@@ -41,7 +41,8 @@ def check_floating(store: Store, app: control.AppSpec, tenant: str) -> None:
 
 
 def _check_allowed(store: Store, app: control.AppSpec, tenant: str) -> None:
-    """Checks the permissions of new addresses only, so that no upgrade or new limit blocks a service's next deploy."""
+    """Checks the permissions of new addresses only, so that neither an upgrade nor a new restriction blocks a service's
+    next deploy."""
     problems = []
     commands = []
     app_requester = Requester.deploying(store, tenant, app.name, "")
@@ -75,7 +76,10 @@ def floating_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator
 
 
 def _not_allowed(store: Store, requester: Requester, spec: objects.ServiceSpec) -> list[HostAccess]:
-    """Returns the addresses that lack a permission. For an isolated tenant, its grant is the permission."""
+    """Returns the addresses that lack a permission.
+
+    An isolated tenant needs none, since an admin assigns it its addresses.
+    """
     required = [HostAccess(ADDRESS, address) for address in spec.floating_addresses]
     if not required or isolated_tenant(store, requester.tenant) is not None:
         return []

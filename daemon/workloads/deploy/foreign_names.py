@@ -18,7 +18,7 @@ from spec.http.files import all_files
 
 
 def foreign_name_warnings(store: Store, tenant: str, app: control.AppSpec) -> Iterator[str]:
-    """Yields the warnings for an app whose external networks, volumes and files are resolved."""
+    """Yields the warnings for an app whose external networks, volumes, secrets and configs are resolved."""
     if externals := set(_external_objects(store, app.services.values())):
         before = store.table(objects.Service).by("app", (tenant, app.name))
         externals.difference_update(_external_objects(store, (service.spec for service in before)))
@@ -32,7 +32,7 @@ def foreign_name_warnings(store: Store, tenant: str, app: control.AppSpec) -> It
 
 
 def _external_objects(store: Store, specs: Iterable[objects.ServiceSpec]) -> Iterator[tuple[str, str, str]]:
-    """Yields the kind, name and app of each stored file, external volume and external network in use."""
+    """Yields the kind, name and app of each secret, config, external volume and external network in use."""
     for spec in specs:
         for file in filter(None, (store.get(objects.TaskFile, file.file_id) for file in all_files(spec))):
             yield format_file_kind(file.kind), file.meta.name, file.app
@@ -48,11 +48,11 @@ def _has_own_grant(store: Store, tenant: str, app: str) -> bool:
 
 
 def _preview_warnings(store: Store, tenant: str, app: control.AppSpec) -> Iterator[str]:
-    hosts = {host for spec in app.services.values() for route in spec.http.routes for host in route.hosts}
-    if hosts:
+    domains = {domain for spec in app.services.values() for route in spec.http.routes for domain in route.hosts}
+    if domains:
         for service in routed_services(store):
             other = store.table(objects.App).unique("name", (service.meta.tenant, service.app))
             if other and other.lifetime_ms and other.meta.tenant == tenant and service.app != app.name:
                 routes = () if service.removing else service.spec.http.routes
-                for host in sorted(hosts.intersection(host for route in routes for host in route.hosts)):
-                    yield f"the preview {service.app} also answers for {host}; `fairway rm {service.app}` ends that"
+                for domain in sorted(domains.intersection(domain for route in routes for domain in route.hosts)):
+                    yield f"the preview {service.app} also answers for {domain}; `fairway rm {service.app}` ends that"

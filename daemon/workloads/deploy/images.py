@@ -26,8 +26,8 @@ FindImage = Callable[[str], objects.Image | None]
 class Pins:
     """Holds the digests that image names stand for in one deploy.
 
-    With `renames`, the names keep these digests for the app after the deploy. `own` has the names that must not follow
-    the tenant's image of that name.
+    With `renames`, the names are also stored as the app's names for these digests, and so outlast the deploy. `own` has
+    the names for which the app needs an image of its own, even if the tenant has an image of that name.
     """
 
     digests: Mapping[str, str] = field(default_factory=dict)
@@ -39,9 +39,11 @@ NO_PINS = Pins()
 
 
 def image_finder(draft: Draft, app: control.AppSpec, pins: Pins, to_build: Collection[str]) -> FindImage:
-    """Returns a function that resolves a name. With `pins.renames`, the app gets its own copy of an image that only
-    another app has, if the caller may use that one. A name in `to_build` never stands for an image that the caller
-    cannot see. Raises Refused."""
+    """Returns a function that resolves an image name.
+
+    With `pins.renames`, the app gets its own copy of an image that only another app has, if the caller may use that
+    one. A name in `to_build` never stands for an image that the caller cannot see. Raises Refused.
+    """
     store = draft.store
     tenant = app.tenant or DEFAULT_TENANT
     scopes = app_scopes(store, tenant, app.name)

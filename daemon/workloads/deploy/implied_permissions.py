@@ -1,6 +1,7 @@
 """Finds the host access that a service gets implicitly. Pure.
 
-It gets such access by joining another service, by high limits, or by a log receiver at a host's address.
+It gets such access by joining another service's namespaces, by high resource limits, or by sending logs to a server at
+a host's address.
 
 Only a deploy checks these, not the start of a task: an upgrade must not stop services that ran without the permission.
 """
@@ -122,7 +123,7 @@ def implied_access(
         host_addresses = (
             address for node in store.table(objects.Node) for address in (node.address, *node.description.addresses)
         )
-        # The host dials the receiver, and it reaches the tasks of all tenants.
+        # The host itself connects to the log server, and can reach the tasks of all tenants.
         pools = [pool for cluster in store.table(objects.Cluster) for pool in pools_of(cluster.network)]
         if address in map(address_in, host_addresses) or (
             (tenant or isolated_tenants(store)) and is_in(receiver.host, pools)
@@ -133,8 +134,11 @@ def implied_access(
 
 
 def _access_by_joining(container: objects.ContainerSpec, others: Specs) -> Iterator[HostAccess]:
-    """Yields the access gained by joining other services. Sharing processes gives everything: /proc/PID/root leads
-    to the owner's mounts, and ptrace(2) to the rest."""
+    """Yields the access gained by joining other services.
+
+    Sharing a PID namespace gives all of the owner's access: /proc/PID/root leads to the owner's mounts, and ptrace(2)
+    to the rest.
+    """
     for owner, kind in (
         (container.sharing.processes, None),
         (container.sharing.ipc, HOST_IPC),
@@ -147,7 +151,10 @@ def _access_by_joining(container: objects.ContainerSpec, others: Specs) -> Itera
 
 
 def _reachable(container: objects.ContainerSpec) -> list[HostAccess]:
-    """Returns the access usable from inside the container. That excludes the log receiver, which the daemon dials."""
+    """Returns the access usable from inside the container.
+
+    That excludes the log server, to which the daemon connects.
+    """
     return [access for access in required_access(container) if access.kind != LOG_RECEIVER]
 
 
@@ -172,9 +179,8 @@ def _high_limits(spec: objects.ServiceSpec, tenant: objects.Tenant | None) -> It
         return
     shares = spec.container.shares
     resources = spec.resources
-    default_shares = (
-        SHARES_DEFAULT + resources.cpu_reserved_millis * SHARES_PER_CORE // 1000
-    )  # what it has without cpu_shares
+    # the CPU weight that the service has without cpu_shares
+    default_shares = SHARES_DEFAULT + resources.cpu_reserved_millis * SHARES_PER_CORE // 1000
     yield from access_if_above(
         "cpu_shares", shares.cpu_shares, default_shares, "SYS_NICE", f"for cpu_shares above {default_shares}"
     )

@@ -25,32 +25,33 @@ def losses_of(draft: Draft, app: App, specs: Specs, cipher: VariableCipher, *, w
     yield from data_losses(draft.store, app.meta.tenant, app.meta.name, specs, whole_app=whole_app)
     yield from anonymous_losses(draft)
     before = {name: stored[name].spec for name in sorted(stored)}
-    yield from _domains(before, (specs if whole_app else {**before, **specs}).values())
+    yield from _domain_losses(before, (specs if whole_app else {**before, **specs}).values())
     changed = draft.changed(Service)
     for name, spec in before.items():
         if name in specs and stored[name].meta.id in changed:
-            for variable in sorted(_with_values(cipher.opened(spec)) - _with_values(specs[name])):
+            for variable in sorted(_variables_with_values(cipher.opened(spec)) - _variables_with_values(specs[name])):
                 message = f"service {name}: the variable {variable} loses its value"
                 yield Loss(kind=Loss.KIND_VARIABLE, service=name, name=variable, message=message)
 
 
-def _domains(before: Specs, after: Iterable[ServiceSpec]) -> Iterator[Loss]:
+def _domain_losses(before: Specs, after: Iterable[ServiceSpec]) -> Iterator[Loss]:
     """Yields the domains that lose their last route.
 
-    A domain is kept if a wildcard covers it. A route for all names does not count, since it gets no certificate for it.
+    A domain is kept if a wildcard covers it. A catch-all route does not count, since it gets no certificate for the
+    domain.
     """
-    remaining = {host for spec in after for host in _hosts(spec)}
-    dropped = {host: name for name, spec in before.items() for host in _hosts(spec) - remaining}
-    for host, name in sorted(dropped.items()):
-        if remaining.isdisjoint(names_covering(host)):
-            message = f"service {name}: {host} loses its last route in this app"
-            yield Loss(kind=Loss.KIND_DOMAIN, service=name, name=host, message=message)
+    remaining = {domain for spec in after for domain in _route_domains(spec)}
+    dropped = {domain: name for name, spec in before.items() for domain in _route_domains(spec) - remaining}
+    for domain, name in sorted(dropped.items()):
+        if remaining.isdisjoint(names_covering(domain)):
+            message = f"service {name}: {domain} loses its last route in this app"
+            yield Loss(kind=Loss.KIND_DOMAIN, service=name, name=domain, message=message)
 
 
-def _hosts(spec: ServiceSpec) -> set[str]:
-    return {host for route in spec.http.routes for host in route.hosts} - {ANY_HOST}
+def _route_domains(spec: ServiceSpec) -> set[str]:
+    return {domain for route in spec.http.routes for domain in route.hosts} - {ANY_HOST}
 
 
-def _with_values(spec: ServiceSpec) -> set[str]:
+def _variables_with_values(spec: ServiceSpec) -> set[str]:
     plain = {name for holder in holders_in(spec.container) for name, value in holder.environment.items() if value}
     return plain | {file.variable for file in spec.container.files if file.variable}

@@ -13,8 +13,10 @@ from spec.app import DEFAULT_TENANT
 
 
 def plan_networks(draft: Draft, app: control.AppSpec, reply: control.PlanAppReply) -> None:
-    """Plans the networks in use. Unused ones are only reported: the orchestrator deletes each when its last task is
-    gone."""
+    """Plans the networks in use.
+
+    Unused ones are only reported here: the orchestrator deletes each when its last task is gone.
+    """
     tenant = app.tenant or DEFAULT_TENANT
     table = draft.store.table(objects.Network)
     used = {name for spec in app.services.values() for name in spec.networks if name not in spec.external_networks}

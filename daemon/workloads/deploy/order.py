@@ -1,8 +1,13 @@
 """Orders the drafted changes of an app, by setting the `Transition` of its services. Pure.
 
-Only a change that has something to wait for is held back. A *retiring* service is one that the new release lacks, but
-that stays until the *switch*, when routes, ports and schedules pass to the new services. A deploy that overtakes
-another one keeps what is in force at that time.
+A `Transition` records what a service keeps from the previous release, and what its new version waits for. Only a change
+that has something to wait for is held back. A *starting* service has a version that has yet to run. A *skipped* service
+is a job or migration that is not to be run. A service's *kept* version is the earlier one that its scheduled and
+one-off runs still use.
+
+A *retiring* service is one that the new release lacks, but that stays until the *switch*, when routes, ports and
+schedules pass to the new services. A deploy that begins before the previous one has finished keeps the routes, ports
+and versions that are in use at that time.
 """
 
 from __future__ import annotations
@@ -55,18 +60,18 @@ class Order:
             name: service for name, service in drafted.items() if is_released(service) and name not in self.dropped
         }
         self._leaving = {name: service for name, service in self._before.items() if name not in self._staying}
-        self._needs = needs_of((name, service.spec) for name, service in self._staying.items())
+        self._dependencies = needs_of((name, service.spec) for name, service in self._staying.items())
         self._migrations = migrations_of(self._staying)
-        self._unfinished = unfinished_migrations(self._staying, self.draft.tasks_of)
+        self._unfinished_migrations = unfinished_migrations(self._staying, self.draft.tasks_of)
         self._needed_to_migrate = self._migrations.union(
-            *(dependencies_of(migration, self._needs) for migration in self._migrations)
+            *(dependencies_of(migration, self._dependencies) for migration in self._migrations)
         )
         self._releases = releases_of(self.draft.store, self.app)
         has_served = any(release.state == Release.STATE_DONE for release in self._releases) or any(
             has_completed(self._before[name], self.draft.tasks_of(self._before[name].meta.id))
             for name in migrations_of(self._before)
         )
-        self._holds_code = not self.is_rollback and (has_served or bool(self.app.starting))
+        self._delays_new_code = not self.is_rollback and (has_served or bool(self.app.starting))
         self._starting = {name for name, service in self._staying.items() if self._is_starting(service)}
 
     def plan(self) -> None:
@@ -83,8 +88,8 @@ class Order:
                 self._wait_for_predecessors(service)
         published = {name: as_published(service) for name, service in self._before.items()}
         hold_ports(published, staying | retiring, self._starting)
-        for giver, taker in hold_routes(published, staying | retiring, self._starting):
-            self._start_after(staying[giver], taker)
+        for old_owner, new_owner in hold_routes(published, staying | retiring, self._starting):
+            self._start_after(staying[old_owner], new_owner)
         for service in staying.values():
             drop_empty_transition(service)
             draft.forget_unchanged(Service, service.meta.id)
@@ -105,7 +110,7 @@ class Order:
         if release.state == Release.STATE_DONE or name not in self.named or name not in release.changed:
             return False
         current = (task for task in self.draft.tasks_of(service.meta.id) if task.generation == service.generation)
-        return name in self._unfinished or not any(serving(task) or is_completed(task) for task in current)
+        return name in self._unfinished_migrations or not any(serving(task) or is_completed(task) for task in current)
 
     def _has_active_task(self, service: Service) -> bool:
         return any(assigned(task) and not ended(task) for task in self.draft.tasks_of(service.meta.id))
@@ -127,7 +132,8 @@ class Order:
         tasks = self.draft.tasks_of(service.meta.id)
         if runs_once(self.draft, service) or service.skipped:
             has_failed = any(wanted(task) and ended(task) and not is_completed(task) for task in tasks)
-            return self._has_active_task(service) or (self.is_rollback and has_failed)  # for its log
+            # a failed one stays so that its log can be read
+            return self._has_active_task(service) or (self.is_rollback and has_failed)
         if service.spec.HasField("schedule"):
             return bool(self._starting) or (
                 self._has_active_task(service) and has_timely_run(service, self.draft.now_unix_ms)
@@ -154,13 +160,14 @@ class Order:
         return service
 
     def _keep_version(self, service: Service) -> None:
-        """Keeps a schedule on its version until the switch, and one-off tasks until the migrations have worked."""
+        """Keeps the previous version for scheduled runs until the switch, and for one-off tasks until the migrations
+        have succeeded."""
         name = service.meta.name
         transition = service.transition
         before = self._before.get(name, Service())
         is_scheduled = service.spec.HasField("schedule")
-        waits = self._starting if is_scheduled else self._unfinished and not is_job(service.spec)
-        if not (self._holds_code and waits) or name in self._needed_to_migrate:
+        waits = self._starting if is_scheduled else self._unfinished_migrations and not is_job(service.spec)
+        if not (self._delays_new_code and waits) or name in self._needed_to_migrate:
             drop_kept_version(service)
         elif before.generation and before.spec.HasField("schedule") != is_scheduled:
             drop_kept_version(service)
@@ -173,27 +180,31 @@ class Order:
 
     def _wait_for_migrations(self, service: Service) -> None:
         """Holds back a service that has the image of a migration, even without `depends_on`. A new service beside a
-        new migration is not held, since that may be waiting for it."""
+        new migration is not held back, since the migration may be waiting for that service."""
         name = service.meta.name
         transition = service.transition
         transition.ClearField("depends_on")
-        if not self._holds_code or name not in self._starting or name in self._needed_to_migrate:
+        if not self._delays_new_code or name not in self._starting or name in self._needed_to_migrate:
             return
         is_new = transition.HasField("kept_generation") and not transition.kept_generation
-        for migration in (self._staying[service_name] for service_name in sorted(self._unfinished - self._needs[name])):
+        for migration in (
+            self._staying[service_name]
+            for service_name in sorted(self._unfinished_migrations - self._dependencies[name])
+        ):
             if _has_same_image(service, migration) and (not is_new or self._had_image(migration)):
                 transition.depends_on.add(service=migration.meta.name, condition=Dependency.CONDITION_COMPLETED)
-                self._needs[name].add(migration.meta.name)
+                self._dependencies[name].add(migration.meta.name)
 
     def _had_image(self, migration: Service) -> bool:
-        """Returns whether a migration of an earlier release has worked with an image of that repository."""
+        """Returns whether a migration of an earlier release has succeeded with an image from the same repository."""
         earlier = (service for release in self._releases for service in release.services.values() if service.completed)
         return any(_repository(version.spec) == _repository(migration.spec) for version in earlier)
 
     def _wait_for_predecessors(self, service: Service) -> None:
         """Makes a service wait for the services that it replaces.
 
-        A renamed service must never run beside itself on the same data. Nor may a renamed job, which stays paused.
+        A renamed service must never run at the same time as its old self on the same data. The same holds for a renamed
+        scheduled job, which also inherits a paused schedule.
         """
         name = service.meta.name
         predecessors = service.transition.predecessors
@@ -211,12 +222,12 @@ class Order:
                 service.schedule_paused |= old.schedule_paused
         predecessors[:] = sorted(replaced.union(predecessors) - self._staying.keys())
 
-    def _start_after(self, giver: Service, taker: str) -> None:
-        """Keeps the version that serves a route until another service can take the route over."""
-        name = giver.meta.name
-        if not self.is_rollback and name not in {taker, *dependencies_of(taker, self._needs)}:
-            giver.transition.depends_on.add(service=taker, condition=Dependency.CONDITION_HEALTHY)
-            self._needs[name].add(taker)
+    def _start_after(self, old_owner: Service, new_owner: str) -> None:
+        """Delays the update of a service that gives up a route until the route's new owner is healthy."""
+        name = old_owner.meta.name
+        if not self.is_rollback and name not in {new_owner, *dependencies_of(new_owner, self._dependencies)}:
+            old_owner.transition.depends_on.add(service=new_owner, condition=Dependency.CONDITION_HEALTHY)
+            self._dependencies[name].add(new_owner)
 
 
 def _has_same_image(service: Service, other: Service) -> bool:

@@ -1,8 +1,9 @@
 """Decides whether a deploy comes from the same project as the app's previous deploy. Pure.
 
 People deploy the same project from a laptop, from CI and from a colleague's clone: these share a Git remote. Two
-projects collide by accident if neither sets a name and their folders have the same name: these differ in the
-repository, or in the folder on one machine.
+different projects get the same app name by accident if neither sets a name and their folders have the same name. They
+can be told apart by their Git repositories, or by their paths if they are on one machine. An `Origin` holds
+fingerprints of these.
 """
 
 from __future__ import annotations

@@ -61,7 +61,7 @@ def check_permissions(
     for name in sorted(app.services if names is None else names):
         spec = app.services[name]
         requester = replace(app_requester, service=name)
-        node, denied = _closest_host(nodes, spec, requester, permissions)
+        node, denied = _most_permissive_host(nodes, spec, requester, permissions)
         for access in denied:
             missing.append(f"service {name} wants to {access.description}")
             needed_grants.append((access, requester, node if access.kind in PATHS and len(nodes) > 1 else ""))
@@ -90,8 +90,10 @@ def check_permissions(
 
 
 def settle_confinement(store: Store, app: control.AppSpec) -> control.AppSpec:
-    """Drops the profile "unconfined" if the cluster confines no task by default. It has no effect there, and would
-    make an unchanged file look like a change of its services."""
+    """Drops the AppArmor profile "unconfined" if the cluster confines no task by default.
+
+    It has no effect there, and would make an unchanged Compose file look like a change of its services.
+    """
     unconfined = [name for name, spec in app.services.items() if spec.container.apparmor_profile == UNCONFINED]
     if not unconfined or any(confines(cluster) for cluster in store.table(objects.Cluster)):
         return app
@@ -103,7 +105,7 @@ def settle_confinement(store: Store, app: control.AppSpec) -> control.AppSpec:
     return resolved
 
 
-def _closest_host(
+def _most_permissive_host(
     nodes: Sequence[objects.Node],
     spec: objects.ServiceSpec,
     requester: Requester,
@@ -144,7 +146,7 @@ def unlimited_warnings(store: Store, app: control.AppSpec, name: str) -> Iterato
 
 
 def permission_warnings(spec: objects.ServiceSpec) -> Iterator[str]:
-    """Yields warnings about mounts that will not behave exactly as the file says."""
+    """Yields warnings about mounts that will not behave exactly as the Compose file says."""
     for mount in spec.container.mounts:
         if mount.kind == objects.Mount.KIND_REMOTE:
             yield from remote_warnings(mount)

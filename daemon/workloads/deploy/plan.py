@@ -73,11 +73,12 @@ def plan_deploy(
 ) -> tuple[control.PlanAppReply, objects.App]:
     """Drafts a deploy, and returns the description of its changes and the app as it will be stored.
 
-    `files`: the app's own secrets and configs, ready to be stored. `origin`: where the app's files come from, if
-    known. `checked`: the app has passed `check_app`. `images_to_build`: given for `fairway plan`; see `note_images`.
-    `is_copy`: the app is meant to run beside another one of the same files. `renews_volumes`: services get new
-    anonymous volumes. `recreates`: they get new tasks, without the files of the old ones. `only`: deploys these
-    services and their dependencies, and leaves all others as they are.
+    `files`: the app's own secrets and configs, ready to be stored. `origin`: where the app's Compose files come from,
+    if known. `checked`: the app has passed `check_app`. `images_to_build`: the images that the deploy would build;
+    given only for `fairway plan`. `pins`: fixed digests for image names. `is_copy`: the app is meant to run beside
+    another app from the same Compose files. `renews_volumes`: services get new anonymous volumes. `recreates`: services
+    get new tasks, without the writable layers of the old ones. `only`: deploys these services and their dependencies,
+    and leaves all others as they are.
 
     Raises Refused: INVALID for a bad spec, CONFLICT for a port that another app publishes, EXHAUSTED if an address
     pool or the tenant's quota is used up, NOT_POSSIBLE while the app's volumes are being removed.
@@ -106,11 +107,11 @@ def plan_deploy(
     check_origins(store, app, images_to_build, find_image)
     deploy = _Deploy(draft, app, full_app, find_image, files, origin)
     check_zones(store, deploy.tenant, deploy.app)
-    deploy.tenant_and_app()
+    deploy.plan_tenant_and_app()
     plan_networks(draft, deploy.app, deploy.reply)
     if only:
         deploy.reply.ClearField("networks_removed")  # the other services may use them
-    deploy.volumes()
+    deploy.plan_volumes()
     ServiceChanges(
         draft,
         deploy.app,
@@ -160,7 +161,7 @@ def _check_ipv6(store: Store, app: control.AppSpec) -> None:
 
 
 def _has_outside_data(app: control.AppSpec) -> bool:
-    """Returns whether the app writes where its removal deletes nothing."""
+    """Returns whether the app keeps data that its removal would not delete."""
     mounts = (mount for spec in app.services.values() for mount in spec.container.mounts if not mount.read_only)
     on_hosts = any(mount.kind in (objects.Mount.KIND_BIND, objects.Mount.KIND_REMOTE) for mount in mounts)
     volumes = app.volumes.values()
@@ -221,7 +222,7 @@ class _Deploy:
                 app_files.settle(self.app.services[name])
             self.reply.warnings.extend(app_files.warnings(self.app.services))
 
-    def tenant_and_app(self) -> None:
+    def plan_tenant_and_app(self) -> None:
         if self.store.table(objects.Tenant).unique("name", self.tenant) is None:
             tenant = objects.Tenant(meta=new_meta(self.draft, self.tenant, self.tenant))
             self.draft.create(tenant)
@@ -236,10 +237,10 @@ class _Deploy:
             self.stored_app.CopyFrom(before)
             self.stored_app.generation += 1
             if self.origin is not None:
-                self._settle_origin(self.origin)
+                self._update_origin(self.origin)
             self.draft.update(self.stored_app)
 
-    def _settle_origin(self, origin: objects.Origin) -> None:
+    def _update_origin(self, origin: objects.Origin) -> None:
         services = self.store.table(objects.Service).by("app", self.key)
         running = {service.meta.name: service.spec for service in services if is_released(service)}
         stored_origin = self.stored_app.origin
@@ -253,7 +254,7 @@ class _Deploy:
             change.action not in harmless for change in self.reply.changes
         )
 
-    def volumes(self) -> None:
+    def plan_volumes(self) -> None:
         if not self.app.volumes:
             return
         table = self.store.table(objects.Volume)

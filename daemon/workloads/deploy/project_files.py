@@ -1,4 +1,8 @@
-"""Checks that the cluster has the project files that a deploy mounts. Pure."""
+"""Checks that the cluster has the project files that a deploy mounts. Pure.
+
+Project files come from the folder of an app's Compose file, and are stored like images. A mount's `shipped` field
+refers to them.
+"""
 
 from __future__ import annotations
 

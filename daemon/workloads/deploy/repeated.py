@@ -1,6 +1,6 @@
 """Rebuilds the reply to a deploy that is retried because the first reply was lost. Pure.
 
-The second plan finds nothing to change. Reporting that would end the command before the new tasks are ready.
+The retry finds nothing to change. Reporting that would end `fairway deploy` before the new tasks are ready.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ Change = control.ServiceChange
 def original_reply(
     store: Store, planned: control.PlanAppReply, app: objects.App, revision: int
 ) -> tuple[control.PlanAppReply, int]:
-    """Returns the reply with the changes made at `revision`, and the generation that they gave the app."""
+    """Returns the reply with the changes that were committed at store revision `revision`, and the app's generation
+    (its count of deploys) after them."""
     stored = store.get(objects.App, app.meta.id)
     if stored is None:
         return planned, app.generation

@@ -3,6 +3,9 @@
 Unchanged services are left untouched. A change that needs new tasks increments the service's generation; changes of
 replicas, labels, balancing and floating addresses do not. Services that are no longer in the app are marked as being
 removed when order.py allows it; the orchestrator then stops their tasks and deletes them.
+
+A *generation* is the number of a service's version. A *skipped* service is a job or migration that a rollback restores
+without running it. A *retiring* service is one that the newest release lacks, and that has not been removed yet.
 """
 
 from __future__ import annotations
@@ -53,7 +56,7 @@ class ServiceChanges:
     cipher: VariableCipher
     find_image: Callable[[str], objects.Image | None] = lambda _: None
     renews_volumes: bool = False
-    recreated: Container[str] = ()  # names of services that start from their images again
+    recreated: Container[str] = ()  # names of services whose tasks are recreated without their writable layers
     starts_stopped: bool = False
     keeps_others: bool = False  # keeps the stored services that `app` lacks
     is_rollback: bool = False
@@ -84,7 +87,7 @@ class ServiceChanges:
         for service in filterfalse(is_leaving, removed):
             self.draft.edit(service).deployed = self.stored_app.generation
             self.reply.changes.add(
-                action=Change.REMOVE, service=service.meta.name, replicas_before=self._count(service.spec)
+                action=Change.REMOVE, service=service.meta.name, replicas_before=self._task_count(service.spec)
             )
         self._ports.settle(self.draft, {service.meta.id for service in removed})
         check_listeners(self.store, self.app, {service.meta.id for service in stored})
@@ -100,7 +103,7 @@ class ServiceChanges:
         return False
 
     def further_reasons(self, before: objects.Service, after: objects.Service) -> list[str]:
-        """Returns why a service whose tasks would be the same gets new ones."""
+        """Returns the reasons, if any, to replace the tasks of a service whose spec and image are unchanged."""
         tasks = self.store.table(objects.Task).by("service", before.meta.id)
         if before.skipped:
             return ["a rollback has skipped it"]
@@ -115,8 +118,11 @@ class ServiceChanges:
         start_rollout(before, after, reasons, self.draft.now_unix_ms, together=len(self.app.services))
 
     def _unseal_spec(self, service: objects.Service) -> objects.Service:
-        """Decrypts the spec. The revisions stay sealed unless a rotation is under way: a rollback compares them with
-        the spec by their sealed bytes, so all must be under one key."""
+        """Decrypts the spec.
+
+        The earlier revisions stay encrypted unless a key rotation is under way: a rollback compares them with the spec
+        by their encrypted bytes, so all must be under one key.
+        """
         if self.cipher.has_several_keys:
             return self.cipher.opened(service)
         if is_sealed(service.spec):
@@ -134,7 +140,7 @@ class ServiceChanges:
         self._ports.want(service)
         self.cipher.seal(service, owner_of_variables(service))
         self.draft.create(service)
-        self.reply.changes.add(action=Change.CREATE, service=name, replicas_after=self._count(spec))
+        self.reply.changes.add(action=Change.CREATE, service=name, replicas_after=self._task_count(spec))
 
     def _update(self, before: objects.Service) -> None:
         name = before.meta.name
@@ -166,7 +172,7 @@ class ServiceChanges:
             other_reasons = self.further_reasons(before, after)
         if reasons := [*spec_reasons, *other_reasons]:
             self._replaced.add(name)
-        replaced = 0
+        replaced_count = 0
         if reasons or before.removing:
             if before.removing or is_job(spec) or is_job(before.spec):
                 after.generation += 1
@@ -178,12 +184,12 @@ class ServiceChanges:
                 )
                 if renews or name in self.recreated:
                     after.rollout.restart_of = 0
-            replaced = min(self._count(before.spec), self._count(spec))
+            replaced_count = min(self._task_count(before.spec), self._task_count(spec))
         if renews:
             after.renewed_generation = after.generation
         settle_vip(self.store, self.draft.leases, self.draft, after)
         self._ports.want(after)
-        self._describe(before, spec, replaced, [*reasons, *in_place_reasons])
+        self._describe(before, spec, replaced_count, [*reasons, *in_place_reasons])
         if reasons or in_place_reasons:
             self.reply.changes[-1].outline.extend([*outline_of(before.spec, spec), *other_reasons])
         if before.stopped and not (after.stopped or before.removing):
@@ -196,13 +202,15 @@ class ServiceChanges:
             self.cipher.seal(after, owner_of_variables(after))
             self.draft.update(after)
 
-    def _describe(self, before: objects.Service, spec: objects.ServiceSpec, replaced: int, reasons: list[str]) -> None:
+    def _describe(
+        self, before: objects.Service, spec: objects.ServiceSpec, replaced_count: int, reasons: list[str]
+    ) -> None:
         change = self.reply.changes.add(
             service=before.meta.name,
             action=Change.UNCHANGED,
-            replicas_before=self._count(before.spec),
-            replicas_after=self._count(spec),
-            tasks_replaced=replaced,
+            replicas_before=self._task_count(before.spec),
+            replicas_after=self._task_count(spec),
+            tasks_replaced=replaced_count,
             reasons=reasons,
         )
         if before.removing:
@@ -213,7 +221,7 @@ class ServiceChanges:
         elif before.spec.replicas != spec.replicas:
             change.action = Change.SCALE
 
-    def _count(self, spec: objects.ServiceSpec) -> int:
+    def _task_count(self, spec: objects.ServiceSpec) -> int:
         """Returns how many tasks the service has with the current hosts."""
         if not is_global(spec):
             return spec.replicas  # the common case, which avoids copying the spec

@@ -32,7 +32,7 @@ def needs_other_hosts(service: objects.Service) -> bool:
 
 
 def affects_services(store: Store, fault: PlannerFault, services: Sequence[objects.Service]) -> bool:
-    """Returns whether a fault is in these services' app, or in a policy whose failure blocks one of them."""
+    """Returns whether a planning error is in these services' app, or in a policy whose failure blocks one of them."""
     tenant_services = [service for service in services if tenant_of(service) == fault.meta.tenant]
     if (policy := store.get(objects.Policy, fault.subject_id)) is None:
         return any(service.app == fault.app for service in tenant_services)
@@ -61,8 +61,11 @@ def awaits_own_certificate(store: Store, services: Iterable[objects.Service]) ->
 def check_app_serving(
     store: Store, services: Sequence[objects.Service], faults: Collection[PlannerFault], confirmed: Collection[str]
 ) -> CheckServingReply:
-    """Returns whether the app is served. `confirmed` has the ids of the nodes that have applied it. One host that
-    lags or fails is only a warning."""
+    """Returns whether the app is served.
+
+    `confirmed` has the ids of the nodes that have applied its routes and ports. A host that lags or fails only causes a
+    warning, as long as another serves the app.
+    """
     reply = CheckServingReply(state=CheckServingReply.STATE_SERVED)
     for fault in faults:
         (reply.errors if fault.blocking else reply.warnings).append(fault_message(fault))
@@ -75,13 +78,17 @@ def check_app_serving(
         reply.errors.extend(primary_problems)
     elif any(map(needs_other_hosts, services)):
         _check_hosts(store, services, confirmed, reply)
-    reply.warnings.extend(filter(None, (_silent_ports(store, service) for service in services)))
+    reply.warnings.extend(filter(None, (_unanswered_ports_warning(store, service) for service in services)))
     reply.warnings.extend(_ipv6_only_servers(store, services))
-    reply.warnings.extend(_unfinished_steps(store, services))
+    reply.warnings.extend(_still_running_warnings(store, services))
     return reply
 
 
-def _unfinished_steps(store: Store, services: Sequence[objects.Service]) -> Iterator[str]:
+def _still_running_warnings(store: Store, services: Sequence[objects.Service]) -> Iterator[str]:
+    """Warns of services that may be meant to run to completion, and still run.
+
+    A `skipped` service is one that a rollback restored without running it.
+    """
     for service in (service for service in services if not service.skipped):
         if any(
             serving(task) and may_be_step(task) for task in store.table(objects.Task).by("service", service.meta.id)
@@ -93,7 +100,8 @@ def _unfinished_steps(store: Store, services: Sequence[objects.Service]) -> Iter
 
 
 def _ipv6_only_servers(store: Store, services: Sequence[objects.Service]) -> list[str]:
-    """Warns of the services whose names have two addresses for nginx although the file does not ask for IPv6."""
+    """Warns of IPv6-only servers whose names resolve to both an IPv4 and an IPv6 address for nginx, although the
+    Compose file does not ask for IPv6."""
     table = store.table(objects.Task)
     tasks = [task for service in services for task in table.by("service", service.meta.id) if serving(task)]
     networks = (
@@ -110,7 +118,7 @@ def _ipv6_only_servers(store: Store, services: Sequence[objects.Service]) -> lis
     ]
 
 
-def _silent_ports(store: Store, service: objects.Service) -> str:
+def _unanswered_ports_warning(store: Store, service: objects.Service) -> str:
     tasks = store.table(objects.Task).by("service", service.meta.id) if service.spec.ports else ()
     ports = ", ".join(map(str, sorted({port for task in tasks if serving(task) for port in task.status.silent_ports})))
     return f"service {service.meta.name}: nothing answers on port {ports}, so its clients are refused" if ports else ""
@@ -143,7 +151,8 @@ def _check_hosts(
 
 
 def _proxy_failure(store: Store, nodes: Sequence[objects.Node]) -> str:
-    visible_node = store.get(objects.Node, nodes[0].meta.id) or objects.Node()  # a tenant does not see its conditions
+    # a tenant cannot see a host's conditions
+    visible_node = store.get(objects.Node, nodes[0].meta.id) or objects.Node()
     reason = next(
         (condition.message for condition in visible_node.conditions if condition.kind == PROXY),
         "an admin's `fairway doctor` says why",

@@ -18,8 +18,8 @@ from raft.store import Store
 from spec.tenants import PROCESSES_DEFAULT
 
 _NUMBER = re.compile(r"[-_.][0-9]+$")
-# The fields of a service that only the leader fills in. Others, such as the ids of files, it overwrites at every
-# deploy.
+# The fields of a service that only the leader fills in. Fields that it overwrites at every deploy anyway, such as the
+# ids of secrets, are not listed.
 LEADER_FIELDS = (
     "external_networks",
     "external_volumes",
@@ -51,8 +51,11 @@ def _leader_fields(app: control.AppSpec) -> Iterator[tuple[Message, str]]:
 
 
 def resolve_replicas(before: objects.Service | None, spec: objects.ServiceSpec) -> None:
-    """Sets the replicas of an autoscaled service, in place. The file's number (0 if omitted) is only the initial
-    one: a service that is already autoscaled keeps its count."""
+    """Sets the replicas of an autoscaled service, in place.
+
+    The Compose file's number (0 if omitted) is only the initial one: a service that is already autoscaled keeps its
+    count.
+    """
     if not spec.HasField("autoscale"):
         return
     replicas = spec.replicas
@@ -75,9 +78,9 @@ def resolved_app(store: Store, app: control.AppSpec, tenant: str) -> control.App
     return resolved
 
 
-def _with_default_limits(store: Store, app: control.AppSpec, name: str) -> control.AppSpec:
+def _with_default_limits(store: Store, app: control.AppSpec, tenant_name: str) -> control.AppSpec:
     """Applies the tenant's default limits, raised to the service's reservation so that the spec stays valid."""
-    tenant = store.table(objects.Tenant).unique("name", name) or objects.Tenant()
+    tenant = store.table(objects.Tenant).unique("name", tenant_name) or objects.Tenant()
     cpu = tenant.cpu_limit_default_millis
     memory = tenant.memory_limit_default_bytes
     processes = tenant.processes_max if tenant.processes_max < PROCESSES_DEFAULT else 0

@@ -1,7 +1,8 @@
 """Keeps an app's routes and published ports where they are until the services that get them have started. Pure.
 
-`published` has the stored services with the routes and ports that are in force. `services` are the draft's editable
-copies, and are changed in place.
+To *hold* a route or port is to leave it with its old service for now. `published` has the stored services with the
+routes and ports that are in force. `services` are the draft's editable copies, and are changed in place. `starting`
+names the services whose new version has yet to run. A *retiring* service is one that the new release lacks.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ from proto.objects_pb2 import Service
 from spec.http.routes import forwards, match_of
 from spec.http.service import INGRESS_PORTS, hosts_of, targets_of
 
-PROTECTIONS = ("tls", "allow_from", "basic_auth", "jwt_auth", "external_auth")  # of a route
+# the fields of a route that restrict access
+PROTECTIONS = ("tls", "allow_from", "basic_auth", "jwt_auth", "external_auth")
 
 Services = Mapping[str, Service]
 
@@ -34,17 +36,19 @@ def hold_ports(published: Services, services: Services, starting: Set[str]) -> N
         transition = services[name].transition
         for port in filter(is_balanced, published[name].spec.ports):
             if host_port(port) in new_ports:
-                taker, new_port = new_ports[host_port(port)]
-                if taker.meta.name in starting and (taker.meta.name, new_port.target) != (name, port.target):
+                new_owner, new_port = new_ports[host_port(port)]
+                if new_owner.meta.name in starting and (new_owner.meta.name, new_port.target) != (name, port.target):
                     transition.kept_ports.append(port)
-                    taker.transition.awaited_ports.append(new_port)
+                    new_owner.transition.awaited_ports.append(new_port)
             elif transition.retiring and host_port(port)[:2] not in numbers:
                 transition.kept_ports.append(port)
 
 
 def hold_routes(published: Services, services: Services, starting: Set[str]) -> list[tuple[str, str]]:
-    """Holds all routes of the app together, so that no two take the same requests. Returns the names of each starting
-    service that gives routes away, and of a starting one that gets new routes."""
+    """Holds all routes of the app together, so that no two take the same requests.
+
+    Returns pairs of names: a starting service that gives up a route, and the starting service that takes it over.
+    """
     old = {name: published[name].spec.http if name in published else Http() for name in services}
     new = {name: Http() if service.transition.retiring else service.spec.http for name, service in services.items()}
     for service in services.values():
@@ -60,9 +64,21 @@ def hold_routes(published: Services, services: Services, starting: Set[str]) -> 
         return []
     for name in changed:
         services[name].transition.kept_http.CopyFrom(old[name])
-    movers = [name for name in changed if name in starting]
-    takers = {key: name for name in movers if services[name].spec.replicas for key in _request_matches(new[name])}
-    return sorted({(name, takers[key]) for name in movers for key in _request_matches(old[name]) if key in takers})
+    starting_with_new_routes = [name for name in changed if name in starting]
+    new_owners = {
+        key: name
+        for name in starting_with_new_routes
+        if services[name].spec.replicas
+        for key in _request_matches(new[name])
+    }
+    return sorted(
+        {
+            (name, new_owners[key])
+            for name in starting_with_new_routes
+            for key in _request_matches(old[name])
+            if key in new_owners
+        }
+    )
 
 
 def awaited_by_routes(services: Iterable[Service], starting: Set[str]) -> Set[str]:

@@ -29,8 +29,8 @@ def warnings_of(store: Store, app: control.AppSpec) -> list[str]:
     for name in sorted(app.services):
         warnings += [f"service {name}: {message}" for message in _service_warnings(store, app, name)]
     if len(store.table(objects.Node)) > 1 and any(spec.container.mounts for spec in app.services.values()):
-        warnings += _new_volume_warnings(store, app, changed=False)
-        warnings += _new_volume_warnings(store, app, changed=True)
+        warnings += _new_volume_warnings(store, app, only_once_modified=False)
+        warnings += _new_volume_warnings(store, app, only_once_modified=True)
     return [*warnings, *_failover_warnings(store, app)]
 
 
@@ -40,18 +40,21 @@ def _failover_warnings(store: Store, app: control.AppSpec) -> Iterator[str]:
         yield f"{'volume' if len(names) == 1 else 'volumes'} {names_text(names, 'volumes')}: {warning}"
 
 
-def _new_volume_warnings(store: Store, app: control.AppSpec, changed: bool) -> Iterator[str]:
-    """Warns that newly created volumes pin tasks to their host; later deploys do not repeat it. `changed` selects
-    the services whose volumes can all be recreated, and so pin them only once modified."""
+def _new_volume_warnings(store: Store, app: control.AppSpec, only_once_modified: bool) -> Iterator[str]:
+    """Warns that newly created volumes pin tasks to their host; later deploys do not repeat it.
+
+    If `only_once_modified`, it covers the services whose volumes can all be recreated from project files, and so pin
+    their tasks only once they are modified. Otherwise it covers all other services.
+    """
     tenant = app.tenant or DEFAULT_TENANT
-    mobile = {
+    movable = {
         name for name, volume in app.volumes.items() if fails_over(volume.storage) or volume.storage.driver == MEMORY
     }
     new_volumes = {
         name: [
             volume
             for volume in named_volumes(spec)
-            if volume_of(store, tenant, app.name, spec, volume) is None and volume not in mobile
+            if volume_of(store, tenant, app.name, spec, volume) is None and volume not in movable
         ]
         for name, spec in sorted(app.services.items())
         if not is_global(spec)
@@ -59,7 +62,7 @@ def _new_volume_warnings(store: Store, app: control.AppSpec, changed: bool) -> I
     pinning = {
         name: volumes
         for name, volumes in new_volumes.items()
-        if volumes and _is_recreatable(app.services[name]) == changed
+        if volumes and _is_recreatable(app.services[name]) == only_once_modified
     }
     if not pinning:
         return
@@ -68,7 +71,7 @@ def _new_volume_warnings(store: Store, app: control.AppSpec, changed: bool) -> I
         services[SERVICES_SHOWN_MAX:] = [f"and {len(services) - SERVICES_SHOWN_MAX} more"]
     yield (
         f"tasks that keep data in volumes stay on the host that has them, also when it is down"
-        f"{', once they have changed something in them' if changed else ''}: {', '.join(services)}"
+        f"{', once they have changed something in them' if only_once_modified else ''}: {', '.join(services)}"
     )
 
 

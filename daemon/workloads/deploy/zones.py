@@ -20,7 +20,10 @@ from spec.zones import stays_on_disconnect
 
 
 def zones_of_slots(counts: Mapping[str, int], before: Mapping[int, str]) -> list[str]:
-    """Returns the zone of each slot, from slot 1. A slot keeps its zone from `before` while that has room."""
+    """Returns the zone of each slot, from slot 1.
+
+    A slot keeps its zone from `before` as long as that zone's count allows.
+    """
     room = Counter(counts)
     zones = []
     for slot in range(1, sum(counts.values()) + 1):

@@ -1,4 +1,4 @@
-"""Copies the shared images that a tenant uses when `fairway tenant create` isolates it. Pure."""
+"""Copies the shared images that a tenant uses into that tenant, when `fairway tenant create` isolates it. Pure."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ SENDS_AT_ONCE_MAX = 8
 SENDS_WAITING_MAX = 64
 TURN_WAIT_S_MAX = 5.0  # a reader that waits longer is refused, and tries another host
 DIGESTS_ASKED_MAX = 1_000
-TASK_WAIT_S_MAX = 5.0  # a host may have heard of its task before this one
+TASK_WAIT_S_MAX = 5.0  # the reader may learn of its new task before this host does
 TASK_POLL_S = 0.1
 
 
@@ -57,9 +57,13 @@ class BlobSender:
             files_by_digest = await self._images.held(request.digests)
         except RuntimeFailure as error:
             raise as_refusal(error) from error
-        busy = SENDS_AT_ONCE_MAX - self._slots.value + self._slots.statistics().tasks_waiting
-        readable = [digest for digest, files in files_by_digest.items() if not files or self._may_read(reader, files)]
-        return host.FindBlobsReply(held=readable, sending=busy)
+        send_count = SENDS_AT_ONCE_MAX - self._slots.value + self._slots.statistics().tasks_waiting
+        readable = [
+            digest
+            for digest, files_digest in files_by_digest.items()
+            if not files_digest or self._may_read(reader, files_digest)
+        ]
+        return host.FindBlobsReply(held=readable, sending=send_count)
 
     async def send(self, request: host.ReadBlobRequest, reader: str, send: Send) -> None:
         """Streams a blob from an offset. Raises Refused: EXHAUSTED if too many others are reading, DENIED if the
@@ -77,11 +81,11 @@ class BlobSender:
             raise as_refusal(error) from error
 
     async def _check(self, digest: str, reader: str) -> None:
-        files = (await self._images.held([digest])).get(digest)
-        if not files:
+        files_digest = (await self._images.held([digest])).get(digest)
+        if not files_digest:
             return
         deadline_s = trio.current_time() + TASK_WAIT_S_MAX
-        while not self._may_read(reader, files):
+        while not self._may_read(reader, files_digest):
             if trio.current_time() >= deadline_s:
                 raise Refused("these are files of a project, and no task of the calling host mounts them", Kind.DENIED)
             await trio.sleep(TASK_POLL_S)

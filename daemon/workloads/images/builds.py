@@ -3,6 +3,9 @@
 An image that a deploy builds belongs to the app. It also takes the name that the whole tenant shares, unless another
 app has that name. So a branch that is deployed under another name never changes the image that other apps get. The
 image of a preview never takes the shared name.
+
+An `Importer` describes who brings an image into the cluster. A *scope* is a namespace of image names: the whole
+cluster, a tenant or an app.
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ def stated_build(store: Store, request: LoadImageRequest | TagImageRequest) -> o
 
 
 def importer_for(store: Store, importer: Importer, name: str, build: objects.ImageBuild | None) -> Importer:
-    """Returns the importer with the scopes for an image of this name. Raises Refused."""
+    """Returns the importer with the scopes in which an image of this name is to be stored. Raises Refused."""
     if build is None:
         return importer
     store = unfiltered(store)

@@ -1,4 +1,4 @@
-"""Decides which addresses the leader must not connect to when it pulls for a limited caller. Pure."""
+"""Decides which addresses the leader must not connect to when it pulls an image for a non-admin. Pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class InternalAddresses:
     """Blocks the cluster's networks, except for the registries that an admin has named."""
 
     def __init__(self, store: Store, tenant: str) -> None:
-        """`store` must be the unfiltered store."""
+        """`store` must be the whole store, not a caller's restricted view of it."""
         self._listed = {name.partition("/")[0].lower() for name in _configured_registries(store, tenant)}
         self._networks = ClusterNetworks(store)
 

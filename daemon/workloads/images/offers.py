@@ -1,7 +1,7 @@
 """Offers each layer to a few other hosts as soon as the leader has pulled it.
 
-They have most of the image when the pull ends, and are sources for the rest of the cluster. It is only a head start:
-whatever fails here, hosts fetch what they lack once the image is in the cluster's state.
+Those hosts then have most of the image when the pull ends, and are sources for the rest of the cluster. It is only a
+head start: whatever fails here, hosts fetch what they lack once the image is in the cluster's state.
 """
 
 from __future__ import annotations
@@ -24,12 +24,15 @@ from runtime.images.manifests import Blob, Manifest
 
 logger = logging.getLogger(__name__)
 
-HOSTS_MAX = 4  # they share the leader's link
+HOSTS_MAX = 4  # hosts that get offers; they share the leader's network link
 AFTER_PULL_S_MAX = 3600.0  # how long a host may take for the remaining layers after the pull
 
 
 class Offers:
-    """Sends the offers from its `run` task. Calls outlast the pull: a host keeps layers only while its call is open."""
+    """Sends the offers from its `run` task.
+
+    The gRPC calls outlast the pull, because a host keeps offered layers only while its call is open.
+    """
 
     def __init__(self, context: VoterContext) -> None:
         self._context = context

@@ -1,4 +1,9 @@
-"""Plans changes to the cluster's images: loading, pulling, tagging and removing. Pure."""
+"""Plans changes to the cluster's images: loading, pulling, tagging and removing. Pure.
+
+A *scope* is a namespace of image names: the whole cluster (`SHARED`), a tenant or an app. An `Importer` describes who
+brings an image into the cluster, and into which scopes. *Project files* are files from an app's Compose project, which
+are stored like images.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +37,7 @@ from runtime.errors import InvalidRequest
 from runtime.images.names import normalise_reference, with_digest
 from runtime.model import LoadedImage
 
-NAMES_MAX = 2_000  # of one tenant, for limited callers: every host is told of every image
+NAMES_MAX = 2_000  # image names of one tenant, enforced for non-admins: every host is told of every image
 DIGEST_PREFIX_MIN = 4  # the shortest digest prefix that can name an image
 
 
@@ -53,7 +58,7 @@ def plan_arrival(
     draft: Draft, importer: Importer, arrived: Iterable[NewImage], node_id: str, *, replace_apps: bool = True
 ) -> list[objects.Image]:
     """Stores the images in each of the importer's scopes, and returns those of the first. `replace_apps`: an image for
-    the whole tenant takes the place of those that apps have of this name. Raises Refused."""
+    the whole tenant replaces the apps' own images of the same name. Raises Refused."""
     namer = _ImageNamer(draft, importer, replace_apps)
     stored = []
     for new_image in {new_image.image.name: new_image for new_image in arrived}.values():
@@ -94,7 +99,7 @@ def plan_names(draft: Draft, importer: Importer, images: Mapping[str, objects.Im
 
 class _ImageNamer:
     """Points names at content. Content that loses its last name stays as NAME@DIGEST while a service, a revision,
-    a release or a task is made of it."""
+    a release or a task uses it."""
 
     def __init__(self, draft: Draft, importer: Importer, replace_apps: bool) -> None:
         self._draft = draft
@@ -111,7 +116,8 @@ class _ImageNamer:
         scopes = self._importer.scopes
         if is_project_files(name) or content.operating_system == shipped_files.OPERATING_SYSTEM:
             _check_project_files(name, content)
-            self._draft.require_feature_level(COMPOSE_LEVEL)  # an older host could not take it, and would try for ever
+            # an older host could not import project files, and would retry for ever
+            self._draft.require_feature_level(COMPOSE_LEVEL)
             # shared project files belong to admins, and include upgrade packages
             if importer.untrusted and scopes == (SHARED,):
                 scopes = (ImageScope(importer.tenant),)
@@ -126,7 +132,9 @@ class _ImageNamer:
         in_use = images_in_use(self._store) if self._displaced else set()
         for image in self._displaced.values():
             key = scope_of(image), image.manifest_digest
-            has_name = key in self._named_digests or not _names_of(self._store, image) <= self._displaced.keys()
+            has_name = (
+                key in self._named_digests or not _ids_with_same_content(self._store, image) <= self._displaced.keys()
+            )
             if key in in_use and not has_name:
                 self._store_name(
                     scope_of(image), with_digest(image.meta.name, image.manifest_digest), image, displace=False
@@ -164,11 +172,11 @@ class _ImageNamer:
             self._draft.update(after)
         return after
 
-    def _remove_from_apps(self, name: str, only: str) -> None:
+    def _remove_from_apps(self, name: str, only_app: str) -> None:
         for image in self._store.table(objects.Image):
             if (
                 image.app
-                and only in ("", image.app)
+                and only_app in ("", image.app)
                 and (image.meta.tenant, image.meta.name) == (self._importer.tenant, name)
                 and "@" not in name
             ):
@@ -185,7 +193,7 @@ def _check_project_files(name: str, content: objects.Image) -> None:
         )
 
 
-def _names_of(store: Store, image: objects.Image) -> set[str]:
+def _ids_with_same_content(store: Store, image: objects.Image) -> set[str]:
     """Returns the ids of the images in the same scope that have the same content."""
     same = store.table(objects.Image).by("manifest", image.manifest_digest)
     return {other.meta.id for other in same if scope_of(other) == scope_of(image)}
@@ -264,7 +272,7 @@ def plan_tag(draft: Draft, importer: Importer, request: control.TagImageRequest)
             "name one by its digest",
             Kind.CONFLICT,
         )
-    image.ClearField("build")  # whoever gives a name asks for this image, whatever it was built from
+    image.ClearField("build")  # tagging selects this exact image, whatever it was built from
     if request.HasField("build"):
         image.build.CopyFrom(request.build)
     if "@" in (name := valid_reference(request.name)):
@@ -284,10 +292,15 @@ def plan_removal(draft: Draft, importer: Importer, request: control.RemoveImageR
     """Deletes the matching images and returns their names. Raises Refused."""
     store = draft.store
     matches = matching_images(caller_view(store).table(objects.Image), request.image)
-    removed = [image for image in matches if _is_own(importer, image)] or matches  # the commit refuses the others
+    # committing refuses the removal of others' images
+    removed = [image for image in matches if _is_own(importer, image)] or matches
     removed_ids = {image.meta.id for image in removed}
     for image in removed:
-        if not request.force and _names_of(store, image) <= removed_ids and users_of(unfiltered(store), image):
+        if (
+            not request.force
+            and _ids_with_same_content(store, image) <= removed_ids
+            and users_of(unfiltered(store), image)
+        ):
             users = ", ".join(users_of(caller_view(store), image)) or "services of another app or tenant"
             raise Refused(
                 f"image {image.meta.name} is used by {users}; remove these first, or use --force", Kind.NOT_POSSIBLE
@@ -306,7 +319,7 @@ def plan_prune(draft: Draft, importer: Importer, request: control.PruneImagesReq
     sizes: dict[str, int] = {}
     for image in sorted(unused_images(draft.store), key=lambda image: image.meta.name):
         if is_project_files(image.meta.name):
-            continue  # a deploy may be about to use them; they go by themselves
+            continue  # a deploy may be about to use them, and they expire automatically
         if not _is_own(importer, image):
             continue
         added_unix_ms = max(image.meta.created_unix_ms, image.pulled_unix_ms)

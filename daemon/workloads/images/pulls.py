@@ -1,4 +1,8 @@
-"""Pulls images on the leader. Other hosts fetch them from it and from each other, so a registry is read only once."""
+"""Pulls images on the leader. Other hosts fetch them from it and from each other, so a registry is read only once.
+
+An `Importer` describes who pulls an image, and into which *scopes*: the image namespaces of the cluster, a tenant or an
+app.
+"""
 
 from __future__ import annotations
 
@@ -156,13 +160,14 @@ class ImagePulls:
         sources = self.sources(importer, parts)
         async with self.limiter.slot(PULLS, importer) as reservation, self.puller(importer) as puller:
             if existing is not None and existing.node_ids and allows(store, importer.tenant, origin_of(existing)):
-                digest = parts.reference if parts.by_digest else await self._digest_now(puller, sources[-1], parts)
+                digest = parts.reference if parts.by_digest else await self._current_digest(puller, sources[-1], parts)
                 if digest in (existing.index_digest or existing.manifest_digest, existing.manifest_digest):
-                    return await self._confirm(pull, existing), True  # a host has it, and the check cost no pull
+                    # a host has the current image, and a digest check does not count as a pull
+                    return await self._renew_name(pull, existing), True
             resolved = await puller.resolve(pull.name, parts.reference, sources, host_architecture())
             manifest = resolved.manifest
             expected = LoadedImage(pull.name, manifest.digest, manifest.config.digest, "", "", manifest.total_bytes)
-            await pull.writes.dry_run(self._arrival(pull, expected, resolved))
+            await pull.writes.dry_run(self._plan_to_store(pull, expected, resolved))
             reservation.grow_to(manifest.total_bytes)
             image = await self._fetch(pull, puller, resolved)
         self._arrived()
@@ -173,27 +178,30 @@ class ImagePulls:
         manifest = resolved.manifest
         progress.begin(manifest.layers)
         logger.info("pulling image %s (%s) for tenant %s", pull.name, resolved.digest, pull.importer.tenant)
-        # Other hosts wait for the end of the pull, and no task may ever need the image on this one.
+        # Unpack only in a one-host cluster. Otherwise it would delay the other hosts, which wait for the end of the
+        # pull, and no task on this host may ever need the image.
         is_only_host = len(self._context.store.table(objects.Node)) == 1
         with self.offers.of(manifest) as offer:
 
             def note(layer: Blob, done_bytes: int, here: bool) -> None:
-                if here and progress.by_digest[layer.digest].done_bytes:  # else it was here before
+                if here and progress.by_digest[layer.digest].done_bytes:  # else the layer was here before this pull
                     offer(layer)
                 progress.note(layer, done_bytes, here)
 
             on_hosts = replace(resolved, name=name_on_hosts(pull.importer.scopes[0], pull.name, manifest.digest))
-            proof = await self._proof(pull.importer)
+            proof = await self._reusable_layers(pull.importer)
             pulled = await puller.fetch(self._images, on_hosts, note, unpack=is_only_host, proof=proof)
-            images = await pull.writes.commit(self._arrival(pull, replace(pulled.image, name=pull.name), resolved))
+            images = await pull.writes.commit(
+                self._plan_to_store(pull, replace(pulled.image, name=pull.name), resolved)
+            )
         return images[0]
 
-    def _arrival(self, pull: _Pull, image: LoadedImage, resolved: Resolved) -> Plan[list[objects.Image]]:
+    def _plan_to_store(self, pull: _Pull, image: LoadedImage, resolved: Resolved) -> Plan[list[objects.Image]]:
         arrived = [NewImage(image, resolved.digest, clock.unix_ms())]
         node_id = self._context.identity.node_id
         return lambda draft: plan_arrival(draft, pull.importer, arrived, node_id, replace_apps=pull.refresh)
 
-    async def _confirm(self, pull: _Pull, existing: objects.Image) -> objects.Image:
+    async def _renew_name(self, pull: _Pull, existing: objects.Image) -> objects.Image:
         """Points the name at an up-to-date image again, since an app's own image of this name may be outdated."""
         if pull.parts.by_digest:
             return existing
@@ -206,7 +214,7 @@ class ImagePulls:
 
         return await pull.writes.commit(plan)
 
-    async def _proof(self, importer: Importer) -> Proof | None:
+    async def _reusable_layers(self, importer: Importer) -> Proof | None:
         """Returns which local layers the importer may reuse; None means all, for an admin's pull into the shared
         images."""
         if not importer.untrusted and importer.scopes == (SHARED,):
@@ -223,10 +231,10 @@ class ImagePulls:
     def _may_connect(self, importer: Importer) -> MayConnect | None:
         return InternalAddresses(self._context.store, importer.tenant).may_connect if importer.untrusted else None
 
-    async def _digest_now(self, puller: Puller, source: Source, parts: ImageName) -> str:
+    async def _current_digest(self, puller: Puller, source: Source, parts: ImageName) -> str:
         try:
             return await puller.digest_now(source, parts.reference)
-        except RuntimeFailure:  # a mirror may have it all the same
+        except RuntimeFailure:  # a mirror may still have the image
             return ""
 
     def _endpoint_of(self, importer: Importer, name: str) -> Endpoint:

@@ -1,4 +1,4 @@
-"""Stores registry settings, and derives the sources of a pull from them. Pure: passwords arrive already sealed."""
+"""Stores registry settings, and derives the sources of a pull from them. Pure: passwords arrive already encrypted."""
 
 from __future__ import annotations
 
@@ -36,7 +36,10 @@ def find_registry(store: Store, tenant: str, name: str) -> objects.Registry | No
 
 
 def settings_for(store: Store, tenant: str, name: str) -> objects.Registry:
-    """Returns the effective settings for a tenant's pulls. `store` must be the unfiltered store."""
+    """Returns the effective settings for a tenant's pulls.
+
+    `store` must be the whole store, not a caller's restricted view.
+    """
     settings = find_registry(store, tenant, name) or objects.Registry(meta=objects.Meta(name=name))
     return with_cluster_settings(store, settings)
 
@@ -56,7 +59,7 @@ def with_cluster_settings(store: Store, settings: objects.Registry) -> objects.R
 def updated(
     existing: objects.Registry | None, request: control.UpdateRegistryRequest, sealed: bytes
 ) -> objects.Registry:
-    """Returns the registry with the request applied. `sealed` is the login's password. Raises Refused."""
+    """Returns the registry with the request applied. `sealed` is the login's encrypted password. Raises Refused."""
     try:
         check_update(request)
     except ValueError as error:
@@ -128,7 +131,7 @@ def plan_removal(draft: Draft, tenant: str, text: str) -> None:
 
 
 def endpoint(registry: objects.Registry, open_password: OpenPassword) -> Endpoint:
-    """Returns the connection settings of a registry. Raises Refused if its password cannot be unsealed."""
+    """Returns the connection settings of a registry. Raises Refused if its password cannot be decrypted."""
     password = open_password(registry) if registry.user else ""
     name = registry.meta.name
     return Endpoint(name, registry.insecure, registry.ca_pem, registry.user, password, registry.credential_helper)

@@ -1,4 +1,7 @@
-"""Bounds the uploads and pulls that are under way on the leader, per tenant."""
+"""Bounds the uploads and pulls that are under way on the leader, per tenant.
+
+An `Importer` describes who brings an image into the cluster; its `owner` is the tenant that is charged for it.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,11 @@ UPLOADS = TransferKind("uploads", 4)
 
 
 class TransferLimiter:
-    """Limits transfers. `store` is unfiltered; `folder` holds uploads and downloads until they are verified."""
+    """Limits transfers.
+
+    `store` is the whole store, not a caller's restricted view. `folder` holds uploads and downloads until they are
+    verified.
+    """
 
     def __init__(self, store: Store, disk_space: ImageSpace, folder: Path) -> None:
         self.folder = folder
@@ -62,8 +69,11 @@ class TransferLimiter:
                 self._reserved_bytes[importer.owner] -= reservation.size_bytes
 
     def grow(self, reservation: Reservation, size_bytes: int) -> None:
-        """Grows a reservation. Only the tenant's own transfers count, as a registry can announce bytes it never
-        sends."""
+        """Grows a reservation.
+
+        Only the tenant's own transfers count against the free space, because a registry can announce bytes it never
+        sends.
+        """
         owner = reservation.importer.owner
         others_bytes = self._reserved_bytes[owner] - reservation.size_bytes
         total_bytes = others_bytes + size_bytes
@@ -97,7 +107,10 @@ class Reservation:
 
 
 def _quota_headroom_bytes(store: Store, tenant: str, images: Iterable[objects.Image]) -> int | None:
-    """Returns the remaining quota plus the largest image, which the new one may replace. The commit checks exactly."""
+    """Returns the remaining quota plus the largest image, which the new one may replace.
+
+    The exact check follows when the image is committed to the store.
+    """
     quota = quota_of(store, tenant)
     if not quota.HasField("image_bytes"):
         return None

@@ -120,7 +120,8 @@ class ImageUpdates:
                 try:
                     check_origin(store, tenant, f"image {tagged}", repository_of(normalise_reference(tagged)))
                     parts = parse_name(tagged)
-                    sources = self._pulls.sources(importer, parts)[::-1]  # a mirror may lag behind
+                    # ask the registry first: a mirror may lag behind
+                    sources = self._pulls.sources(importer, parts)[::-1]
                     async with self._pulls.puller(importer) as puller:
                         await _query_registry(puller, sources, parts.reference, running, update)
                 except (RuntimeFailure, Refused) as error:
@@ -141,7 +142,7 @@ async def _query_registry(
             running.index_digest,
         ):
             return running.digest
-        # An index also changes when only another architecture's image does.
+        # A multi-platform index also changes when only another architecture's image does, so compare the image itself.
         return await puller.platform_digest(source, tag, host_architecture())
 
     digest = await _first_answer(sources, digest_at)

@@ -6,12 +6,15 @@ import re
 from collections.abc import Iterable
 
 _TAG = re.compile(r"([A-Za-z_-]*)(\d+(?:\.\d+)*)(-.*)?", re.ASCII)
-_BUILD = re.compile(r"-(?:(ls|r)\d+|(?=\d*[a-f])[0-9a-f]{7,40})$")  # differs with each version: -ls42, -r3, a commit
-DIGITS_MORE_MAX = 1  # extra digits in the major version; with more, it is a date or a build number
+# a build suffix that differs with each version: -ls42, -r3, or a commit hash
+_BUILD = re.compile(r"-(?:(ls|r)\d+|(?=\d*[a-f])[0-9a-f]{7,40})$")
+DIGITS_MORE_MAX = 1  # extra digits in the major version; with more, the tag is taken for a date or a build number
 
 
 def newer_tags(tag: str, tags: Iterable[str]) -> tuple[str, str]:
-    """Returns the highest later tag with the same major version, and with a higher one; each empty if there is none.
+    """Returns the highest later tag with the same major version, and the highest with a later major version.
+
+    Each is empty if there is none.
 
     Only tags of the same shape count: 16.2-alpine is followed by 16.3-alpine, and not by 17, 16.3.1 or 17.0-rc1.
     """

@@ -16,9 +16,9 @@ from spec.volumes.mounts import FILE_KIND_NAMES
 
 
 def check_preview(store: Store, app: control.AppSpec) -> None:
-    """Checks that the app can be a preview. Raises Refused with everything that its files must leave out."""
+    """Checks that the app can be a preview. Raises Refused with everything that its Compose files must leave out."""
     problems = [*_sharing_problems(app)]
-    taken_hosts = {
+    taken_domains = {
         host
         for service in routed_services(unfiltered(store))
         if (service.meta.tenant, service.app) != (app.tenant, app.name) and not service.removing
@@ -27,7 +27,7 @@ def check_preview(store: Store, app: control.AppSpec) -> None:
     }
     for name in sorted(app.services):
         spec = app.services[name]
-        service_problems = (*_host_problems(spec), *_file_problems(app, spec), *_route_problems(spec, taken_hosts))
+        service_problems = (*_host_problems(spec), *_file_problems(app, spec), *_route_problems(spec, taken_domains))
         problems += [f"service {name} {problem}" for problem in dict.fromkeys(service_problems)]
     if problems:
         heading = "a preview cannot share anything with other apps; leave these out, or `!reset` them in an override:"

@@ -1,4 +1,4 @@
-"""Removes the previews that have expired, as plan.py decides. Their time runs by the monotonic clock."""
+"""Removes the previews that have expired, as plan.py decides. Their lifetime is measured by the monotonic clock."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sets when a preview expires, and removes those that have, with their volumes. Pure.
+"""Sets when a preview expires, and removes expired previews with their volumes. Pure.
 
 The orchestrator deletes a preview's images with the app (daemon/leader/orchestration/services/removal.py).
 """
@@ -22,7 +22,7 @@ LIFETIME_MS_MIN = 60_000
 LIFETIME_MS_MAX = 366 * 86_400_000
 OVERDUE_GRACE_MS = 3_600_000
 
-Expiry = tuple[str, int]  # the id of an app, and the time that its last deploy has set
+Expiry = tuple[str, int]  # the id of an app, and the expiry time that its last deploy has set
 
 
 def lifetime_of(store: Store, app: control.AppSpec, requested_ms: int) -> int:

@@ -26,7 +26,10 @@ def is_restarting(app: App) -> bool:
 
 
 def plan_app_restart(draft: Draft, name: str, actor: str, author: Author) -> RestartReply:
-    """Stores the request in place of an earlier one, and takes its first step. Raises Refused."""
+    """Stores a request to restart the app, replacing any earlier one, and restarts the first service.
+
+    Raises Refused.
+    """
     draft.require_feature_level(ORDER_LEVEL)
     app = draft.edit(find_app(draft.store, name))
     services = services_of(draft.store, app)
@@ -58,7 +61,7 @@ def plan_restart_step(draft: Draft, app_id: str, admit: Admit) -> None:
     elif outcome == DONE:
         cause = Cause("restart-tasks", app.meta.tenant, app.meta.name, app.restart.actor, app.restart.author)
         try:
-            admit(draft, cause, partial(_restart_on_behalf, app))
+            admit(draft, cause, partial(_restart_next_for_requester, app))
         except Refused as refused:
             restart = draft.edit(app).restart
             restart.failure = refused.message[:MESSAGE_CHARACTERS_MAX]
@@ -69,7 +72,7 @@ def _can_restart(service: Service) -> bool:
     return not service.stopped and not is_job(service.spec)
 
 
-def _restart_on_behalf(app: App, draft: Draft) -> None:
+def _restart_next_for_requester(app: App, draft: Draft) -> None:
     _restart_next(draft, draft.edit(app))
     for service in filter(None, draft.changed(Service).values()):
         rollout = draft.edit(service).rollout

@@ -1,4 +1,9 @@
-"""Follows the releases that are under way, as steps.py, plan.py and reverts.py decide."""
+"""Advances and judges the releases that are under way, as steps.py, plan.py and reverts.py decide.
+
+A release's *steps* move routes and ports to its new services, and remove the services that it lacks. A service is *in
+transition* until those steps are done. A *revert* is the automatic rollback of one service. `Admit` runs a plan with
+the rights of the account that caused it.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +29,7 @@ from raft.store import ChangeBatch
 NAME = "releases"
 REVERTS = "rollbacks of services"
 GOING_POLL_S = 1.0
-POLL_INTERVAL_S = 30.0  # for a failed release, which may work after all
+POLL_INTERVAL_S = 30.0  # for a failed release, which may still become healthy
 
 
 def release_loop(voter: VoterContext, admit: Admit) -> Loop:

@@ -44,7 +44,7 @@ def verdict_on(store: Store, app: objects.App, number: int) -> Release:
 
 
 def unproven_services(store: Store, app: objects.App, now_unix_ms: int) -> Sequence[str]:
-    """Returns the services that the current release has changed, as long as its outcome is open."""
+    """Returns the services that the current release has changed, as long as its outcome is undecided."""
     for release in releases_of(store, app)[:1]:
         if release.state == Release.STATE_GOING and outcome_of(store, app, release, now_unix_ms) == GOING:
             return release.changed
@@ -60,7 +60,10 @@ def _summary(release: Release) -> Release:
 
 
 def _running_releases(store: Store, releases: Sequence[Release], service: objects.Service) -> list[int]:
-    """Returns the releases of the service's tasks that have a host, or that of its next task if there is none."""
+    """Returns the numbers of the releases that the service's placed tasks belong to.
+
+    Without such tasks, it returns the number of the release that its next task would get.
+    """
     tasks = () if is_job(service.spec) else store.table(objects.Task).by("service", service.meta.id)
     generations = {task.generation for task in tasks if alive(task) and assigned(task)}
     generations = generations or {service.transition.kept_generation or service.generation}

@@ -1,4 +1,10 @@
-"""Judges whether a release has worked, has failed or is still under way. Pure."""
+"""Judges whether a release has worked, has failed or is still under way. Pure.
+
+`GOING` means under way. The *switch* is the moment at which routes, ports and schedules pass to the release's new
+services. A *generation* is the number of a service's version. A *skipped* service is a job or migration that a rollback
+restored without running it. A *kept* task is one that stays on a host that is cut off. A *spared* task is unhealthy but
+not replaced.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +27,7 @@ from raft.store import Store
 from spec.formatting import duration_text
 
 PROGRESS_MS_MAX = 600_000  # how long a new task may be neither ready nor progressing, plus its start period
-RECOVERY_MS = 60_000  # how long a task that has failed too often must stay ready
+RECOVERY_MS = 60_000  # how long a task that has failed too often must stay ready to count as recovered
 STEP_MS_MAX = 60_000  # how long to wait for a task that may be meant to run to completion
 MESSAGE_CHARACTERS_MAX = 500
 Rollout = objects.Rollout
@@ -37,7 +43,11 @@ GOING, DONE, UNFINISHED = map(Outcome, (Release.STATE_GOING, Release.STATE_DONE,
 
 
 def outcome_of(store: Store, app: objects.App, release: Release, now_unix_ms: int, *, settle: bool = True) -> Outcome:
-    """Judges the app's current release. Without `settle`, a task that is ready at its first try counts at once."""
+    """Judges the app's current release.
+
+    With `settle`, a new task must stay ready for a while. Without it, a task that is ready at its first try counts at
+    once.
+    """
     services = services_of(store, app)
     if not services:
         return UNFINISHED
@@ -48,7 +58,7 @@ def outcome_of(store: Store, app: objects.App, release: Release, now_unix_ms: in
     for name, outcome in outcomes.items():
         if outcome.state == Release.STATE_FAILED:
             return _failed(f"{name}: {outcome.message}")
-    if GOING in outcomes.values():  # the stalled services may be waiting for that one
+    if GOING in outcomes.values():  # services that have waited too long may be waiting for one that is still starting
         return GOING
     stalled = (_failed(f"{name} {outcome.message}") for name, outcome in outcomes.items() if outcome != DONE)
     outcome = next(stalled, DONE)
@@ -74,9 +84,9 @@ def _awaits_switch(services: Mapping[str, objects.Service]) -> bool:
 
 
 def record_outcome(draft: Draft, app: objects.App, before: Release, outcome: Outcome) -> Release:
-    """Stores the outcome of the current release, with what was not known at its deploy, and returns the release.
+    """Stores the outcome of the current release, with the results from `note_results`, and returns the release.
 
-    A failed release changes only if it works after all.
+    The outcome of a failed release changes only if the release later succeeds.
     """
     has_changed = outcome == DONE if before.state == Release.STATE_FAILED else outcome != GOING
     if not has_changed or before.state not in (Release.STATE_GOING, Release.STATE_FAILED):
@@ -91,14 +101,19 @@ def record_outcome(draft: Draft, app: objects.App, before: Release, outcome: Out
 def note_results(store: Store, app: objects.App, release: Release) -> None:
     """Notes in place the images that were pulled after the deploy, and which services ran to their end."""
     for name, service in services_of(store, app).items():
-        released = release.services.get(name)
-        if released is None or (released.service_id, released.generation) != (service.meta.id, service.generation):
+        recorded_service = release.services.get(name)
+        if recorded_service is None or (recorded_service.service_id, recorded_service.generation) != (
+            service.meta.id,
+            service.generation,
+        ):
             continue
-        released.image_digest = released.image_digest or service.image_digest
-        for init, resolved in zip(released.spec.container.init_tasks, service.spec.container.init_tasks, strict=False):
+        recorded_service.image_digest = recorded_service.image_digest or service.image_digest
+        for init, resolved in zip(
+            recorded_service.spec.container.init_tasks, service.spec.container.init_tasks, strict=False
+        ):
             init.image_digest = init.image_digest or resolved.image_digest
         tasks = _current_tasks(store, service)
-        released.completed |= bool(tasks) and all(map(is_completed, tasks))
+        recorded_service.completed |= bool(tasks) and all(map(is_completed, tasks))
 
 
 def _failed(message: str) -> Outcome:
@@ -126,12 +141,12 @@ class Judge:
             return DONE
         if is_cancelled(service):
             return _failed(CANCELLED)
-        if service.stopped:  # it neither holds up a later release, nor repairs one that has failed
+        if service.stopped:  # a stopped service neither delays a release nor makes a failed one succeed
             return GOING if self.release.state == Release.STATE_FAILED else DONE
         tasks_of = partial(self.store.table(objects.Task).by, "service")
         rollout = service.rollout if service.rollout.generation == service.generation else Rollout()
-        released = self.release.services.get(service.meta.name)
-        if rollout.back_to and released is not None and service.generation > released.generation:
+        recorded_service = self.release.services.get(service.meta.name)
+        if rollout.back_to and recorded_service is not None and service.generation > recorded_service.generation:
             return _failed(f"it was rolled back: {rollout.message or 'by an operator'}")
         if rollout.reverting:
             return GOING
@@ -161,7 +176,7 @@ class Judge:
         if is_job(service.spec):
             return _job_outcome(service)
         if rollout_unfinished(service) and service.spec.update.failure_action:
-            return GOING  # its own settings decide what a failure is
+            return GOING  # the service's update settings decide what counts as a failure
         tasks = [task for task in tasks if task.slot not in rollout.failed_slots]
         if failure := self._failure(service, tasks, tasks_of(service.meta.id)):
             return _failed(failure)
@@ -172,7 +187,8 @@ class Judge:
     def can_take_over(self, service: objects.Service) -> bool:
         """Returns whether the service can take over from the previous release.
 
-        A new service must have worked. An updated one counts from its first new task, since the old ones go then.
+        A new service must have started completely. An updated one can take over once its first new task serves, since
+        its old tasks start to stop then.
         """
         if self.service(service) == DONE:
             return not service.stopped
@@ -190,7 +206,7 @@ class Judge:
 
     @cached_property
     def _migrated_unix_ms(self) -> int:
-        """Returns the last time at which a migration of an overtaken deploy was still running."""
+        """Returns the last time at which a migration of an earlier, unfinished deploy was still running."""
         services = self.store.table(objects.Service).by("app", (self.release.meta.tenant, self.release.app))
         return max(
             (
@@ -206,19 +222,19 @@ class Judge:
     def _could_start_at(self, service: objects.Service) -> int:
         """Returns when the release was made, or when the last dependency completed or became ready."""
         others = filter(None, (self.services.get(dependency.service) for dependency in all_dependencies(service)))
-        met = (
+        satisfying_tasks = (
             task
             for other in others
             for task in _current_tasks(self.store, other)
             if is_completed(task) or serving(task)
         )
         made_unix_ms = self.release.resumed_unix_ms or self.release.meta.created_unix_ms or self.now_unix_ms
-        return max([made_unix_ms, self._migrated_unix_ms, *(task.meta.updated_unix_ms for task in met)])
+        return max([made_unix_ms, self._migrated_unix_ms, *(task.meta.updated_unix_ms for task in satisfying_tasks)])
 
     def _is_late(self, service: objects.Service, since_unix_ms: int, task: objects.Task) -> bool:
         """Returns whether the task has made no progress for too long.
 
-        A task that runs to its end may take as long as it needs, once it runs.
+        A job's task may take as long as it needs, once it runs.
         """
         is_running_job = task.status.state == objects.TASK_STATE_RUNNING and is_job(service.spec)
         limit_ms = PROGRESS_MS_MAX + service.spec.container.healthcheck.start_period_ms
@@ -234,8 +250,9 @@ class Judge:
             if task.status.spared and not ended(task):
                 return f"{task.meta.name}: {task.status.message}"
             given_up = ended(task) and next_restart(task, 0) is None
-            is_earlier = task.meta.created_unix_ms < self.release.meta.created_unix_ms  # it gets one more try
-            if given_up or (not is_earlier and task.attempt >= tries_max(service.spec, task.slot in unhealthy)):
+            # such a task gets one more try
+            predates_release = task.meta.created_unix_ms < self.release.meta.created_unix_ms
+            if given_up or (not predates_release and task.attempt >= tries_max(service.spec, task.slot in unhealthy)):
                 last = max((other for other in ended_tasks if other.slot == task.slot), key=age_key, default=task)
                 return f"{task.meta.name}: {end_reason(last)}"
         return ""
@@ -243,7 +260,8 @@ class Judge:
     def _awaits_end(self, service: objects.Service, task: objects.Task) -> bool:
         """Returns whether the task counts as an unfinished step of the release, such as a smoke test.
 
-        Only its earlier versions distinguish it from a long-running worker. Without any, it gets some time.
+        Such a task differs from a long-running worker only in that its earlier versions ran to completion. Without
+        earlier versions, the release waits up to `STEP_MS_MAX` for it to end.
         """
         if not may_be_step(task) or task.meta.created_unix_ms < self.release.meta.created_unix_ms:
             return False
@@ -252,8 +270,8 @@ class Judge:
         has_completed = any(map(ran_to_completion, earlier))
         if not has_completed and any(other.interrupted or not ended(other) for other in earlier):
             return False
-        is_patient = has_completed and (self.release.roll_back_on_failure or has_completed_before(service, earlier))
-        return self.now_unix_ms - task.meta.updated_unix_ms < (PROGRESS_MS_MAX if is_patient else STEP_MS_MAX)
+        waits_long = has_completed and (self.release.roll_back_on_failure or has_completed_before(service, earlier))
+        return self.now_unix_ms - task.meta.updated_unix_ms < (PROGRESS_MS_MAX if waits_long else STEP_MS_MAX)
 
     def _has_started(self, service: objects.Service, task: objects.Task) -> bool:
         if is_completed(task) or kept(task):
@@ -262,8 +280,9 @@ class Judge:
             return False
         if self._awaits_end(service, task):
             return False
-        is_adopted = task.meta.created_unix_ms < self.release.meta.created_unix_ms  # as by a rollback
-        needed_ms = 1000 * settle_s(task, service.spec) if (self.settle and not is_adopted) or task.attempt else 0
+        # as when a rollback reuses a running task
+        predates_release = task.meta.created_unix_ms < self.release.meta.created_unix_ms
+        needed_ms = 1000 * settle_s(task, service.spec) if (self.settle and not predates_release) or task.attempt else 0
         if task.attempt >= tries_max(service.spec) and self.release.state == Release.STATE_FAILED:
             needed_ms = RECOVERY_MS
         return self.now_unix_ms - task.meta.updated_unix_ms >= needed_ms

@@ -1,4 +1,4 @@
-"""Records the outcomes of current releases, and rolls back failed ones that ask for it. Pure."""
+"""Records the outcomes of current releases, and rolls back failed ones that have `on_failure: rollback`. Pure."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ GAP_MS_MAX = 300_000  # a longer gap between two updates means that no leader wa
 
 
 def is_undecided(release: Release) -> bool:
-    """Returns whether the release is under way, or has failed and may work after all."""
+    """Returns whether the release is under way, or has failed and may still succeed."""
     return release.state in (Release.STATE_GOING, Release.STATE_FAILED) and not release.rolled_back
 
 

@@ -33,7 +33,7 @@ def promote(
 ) -> Promotion:
     """Returns the app with the images of the `source` release, matching services by name. Raises Refused.
 
-    `built` has the images that the app's files say how to build.
+    `built` has the images that the app's Compose files say how to build.
     """
     promotion = Promotion(deepcopy(app), _release(store, app.tenant, source, now_unix_ms))
     release = promotion.release
@@ -57,7 +57,7 @@ def promote(
 
 
 def with_other_files(promotion: Promotion) -> Iterator[str]:
-    """Yields the services that mount other project files than in the release, at the same place."""
+    """Yields the services whose project files at some mount point differ from those in the release."""
     for name in sorted(set(promotion.app.services).intersection(promotion.release.services)):
         mounts = promotion.release.services[name].spec.container.mounts
         tested = {mount.target: mount.shipped.digest for mount in mounts if mount.shipped.digest}
@@ -103,7 +103,7 @@ def _take_images(promotion: Promotion, name: str, tested: ReleasedService, built
         and container.image != tested_container.image
         and any(map(_holds_data, container.mounts))
     ):
-        raise Refused(  # such as another major version of a database
+        raise Refused(  # the images may be different major versions of a database
             f"service {name} keeps data, and has the image {container.image} here "
             f"but {tested_container.image} in {source}; name the same image in both",
             Kind.NOT_POSSIBLE,
@@ -114,12 +114,15 @@ def _take_images(promotion: Promotion, name: str, tested: ReleasedService, built
     if len(container.init_tasks) == len(tested_container.init_tasks):
         pairs = zip(container.init_tasks, tested_container.init_tasks, strict=True)
         images += [(init, other.image, other.image_digest) for init, other in pairs if init.image and other.image]
-    for user, image, digest in images:
+    for target_container, image, digest in images:
         if not digest:
             raise Refused(f"{source} never got the image {image}", Kind.NOT_POSSIBLE)
-        user.image = user.image if user.image in built else image
-        if promotion.digests.setdefault(user.image, digest) != digest:
-            raise Refused(f"the services that share {user.image} here have different images in {source}", Kind.CONFLICT)
+        target_container.image = target_container.image if target_container.image in built else image
+        if promotion.digests.setdefault(target_container.image, digest) != digest:
+            raise Refused(
+                f"the services that share {target_container.image} here have different images in {source}",
+                Kind.CONFLICT,
+            )
 
 
 def _holds_data(mount: objects.Mount) -> bool:

@@ -26,8 +26,8 @@ from raft.cluster_level import feature_level_of
 from raft.settings import RaftSettings
 
 RELEASES_MAX = 10  # of an app, besides the last one that worked
-RELEASES_BYTES_MAX = 1 << 20  # limit on their total size, likewise
-COMMIT_CHARACTERS_MAX = 200  # of its id, and of its subject
+RELEASES_BYTES_MAX = 1 << 20  # limit on their total size, also besides the last one that worked
+COMMIT_CHARACTERS_MAX = 200  # of a Git commit's id, and of its subject
 _TRANSACTION_BYTES_MAX = RaftSettings.transaction_bytes_max * 7 // 8  # leaves room for leases and the audit record
 
 
@@ -52,7 +52,7 @@ def plan_release(
     if not releases and stored and changed:
         releases = [_record_earlier_state(draft, app, stored, cipher)]
     elif releases:
-        releases[0] = _close(draft, app, releases[0])
+        releases[0] = _finalise(draft, app, releases[0])
     if not releases:
         changed.update(services)
     elif releases[0].state != Release.STATE_DONE and (releases[0].back_to or not release.back_to):
@@ -70,11 +70,14 @@ def plan_release(
 
 
 def close_before_stop(draft: Draft, app_name: str, names: Collection[str]) -> None:
-    """Judges a release that waits for one of these services now, so that the stop never makes it fail."""
+    """Finalises the outcome of a release that waits for one of these services, before the services are stopped.
+
+    Thus stopping them never makes the release fail.
+    """
     app = find_app(draft.store, app_name)
     for release in releases_of(draft.store, app)[:1]:
         if release.state == Release.STATE_GOING and set(release.changed).intersection(names):
-            _close(draft, app, release)
+            _finalise(draft, app, release)
 
 
 def _is_change(change: control.ServiceChange) -> bool:
@@ -89,7 +92,7 @@ def _is_unchanged(
     return numbers == {releases[0].number} and same_parts and releases[0].state != Release.STATE_UNFINISHED
 
 
-def _close(draft: Draft, app: objects.App, release: Release) -> Release:
+def _finalise(draft: Draft, app: objects.App, release: Release) -> Release:
     """Judges a release for the last time, because another one follows it."""
     if release.state not in (Release.STATE_GOING, Release.STATE_FAILED):
         note_results(draft.store, app, release := draft.edit(release))  # a service may have completed since
@@ -138,14 +141,14 @@ def _store(
         commit.id = commit.id[:COMMIT_CHARACTERS_MAX]
         commit.subject = commit.subject[:COMMIT_CHARACTERS_MAX]
     for name, service in services.items():
-        released = release.services[name]
-        if not released.HasField("spec"):
-            released.spec.CopyFrom(service.spec)
-        released.spec.restarted = 0
-        released.labels.update(service.meta.labels)
-        released.image_digest = service.image_digest
-        released.service_id = service.meta.id
-        released.generation = service.generation
+        recorded_service = release.services[name]
+        if not recorded_service.HasField("spec"):
+            recorded_service.spec.CopyFrom(service.spec)
+        recorded_service.spec.restarted = 0
+        recorded_service.labels.update(service.meta.labels)
+        recorded_service.image_digest = service.image_digest
+        recorded_service.service_id = service.meta.id
+        recorded_service.generation = service.generation
     for name, network in _networks_of(draft, app, services, earlier).items():
         release.networks[name].CopyFrom(network)
     if cipher.has_several_keys:  # a spec may be sealed under a key that a rotation is about to drop
@@ -153,16 +156,16 @@ def _store(
     cipher.seal(release, owner_of_variables(release))
     if draft.size_bytes + release.ByteSize() > _TRANSACTION_BYTES_MAX:
         release.too_large = True
-        for released in release.services.values():
-            released.ClearField("spec")
-            released.ClearField("labels")
+        for recorded_service in release.services.values():
+            recorded_service.ClearField("spec")
+            recorded_service.ClearField("labels")
     draft.create(release)
 
 
 def _networks_of(
     draft: Draft, app: objects.App, services: Mapping[str, objects.Service], earlier: bool
 ) -> dict[str, objects.NetworkSpec]:
-    """Returns the networks that the services use. `earlier`: as they were before the draft."""
+    """Returns the networks that the services use. With `earlier`, it returns them as they were before the draft."""
     used = {name for service in services.values() for name in service.spec.networks}
     stored = {network.meta.id: network for network in draft.store.table(objects.Network).by("app", key_of(app))}
     app_networks = {

@@ -29,7 +29,11 @@ from spec.formatting import names_text
 
 @dataclass(frozen=True)
 class Deployer:
-    """Holds what the leader adds to a request. `files` and `checked` are as for `plan_deploy`."""
+    """Holds what the leader adds to a request.
+
+    `files` are the app's secrets and configs, ready to be stored. `checked` means that the app's spec has been
+    validated.
+    """
 
     actor: str
     cipher: VariableCipher
@@ -65,7 +69,7 @@ def plan_request(
         to_build = ()
         release.images_from.app = promotion.release.app
         release.images_from.number = promotion.release.number
-        release.ClearField("commit")  # the code is that of the images
+        release.ClearField("commit")  # the commit that counts is the one that the promoted images were built from
         if promotion.release.HasField("commit"):
             release.commit.CopyFrom(promotion.release.commit)
         is_same_commit = request.commit.id and request.commit.id == release.commit.id and not request.commit.modified
@@ -78,7 +82,7 @@ def plan_request(
             if release.HasField("commit"):
                 release.commit.modified = True
     origin = request.origin if request.HasField("origin") else None  # an older client has none
-    is_copy = bool(lifetime_ms) or request.HasField("from_release")
+    runs_beside_original = bool(lifetime_ms) or request.HasField("from_release")
     planned = to_build if deployer.plan_only else None
     try:
         reply, stored = plan_deploy(
@@ -90,14 +94,14 @@ def plan_request(
             planned,
             cipher=deployer.cipher,
             pins=pins,
-            is_copy=is_copy,
+            is_copy=runs_beside_original,
             recreates=request.force_recreate,
             renews_volumes=request.renew_anonymous_volumes,
             only=request.only_services,
         )
     except Refused as refused:  # a renamed app clashes with its own routes and ports
         hints = renamed_app(caller_view(store), app.tenant, app, origin)
-        if refused.kind is Kind.CONFLICT and not is_copy and (hint := next(hints, "")):
+        if refused.kind is Kind.CONFLICT and not runs_beside_original and (hint := next(hints, "")):
             raise Refused(f"{refused.message}. Besides, {hint}", refused.kind) from refused
         raise
     reply.warnings.extend(warnings)

@@ -1,4 +1,7 @@
-"""Rolls back a service whose `failure_action` or canary check asks for it, with the rights of its author. Pure."""
+"""Rolls back a service whose `failure_action` or canary check asks for it, as its deployer. Pure.
+
+`Admit` runs a plan with the rights of the account that deployed the service, and raises Refused if they do not suffice.
+"""
 
 from __future__ import annotations
 

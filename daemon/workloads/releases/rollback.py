@@ -1,7 +1,9 @@
 """Takes all services of an app back to an earlier release, in one transaction. Pure.
 
 Volumes stay as they are. So does what has changed since without a deploy: the replicas of a service that was scaled,
-and the versions of secrets that the app's files do not contain.
+and the versions of secrets that the app's Compose files do not contain.
+
+Jobs and migrations that would run again are *skipped* unless the request asks for them: they are restored, but not run.
 """
 
 from __future__ import annotations
@@ -53,7 +55,7 @@ WARNINGS_KEPT_MAX = 20
 
 @dataclass(frozen=True)
 class Rollback:
-    """Describes a request for a rollback. `actor` is empty if the cluster asks for it."""
+    """Describes a request for a rollback. `actor` is empty for an automatic rollback."""
 
     to_release: int = 0
     run_jobs: bool = False
@@ -72,9 +74,9 @@ def plan_rollback(
     running = {name: cipher.opened(service) for name, service in services_of(store, stored).items()}
     app = _app_of(target)
     for name in sorted(app.services):
-        reply.warnings.extend(_settle_files(store, target, app.services[name], running.get(name), rollback))
-        _settle_external_networks(store, target, app.services[name])
-        _settle_replicas(store, name, app.services[name], running.get(name), current.services.get(name))
+        reply.warnings.extend(_choose_file_versions(store, target, app.services[name], running.get(name), rollback))
+        _refresh_external_networks(store, target, app.services[name])
+        _choose_replicas(store, name, app.services[name], running.get(name), current.services.get(name))
         reply.warnings.extend(_lost_protections(name, app.services[name], running.get(name)))
     _check(store, app, target, running)
     reply.warnings.extend([*data_warnings(store, app.tenant, app.name, app.services), *quota_warnings(store, app)])
@@ -126,11 +128,14 @@ def _app_of(release: Release) -> control.AppSpec:
     return app
 
 
-def _settle_files(
+def _choose_file_versions(
     store: Store, release: Release, spec: objects.ServiceSpec, running: objects.Service | None, rollback: Rollback
 ) -> Iterator[str]:
-    """Keeps operators' and generated secrets at their present versions, in place, since an old password no longer
-    works. Yields a warning for each secret of the app's own files that goes back."""
+    """Chooses the versions of the secrets and configs in `spec`, in place.
+
+    Those that an operator created or the cluster generated stay at their current versions, since an old password no
+    longer works. Yields a warning for each secret from the app's Compose files that goes back to an older version.
+    """
     current_mounts = {(file.kind, file.name): file for file in all_files(running.spec)} if running is not None else {}
     for mount in all_files(spec):
         file = store.get(objects.TaskFile, mount.file_id)
@@ -158,7 +163,7 @@ def _settle_files(
                 mount.version = newest.version
 
 
-def _settle_external_networks(store: Store, release: Release, spec: objects.ServiceSpec) -> None:
+def _refresh_external_networks(store: Store, release: Release, spec: objects.ServiceSpec) -> None:
     """Updates, in place, the ids of external networks that were removed and created again under the same name."""
     table = store.table(objects.Network)
     for name in [name for name, identifier in spec.external_networks.items() if identifier not in table]:
@@ -168,7 +173,7 @@ def _settle_external_networks(store: Store, release: Release, spec: objects.Serv
             spec.external_networks[name] = matches[0].meta.id
 
 
-def _settle_replicas(
+def _choose_replicas(
     store: Store,
     name: str,
     spec: objects.ServiceSpec,

@@ -53,7 +53,7 @@ def plan_steer(
     after = draft.edit(service)
     if not _under_way(service):
         raise Refused(f"{name} has no rollout in progress", Kind.NOT_POSSIBLE)
-    message = f"{name}: {_step(after, request)}"
+    message = f"{name}: {_apply_action(after, request)}"
     return (after, message)
 
 
@@ -71,8 +71,11 @@ def promotion_warnings(store: Store, service: objects.Service, request: control.
 def keep_rotations(
     store: Store, service: objects.Service, revision: objects.Revision, *, is_abort: bool
 ) -> objects.Revision:
-    """Returns the revision with the current secrets. If it differs in nothing else, an abort undoes the rotation
-    itself, and any other rollback raises Refused."""
+    """Returns the revision to go back to, updated to the current versions of its secrets.
+
+    If a rotated secret is its only difference from the service, an abort goes back to the old secret, and any other
+    rollback raises Refused.
+    """
     with_secrets, rotated = with_present_secrets(store, service, revision)
     if rotated and same_tasks(with_secrets, service):
         if is_abort:
@@ -86,7 +89,7 @@ def keep_rotations(
 
 
 def check_origins(store: Store, service: objects.Service, revision: objects.Revision) -> None:
-    """Checks a revision's images against the tenant's current registry limits. Images that run now are exempt."""
+    """Checks a revision's images against the registries that the tenant may use now. Images that run now are exempt."""
     new_digests = digests_of(revision) - digests_of(service) - set(project_file_digests(revision.spec.container))
     for digest in sorted(new_digests):
         if (image := image_of_digest(store, scopes_for(store, service), digest)) is not None:
@@ -99,7 +102,7 @@ def _under_way(service: objects.Service) -> bool:
     return rollout.generation == service.generation and rollout.state != Rollout.STATE_DONE
 
 
-def _step(service: objects.Service, request: control.SteerRolloutRequest) -> str:
+def _apply_action(service: objects.Service, request: control.SteerRolloutRequest) -> str:
     """Pauses, resumes or promotes `service` in place, and returns a message for the operator."""
     rollout = service.rollout
     name = f"{service.app}/{service.meta.name}"

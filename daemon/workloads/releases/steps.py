@@ -1,7 +1,8 @@
 """Takes the steps of a release that follow the start of its services. Pure.
 
 First comes the *switch*, in which routes, ports and jobs pass to the new services. Then the *retiring* services, which
-the release does not have, are removed.
+the release does not have, are removed. Until then, a service's `transition` holds the routes, ports and version that it
+has *kept* from the previous release. `unstarted` has the new or updated services that cannot take over yet.
 """
 
 from __future__ import annotations
@@ -23,36 +24,36 @@ from daemon.workloads.releases.outcome import unstarted_services
 from proto.objects_pb2 import App, Node, PortSpec, Service, Task
 from proto.releases_pb2 import Release
 
-SWITCH_MS = 2_000  # for the hosts to follow a switch, before the tasks behind the old routes and ports stop
-NO_ROOM_MS = 2_000  # how long a new task must be pending before retiring services may make room
+SWITCH_MS = 2_000  # time for the hosts to apply a switch, before the tasks behind the old routes and ports stop
+NO_ROOM_MS = 2_000  # how long a new task must be pending before retiring services are removed to make room for it
 
 
 def plan_steps(draft: Draft, app_id: str) -> None:
     if (app := draft.store.get(App, app_id)) is None:
         return
     services = services_of(draft.store, app)
-    changing = [*filter(in_transition, draft.store.table(Service).by("app", key_of(app)))]
-    if not changing:
+    transitioning = [*filter(in_transition, draft.store.table(Service).by("app", key_of(app)))]
+    if not transitioning:
         draft.edit(app).ClearField("starting")
         return
     release = current_release(draft.store, app)
     unstarted = unstarted_services(draft.store, app, release, draft.now_unix_ms)
-    _switch(draft, services, [*map(draft.edit, changing)], unstarted)
+    _switch(draft, services, [*map(draft.edit, transitioning)], unstarted)
     retiring = [
-        service for service in changing if service.transition.retiring and not _is_needed_by_run(draft, service)
+        service for service in transitioning if service.transition.retiring and not _is_needed_by_run(draft, service)
     ]
     if release.state in (Release.STATE_DONE, Release.STATE_UNFINISHED) and not unstarted:
         mark_removing(draft, [service for service in retiring if _is_due(draft, service, release)])
     elif retiring:
         waiting = [services[name] for name in sorted(unstarted & services.keys())]
-        _remove_early(draft, _blocking_services(draft, retiring, waiting), changing)
+        _remove_early(draft, _blocking_services(draft, retiring, waiting), transitioning)
 
 
-def _remove_early(draft: Draft, leaving: Sequence[Service], changing: Sequence[Service]) -> None:
+def _remove_early(draft: Draft, leaving: Sequence[Service], transitioning: Sequence[Service]) -> None:
     """Removes services before the release has worked. Their routes and ports switch now, rather than disappear."""
     has_routes = any(service.transition.kept_http.routes for service in leaving)
     freed = {host_port(port) for service in leaving for port in service.transition.kept_ports}
-    for service in map(draft.edit, changing):
+    for service in map(draft.edit, transitioning):
         _drop_ports(service.transition.awaited_ports, freed)
         if has_routes:
             service.transition.ClearField("kept_http")
@@ -66,12 +67,14 @@ def _drop_ports(ports: MutableSequence[PortSpec], dropped: Set[HostPort]) -> Non
             del ports[index]
 
 
-def _switch(draft: Draft, services: Mapping[str, Service], changing: Sequence[Service], unstarted: Set[str]) -> None:
-    is_whole = unstarted <= services.keys()  # else an operator has removed what was to take over
-    routes_wait = not is_whole or awaited_by_routes(services.values(), unstarted)
+def _switch(
+    draft: Draft, services: Mapping[str, Service], transitioning: Sequence[Service], unstarted: Set[str]
+) -> None:
+    all_exist = unstarted <= services.keys()  # else an operator has removed a service that was to take over
+    routes_wait = not all_exist or awaited_by_routes(services.values(), unstarted)
     migrations_wait = unfinished_migrations(services, draft.tasks_of)
     started = [
-        service for service in changing if service.meta.name not in unstarted and not service.transition.retiring
+        service for service in transitioning if service.meta.name not in unstarted and not service.transition.retiring
     ]
     moved = {host_port(port) for service in started for port in service.transition.awaited_ports}
     for service in started:
@@ -79,7 +82,7 @@ def _switch(draft: Draft, services: Mapping[str, Service], changing: Sequence[Se
         transition.ClearField("awaited_ports")
         transition.ClearField("depends_on")
         transition.predecessors[:] = [name for name in transition.predecessors if sibling(draft, service, name)]
-    for service in changing:
+    for service in transitioning:
         transition = service.transition
         _drop_ports(transition.kept_ports, moved)
         if not routes_wait:
@@ -99,7 +102,8 @@ def _is_needed_by_run(draft: Draft, service: Service) -> bool:
 def _is_due(draft: Draft, service: Service, release: Release) -> bool:
     """Returns whether a retiring service can be removed now.
 
-    A migration that failed before a rollback stays until the next deploy, for its log.
+    A migration that failed before a rollback is marked `skipped`, and stays until the next deploy so that its log can
+    be read.
     """
     if service.skipped and release.back_to:
         return all(map(succeeded, sorted(draft.tasks_of(service.meta.id), key=age_key)[-1:]))
@@ -132,9 +136,9 @@ def _placed_count(draft: Draft, tasks: Sequence[Task], without: Sequence[Service
     """Returns how many of these pending tasks would get a host without those services."""
     from daemon.leader.orchestration.placement.queue import place_pending  # only a leader loads NumPy
 
-    trial = draft.scratch()
+    scratch_draft = draft.scratch()
     for service in without:
-        for task in trial.tasks_of(service.meta.id):
-            trial.delete(task)
-    place_pending(trial, draft.store.table(Node).by_id())
-    return sum(assigned(trial.get(Task, task.meta.id) or task) for task in tasks)
+        for task in scratch_draft.tasks_of(service.meta.id):
+            scratch_draft.delete(task)
+    place_pending(scratch_draft, draft.store.table(Node).by_id())
+    return sum(assigned(scratch_draft.get(Task, task.meta.id) or task) for task in tasks)

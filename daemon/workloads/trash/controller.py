@@ -39,7 +39,10 @@ CHUNKS_AHEAD_MAX = 2
 
 
 def trash_loop(writer: Writer) -> Loop:
-    """Returns the loop that empties the trash. Expiry runs by the monotonic clock, so a wrong date deletes nothing."""
+    """Returns the loop that empties the trash.
+
+    Expiry is measured by the monotonic clock, so a wrong date deletes nothing.
+    """
     boundary = RoundFaultBoundary("trash")
     ends_s: dict[Expiry, float] = {}
 
@@ -75,7 +78,7 @@ def refill_loop(voter: VoterContext) -> Loop:
 
 
 async def _refill(voter: VoterContext, first: Volume) -> None:
-    """Carries out the volume's refills until cancelled. A new leader repeats one, which does no harm."""
+    """Carries out the volume's refills until cancelled. A new leader may repeat a refill, which does no harm."""
     from daemon.workloads.trash.restore_plan import plan_refill_end  # it needs NumPy, which only a leader loads
 
     store = voter.store
@@ -121,9 +124,10 @@ async def _copy(voter: VoterContext, volume: Volume) -> None:
 
 
 async def _swap(voter: VoterContext, volume: Volume, request: ImportVolumeRequest) -> None:
-    """Asks the host to swap an entry in, and retries until it answers.
+    """Asks the host to exchange the volume's data with a trash entry inside it, and retries until the host answers.
 
-    A swap uses its entry up, so one that only seems to fail would lose the secrets.
+    A swap consumes its entry. If it succeeded but were recorded as failed, the secrets that belong to the entry would
+    be lost.
     """
 
     async def no_more() -> None:

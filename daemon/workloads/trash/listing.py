@@ -29,7 +29,10 @@ def visible_entries(store: Store, is_admin: bool) -> list[Entry]:
 
 
 def find_entries(store: Store, ids: Sequence[str], is_admin: bool) -> list[Entry]:
-    """Returns the entries with these ids, or of these removals. Raises Refused."""
+    """Returns the entries with these ids, where the id of a removal stands for all entries that it created.
+
+    Raises Refused.
+    """
     if not ids:
         raise Refused("name an entry of `fairway trash ls`")
     entries = visible_entries(store, is_admin)
@@ -71,7 +74,10 @@ def describe(store: Store, entry: Entry) -> TrashEntry:
 
 
 def store_unused(draft: Draft, entries: Iterable[Entry]) -> None:
-    """Stores the entries that are so far only unused folders as volumes. Their hosts then rename the folders."""
+    """Creates volume records for the entries that are so far only unused folders on a host.
+
+    Their hosts then rename the folders.
+    """
     for entry in entries:
         if draft.get(Volume, entry.volume.meta.id) is None:
             draft.require_feature_level(TRASH_LEVEL)
@@ -79,24 +85,27 @@ def store_unused(draft: Draft, entries: Iterable[Entry]) -> None:
 
 
 def _unused_entries(store: Store) -> Iterator[Entry]:
-    """Yields the folders that no volume uses. They keep their ids, by which a search or `volume adopt` finds them."""
+    """Yields an entry for each folder that no volume uses.
+
+    The folders are not renamed, so that a search for missing data or `volume adopt` still finds them by id.
+    """
     for node, data in unused_data.all_unused(store):
-        find = data.find
+        found_data = data.find
         intended = unused_data.intended_volume(store, data)
-        volume_id = id_of(f"{node.meta.id}/{data.path}/{find.claim}")
+        volume_id = id_of(f"{node.meta.id}/{data.path}/{found_data.claim}")
         while (
             existing := unfiltered(store).get(Volume, volume_id)
-        ) is not None and existing.source.volume_id != find.volume_id:
+        ) is not None and existing.source.volume_id != found_data.volume_id:
             volume_id = id_of(volume_id)
         volume = Volume(
             meta=Meta(id=volume_id, name=f"@trash-{volume_id}", tenant=tenant_of(intended or Volume()), format=1),
             app=(intended or data).app,
             node_id=node.meta.id,
-            pool=find.pool,
-            storage=find.storage if find.storage.ByteSize() else None,
-            size_bytes=find.storage.size_bytes,
-            claim=Claim(number=find.claim + 1),
-            source=VolumeSource(volume_id=find.volume_id),
+            pool=found_data.pool,
+            storage=found_data.storage if found_data.storage.ByteSize() else None,
+            size_bytes=found_data.storage.size_bytes,
+            claim=Claim(number=found_data.claim + 1),
+            source=VolumeSource(volume_id=found_data.volume_id),
             kept_until_unix_ms=NEVER_UNIX_MS,
             trash=Trashed(
                 id=removal_id(volume_id), cause=Trashed.CAUSE_UNUSED, foreign=True, since_unix_ms=data.written_unix_ms

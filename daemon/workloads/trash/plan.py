@@ -1,4 +1,8 @@
-"""Deletes trash entries: on request, when they expire, and when a quota, a pool or a limit needs the room. Pure."""
+"""Deletes trash entries: on request, when they expire, and when a quota, a pool or a limit needs the room. Pure.
+
+A *whole* entry is an entire volume; any other entry is a snapshot or replaced data within a volume. A *pool* is a
+folder or disk that stores volumes. A *claim* is a host's numbered right to write to a volume.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +65,8 @@ def plan_trash(draft: Draft, is_due: Callable[[Expiry], bool]) -> None:
     store = draft.store
     entries = [entry for entry in all_entries(store) if not entry.is_being_deleted]
     evicted = {
-        entry.id for entry in (*_over_bounds(entries), *_over_quotas(store, entries), *_over_pools(store, entries))
+        entry.id
+        for entry in (*_over_count_limits(entries), *_over_quotas(store, entries), *_over_pools(store, entries))
     }
 
     def step(entry: Entry) -> None:
@@ -69,7 +74,8 @@ def plan_trash(draft: Draft, is_due: Callable[[Expiry], bool]) -> None:
             end_entry(draft, entry, Trashed.END_EXPIRED)
         elif entry.id in evicted:
             end_entry(draft, entry, Trashed.END_EVICTED)
-        elif entry.is_whole and not is_being_read(store, entry):  # a new claim would end the export
+        # dropping the lease makes a new claim, which would interrupt a restore that reads the entry
+        elif entry.is_whole and not is_being_read(store, entry):
             _drop_lease(draft, entry.volume)
 
     for entry in entries:
@@ -91,14 +97,15 @@ def _is_trashed(file: TaskFile) -> bool:
 
 
 def _may_be_needed(store: Store, entry: Entry) -> bool:
-    """Returns whether its host has yet to set it aside, or its volume's own data are missing."""
+    """Returns whether the entry's host has yet to move it to the trash, or the volume that it came from has lost its
+    data."""
     volume = entry.volume
     origin = store.table(Volume).unique("name", (volume.meta.tenant, volume.app, entry.name)) or Volume()
     return not has_held_data(volume) or origin.HasField("search")
 
 
 def _drop_lease(draft: Draft, volume: Volume) -> None:
-    """Ends the renewals for a volume that no other host can take over any more."""
+    """Ends the lease renewals for a volume that no other host can take over any more."""
     is_open = volume.claim.state == Claim.STATE_ACTIVE and not volume.HasField("search")
     if is_open and is_leased(volume) and not (volume.copies or volume.storage.copies):
         volume = draft.edit(volume)
@@ -114,9 +121,11 @@ def _group_evictable(entries: Iterable[Entry], key_of: Callable[[Volume], K]) ->
     return groups
 
 
-def _over_bounds(entries: Sequence[Entry]) -> Iterator[Entry]:
-    runs = (entry for entry in entries if entry.record.cause == Trashed.CAUSE_TASK_ENDED)
-    for group in _group_evictable(runs, lambda volume: (volume.meta.tenant, volume.app, volume.anonymous.key)).values():
+def _over_count_limits(entries: Sequence[Entry]) -> Iterator[Entry]:
+    ended_task_entries = (entry for entry in entries if entry.record.cause == Trashed.CAUSE_TASK_ENDED)
+    for group in _group_evictable(
+        ended_task_entries, lambda volume: (volume.meta.tenant, volume.app, volume.anonymous.key)
+    ).values():
         yield from group[:-ENDED_TASKS_MAX]
     for group in _group_evictable(
         (entry for entry in entries if not entry.is_whole), lambda entry: entry.meta.id
@@ -143,9 +152,12 @@ def _over_quotas(store: Store, entries: Sequence[Entry]) -> Iterator[Entry]:
 
 
 def _over_pools(store: Store, entries: Sequence[Entry]) -> Iterator[Entry]:
-    """Yields the images whose share of a pool was given to other volumes. Hosts watch the free space themselves."""
-    images = (entry for entry in entries if entry.is_whole and entry.volume.storage.size_bytes)
-    for (node_id, name), group in _group_evictable(images, lambda volume: (volume.node_id, volume.pool)).items():
+    """Yields the fixed-size volumes in the trash whose space in a pool was given to other volumes.
+
+    Hosts watch the free space themselves.
+    """
+    sized_entries = (entry for entry in entries if entry.is_whole and entry.volume.storage.size_bytes)
+    for (node_id, name), group in _group_evictable(sized_entries, lambda volume: (volume.node_id, volume.pool)).items():
         reserved = store.table(Volume).grouped(_firm_reservations, (node_id, name))
         for pool in (store.get(Node, node_id) or Node()).description.storage.pools:
             if pool.name == name and pool.size_bytes:

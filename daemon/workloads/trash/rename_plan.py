@@ -62,10 +62,10 @@ def _volume_transfers(draft: Draft, request: RenameVolumeRequest) -> list[Transf
         message = f"volume {full_name(volume)} is used by {service.app}/{service.meta.name}"
         raise Refused(f"{message}; run `fairway down` first, or deploy without that volume", Kind.NOT_POSSIBLE)
     app, _, name = request.new_name.rpartition("/")
-    family = volume_and_slots(volume, draft.store.table(Volume).by("app", (volume.meta.tenant, volume.app)))
+    volumes = volume_and_slots(volume, draft.store.table(Volume).by("app", (volume.meta.tenant, volume.app)))
     return [
-        Transfer(_as_entry(draft, member), app, name + member.meta.name.removeprefix(volume.meta.name))
-        for member in family
+        Transfer(_as_entry(draft, slot_volume), app, name + slot_volume.meta.name.removeprefix(volume.meta.name))
+        for slot_volume in volumes
     ]
 
 
@@ -84,12 +84,12 @@ def _app_transfers(draft: Draft, request: RenameVolumeRequest) -> list[Transfer]
     volumes = [*store.table(Volume).by("app", app), *anonymous_volumes.of_app(draft, *app)]
     sources = {volume.meta.name: _as_entry(draft, volume) for volume in volumes if not in_trash(volume)}
     removed = [entry for entry in entries_of_app(store, *app) if entry.record.cause == Trashed.CAUSE_SERVICE_REMOVED]
-    for entry in removed:  # the anonymous volumes that it had when it was stopped
+    for entry in removed:  # the anonymous volumes that the app had when it was removed
         if matches_id(entry.id, removed[0].id.partition("-")[0]):
             sources.setdefault(entry.name, entry)
     if not sources:
         raise Refused(f"there are no volumes of an app {old!r}", Kind.NOT_FOUND)
     for file in generated_secrets(store, *app):
-        if not file.meta.name.startswith(f"{old}_"):  # its Compose file has named it
+        if not file.meta.name.startswith(f"{old}_"):  # the Compose file gave it a fixed name
             draft.edit(file).app = new
     return [Transfer(entry, new, name) for name, entry in sorted(sources.items())]

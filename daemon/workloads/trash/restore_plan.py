@@ -1,7 +1,8 @@
 """Makes an entry of the trash, or a renamed volume, the data of a volume. Pure; raises Refused.
 
-A whole volume that suits its target takes the target's name, and the target goes to the trash: no file is touched.
-Anything else is a *refill*: controller.py copies the data into the target while the target's tasks wait.
+If the source is a whole volume that suits its target, the two are *swapped*: the source takes the target's name, and
+the target goes to the trash. No file is touched. Anything else is a *refill*: controller.py copies the data into the
+target while the target's tasks wait.
 """
 
 from __future__ import annotations
@@ -53,7 +54,10 @@ from spec.volumes.trash import Entry, can_be_kept, entry_id, in_trash, is_left_b
 
 @dataclass(frozen=True)
 class Transfer:
-    """Names data and their destination. The volume of a whole `source` need not be in the trash."""
+    """Names the data to restore, and the app and name of their target volume.
+
+    In a rename, `source` is a whole volume that is not in the trash.
+    """
 
     source: Entry
     app: str
@@ -104,7 +108,7 @@ def plan_transfers(
     for transfer in transfers:
         volume = planner.plan(transfer)
         planner.reply.restored.add(volume_id=volume.meta.id, volume=transfer.full_name, source=transfer.source.id)
-        if not _returns_snapshot(transfer) and not transfer.source.record.path:
+        if not _undeletes_snapshot(transfer) and not transfer.source.record.path:
             by_app.setdefault(transfer.key[:2], []).append((transfer, volume))
     for pairs in by_app.values():
         volumes = [volume for _, volume in pairs]
@@ -139,7 +143,7 @@ class _RestorePlanner:
         self._draft = draft
         self._transfers = transfers
         self._nodes = draft.store.table(Node).by_id()
-        self._removal = removal_id(draft.new_id())
+        self._removal_id = removal_id(draft.new_id())
         self._new_count = 0
 
     def plan(self, transfer: Transfer) -> Volume:
@@ -151,8 +155,8 @@ class _RestorePlanner:
             self._check_new(transfer)
         else:
             self._check_idle(target, source)
-        if _returns_snapshot(transfer):
-            return self._return_snapshot(source)
+        if _undeletes_snapshot(transfer):
+            return self._undelete_snapshot(source)
         is_complete = source.is_whole and not source.record.path and not _would_lose_secrets(transfer)
         if is_complete and (target is None or self._can_swap(source.volume, target)):
             return self._swap(transfer, target)
@@ -167,8 +171,8 @@ class _RestorePlanner:
         return volume
 
     def _trash_id(self, volume: Volume) -> str:
-        self.reply.trash_id = self._removal
-        return entry_id(self._removal, volume.meta.id) if len(self._transfers) > 1 else self._removal
+        self.reply.trash_id = self._removal_id
+        return entry_id(self._removal_id, volume.meta.id) if len(self._transfers) > 1 else self._removal_id
 
     def _check_new(self, transfer: Transfer) -> None:
         source = transfer.source
@@ -208,7 +212,8 @@ class _RestorePlanner:
         if target.node_id in ("", source.node_id):
             return True
         is_healthy = self._nodes.get(target.node_id, Node()).state == NODE_STATE_READY and not target.HasField("search")
-        if is_healthy and driver_of(target.storage) == LOCAL:  # a copy has room, and leaves the tasks where they are
+        # a refill is possible there, and leaves the tasks on their host
+        if is_healthy and driver_of(target.storage) == LOCAL:
             return False
         self._check_host_up(source)
         scratch = draft.scratch()
@@ -229,7 +234,7 @@ class _RestorePlanner:
         inherited_id = source_settings.backup_status.good.snapshot.id or source_settings.backup_status.inherited_id
         settings = source_settings if target is None else settings_of(target)
         if target is None and not transfer.is_undo:
-            settings.ClearField("backup_status")  # backups go by the name
+            settings.ClearField("backup_status")  # backups belong to the volume's name
             settings.shared_name = (
                 source_settings.shared_name if transfer.name == source_settings.name and not in_trash(source) else ""
             )
@@ -261,7 +266,7 @@ class _RestorePlanner:
             self.reply.warnings.append(
                 f"the data of {origin} have left the trash, and are only in {transfer.full_name}"
             )
-        self._apply(volume, settings)
+        self._apply_settings(volume, settings)
         _clear_data_alarms(draft, volume)
         return volume
 
@@ -275,7 +280,7 @@ class _RestorePlanner:
         put_in_trash(draft, old, new_record(draft, target, Trashed.CAUSE_REPLACED, self._trash_id(target)))
         old.removing = old.removing or not has_held_data(target)
 
-    def _apply(self, volume: Volume, settings: VolumeSettings) -> None:
+    def _apply_settings(self, volume: Volume, settings: VolumeSettings) -> None:
         draft = self._draft
         volume.shared_name = settings.shared_name
         others = (
@@ -323,7 +328,7 @@ class _RestorePlanner:
             put_in_trash(draft, draft.edit(source.volume), source.record)
         volume.refill.CopyFrom(VolumeRefill(id=self._trash_id(volume), entry_id=source.id))
 
-    def _return_snapshot(self, source: Entry) -> Volume:
+    def _undelete_snapshot(self, source: Entry) -> Volume:
         entry = editable_entry(self._draft, source)
         assert entry is not None and entry.snapshot is not None
         check_new_snapshot(source.volume, entry.snapshot.name)
@@ -348,13 +353,16 @@ def _would_lose_secrets(transfer: Transfer) -> bool:
     return in_trash(source.volume) and bool(source.record.secret_ids) and is_elsewhere
 
 
-def _returns_snapshot(transfer: Transfer) -> bool:
+def _undeletes_snapshot(transfer: Transfer) -> bool:
     source = transfer.source
     return source.record.cause == Trashed.CAUSE_SNAPSHOT_REMOVED and transfer.is_undo and not in_trash(source.volume)
 
 
 def _clear_data_alarms(draft: Draft, volume: Volume) -> None:
-    """Ends the alarms about data that were ahead of the volume or left behind: an operator has chosen its data."""
+    """Ends the alarms about trashed data that were newer than the volume's, or that a task left behind.
+
+    They no longer apply, because an operator has chosen the volume's data.
+    """
     if len(unfiltered(draft.store).table(BackupTarget)):
         accept_present(draft, volume)
     for stored in entries_of_app(draft.store, volume.meta.tenant, volume.app):

@@ -1,4 +1,7 @@
-"""Gives an app the generated secrets that restored or renamed data ask for. Pure."""
+"""Gives an app the generated secrets that belong to restored or renamed data. Pure.
+
+A *staged* secret is a new version that has not been given to its app yet.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ from spec.formatting import names_text
 from spec.http.files import all_files
 from spec.volumes.storage import full_name
 
-Reseal = Callable[[TaskFile, str], TaskFile]  # returns the secret's value, sealed for another name
+Reseal = Callable[[TaskFile, str], TaskFile]  # returns the secret's value, encrypted for another name
 
 
 def stage_secrets(
@@ -31,7 +34,9 @@ def stage_secrets(
 ) -> list[TaskFile]:
     """Returns new, unstored versions of those secrets that the app of `targets` lacks or must get back.
 
-    Raises Refused if the app's other data may depend on a present value, and the operator has not chosen."""
+    Raises Refused if the app's other data may depend on a secret's current value, and the operator has not chosen which
+    value to use.
+    """
     tenant = targets[0].meta.tenant
     app = targets[0].app
     staged: dict[str, TaskFile] = {}
@@ -43,7 +48,9 @@ def stage_secrets(
             if name in staged or (present is not None and not (present.generated and present.app == app)):
                 continue
             resealed = reseal(file, name)
-            if present is None or (not same_content(present, resealed) and _replaces(draft, present, targets, choice)):
+            if present is None or (
+                not same_content(present, resealed) and _should_replace(draft, present, targets, choice)
+            ):
                 resealed.app = app
                 resealed.generated = True
                 resealed.outlives_app = file.outlives_app
@@ -71,7 +78,7 @@ def release_secret(draft: Draft, file: TaskFile) -> None:
             move_services(draft, created, present.version)
 
 
-def _replaces(draft: Draft, present: TaskFile, targets: Sequence[Volume], choice: SecretChoice.ValueType) -> bool:
+def _should_replace(draft: Draft, present: TaskFile, targets: Sequence[Volume], choice: SecretChoice.ValueType) -> bool:
     if choice:
         return choice == SECRET_CHOICE_RESTORE
     app = present.meta.tenant, present.app

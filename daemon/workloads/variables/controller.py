@@ -1,4 +1,4 @@
-"""Seals the variables of an upgraded cluster, as plan.py decides."""
+"""Encrypts the environment variables of services in an upgraded cluster, as plan.py decides."""
 
 from __future__ import annotations
 

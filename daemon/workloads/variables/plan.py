@@ -1,6 +1,6 @@
-"""Seals the variables that an earlier release stored in the clear, and seals them again under a new cluster key. Pure.
+"""Encrypts (*seals*) environment variables that an earlier Fairway version stored in the clear. Pure.
 
-Hosts get the same specs as before, so no task is replaced.
+It also seals them again under a new cluster key. Hosts get the same specs as before, so no task is replaced.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ from proto.rules.levels import RELEASES_LEVEL
 from raft.cluster_level import feature_level_of
 from raft.store import Store
 
-# The reasons of earlier releases quote values, and nothing marks where a value ends.
+# In earlier Fairway versions, the stored reason for a rollout quotes the values of variables. Nothing marks where a
+# value ends, so the rest of the text is dropped.
 _QUOTED_VALUE = re.compile(r"(\benvironment \S+?)(?: added)?: .*", re.DOTALL)
 
 

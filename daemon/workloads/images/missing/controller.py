@@ -1,4 +1,7 @@
-"""Pulls the images that services wait for, as plan.py decides."""
+"""Pulls the images that services wait for, as plan.py decides.
+
+An `Importer` describes the tenant or app for which an image is pulled, and with which rights.
+"""
 
 from __future__ import annotations
 

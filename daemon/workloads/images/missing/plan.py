@@ -1,4 +1,7 @@
-"""Decides which missing images to pull for services, and when to retry. Pure."""
+"""Decides which missing images to pull for services, and when to retry. Pure.
+
+An `Importer` describes the tenant or app for which an image is pulled, and with which rights.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,7 @@ def wanted_images(store: Store) -> dict[Importer, list[str]]:
                 by_app.setdefault(ImageScope(tenant_of(service), service.app), set()).add(name)
     if not by_app:
         return {}
-    # It is not known who deployed a name, so it is pulled with the least rights of all who could have.
+    # It is not known who deployed a service, so its image is pulled with the least rights of all who could have.
     strict = Strictness(store)
     granted = {(grant.tenant, grant.app) for grants in grants_in(store) for grant in grants if deployed_to([grant])}
     by_importer: dict[Importer, set[str]] = {}

@@ -20,7 +20,8 @@ from raft.store import Store
 DAY_MS = 86_400_000
 # how long project files that no revision uses are kept: a deploy sends them before it begins
 PROJECT_FILES_UNUSED_MS = 3_600_000
-PRESSURE_UNUSED_MS_MIN = 3_600_000  # even on a full disk, a newer image stays: it may be deployed at any moment
+# even on a full disk, an image that is unused for less than this stays: it may be deployed at any moment
+PRESSURE_UNUSED_MS_MIN = 3_600_000
 
 
 @dataclass(frozen=True)
