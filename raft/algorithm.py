@@ -1,13 +1,13 @@
 """Adapts PySyncObj 0.3.17, leaving out its threads, sockets, pickles, dumps and replication.
 
-PySyncObj still handles terms, roles, campaigns, counting and granting votes, accepting the entries that the guard
-passes, the leader's commit rule, and stepping down without a majority. Names that begin with `_SyncObj__` are private
-to it, which is why its version is pinned exactly.
+PySyncObj still handles terms, roles, campaigns, counting and granting votes, accepting the entries that the message
+filter (the "guard", raft/guard.py) lets through, the leader's commit rule, and stepping down without a majority. Names
+that begin with `_SyncObj__` are private to it, which is why its version is pinned exactly.
 
 These parts are overridden:
 - Sending entries. It sends a lagging member the whole log at once, and splits large entries into chunks that its
   receiver joins wrongly. raft/replication.py sends within a window instead.
-- Applying. It applies entries before they are on disk, and stops permanently at one that raises. The driver applies
+- Applying. It applies entries before they are on disk, and stops permanently at one that raises. raft/driver.py applies
   them instead, once they are durable.
 - Dumps and membership. It pickles its own objects; see raft/snapshot.py and raft/entry.py instead.
 """
@@ -68,7 +68,10 @@ class _NoPoller:
 
 
 class Algorithm(SyncObj):  # type: ignore[misc]
-    """Implements one member's consensus state machine. Every call runs within `ambient(now, random)`."""
+    """Implements one member's consensus state machine.
+
+    Every call runs within `ambient(now, random)`, which gives PySyncObj its time and its random numbers.
+    """
 
     _SyncObj__raftState: int
     _SyncObj__raftCurrentTerm: int

@@ -1,8 +1,8 @@
 """Replaces PySyncObj's clock and random generator, and disables its use of pickle.
 
-PySyncObj 0.3.17 reads a global clock and a global random generator. `ambient` substitutes the caller's, for one call in
-one thread. Many members with their own clocks can thus share a process in tests, and every decision depends only on its
-inputs.
+PySyncObj 0.3.17 reads a global clock and a global random generator. The context manager `ambient` substitutes the
+caller's clock and generator, for one block in one thread. Many members with their own clocks can thus share a process
+in tests, and every decision depends only on its inputs.
 
 PySyncObj also pickles messages, log entries and dumps, which would let anyone who reaches its port run code. Fairway
 uses none of those paths. The functions are disabled so that an overlooked path fails instead of unpickling.
@@ -23,26 +23,26 @@ from proto.process import clock
 _TimeAndRandom = tuple[float | None, Callable[[], float] | None]
 
 
-class _Ambient(threading.local):
+class _ThreadOverrides(threading.local):
     now: float | None = None
     random: Callable[[], float] | None = None
 
 
-_ambient = _Ambient()
+_overrides = _ThreadOverrides()
 
 
-class _AmbientRandom:
+class _RandomOverride:
     """Replaces the `random` module within PySyncObj."""
 
     @staticmethod
     def random() -> float:
-        if _ambient.random is None:
+        if _overrides.random is None:
             raise RuntimeError("PySyncObj was called outside of raft.ambient.ambient()")
-        return _ambient.random()
+        return _overrides.random()
 
 
 def _monotonic() -> float:
-    return clock.monotonic_s() if _ambient.now is None else _ambient.now
+    return clock.monotonic_s() if _overrides.now is None else _overrides.now
 
 
 def _refuse(*_arguments: Any, **_options: Any) -> NoReturn:
@@ -59,16 +59,16 @@ class ambient:  # a generator would be ten times slower, and this runs several t
         self._previous: _TimeAndRandom = (None, None)
 
     def __enter__(self) -> None:
-        self._previous = (_ambient.now, _ambient.random)
-        _ambient.now, _ambient.random = self._current
+        self._previous = (_overrides.now, _overrides.random)
+        _overrides.now, _overrides.random = self._current
 
     def __exit__(self, *_error: object) -> None:
-        _ambient.now, _ambient.random = self._previous
+        _overrides.now, _overrides.random = self._previous
 
 
 def _install() -> None:
     pysyncobj.syncobj.monotonicTime = _monotonic
-    pysyncobj.syncobj.random = _AmbientRandom
+    pysyncobj.syncobj.random = _RandomOverride
     for name in ("load", "loads", "dump", "dumps"):
         setattr(pysyncobj.pickle, name, _refuse)
     pysyncobj.journal.loads = _refuse

@@ -14,7 +14,7 @@ from raft.store import Store
 
 PIECE_BYTES = 256 * 1024
 
-Files = Callable[[], Iterable[tuple[str, bytes]]]  # yields (name, chunk) for BackupWriter.files
+Files = Callable[[], Iterable[tuple[str, bytes]]]  # yields (file name, chunk) for further files to include
 
 
 def backup_of(
@@ -23,8 +23,8 @@ def backup_of(
     """Yields a backup of `store` in chunks, some of them empty.
 
     The state is captured when iteration starts. Stored objects are immutable, so the store may change meanwhile. Sets
-    the format, revision and tables of `header`. `term` is the newest known term. A chunk takes a few milliseconds of
-    CPU. `files` is called after the state has been written.
+    the format, revision and tables of `header`. `term` is the newest known Raft term. A `sealing_key` encrypts the
+    backup. A chunk takes a few milliseconds of CPU. `files` is called after the state has been written.
     """
     snapshot = take(store, store.revision, term, ())
     header.revision = snapshot.revision
@@ -41,8 +41,8 @@ def backup_of(
         yield writer.add(outgoing.piece.data)
     yield writer.finish()
     if files is not None:
-        for name, piece in files():
-            yield writer.files(name, piece)
+        for name, chunk in files():
+            yield writer.files(name, chunk)
     yield writer.end()
 
 

@@ -1,4 +1,8 @@
-"""Reads the cluster's feature level from the store, and checks transactions against it."""
+"""Reads the cluster's feature level from the store, and checks transactions against it.
+
+A "feature level" is a version number of the stored data and commands, which the cluster raises once all hosts support
+it.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 `decode` returns only known messages: the sender can neither name a class nor run code. Numbers are bounded so that
 later arithmetic cannot overflow their fields.
+
+In the messages, `rehearsal` marks a Raft pre-vote. `round` is a sequence number of the leader, which replies echo.
+`log_id` is a random number that identifies a member's log. `handed_over` marks an election that the leader asked for.
 """
 
 from __future__ import annotations

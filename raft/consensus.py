@@ -1,11 +1,12 @@
-"""Combines the guard, PySyncObj, pre-votes, replication and snapshots into one member's consensus.
+"""Combines the message filter, PySyncObj, pre-votes, replication and snapshots into one member's consensus.
 
 This module has no I/O, clock or randomness of its own. `deliver` and `tick` are given the time, and outgoing messages
 collect in `outbox`. The caller (raft/driver.py) makes the journal durable before it sends messages that depend on it.
 
-In names, a "rehearsal" is Raft's pre-vote: a poll that precedes an election and does not raise the term. A
-"log id" is a random number that tells a member's log from one that replaced it after a loss. A "round" numbers the
-leader's messages, so that replies can confirm that it still leads. A "notice" tells followers of a new commit index.
+The "guard" (raft/guard.py) is the message filter: it decides what PySyncObj may see. In names, a "rehearsal" is Raft's
+pre-vote: a poll that precedes an election and does not raise the term. A "log id" is a random number that tells a
+member's log from one that replaced it after a loss. A "round" numbers the leader's messages, so that replies can
+confirm that it still leads. A "notice" tells followers of a new commit index.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ from raft.status import Role
 log = logging.getLogger(__name__)
 
 TIMER_GRAIN_SECONDS = 0.001  # PySyncObj's timers fire strictly after their deadline
-NON_VOTER_TICK_SECONDS = 10.0  # extra delay between ticks for a member with neither a vote nor a leader
+NON_VOTER_TICK_SECONDS = 10.0  # extra delay between ticks for a member that has no vote and knows no leader
 DISCONNECTED_HEARTBEATS = 3  # a disconnected leader counts as gone after this many missed heartbeats
 
 
@@ -89,14 +90,14 @@ class Consensus:
         self._campaign_handed_over = False
         self._retry_seconds = float("inf")  # retry interval of an election caused by a broken connection
         self._led_term = 0
-        self._last_heartbeat_at = now  # time of the last heartbeat
-        self._round_received = 0
+        self._last_heartbeat_at = now
+        self._received_round_number = 0
         self._incoming: Incoming | None = None
         self._notice_at: float | None = None
         self.snapshots_refused = 0
         self._refresh_members()
         if self._is_only_voter:
-            self._pre_vote_won = True  # nobody else could win
+            self._pre_vote_won = True  # no other member could win an election
 
     # ---- state --------------------------------------------------------------------------------
 
@@ -154,7 +155,7 @@ class Consensus:
                 return now
             due = self.algorithm.election_at()
             if not self._has_vote and self.algorithm.leader_id() is None:
-                due += NON_VOTER_TICK_SECONDS  # it has no election to begin and no leader to forget
+                due += NON_VOTER_TICK_SECONDS  # the election timeout would have nothing to do
             if self.quorum(now):
                 due = min(due, self.leader_heard_at + self._silence_s_max)
             return due + TIMER_GRAIN_SECONDS
@@ -166,12 +167,12 @@ class Consensus:
     # ---- input --------------------------------------------------------------------------------
 
     def note_turn(self, due_s: float, ended_s: float) -> None:
-        """Adapts the timeouts to how late this member's turns (iterations of the driver's loop) end."""
-        previous_stretch = self._slowness.stretch
+        """Scales the timeouts to how late this member's turns (iterations of the Raft loop) end."""
+        previous_factor = self._slowness.stretch
         self._slowness.note_turn(due_s, ended_s)
-        if (stretch := self._slowness.stretch) != previous_stretch:
-            self._silence_s_max = stretch * self._settings.election_ms_min / 1000
-            self.algorithm.stretch_timeouts(stretch)
+        if (factor := self._slowness.stretch) != previous_factor:
+            self._silence_s_max = factor * self._settings.election_ms_min / 1000
+            self.algorithm.stretch_timeouts(factor)
 
     def connected(self, member: str, up: bool) -> None:
         """Records that the connection to a member opened, or broke and lost the messages in flight."""
@@ -205,7 +206,7 @@ class Consensus:
         if verdict.reply_accepted and isinstance(message, AppendReply | SnapshotReply):
             self._record_log_id(sender, message.log_id)
         if verdict.deliver is not None:
-            self._round_received = message.round if isinstance(message, Append) else 0
+            self._received_round_number = message.round if isinstance(message, Append) else 0
             with ambient(now, self._random):
                 if verdict.vote:
                     self._votes[1].add(sender)
@@ -250,7 +251,7 @@ class Consensus:
                 self._refresh_members()
 
     def send_new(self, now: float) -> None:
-        """Sends what this leader has appended: at once to a majority, and soon to the others."""
+        """Sends newly appended entries: at once to a majority, and soon to the other members."""
         self.replication.send_new(now)
         if not self.replication.notice_needed():
             self._notice_at = None
@@ -261,7 +262,7 @@ class Consensus:
             self._notice_at = None
 
     def append(self, command: bytes) -> int:
-        """Adds a command to this leader's log; returns its index."""
+        """Adds a command to this leader's log and returns its index."""
         assert self.leads
         index = self.algorithm.append(command)
         self._refresh_members()
@@ -284,7 +285,7 @@ class Consensus:
         return True
 
     def new_round(self, now: float) -> int:
-        """Sends a message to every member; whoever answers confirms that this member still leads."""
+        """Starts a round of heartbeats and returns its number. Each reply confirms that this member still leads."""
         self.replication.round += 1
         self.replication.send_heartbeats(now)
         return self.replication.round
@@ -420,7 +421,7 @@ class Consensus:
                 success = message["success"]
                 reset = message["reset"]
                 term = self.algorithm.term()
-                round_ = self._round_received
+                round_ = self._received_round_number
                 self._send(member, AppendReply(term, index, success, reset, round_, self._journal.log_id))
             case kind:
                 raise MemberFault(f"PySyncObj wanted to send a message of type {kind!r}")
@@ -430,10 +431,10 @@ class Consensus:
         if self._led_term != self.algorithm.term():
             self._led_term = self.algorithm.term()
             self.replication.restart()
-        is_in_step = self.replication.in_step(self._last_heartbeat_at)
+        all_caught_up = self.replication.in_step(self._last_heartbeat_at)
         self._last_heartbeat_at = self._now
         self.replication.send_heartbeats(self._now)
-        return (self._settings.quiet_heartbeat_ms if is_in_step else self._settings.heartbeat_ms) / 1000
+        return (self._settings.quiet_heartbeat_ms if all_caught_up else self._settings.heartbeat_ms) / 1000
 
     # ---- members and view ---------------------------------------------------------------------
 

@@ -1,4 +1,4 @@
-"""Manages a member's SQLite file, which holds the log, the vote and a readable form of the store's tables.
+"""Manages a member's SQLite file, which holds the Raft log, the vote and a readable form of the store's tables.
 
     sqlite3 /var/lib/fairway/raft/cluster.sqlite "select name, text from tasks"
 
@@ -27,9 +27,10 @@ from raft.wal_check import check_wal
 FILE_NAME = "cluster.sqlite"
 FORMAT = 1
 WAL_PAGES = 1000  # the WAL is checkpointed after this many pages of 4 KiB
-ROWS_AT_ONCE = (64, 16, 4, 1)  # rows per statement; few sizes, since each is compiled and cached
+ROWS_AT_ONCE = (64, 16, 4, 1)  # rows per statement; few sizes, since each statement is compiled and cached
 CACHE_KIB = 2048
-BUSY_SECONDS_MAX = 0.5  # wait for another program's lock; blocks sending, so it is below the election timeout
+# How long to wait for another program's lock. The wait blocks sending, so it is below the election timeout.
+BUSY_SECONDS_MAX = 0.5
 _BUSY = (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED)
 _TRANSIENT_ERRORS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EINTR, errno.EAGAIN)
 NO_ROOM = "no room for the cluster's state: free some on the disk that holds it"
@@ -145,9 +146,9 @@ def open_database(path: Path | str) -> sqlite3.Connection:
 def choose_locking_mode(database: sqlite3.Connection, path: Path) -> None:
     """Selects exclusive locking if the disk is full. Call it before the first use of a file in WAL mode.
 
-    SQLite then needs no shared-memory file, but no other program can read the open database. SQLite maps that file
-    after writing only one byte per 4 KiB. If blocks are smaller or copied on write, the rest cannot be allocated, and
-    the process dies of SIGBUS.
+    With exclusive locking SQLite needs no shared-memory file, but no other program can read the open database. SQLite
+    maps the shared-memory file after writing only one byte per 4 KiB. If blocks are smaller or copied on write, the
+    rest of it cannot be allocated on a full disk, and the process dies of SIGBUS.
     """
     if is_full(path.parent):
         database.execute("pragma locking_mode=exclusive")
@@ -188,7 +189,7 @@ def is_corrupt(error: Exception) -> bool:
 def fault_of(error: Exception, context: str) -> MemberFault:
     """Converts a read error to a fault, which is StateDamaged if the file's content is to blame.
 
-    A changed name in the schema gives SQLITE_ERROR, and a value that cannot be decoded an error without a code.
+    A changed name in the schema gives SQLITE_ERROR, and a value that cannot be decoded gives an error without a code.
     """
     code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF
     is_damaged = is_corrupt(error) or (code == sqlite3.SQLITE_ERROR and not isinstance(error, OSError))

@@ -1,7 +1,8 @@
 """Maintains data derived from a table, such as extra indexes, at a cost proportional to the changes.
 
-The data are not replicated, and cost nothing until they are requested. They follow the table itself rather than the
-watchers' batches, so they are also correct within `Store.rehearsal`.
+The data are not replicated, and cost nothing until they are requested. They are updated from the table's own writes
+rather than from change notifications, so they are also correct while `Store.rehearsal` applies transactions
+tentatively.
 """
 
 from __future__ import annotations
@@ -33,22 +34,22 @@ class Changed(Generic[M]):
     def __init__(self) -> None:
         self.before: dict[str, M | None] = {}
         self.lost = False
-        self.held: list[object] = []  # keeps alive what the objects in `before` refer to
+        self.held: list[object] = []  # strong references to what the objects in `before` refer to
         self.held_bytes = 0
-        self._held_for_taken: list[object] = []
+        self._previously_held: list[object] = []
 
     def take(self) -> dict[str, M | None]:
         """Returns the previous values by id, and starts a new collection."""
         previous_values = self.before
         self.before = {}
-        self._held_for_taken = self.held
+        self._previously_held = self.held
         self.held = []
         self.held_bytes = 0
         return previous_values
 
 
 class Groups:
-    """Indexes ids by key, in table order."""
+    """Indexes object ids by key, in the order of the table."""
 
     def __init__(self, keys_of: Callable[[Any], Iterable[Key]]) -> None:
         self.ids: dict[Key, dict[str, None]] = {}

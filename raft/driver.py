@@ -1,8 +1,12 @@
-"""Drives one member in turns, without threads or sockets. A turn ticks, persists, sends, applies and answers.
+"""Runs the Raft loop of one member, without threads or sockets.
 
-The owner (raft/worker.py or a simulator) passes in messages and requests, calls `turn` with the time, and then sends
-the returned messages. By then the log, term and vote on which they depend are on disk. After any exception the driver
-must be discarded.
+A "turn" is one iteration of that loop: it runs the timers, writes to disk, sends messages, applies committed entries
+and answers requests. The owner (raft/worker.py or a simulator) passes in messages and requests, calls `turn` with the
+time, and then sends the returned messages. By then the log, term and vote on which they depend are on disk. After any
+exception the driver must be discarded.
+
+A "ticket" is the object by which the caller matches an answer to its request. A "barrier" is a request that waits until
+a linearizable read is safe. A stored row's "text" is its object as JSON, which is filled in later for people to read.
 """
 
 from __future__ import annotations
@@ -55,7 +59,7 @@ class Turn:
 @dataclass(frozen=True)
 class _Barrier:
     ticket: object
-    round: int
+    round: int  # the sequence number of the heartbeats that a majority must answer
     read_index: int
 
 
@@ -87,10 +91,10 @@ class Driver:
         self.consensus = Consensus(
             settings, self.journal, self._stored_position.index, now, random, self._take_snapshot, self._install, rules
         )
-        self._changes = Changes(self.consensus, self.journal)
+        self._membership_changes = Changes(self.consensus, self.journal)
         self._requests: deque[AnyRequest] = deque()
-        self._waiting: dict[int, tuple[int, object]] = {}  # index -> (term, ticket)
-        self._barriers: list[_Barrier] = []
+        self._pending_proposals: dict[int, tuple[int, object]] = {}  # index -> (term, ticket)
+        self._pending_barriers: list[_Barrier] = []
         self._installed_snapshot: Snapshot | None = None
         self._batch_until = now
         self._flush_due = self._eraser.due_at(self.store, now)
@@ -117,21 +121,24 @@ class Driver:
             return now
         requests_due = NEVER
         if self._requests:
-            requests_due = self._batch_until if self._waiting or self._barriers else now
+            requests_due = self._batch_until if self._pending_proposals or self._pending_barriers else now
         return min(
-            requests_due, self.consensus.wake_at(now), self._changes.wake_at(now), min(self._flush_due, self._text_due)
+            requests_due,
+            self.consensus.wake_at(now),
+            self._membership_changes.wake_at(now),
+            min(self._flush_due, self._text_due),
         )
 
     def idle(self, now: float) -> bool:
-        """Returns whether a turn would write, send and answer nothing. Assumes that only messages arrived."""
+        """Returns whether a turn would write, send and answer nothing. Assumes that all input was messages."""
         consensus = self.consensus
         return not (
             consensus.outbox
-            or self._barriers
+            or self._pending_barriers
             or self._installed_snapshot is not None
             or self.journal.dirty
-            or (self._waiting and not consensus.leads)
-            or self._changes.wake_at(now) < NEVER
+            or (self._pending_proposals and not consensus.leads)
+            or self._membership_changes.wake_at(now) < NEVER
             or consensus.can_make_progress()
             or self.wake_at(now) <= now
         )
@@ -142,13 +149,14 @@ class Driver:
         """Runs one turn. Raises MemberFault if the disk fails or the state can no longer be trusted.
 
         If `send` is given, messages leave as early as is safe, and the returned outbox is empty. A leader's entries
-        leave before the disk write (see `_take_early_appends`), and all others before anything is applied.
+        leave before the disk write (see `_take_early_appends`), and all other messages leave before anything is
+        applied.
         """
         turn = Turn()
-        if now >= self._batch_until or not (self._waiting or self._barriers):
+        if now >= self._batch_until or not (self._pending_proposals or self._pending_barriers):
             self._take_requests(turn, now)
         self.consensus.tick(now)
-        self._step_changes(turn, now)
+        self._step_membership_change(turn, now)
         if send is not None and (early_appends := self._take_early_appends()):
             send(early_appends)
         try:
@@ -172,7 +180,7 @@ class Driver:
 
     def close(self, write: bool) -> list[Answer]:
         """Fails the waiting requests. With `write`, also flushes the tables so that the next start is quick."""
-        answers = self._fail_waiting("consensus stops on this host")
+        answers = self._fail_pending_requests("consensus stops on this host")
         try:
             if write and self._state_file.dirty_count:
                 self._flush_due = 0.0
@@ -202,9 +210,9 @@ class Driver:
             elif isinstance(request, ReadBarrier):
                 barriers.append(request)
             elif isinstance(request, Follow):
-                turn.answers.append(self._changes.follow(request))
+                turn.answers.append(self._membership_changes.follow(request))
             else:
-                answer = self._changes.start(request, now)
+                answer = self._membership_changes.start(request, now)
                 if answer is not None:
                     turn.answers.append(answer)
         if barriers:
@@ -220,15 +228,15 @@ class Driver:
             refusal = NotLeader(consensus.algorithm.leader_id())
         elif not has_quorum:
             refusal = Unavailable("this host hears no majority of the voters: nothing can be changed now")
-        elif self._changes.handing_over:
+        elif self._membership_changes.handing_over:
             refusal = Unavailable("the leadership is being handed over: try again in a moment")
-        elif len(self._waiting) >= self._settings.proposals_waiting_max:
-            refusal = Unavailable(f"{len(self._waiting)} changes wait to be committed: try again in a moment")
+        elif len(self._pending_proposals) >= self._settings.proposals_waiting_max:
+            refusal = Unavailable(f"{len(self._pending_proposals)} changes wait to be committed: try again in a moment")
         else:
             indexes: list[int] = []
             for ticket in tickets:
                 indexes.append(consensus.append(build_command(indexes)))
-                self._waiting[indexes[-1]] = (consensus.algorithm.term(), ticket)
+                self._pending_proposals[indexes[-1]] = (consensus.algorithm.term(), ticket)
             return
         turn.answers.extend((ticket, refusal) for ticket in tickets)
 
@@ -241,15 +249,15 @@ class Driver:
         # A leader does not know the commit index until an entry of its own term is committed.
         read_index = max(algorithm.commit_index(), algorithm.noop_index())
         round_ = self.consensus.new_round(now)
-        self._barriers.extend(_Barrier(barrier.ticket, round_, read_index) for barrier in barriers)
+        self._pending_barriers.extend(_Barrier(barrier.ticket, round_, read_index) for barrier in barriers)
 
-    def _step_changes(self, turn: Turn, now: float) -> None:
+    def _step_membership_change(self, turn: Turn, now: float) -> None:
         last_index = self.journal.last_index
-        answer = self._changes.step(now)
+        answer = self._membership_changes.step(now)
         if answer is not None:
             turn.answers.append(answer)
-        if not self.consensus.leads and (self._waiting or self._barriers):
-            turn.answers.extend(self._fail_waiting("leadership was lost before it was committed"))
+        if not self.consensus.leads and (self._pending_proposals or self._pending_barriers):
+            turn.answers.extend(self._fail_pending_requests("leadership was lost before it was committed"))
         if self.consensus.leads and self.journal.last_index > last_index:
             self.consensus.send_new(now)  # sends the entries appended since the tick
 
@@ -276,27 +284,27 @@ class Driver:
         self.consensus.outbox = deferred_messages
         return early_messages
 
-    def _fail_waiting(self, reason: str) -> list[Answer]:
+    def _fail_pending_requests(self, reason: str) -> list[Answer]:
         answers: list[Answer] = [
             (ticket, Ambiguous(f"{reason}: it may happen or not, retry with the same request id"))
-            for _, ticket in self._waiting.values()
+            for _, ticket in self._pending_proposals.values()
         ]
         not_leader = NotLeader(self.consensus.algorithm.leader_id())
-        answers.extend((barrier.ticket, not_leader) for barrier in self._barriers)
-        self._waiting.clear()
-        self._barriers.clear()
+        answers.extend((barrier.ticket, not_leader) for barrier in self._pending_barriers)
+        self._pending_proposals.clear()
+        self._pending_barriers.clear()
         return answers
 
     def _answer_barriers(self, turn: Turn) -> None:
         applied_index = self.consensus.algorithm.applied_index()
         pending: list[_Barrier] = []
-        for barrier in self._barriers:
+        for barrier in self._pending_barriers:
             is_confirmed = "confirm-reads" not in self._rules or self.consensus.confirmed(barrier.round)
             if applied_index >= barrier.read_index and is_confirmed:
                 turn.answers.append((barrier.ticket, None))
             else:
                 pending.append(barrier)
-        self._barriers = pending
+        self._pending_barriers = pending
 
     # ---- disk ---------------------------------------------------------------------------------
 
@@ -358,7 +366,7 @@ class Driver:
         journal.compact(max(to_index, index))
 
     def _erase(self, now: float) -> None:
-        """Erases old state from the files. The tables on disk must include the last applied entry."""
+        """Erases deleted data from the files. The tables on disk must include the last applied entry."""
         revision = wanted_revision(self.store)
         self.journal.compact(min(revision, self._stored_position.index))
         with self._transaction():
@@ -412,7 +420,7 @@ class Driver:
             raise MemberFault(
                 f"log entry {index} is of kind {kind}, which this software does not know: start the newer software"
             )
-        waiting = self._waiting.pop(index, None)
+        waiting = self._pending_proposals.pop(index, None)
         if waiting is not None:
             outcome = result if waiting[0] == term else NotLeader(self.consensus.algorithm.leader_id())
             turn.answers.append((waiting[1], outcome))

@@ -1,7 +1,9 @@
-"""Erases the state before a revision from a member's files, such as values that have since been encrypted.
+"""Erases the data from before a revision from a member's files, such as plaintext that has since been encrypted.
 
-Deleted rows live on in the log, in free pages and in the write-ahead log. The driver drops the log's entries, and this
-module rewrites the rest.
+Deleted rows live on in the Raft log, in free pages and in the write-ahead log. raft/driver.py drops the entries of the
+Raft log, and this module rewrites the database and its write-ahead log.
+
+The store's "revision" is the log index of its latest change.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from raft.store import Store
 log = logging.getLogger(__name__)
 
 RETRY_SECONDS = 60.0
-SPREAD_SECONDS = 20.0  # a member answers nothing while it erases, so each picks its own time
+SPREAD_SECONDS = 20.0  # a member answers nothing while it erases, so each picks a random time in this span
 
 
 class Eraser:
@@ -57,7 +59,10 @@ class Eraser:
             self._due_at = now + RETRY_SECONDS
 
     def _check_free_space(self) -> None:
-        """Raises OSError unless there is room for two copies, and to rebuild the reserve that a vacuum gives up."""
+        """Raises OSError unless there is room for two copies of the database, plus some more.
+
+        The extra space rebuilds the reserve of free pages (raft/reserve.py), which a vacuum releases.
+        """
         if path := self._database.execute("pragma database_list").fetchall()[0][2]:
             needed_bytes = 2 * Path(path).stat().st_size + 2 * AMPLE_BYTES
             if shutil.disk_usage(path).free < needed_bytes:

@@ -33,7 +33,10 @@ class MemberFault(Exception):
 
 
 class StateDamaged(MemberFault):
-    """Reports corrupt stored state. The member has lost its votes and acknowledgements, so it needs a new log."""
+    """Reports corrupt stored state.
+
+    The member has forgotten which votes it gave and which entries it acknowledged, so it must rejoin with a new log.
+    """
 
 
 class NotWritten(MemberFault):

@@ -6,7 +6,7 @@ stops before applying it, because its state would diverge. Plain data fields nee
 unknown fields.
 
 To add a table, a command or a rule that changes a command's effect: increment FEATURE_LEVEL in proto/rules/levels.py,
-set the kind's `level` in raft/schema.py (or call `Draft.require_feature_level`), and propose it only once
+set the table's `level` in raft/schema.py (or call `Draft.require_feature_level`), and propose it only once
 `feature_level_of(store)` has reached that level.
 """
 

@@ -4,7 +4,7 @@ PySyncObj 0.3.17 acts on any well-formed message. Unguarded, it counts duplicate
 acknowledgements from other terms, truncates matching entries when an old message arrives late, commits entries that it
 never compared with the leader's log, and lets any candidate depose a live leader. `examine` drops, trims or rewrites
 messages to prevent that. It also answers messages that PySyncObj would ignore: a repeated vote request, a leader of an
-old term, and a pre-vote ("rehearsal") for a term in which this member has already voted.
+old term, and a pre-vote (called "rehearsal" in names) for a term in which this member has already voted.
 
 tests/raft/test_guard.py tests each invariant:
 - An entry that matches the leader's is never removed. The member stops rather than remove a committed entry.
@@ -14,6 +14,9 @@ tests/raft/test_guard.py tests each invariant:
 - A member that lost its log has forgotten its votes and acknowledgements, so it is ignored until it has been removed as
   a voter.
 - Candidates are ignored while the leader is alive, unless the leader asked for the election.
+
+A "log id" is a random number that tells a member's log from one that replaced it after a disk loss. A vote is tied to
+one log id. `View.rules` names the enabled checks; only tests disable any.
 """
 
 from __future__ import annotations
@@ -68,7 +71,7 @@ class View:
     log: Log
     log_id: int = 0
     log_ids: Mapping[str, int] = field(default_factory=dict)  # voter -> log id in the membership; 0 matches any log
-    rules: Rules = ALL_RULES  # raft/rules.py
+    rules: Rules = ALL_RULES  # the enabled checks (raft/rules.py)
 
 
 @dataclass(slots=True)  # not frozen, like View
@@ -209,7 +212,7 @@ def _append(view: View, sender: str, append: Append) -> Verdict:
     if rejection is not None:
         return rejection
     if "keep-matching-entries" not in view.rules and append.previous_index >= view.log.first_index:
-        return _pass_unguarded(append)
+        return _pass_unchecked(append)
     log = view.log
     previous_index = append.previous_index
     entries = append.entries
@@ -249,8 +252,8 @@ def _verified_commit(view: View, append: Append, verified_index: int) -> int:
     return min(append.commit_index, verified_index) if "commit-only-verified" in view.rules else append.commit_index
 
 
-def _pass_unguarded(append: Append) -> Verdict:
-    """Passes an Append on unguarded, so that PySyncObj truncates everything after `previous_index`."""
+def _pass_unchecked(append: Append) -> Verdict:
+    """Passes an Append on without checks, so that PySyncObj truncates everything after `previous_index`."""
     message = {
         "type": "append_entries",
         "term": append.term,

@@ -1,8 +1,11 @@
 """Passes changes, answers and status from the Raft thread to the main thread, in order.
 
-The Raft thread calls `ship` after its turns, and one callback in the main thread takes all that is queued. Objects are
-immutable and shared. If the main thread falls behind, one copy of the store's tables replaces the queued changes, which
-bounds the queue.
+The Raft thread calls `ship` after iterations of its loop, and one callback in the main thread takes all that is queued.
+Objects are immutable and shared. If the main thread falls behind, one copy of the store's tables replaces the queued
+changes, which bounds the queue.
+
+The main thread has its own copy of the store. `Store.take_over` replaces its tables, and `Store.absorb` applies changes
+to them.
 """
 
 from __future__ import annotations
@@ -22,7 +25,10 @@ from raft.watch import ChangeBatch
 
 
 class Ticket:
-    """Holds the answer to one request in the main thread. After `deadline` (trio's clock), the answer is `late`."""
+    """Holds the answer to one request in the main thread.
+
+    `late` is the error that becomes the answer if there is none by `deadline` (on trio's clock).
+    """
 
     __slots__ = ("answered", "deadline", "late", "outcome")
 
@@ -35,7 +41,7 @@ class Ticket:
 
 @dataclass
 class _PendingChanges:
-    listing: tuple[int, list[Table[Any]]] | None = None  # (revision, all tables), applied before the batches
+    full_copy: tuple[int, list[Table[Any]]] | None = None  # (revision, all tables), applied before the batches
     batches: list[ChangeBatch] = field(default_factory=list)
     change_count: int = 0
     answers: list[Answer] = field(default_factory=list)
@@ -55,13 +61,13 @@ class Handover:
     def ship(
         self, source: Store, batches: Sequence[ChangeBatch], answers: Sequence[Answer], whole: bool = False
     ) -> None:
-        """Queues a turn's changes and answers. With `whole`, queues all of `source` instead of the changes."""
+        """Queues changes and answers. With `whole`, queues a copy of all tables of `source` instead of the changes."""
         with self._lock:
             was_empty = self._pending is None
             pending = self._pending = self._pending or _PendingChanges()
             added_count = sum(len(batch.changes) for batch in batches)
             if whole or pending.change_count + added_count > self._changes_max:
-                pending.listing = (source.revision, source.tables())
+                pending.full_copy = (source.revision, source.tables())
                 pending.batches.clear()
                 pending.change_count = 0
             else:
@@ -80,8 +86,8 @@ class Handover:
             self._pending = None
         if pending is None:
             return
-        if pending.listing is not None:
-            revision, tables = pending.listing
+        if pending.full_copy is not None:
+            revision, tables = pending.full_copy
             self._store.take_over(tables, (), revision)
         for batch in pending.batches:
             self._store.absorb(batch.changes, batch.revision)

@@ -1,4 +1,4 @@
-"""Tunes the interpreter for a process that runs a member."""
+"""Tunes the interpreter for a process that runs Raft."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ import gc
 import sys
 
 SWITCH_SECONDS = 0.0005  # the longest that the Raft thread waits for a busy main thread
-YOUNG_OBJECTS_MAX = 10_000  # between collections; Python's 700 would scan and promote every write in flight
+# Allocations between garbage collections. With Python's default of 700, the objects of every write in flight would be
+# scanned and promoted to an older generation.
+YOUNG_OBJECTS_MAX = 10_000
 
 
 def tune() -> None:

@@ -1,8 +1,9 @@
 """Keeps PySyncObj's log, term, vote and commit index in memory, and tracks what is not yet on disk.
 
-The methods that PySyncObj calls never touch the disk. `flush` later writes a whole turn in the caller's SQLite
-transaction, so entries, term and vote become durable atomically. PySyncObj addresses entries by position rather than
-index. Position 0 is the base: the oldest entry kept, which the store has already applied.
+The methods that PySyncObj calls never touch the disk. `flush` later writes all changes of one iteration of the Raft
+loop in the caller's SQLite transaction, so entries, term and vote become durable atomically. PySyncObj addresses
+entries by position rather than index. Position 0 is the base: the oldest entry kept, which the store has already
+applied.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         self._voted_for: str | None = None
         self._commit_index = 1
         self._state_dirty = False
-        self._stored_commit = self._storing_commit = -COMMITS_UNSTORED_MAX  # nothing is stored
+        self._stored_commit = self._storing_commit = -COMMITS_UNSTORED_MAX  # no commit index is stored yet
         self.log_id = 0  # fixed for the life of the file, to tell this log from a replacement
         self._log_id_stored = False
         self._stored_from = 1  # the index of the first entry on disk
@@ -101,7 +102,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         pass
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
-        # This alone is not worth a write: after a restart, the member learns it again from the leader.
+        # A new commit index alone is not worth a write: after a restart, the member learns it again from the leader.
         self._commit_index = raftCommitIndex
 
     def getRaftCommitIndex(self) -> int:
@@ -120,7 +121,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
     def getVotedForNodeId(self) -> str | None:
         return self._voted_for
 
-    # ---- for the driver -----------------------------------------------------------------------
+    # ---- for raft/driver.py -------------------------------------------------------------------
 
     @property
     def first_index(self) -> int:
@@ -194,7 +195,7 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
             self.deleteEntriesTo(to_index - self.first_index)
 
     def flush(self, with_commit: bool = False) -> None:
-        """Writes pending changes in the caller's transaction. `with_commit` also forces out the commit index."""
+        """Writes pending changes in the caller's transaction. `with_commit` always includes the commit index."""
         if self._truncated:
             self._database.execute(
                 "delete from raft_log where log_index > ? or log_index < ?",
@@ -277,5 +278,5 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         if self._term < self._entries[-1][2]:
             raise StateDamaged("the log is ahead of the stored term")
         if self._commit_index > self.last_index and "commit-within-log" in self._rules:
-            # Both were written in one transaction, so the entries were here and acknowledged.
+            # The commit index and the entries were written in one transaction, so entries have been lost.
             raise StateDamaged("committed entries are missing from the log")

@@ -1,7 +1,7 @@
 """Implements a TLS connection between two members, with frames of bounded size.
 
-The socket is non-blocking. Sending a frame hands it straight to the kernel, before the turn's disk write and without
-waking a task. A task is needed only to send the rest when the kernel's buffer is full.
+The socket is non-blocking. Sending a frame hands it straight to the kernel, so it is in flight while Raft writes to
+disk, and no trio task has to wake up. A task is needed only to send the rest when the kernel's buffer is full.
 """
 
 from __future__ import annotations
@@ -94,7 +94,7 @@ class TlsConnection:
     def read(self) -> bytes | None:
         """Returns one TLS record, None if none is complete, or empty bytes if the peer has closed the connection.
 
-        OpenSSL does not read ahead, so the socket stays readable while there are more.
+        OpenSSL does not read ahead, so the socket stays readable while there are more records.
         """
         try:
             return self._connection.read(READ_BYTES)

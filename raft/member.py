@@ -5,8 +5,9 @@
     result = await member.propose(transaction)
     member.store.get(objects_pb2.Node, node_id)
 
-Everything here runs in the main trio loop. Consensus itself has a thread and a trio loop of its own
-(raft/worker.py), so that nothing the daemon does delays a heartbeat.
+Everything here runs in the main trio loop. Consensus itself has a thread and a trio loop of its own (raft/worker.py),
+so that nothing the daemon does delays a heartbeat. `Worker.seen` is the latest status that this thread has published. A
+"ticket" holds the answer to one request.
 """
 
 from __future__ import annotations
@@ -57,9 +58,9 @@ __all__ = [
 ]
 
 CHANGE_SLACK_MS = 2000  # added to the Raft thread's own time limit for a membership change
-TIMEOUT_SECONDS_COARSE = 1.0  # timeouts of at least this length may fire LATE_STEP_SECONDS late
+TIMEOUT_SECONDS_COARSE = 1.0  # timeouts of at least this length are checked only every TIMEOUT_POLL_SECONDS
 LATE_STEP_SECONDS = 0.1
-LATE_MS_MAX = 5000  # with several voters, a member that has had no turn for this long reports no quorum
+LATE_MS_MAX = 5000  # with several voters, a member whose Raft loop has not run for this long reports no quorum
 
 
 class Member:
@@ -79,7 +80,7 @@ class Member:
         self._tls = tls
         self._system = system or System()
         self._worker: Worker | None = None
-        self._waiting: set[Ticket] = set()
+        self._pending_tickets: set[Ticket] = set()
         self._status_waiters = trio.lowlevel.ParkingLot()  # tasks that wait for a status change
         self._request_waiters = trio.lowlevel.ParkingLot()  # `_expire_timeouts` waits here while there are no requests
 
@@ -112,7 +113,7 @@ class Member:
                     worker.stop()
         finally:
             self._worker = None
-            for ticket in self._waiting:
+            for ticket in self._pending_tickets:
                 ticket.outcome = Ambiguous("this host's daemon is stopping")
                 ticket.answered.set()
             self._notify()
@@ -153,7 +154,7 @@ class Member:
         timeout_error = Ambiguous(f"not committed within {timeout_s:g} s: retry with the same request id")
         tickets = self._new_tickets(len(transactions), timeout_s, timeout_error)
         self._send(ProposeChain(tickets, tuple(transactions)))
-        return [Proposal(ticket, self._waiting) for ticket in tickets]
+        return [Proposal(ticket, self._pending_tickets) for ticket in tickets]
 
     async def read_barrier(self, timeout_s: float = 10.0) -> None:
         """Waits until `store` reflects everything that was committed before the call.
@@ -204,7 +205,10 @@ class Member:
     # ---- status -------------------------------------------------------------------------------
 
     def may_be_deposed(self) -> bool:
-        """Returns whether this leader would have stepped down by now, if it were not slow (raft/slowness.py)."""
+        """Returns whether this leader has heard from no majority for longer than the configured limit.
+
+        It can still be the leader then, because an overloaded member lengthens its timeouts (raft/slowness.py).
+        """
         return self.status().majority_silent_s() > self.settings.leader_silence_ms_max / 1000
 
     def status(self) -> RaftStatus:
@@ -238,7 +242,7 @@ class Member:
         )
 
     def stalled_s(self) -> float:
-        """Returns the seconds since the last turn, or 0 if none is due (after a fault, or without other voters)."""
+        """Returns the seconds since the Raft loop last ran, or 0 if it may rest (after a fault, or as only voter)."""
         if self._worker is None or len((state := self._worker.seen).voters) <= 1:
             return 0.0
         return clock.monotonic_s() - state.at
@@ -268,7 +272,7 @@ class Member:
                 with trio.move_on_after(timeout_s):
                     await ticket.answered.wait()
         finally:
-            self._waiting.discard(ticket)
+            self._pending_tickets.discard(ticket)
         if not ticket.answered.is_set():
             raise timeout_error
         return _ticket_outcome(ticket)
@@ -278,11 +282,11 @@ class Member:
         if worker is None or worker.seen.role == "stopped":
             error = worker.seen.error if worker is not None else ""
             raise Unavailable(f"consensus does not run on this host{': ' + error if error else ''}")
-        if len(self._waiting) >= 2 * self.settings.proposals_waiting_max:
-            raise Unavailable(f"{len(self._waiting)} requests wait already: try again in a moment")
+        if len(self._pending_tickets) >= 2 * self.settings.proposals_waiting_max:
+            raise Unavailable(f"{len(self._pending_tickets)} requests wait already: try again in a moment")
         deadline = trio.current_time() + timeout_s
         tickets = tuple(Ticket(deadline, timeout_error) for _ in range(count))
-        self._waiting.update(tickets)
+        self._pending_tickets.update(tickets)
         self._request_waiters.unpark_all()
         return tickets
 
@@ -294,11 +298,11 @@ class Member:
     async def _expire_timeouts(self) -> None:
         """Expires long timeouts in batches, because a timer per request would double the cost of a request here."""
         while True:
-            while not self._waiting:
+            while not self._pending_tickets:
                 await self._request_waiters.park()
             await trio.sleep(LATE_STEP_SECONDS)
             now = trio.current_time()
-            for ticket in self._waiting:
+            for ticket in self._pending_tickets:
                 if ticket.deadline <= now and not ticket.answered.is_set():
                     ticket.outcome = ticket.late
                     ticket.answered.set()
@@ -307,7 +311,7 @@ class Member:
         """Wakes the tasks that watch the status, and fails the waiting requests if consensus has stopped."""
         worker = self._worker
         if worker is not None and worker.seen.role == "stopped" and worker.seen.error:
-            for ticket in self._waiting:
+            for ticket in self._pending_tickets:
                 if not ticket.answered.is_set():
                     ticket.outcome = Ambiguous(f"consensus stopped on this host: {worker.seen.error}")
                     ticket.answered.set()
@@ -319,7 +323,7 @@ class Proposal:
 
     def __init__(self, ticket: Ticket, waiting: set[Ticket]) -> None:
         self._ticket = ticket
-        self._waiting = waiting
+        self._pending_tickets = waiting
 
     async def result(self) -> TransactionResult:
         """Waits for the result. Raises NotLeader, Unavailable or Ambiguous, like `Member.propose`."""
@@ -330,7 +334,7 @@ class Proposal:
 
     def close(self) -> None:
         """Stops tracking the proposal. Safe to repeat."""
-        self._waiting.discard(self._ticket)
+        self._pending_tickets.discard(self._ticket)
 
 
 def _ticket_outcome(ticket: Ticket) -> TransactionResult | None:

@@ -1,6 +1,9 @@
 """Defines the messages between members. The connection identifies the sender, never the message.
 
 `term` is the sender's term. In a pre-vote ("rehearsal") and its replies, it is the term that the election would have.
+
+`round` is a sequence number of the leader. Replies echo it, which confirms that the sender still leads. A "log id" is a
+random number that tells a member's log from one that replaced it after a disk loss. A vote is tied to one log id.
 """
 
 from __future__ import annotations

@@ -1,10 +1,11 @@
 """Records the log's progress in a separate file, to detect writes that have vanished without a trace.
 
 A truncated or deleted write-ahead log, or an old copy of the database, passes every checksum. The member would then
-vote and acknowledge under its old log id, although it has forgotten votes and entries.
+vote and acknowledge under its old log id (the random number that identifies its log), although it has forgotten votes
+and entries.
 
-The mark is a lower bound. It is written after the database and is not synced, so it may lag or be unreadable, but is
-never ahead.
+This record, the "mark", is a lower bound of the term and the commit index. It is written after the database and is not
+synced, so it may lag or be unreadable, but is never ahead.
 """
 
 from __future__ import annotations
@@ -20,7 +21,9 @@ from raft.errors import StateDamaged
 from raft.journal import Journal
 
 SUFFIX = "-mark"
-INTERVAL_S = 0.5  # between writes within a term; below the table flush delay, so a turn that flushes updates the mark
+# The pause between writes of the mark within one term. It is shorter than the delay with which the store's tables are
+# written, so the mark is updated whenever they are.
+INTERVAL_S = 0.5
 _MARK = struct.Struct(">QQQI")  # log id, term, committed index, checksum
 
 
@@ -44,7 +47,7 @@ class ProgressMark:
             )
 
     def note(self, journal: Journal, now_s: float) -> None:
-        """Updates the mark if that is due. Call it between turns."""
+        """Updates the mark if that is due. Call it between iterations of the Raft loop."""
         term = journal.getCurrentTerm()
         if journal.term_or_vote_dirty or (now_s < self._due_s and term == self._last_mark[1]):
             return

@@ -1,7 +1,8 @@
 """Calls a function when a descriptor is readable, without waking a trio task.
 
-A write involves five such waits on three members. In trio, each costs a system call to rearm the descriptor and a
-scheduler pass. So during a burst of writes the Raft thread waits here, and yields to trio periodically.
+One write to a cluster of three members involves five waits for a descriptor. In trio, each wait costs a system call to
+rearm the descriptor and a scheduler pass. So during a burst of writes the Raft thread waits here, and yields to trio
+periodically.
 """
 
 from __future__ import annotations
@@ -23,7 +24,8 @@ class Waker:
 
     def __init__(self) -> None:
         self._descriptor = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
-        weakref.finalize(self, os.close, self._descriptor)  # not sooner: `ring` may be called after the listener ends
+        # Not sooner: the other thread may still write after the reader has ended.
+        weakref.finalize(self, os.close, self._descriptor)
 
     def fileno(self) -> int:
         return self._descriptor
@@ -76,7 +78,8 @@ class Readiness:
     async def run(self, stay_until: Callable[[], float]) -> None:
         """Dispatches until cancelled.
 
-        `stay_until` returns the time (clock.monotonic_s) until which more input is expected and no timer is due.
+        `stay_until` returns the time (clock.monotonic_s) until which to keep polling instead of yielding to trio,
+        because more input is expected and no timer is due.
         """
         while True:
             await trio.lowlevel.wait_readable(self._epoll)

@@ -1,10 +1,11 @@
 """Reads a member's state from disk, or restarts its log with that member as the only voter.
 
-After the permanent loss of a majority (`fairway raft recover`) or from a backup (`fairway cluster restore`), a state
-becomes the base of a new log:
+After the permanent loss of a majority (`fairway raft recover`) or from a backup (`fairway cluster restore`), a saved
+state becomes the starting point of a new log:
 
-- Its index is at least the Unix time in milliseconds. That exceeds any index that lost members reached, so hosts never
-  see revisions go back. A cluster would have to commit a thousand entries per second all its life to get there.
+- Its index is at least the Unix time in milliseconds. That exceeds any index that the lost members reached, so hosts
+  never see the store's revision (the index of its latest change) go back. A cluster would have to commit a thousand
+  entries per second all its life to get there.
 - Its term is at least the Unix time in seconds, which likewise exceeds their terms. A lost member that returns
   therefore follows the new leader and installs its snapshot instead of deposing it. Whatever it had committed beyond
   this state is lost. The same holds across repeated recoveries.
@@ -92,7 +93,7 @@ def keep_copy(state_folder: Path, destination: Path) -> None:
 
 
 def start_new_log(state_folder: Path, voter: Peer, store: Store, last_index: int, term: int, now_unix_ms: int) -> None:
-    """Atomically makes `store` the base of a new log whose only voter is `voter`.
+    """Atomically makes `store` the starting point of a new log whose only voter is `voter`.
 
     `last_index` and `term` are the highest known values of the old log. No member may be running in `state_folder`.
     Raises MemberFault if the write fails.

@@ -3,8 +3,11 @@
 This replaces PySyncObj's replication; raft/algorithm.py says why.
 
 A commit needs only a majority, so new entries go immediately only to the fastest voters. The others get them in one
-batch a few milliseconds later, with the next commit notice or heartbeat. A voter that falls behind loses its place to
-another.
+batch a few milliseconds later, with the next commit notice or heartbeat. If one of the fastest voters falls behind,
+another takes its place.
+
+A "round" is a sequence number in the leader's messages. A "commit notice" is an Append that is sent to tell a member of
+a new commit index, without waiting for the next heartbeat.
 """
 
 from __future__ import annotations
@@ -97,7 +100,7 @@ class Replication:
             self._algorithm.set_next_index(member, match_index + 1)
         elif progress.sent:
             # PySyncObj has rewound to the last acknowledged entry. That would resend the entries in flight or, with a
-            # full window, keep probing an entry that the member already has.
+            # full window, keep asking about an entry that the member already has.
             self._algorithm.set_next_index(member, progress.sent[-1][0] + 1)
 
     def snapshot_replied(self, member: str, reply: SnapshotReply, now: float) -> None:
@@ -107,13 +110,13 @@ class Replication:
         if progress.snapshot is None or progress.snapshot.index != reply.snapshot_index:
             return
         if progress.snapshot.advance(reply.offset_bytes):
-            self._send_piece(member, progress, now)
+            self._send_chunk(member, progress, now)
         elif reply.offset_bytes == 0 < progress.snapshot.piece.offset_bytes:
-            self._begin_snapshot(member, progress, now)  # the receiver has lost what it had
+            self._begin_snapshot(member, progress, now)  # the receiver has lost the earlier chunks
         # Anything else is a late reply. If a reply is lost, the resend timer restarts the snapshot.
 
     def send_new(self, now: float) -> None:
-        """Sends what members lack, as far as their windows allow."""
+        """Sends the entries that members lack, as far as their windows allow."""
         for member in self._due_members():
             self._send_entries(member, now)
 
@@ -123,12 +126,12 @@ class Replication:
             if not self._algorithm.is_connected(member):
                 continue
             progress = self._progress_of(member)
-            if news_only and not self._has_news(member):
+            if news_only and not self._needs_update(member):
                 continue
             if not self._send_entries(member, now) and progress.snapshot is None:
                 self._send_append(member, progress, self._algorithm.next_index(member) - 1, ())
             elif progress.snapshot is not None and not news_only:
-                # Keeps the receiver from campaigning while a long piece is under way.
+                # Keeps the receiver from campaigning while a large chunk is under way.
                 self._heartbeat_during_snapshot(member, progress, now)
         self._broadcast_index = self._journal.last_index
 
@@ -148,7 +151,7 @@ class Replication:
 
     def notice_needed(self) -> bool:
         """Returns whether a connected member was not offered the newest entries, or not told the commit index."""
-        return any(map(self._has_news, filter(self._algorithm.is_connected, self._members)))
+        return any(map(self._needs_update, filter(self._algorithm.is_connected, self._members)))
 
     def _due_members(self) -> list[str]:
         """Returns the members that should be sent entries now."""
@@ -167,7 +170,7 @@ class Replication:
 
     # ---- one member ---------------------------------------------------------------------------
 
-    def _has_news(self, member: str) -> bool:
+    def _needs_update(self, member: str) -> bool:
         """Returns whether entries were held back from the member, or it was not sent the commit index."""
         held_back = self._broadcast_index < self._algorithm.next_index(member) <= self._journal.last_index
         return held_back or self._progress_of(member).commit_sent < self._algorithm.commit_index()
@@ -228,21 +231,21 @@ class Replication:
         self._clear_sent(progress)
         progress.snapshot = Outgoing(self._take_snapshot(), self._settings.snapshot_chunk_bytes)
         self._algorithm.set_next_index(member, progress.snapshot.index + 1)
-        self._send_piece(member, progress, now)
+        self._send_chunk(member, progress, now)
 
-    def _send_piece(self, member: str, progress: _Progress, now: float) -> None:
+    def _send_chunk(self, member: str, progress: _Progress, now: float) -> None:
         assert progress.snapshot is not None
         progress.snapshot_sent_at = now
-        piece = progress.snapshot.piece
+        chunk = progress.snapshot.piece
         self._send(
             member,
             SnapshotChunk(
                 self._algorithm.term(),
                 progress.snapshot.index,
                 progress.snapshot.term,
-                piece.offset_bytes,
-                piece.data,
-                piece.sha256,
+                chunk.offset_bytes,
+                chunk.data,
+                chunk.sha256,
                 self.round,
             ),
         )

@@ -1,6 +1,10 @@
-"""Defines the daemon's requests to a member, and runs membership changes that take several turns.
+"""Defines the daemon's requests to a member, and runs membership changes step by step.
 
 Each request carries a ticket: an object of the caller's choice that is returned with the answer.
+
+A "round" is a numbered broadcast of heartbeats. A reply to it proves that the sender was up after the round began. A
+"log id" is a random number that tells a member's log from one that replaced it after a disk loss. A vote is tied to one
+log id.
 """
 
 from __future__ import annotations
@@ -20,7 +24,7 @@ CATCH_UP_ENTRIES = 64  # a learner this close to the end of the log gets its vot
 CATCH_UP_MS_MAX = 30_000
 HAND_OVER_MS_MAX = 5_000
 HAND_OVER_REPEAT_MS = 500
-ANSWER_MS_MAX = 1_000  # slower replies are stale, so all members are asked again
+ANSWER_MS_MAX = 1_000  # after this time the replies to a round are stale, and a new round begins
 STEP_MS = 50  # polling interval of a change in progress
 
 Outcome = TransactionResult | None | NotServed
@@ -111,7 +115,7 @@ class Changes:
         self._deadline = 0.0
         self._retry_at = 0.0
         self._index = 0  # the index of the entry that must commit; 0 until it is appended
-        self._round = 0  # a reply to this round proves that the sender is up; 0: not sent yet
+        self._round = 0  # a reply to this round proves that the sender is up; 0 until a round has begun
         self._round_until = 0.0
 
     @property

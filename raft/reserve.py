@@ -1,8 +1,8 @@
 """Reserves space within a member's own files, so that it can keep writing when the disk is full.
 
 Freed space would go to whichever program writes next, so the reserve is never returned to the file system:
-- The write-ahead log is preallocated. SQLite deletes it when the last connection closes, so a hard link keeps its
-  blocks and inode for the next start.
+- The write-ahead log is preallocated. SQLite deletes it when the last connection closes, so a second hard link (the
+  "spare") keeps its blocks and inode for the next start.
 - The database keeps free pages, which SQLite uses before it grows the file. They come from filler rows that are written
   and then deleted.
 
@@ -24,7 +24,7 @@ from raft.wal_check import empty_header
 log = logging.getLogger(__name__)
 
 SPARE_SUFFIX = "-spare"
-WAL_BYTES = 16 << 20  # four times what it holds between two checkpoints
+WAL_BYTES = 16 << 20  # four times what the write-ahead log holds between two checkpoints
 FREE_BYTES_MIN = 6 << 20  # with less free space in the database, FILLER_ROWS rows are written and deleted again
 FILLER_ROWS = 10
 FILLER_ROW_BYTES = 1 << 20
@@ -34,7 +34,10 @@ _KEEP_SIZE = 1  # FALLOC_FL_KEEP_SIZE
 
 
 def restore_wal(database: Path) -> None:
-    """Empties the spare write-ahead log and links it in, if there is no other. Call it before opening the database."""
+    """Empties the preallocated write-ahead log and links it into place, unless the database has one.
+
+    Call it before opening the database.
+    """
     wal, spare = _wal_paths(database)
     if wal.exists() or not database.exists():
         return
@@ -68,7 +71,7 @@ class Reserve:
             free_bytes = self._query_int("pragma freelist_count") * self._query_int("pragma page_size")
             self._wal_reserved &= (
                 self._query_int("pragma schema_version") == self._schema_version
-            )  # a vacuum truncates it
+            )  # a vacuum changes the schema version, and truncates the WAL
             if self._wal_reserved and not self._filler_rows and free_bytes >= FREE_BYTES_MIN:
                 return
             disk = os.statvfs(self._path.parent)
@@ -96,7 +99,7 @@ class Reserve:
 
     def _delete_rows(self) -> None:
         previous_mode = self._query_int("pragma secure_delete")
-        self._database.execute("pragma secure_delete=off")  # it would write all their pages once more
+        self._database.execute("pragma secure_delete=off")  # it would overwrite all pages of the rows
         try:
             self._database.execute("delete from reserve")
         finally:

@@ -2,7 +2,8 @@
 
 The id of a `TaskRevision` is a hash of its content, so one lookup table serves all stores of a process, and a function
 of a task remains pure. The table holds weak references. Each store and transaction that has a revision keeps it alive.
-After its deletion, so does every undelivered notice of that change, since the reader may still have one of its tasks.
+After its deletion, so does every undelivered notification of that change, since its reader may still hold a task that
+refers to the revision.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from weakref import WeakValueDictionary
 
 from proto.objects_pb2 import ServiceSpec, TaskRevision
 
-RETIRED_BYTES_MAX = 2 << 20
+RETIRED_BYTES_MAX = 2 << 20  # total size of the deleted revisions that are kept alive
 
 
 class SharedRevision:
@@ -24,13 +25,14 @@ class SharedRevision:
     def __init__(self, revision: TaskRevision) -> None:
         self.revision = revision
         self.size_bytes = revision.ByteSize()
-        self.slot_volumes = revision.slot_volumes  # cached, because reading a protobuf field is slower
-        self.variants: dict[tuple[int, int, int], ServiceSpec] = {}
-        self.redacted: SharedRevision | None = None
+        # Whether each slot has its own volumes; cached, because reading a protobuf field is slower.
+        self.slot_volumes = revision.slot_volumes
+        self.variants: dict[tuple[int, int, int], ServiceSpec] = {}  # specs by (replicas, restart count, slot)
+        self.redacted: SharedRevision | None = None  # a copy without the values that some readers may not see
 
 
-class _Retired:
-    """Keeps recently deleted revisions alive, for handlers that have read a task and then waited for a host."""
+class _RecentlyDeleted:
+    """Keeps recently deleted revisions alive, for API calls that read a task and then wait for a host's reply."""
 
     def __init__(self) -> None:
         self._revisions: deque[SharedRevision] = deque()
@@ -44,7 +46,7 @@ class _Retired:
 
 
 SHARED: WeakValueDictionary[str, SharedRevision] = WeakValueDictionary()  # by id; only `share` adds to it
-_retired = _Retired()
+_recently_deleted = _RecentlyDeleted()
 _lock = threading.Lock()  # the Raft thread has a store of its own
 
 
@@ -60,4 +62,4 @@ def share(revision: TaskRevision) -> SharedRevision:
 def retire(shared: SharedRevision) -> None:
     """Keeps a revision alive for a while after a store has deleted it."""
     with _lock:
-        _retired.add(shared)
+        _recently_deleted.add(shared)

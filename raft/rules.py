@@ -11,6 +11,8 @@ from typing import Final
 
 Rules = Set[str]
 
+# The description of each rule, by its name. A "piece" is a chunk of a snapshot, and to "rehearse" is to hold a
+# pre-vote. "total-apply" means that applying an invalid command returns an error instead of stopping the member.
 RULES: Final[dict[str, str]] = {
     "keep-matching-entries": "an entry that equals the leader's is never cut off the log",
     "commit-only-verified": "the commit index never passes what was compared with the leader's log",

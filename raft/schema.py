@@ -53,7 +53,7 @@ class Owner(enum.Enum):
     TENANT = enum.auto()  # owned by the tenant in `meta.tenant`
     SHARED = enum.auto()  # owned by the cluster and visible to all tenants
     CLUSTER = enum.auto()  # visible with a grant for the whole cluster
-    ADMINS = enum.auto()
+    ADMINS = enum.auto()  # visible only to admins
 
 
 @dataclass(frozen=True)
@@ -62,10 +62,10 @@ class Kind:
 
     - `indexes`, `unique`: the key functions, by index name.
     - `level`: the feature level (raft/features.py) needed to write it.
-    - `secret`: the fields that never leave the voters.
+    - `secret`: the fields that never leave the voters. They are encrypted, which their names call "sealed".
     - `events`: the changes that produce events.
-    - `for_hosts`: the HostState item in which every host receives all objects of this kind.
-    - `or_cluster`: objects without a tenant belong to the cluster.
+    - `for_hosts`: if set, the leader sends all objects of this kind to every host, as items with this name.
+    - `or_cluster`: whether objects without a tenant belong to the cluster instead.
     """
 
     message: type[Message]
@@ -122,12 +122,12 @@ def _single_key(value: str) -> tuple[Key, ...]:
     return (value,) if value else ()
 
 
-def _rests_on(volume: objects.Volume) -> tuple[Key, ...]:
-    """Indexes a claimed volume by its host if it needs no placement work while that host is healthy.
+def _settled_host_keys(volume: objects.Volume) -> tuple[Key, ...]:
+    """Indexes a volume that a task has claimed by its host, if the leader can ignore it while that host is healthy.
 
-    A volume that does need work gets the empty key.
+    A volume that needs the leader's attention gets the empty key.
     """
-    if volume.HasField("search") or volume.HasField("conversion"):
+    if volume.HasField("search") or volume.HasField("conversion"):  # its data are missing, or being converted
         return ("",)
     if not volume.HasField("claim"):
         return ()
@@ -212,10 +212,10 @@ KINDS: tuple[Kind, ...] = (
         "volumes",
         Owner.TENANT,
         indexes={
-            # These two leave out anonymous volumes and the trash, which keep no app or host from being removed.
+            # These two leave out anonymous volumes and the trash, which do not block removing an app or host.
             "app": lambda volume: _app(volume) if is_named(volume) else (),
             "node": lambda volume: _single_key(volume.node_id) if is_named(volume) else (),
-            "rests_on": _rests_on,
+            "rests_on": _settled_host_keys,
             "removing": lambda volume: (volume.removing,),
         },
         unique={"name": _name_in_app},
@@ -368,7 +368,8 @@ KINDS: tuple[Kind, ...] = (
     Kind(Alert, "alerts", Owner.TENANT, level=MONITORING_LEVEL, or_cluster=True),
     Kind(Silence, "silences", Owner.TENANT, level=MONITORING_LEVEL, events=(CREATED, REMOVED), or_cluster=True),
     Kind(PlannerFault, "planner_faults", Owner.TENANT, level=ISOLATION_LEVEL, or_cluster=True),
-    Kind(AuditRecord, "audit", Owner.ADMINS, level=ACCESS_LEVEL),  # never walk it: see daemon/access/audit/index.py
+    # Never iterate over this table: see daemon/access/audit/index.py.
+    Kind(AuditRecord, "audit", Owner.ADMINS, level=ACCESS_LEVEL),
     Kind(
         objects.Lease,
         "leases",

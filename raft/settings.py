@@ -16,7 +16,8 @@ class Peer:
     node_id: str
     address: str
     port: int
-    log_id: int = field(default=0, compare=False)  # the id of the log to which its vote is tied; 0 matches any
+    # A random id of the member's log. Its vote counts only while it has this log; 0 matches any.
+    log_id: int = field(default=0, compare=False)
 
 
 @dataclass(frozen=True)
@@ -27,10 +28,11 @@ class RaftSettings:
     node_id: str
     listen_address: str
     port: int
-    bootstrap: bool = False  # first member of a new cluster; ignored if state exists
+    bootstrap: bool = False  # makes this the first member of a new cluster; ignored if state exists
     advertise_address: str = ""  # where the others reach this member; empty: its source address
     address_of: AddressOf = as_given  # maps a peer's address to the one to dial; called in the Raft thread
-    feature_level: int = FEATURE_LEVEL  # the highest level that this build supports; only tests change it
+    # The newest version of the stored data and commands that this build supports; only tests change it.
+    feature_level: int = FEATURE_LEVEL
 
     heartbeat_ms: int = 100
     election_ms_min: int = 1000
@@ -41,14 +43,14 @@ class RaftSettings:
     transaction_bytes_max: int = 2 * 1024 * 1024
     proposals_waiting_max: int = 4096
     gather_ms_max: int = 10  # batching delay of requests, used only while earlier ones are in flight
-    proposals_turn_max: int = 512  # proposals that one turn appends and makes durable together
-    applied_turn_max: int = 1024  # entries applied in one turn
+    proposals_turn_max: int = 512  # proposals that one iteration (turn) of the Raft loop appends
+    applied_turn_max: int = 1024  # entries applied in one iteration of the Raft loop
     append_bytes_max: int = 256 * 1024  # size of the entries in one message, unless one entry alone is larger
     append_window_bytes: int = 4 * 1024 * 1024  # sent to one peer and not acknowledged yet
     append_window_entries: int = 4096
     log_entries_kept_max: int = 4096  # entries left after compaction; a member further behind gets a snapshot
     log_bytes_kept_max: int = 8 * 1024 * 1024
-    state_flush_ms: int = 1000  # applied state reaches the tables of the file no later than this
+    state_flush_ms: int = 1000  # the longest delay before applied changes are written to the database's tables
     state_flush_objects: int = 2048
     snapshot_chunk_bytes: int = 512 * 1024
     snapshot_bytes_max: int = 512 * 1024 * 1024
@@ -63,7 +65,7 @@ class RaftSettings:
     dial_idle_ms_max: int = 30_000  # idle timeout of a connection to a non-member
     connection_silence_ms_max: int = 5000
     connections_max: int = 64
-    newcomers_address_max: int = 8  # connections of one address that have shown no certificate yet
+    newcomers_address_max: int = 8  # connections from one address that have not finished the TLS handshake
     handover_changes_max: int = 50_000  # changes queued for the main thread
 
     @property

@@ -1,8 +1,8 @@
 """Encodes and decodes snapshots: the whole store as a checksummed stream of protobuf records, sent in chunks.
 
-The stream has a header, the objects, the remembered requests and a trailer with the record count. Each record has a
-four-byte, big-endian length prefix. Stored objects are immutable, so the sender needs neither a copy of the state nor a
-fork. It serialises each chunk on request.
+The stream has a header, the objects, the results of recent requests (kept to detect retries) and a trailer with the
+record count. Each record has a four-byte, big-endian length prefix. Stored objects are immutable, so the sender needs
+neither a copy of the state nor a fork. It serialises each chunk on request.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class Snapshot:
     membership: tuple[Peer, ...]
     objects: list[tuple[str, Message]] | Listing = field(default_factory=list)
     requests: list[tuple[str, TransactionResult]] = field(default_factory=list)
-    feature_level: int = 1  # the cluster's feature level
+    feature_level: int = 1  # the version of the cluster's stored data and commands (raft/features.py)
 
 
 @dataclass(frozen=True)
@@ -64,14 +64,14 @@ class Outgoing:
     def __init__(self, snapshot: Snapshot, chunk_bytes: int) -> None:
         self.index = snapshot.index
         self.term = snapshot.term
-        self._pieces = _pieces(snapshot, chunk_bytes)
-        self.piece = next(self._pieces)
+        self._chunks = _chunks(snapshot, chunk_bytes)
+        self.piece = next(self._chunks)
 
     def advance(self, offset_bytes: int) -> bool:
         """Moves to the next chunk if it begins at `offset_bytes`, and returns whether it did."""
         if self.piece.sha256 or offset_bytes != self.piece.offset_bytes + len(self.piece.data):
             return False
-        self.piece = next(self._pieces)
+        self.piece = next(self._chunks)
         return True
 
 
@@ -193,7 +193,7 @@ def _encoded(snapshot: Snapshot) -> Iterator[bytes]:
     yield RaftSnapshotRecord(end=end).SerializeToString()
 
 
-def _pieces(snapshot: Snapshot, chunk_bytes: int) -> Iterator[Piece]:
+def _chunks(snapshot: Snapshot, chunk_bytes: int) -> Iterator[Piece]:
     digest = hashlib.sha256()
     offset = 0
     buffer = bytearray()

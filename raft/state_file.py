@@ -1,8 +1,10 @@
 """Persists the store's tables, for restarts and for inspection with sqlite3.
 
-The tables lag the log by up to a second. Changes accumulate here and are written in one of the log's transactions,
-always as of one applied index. The `text` column has the object as JSON, and is null until the member has idle time to
-fill it.
+The tables lag the log by up to a second. Changes accumulate here and are written in one of the SQLite transactions that
+write the log, always as of one applied index. The `text` column has the object as JSON, and is null until the member
+has idle time to fill it.
+
+The "remembered requests" are the results of recent requests, which are kept to detect retries.
 """
 
 from __future__ import annotations
@@ -52,7 +54,7 @@ class StateFile:
         self._feature_level = feature_level
         self._dirty: dict[tuple[str, str], _Row | None] = {}
         self._requests: list[tuple[str, TransactionResult]] = []
-        self._position = 0
+        self._last_request_position = 0
         self._without_text: dict[tuple[str, str], None] = {}
         self._membership_dirty = False
 
@@ -97,7 +99,7 @@ class StateFile:
         ):
             if crc != checksum(position, request_id, result):
                 raise StateDamaged("the remembered requests are damaged on disk")
-            self._position = position
+            self._last_request_position = position
             yield request_id, TransactionResult.FromString(result)
 
     # ---- pending changes ----------------------------------------------------------------------
@@ -138,8 +140,10 @@ class StateFile:
         for table, rows in rows_by_table.items():
             insert_rows(self._database, f"insert or replace into {table} values", "(?, ?, ?, ?, ?, null)", rows)
         self._write_requests(self._requests[-REQUESTS_REMEMBERED_MAX:])
-        self._database.execute("delete from requests where position <= ?", (self._position - REQUESTS_REMEMBERED_MAX,))
-        self._write_position(applied, revision)
+        self._database.execute(
+            "delete from requests where position <= ?", (self._last_request_position - REQUESTS_REMEMBERED_MAX,)
+        )
+        self._write_applied_state(applied, revision)
 
     def flushed(self) -> None:
         """Records that the transaction of `flush` or `replace` is durable."""
@@ -186,12 +190,19 @@ class StateFile:
     def _write_requests(self, requests: Iterable[tuple[str, TransactionResult]]) -> None:
         rows: list[tuple[int, str, bytes, int]] = []
         for request_id, result in requests:
-            self._position += 1
+            self._last_request_position += 1
             content = result.SerializeToString()
-            rows.append((self._position, request_id, content, request_checksum(self._position, request_id, content)))
+            rows.append(
+                (
+                    self._last_request_position,
+                    request_id,
+                    content,
+                    request_checksum(self._last_request_position, request_id, content),
+                )
+            )
         insert_rows(self._database, "insert into requests values", "(?, ?, ?, ?)", rows)
 
-    def _write_position(self, applied: Applied, revision: int) -> None:
+    def _write_applied_state(self, applied: Applied, revision: int) -> None:
         membership = membership_message(applied.membership).SerializeToString(deterministic=True)
         self._database.execute(
             "insert or replace into store_state values (1, ?, ?, ?, ?, ?)",

@@ -39,7 +39,7 @@ class RaftStatus:
 
     @property
     def lacks_state(self) -> bool:
-        """Returns whether the member's state is damaged, or it has a new log that no leader has filled yet."""
+        """Returns whether the member's state is damaged, or its log is new and no leader has filled it yet."""
         return self.damaged or (self.role == "learner" and not self.voters)
 
     @property
@@ -56,5 +56,5 @@ class RaftStatus:
         return silences_s[len(self.voters) // 2] if self.role == "leader" else 0.0
 
     def gist(self) -> tuple[object, ...]:
-        """Returns the fields whose changes `role_changes` reports."""
+        """Returns the fields whose changes `Member.role_changes` reports."""
         return (self.role, self.term, self.leader_id, self.quorum, self.voters, self.error)

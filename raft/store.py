@@ -6,6 +6,9 @@ modified once stored, so threads and watchers share them.
 
 A `TaskRevision` is stored exactly as long as a task refers to it: the transaction that removes its last task deletes
 it too, and one that would leave a task without its revision is refused.
+
+The store's own "revision" is unrelated to those: it is the log index of the latest change. A "resync" tells a watcher
+to read the whole store again.
 """
 
 from __future__ import annotations
@@ -55,7 +58,7 @@ class Store:
         self.revision = 0
         self._tables: dict[str, Table[Any]] = {kind.table: Table(kind) for kind in KINDS}
         self._requests: OrderedDict[str, TransactionResult] = OrderedDict()
-        self._revisions: dict[str, SharedRevision] = {}  # see raft/revisions.py
+        self._task_revisions: dict[str, SharedRevision] = {}  # keeps them alive; see raft/revisions.py
         self._subscriptions: list[Subscription] = []
         self._waiters = trio.lowlevel.ParkingLot()
 
@@ -74,7 +77,7 @@ class Store:
         return Listing(self._tables.values())
 
     def requests(self) -> list[tuple[str, TransactionResult]]:
-        """Returns the remembered request ids, oldest first, each with the result it had."""
+        """Returns the recent request ids that are remembered to detect retries, oldest first, with their results."""
         return list(self._requests.items())
 
     def remembers(self, request_id: str) -> bool:
@@ -111,7 +114,7 @@ class Store:
             return self._requests[request_id], []
         changes: list[Change] = []
         try:
-            writes = self._plan(transaction, revision)
+            writes = self._validated_writes(transaction, revision)
         except _Refusal as refusal:
             result = refusal.result
         else:
@@ -123,7 +126,7 @@ class Store:
                 changes.append(Change(table, identifier, before, after, now_unix_ms, content, actor))
             if changes:
                 self.revision = revision
-                self._share_revisions(changes)
+                self._retain_task_revisions(changes)
             result = TransactionResult()  # OK
         result.revision = self.revision
         if request_id:
@@ -141,9 +144,9 @@ class Store:
         """
         undo_log: list[Change] = []
 
-        def rehearse(transaction: store_pb2.Transaction, version: int) -> bool:
+        def apply_tentatively(transaction: store_pb2.Transaction, version: int) -> bool:
             try:
-                writes = self._plan(transaction, version)
+                writes = self._validated_writes(transaction, version)
             except _Refusal:
                 return False
             changes = [
@@ -151,21 +154,21 @@ class Store:
                 for (table, identifier), after in writes.items()
             ]
             undo_log.extend(changes)
-            self._share_revisions(changes)
+            self._retain_task_revisions(changes)
             return True
 
         try:
-            yield rehearse
+            yield apply_tentatively
         finally:
             for change in reversed(undo_log):
                 self._tables[change.table].replace(change.id, change.before)
-            self._share_revisions(undo_log)
+            self._retain_task_revisions(undo_log)
 
     def absorb(self, changes: Sequence[Change], revision: int) -> None:
         """Copies changes that another member or thread has applied, and notifies the watchers."""
         for change in changes:
             self._tables[change.table].replace(change.id, change.after, change.content)
-        self._share_revisions(changes)
+        self._retain_task_revisions(changes)
         self.revision = revision
         if changes:
             self._publish(ChangeBatch(revision, changes))
@@ -191,7 +194,7 @@ class Store:
     ) -> None:
         """Replaces everything with these tables, one of each kind. Watchers get a resync."""
         self._tables = {table.kind.table: table for table in tables}
-        self._revisions = {stored.meta.id: share(stored) for stored in self.table(objects.TaskRevision)}
+        self._task_revisions = {stored.meta.id: share(stored) for stored in self.table(objects.TaskRevision)}
         self._requests = OrderedDict(requests)
         self.revision = revision
         self._publish(ChangeBatch(revision, resync=True))
@@ -202,20 +205,22 @@ class Store:
         while len(self._requests) > REQUESTS_REMEMBERED_MAX:
             self._requests.popitem(last=False)
 
-    def _share_revisions(self, changes: Iterable[Change]) -> None:
-        """Keeps the stored task revisions alive, and passes deleted ones to the readers of the changes."""
+    def _retain_task_revisions(self, changes: Iterable[Change]) -> None:
+        """Keeps the stored task revisions alive, and deleted ones until the readers of these changes are done."""
         for change in [candidate for candidate in changes if candidate.table == TASK_REVISIONS]:
             change.held = shared = share(cast(objects.TaskRevision, change.after or change.before))
             if change.id in self._tables[TASK_REVISIONS]:
-                self._revisions[change.id] = shared
+                self._task_revisions[change.id] = shared
             else:
-                self._revisions.pop(change.id, None)
+                self._task_revisions.pop(change.id, None)
                 self.table(objects.Task).hold_for_followers(shared, shared.size_bytes)
                 retire(shared)
 
     # ---- one transaction ----------------------------------------------------------------------
 
-    def _plan(self, transaction: store_pb2.Transaction, revision: int) -> dict[tuple[str, str], Message | None]:
+    def _validated_writes(
+        self, transaction: store_pb2.Transaction, revision: int
+    ) -> dict[tuple[str, str], Message | None]:
         """Validates a transaction and returns its writes by (table, id), with None for a deletion. Raises _Refusal."""
         # Read each field once, because every access creates a Python object.
         operations = transaction.operations[:]
@@ -245,7 +250,7 @@ class Store:
             if key in writes:
                 raise _Refusal(TransactionResult.INVALID, operation, "written twice in one transaction")
             if operation.object:
-                writes[key] = _stamped(kind, operation, before, transaction.proposed_unix_ms, revision)
+                writes[key] = _with_version_and_times(kind, operation, before, transaction.proposed_unix_ms, revision)
             elif before is not None:
                 writes[key] = None
             if kind.unique:
@@ -257,10 +262,12 @@ class Store:
         if unique_operations:
             self._check_unique(unique_operations, writes)
         if references:
-            self._settle_revisions(references, writes)
+            self._resolve_task_revisions(references, writes)
         return writes
 
-    def _settle_revisions(self, references: dict[str, int], writes: dict[tuple[str, str], Message | None]) -> None:
+    def _resolve_task_revisions(
+        self, references: dict[str, int], writes: dict[tuple[str, str], Message | None]
+    ) -> None:
         """Adds the deletion of task revisions that no task refers to, and refuses if a needed one is missing."""
         tasks = self.table(objects.Task)
         revisions = self._tables[TASK_REVISIONS]
@@ -335,7 +342,7 @@ def _check_version(operation: store_pb2.Operation, before: Message | None) -> No
         )
 
 
-def _stamped(
+def _with_version_and_times(
     kind: Kind, operation: store_pb2.Operation, before: Message | None, now_unix_ms: int, revision: int
 ) -> Message:
     """Parses the operation's object, and sets its version and timestamps."""

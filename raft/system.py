@@ -26,7 +26,10 @@ class System:
         return open_database(path)
 
     def reserve(self, database: sqlite3.Connection, path: Path) -> Callable[[float], None]:
-        """Returns a function that reserves space for a full disk. Call it with the time, between turns."""
+        """Returns a function that sets space aside in case the disk fills up.
+
+        Call that function with the current time, between transactions.
+        """
         return Reserve(database, path).maintain
 
     def bell(self) -> Waker:

@@ -24,7 +24,7 @@ D = TypeVar("D", bound=Derived)
 PARSED_MAX = 1024  # objects beyond this count are packed
 DERIVED_MAX = 64  # derived structures per table; beyond this, the oldest is dropped
 NOTED_MAX = 4096  # a follower may fall behind by this many changed objects plus a quarter of the table
-HELD_BYTES_MAX = 16 << 20  # total size of the deleted revisions that are kept for a follower
+HELD_BYTES_MAX = 16 << 20  # total size of the deleted objects that `hold_for_followers` keeps for a follower
 
 
 class Table(Generic[M]):
@@ -36,7 +36,8 @@ class Table(Generic[M]):
         self._indexes: dict[str, dict[Key, dict[str, None]]] = {name: {} for name in kind.indexes}
         self._unique: dict[str, dict[Key, str]] = {name: {} for name in kind.unique}
         self._has_packed = False
-        self._walked = threading.Event()  # shared with copies: packing saves nothing if one keeps objects parsed
+        # Shared with copies of the table, since packing saves nothing if one of them keeps the objects parsed.
+        self._packing_disabled = threading.Event()
         self._followers: list[weakref.ref[Changed[M]]] = []
         self._derived: dict[Hashable, tuple[Any, Changed[M]]] = {}
 
@@ -45,7 +46,7 @@ class Table(Generic[M]):
         copy = Table[M](self.kind)
         copy._objects = self._objects.copy()
         copy._has_packed = self._has_packed
-        copy._walked = self._walked
+        copy._packing_disabled = self._packing_disabled
         copy._indexes = {
             name: {key: bucket.copy() for key, bucket in index.items()} for name, index in self._indexes.items()
         }
@@ -141,7 +142,7 @@ class Table(Generic[M]):
         """Returns a record of all future writes, which is maintained while the caller holds it."""
         if self._has_packed:
             self._unpack()
-        self._walked.set()
+        self._packing_disabled.set()
         changed = Changed[M]()
         self._followers.append(weakref.ref(changed))
         return changed
@@ -182,7 +183,7 @@ class Table(Generic[M]):
             if has_keys:
                 self._unindex(identifier, before)
         if after is not None:
-            if content and len(self._objects) >= PARSED_MAX and not self._walked.is_set():
+            if content and len(self._objects) >= PARSED_MAX and not self._packing_disabled.is_set():
                 self._objects[identifier] = content
                 self._has_packed = True
             else:
@@ -190,10 +191,10 @@ class Table(Generic[M]):
             if has_keys:
                 self._index(identifier, after)
         if self._followers:
-            self._record_change(identifier, before)
+            self._notify_followers(identifier, before)
         return before
 
-    def _record_change(self, identifier: str, before: M | None) -> None:
+    def _notify_followers(self, identifier: str, before: M | None) -> None:
         changes_max = NOTED_MAX + len(self._objects) // 4
         for follower in tuple(self._followers):
             changed = follower()
@@ -208,7 +209,7 @@ class Table(Generic[M]):
                 self._followers.remove(follower)
 
     def _unpack(self) -> None:
-        self._walked.set()
+        self._packing_disabled.set()
         self._objects = {identifier: self.get(identifier) for identifier in self._objects}
         self._has_packed = False
 

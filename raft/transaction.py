@@ -1,4 +1,9 @@
-"""Builds transactions that create, update, delete or check objects."""
+"""Builds transactions that create, update, delete or check objects.
+
+A "chain" is a sequence of transactions that are proposed together, each of which requires that the one before it has
+succeeded. A "feature level" is a version number of the stored data and commands, which the cluster raises once all
+hosts support it.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +20,8 @@ from raft.watch import Change
 
 ANY_VERSION = 2**64 - 1
 TRANSACTION_FORMAT = 1
-# At this size, half of the transaction limit, a resumable plan leaves the rest to its next transaction.
+# Half of the size limit of a transaction. A planner that can resume its work stops adding writes at this size, and
+# leaves the rest to its next transaction.
 PLAN_BYTES_MAX = 1 << 20
 _CHAINED_VERSION = 2**63  # far above any log index, so an unresolved placeholder never matches
 
@@ -31,7 +37,8 @@ class TransactionBuilder:
         self._operations: dict[tuple[str, str], store_pb2.Operation] = {}
         self._level = 1
         self._size_bytes = 0
-        self._revisions: list[SharedRevision] = []  # so that checks can read the specs of its tasks
+        # Keeps new task revisions alive, so that the specs of their tasks can be read.
+        self._revisions: list[SharedRevision] = []
 
     @property
     def size_bytes(self) -> int:

@@ -37,17 +37,17 @@ class _OutgoingConnection:
 
     def __init__(self) -> None:
         self.connection: TlsConnection | None = None
-        self.stuck = trio.Event()  # the kernel's buffer is full, so a task must send the rest
+        self.has_backlog = trio.Event()  # the kernel's buffer is full, so a task must send the rest
         self.used_at = clock.monotonic_s()
         self.scope = trio.CancelScope()
-        self.up = False  # as last reported
-        self.renewing = False  # this member has closed the connection, only to dial again
+        self.up = False  # the state that was last added to `Transport.events`
+        self.redialling = False  # this member has closed the connection, only to dial again
 
 
 class Transport:
     """Manages the connections, in the Raft thread's trio loop.
 
-    Calls `ring` after it adds (sender, message) to `inbox` or (member, up) to `events`.
+    Calls `on_input` after it adds (sender, message) to `inbox` or (member, up) to `events`.
     """
 
     def __init__(
@@ -56,7 +56,7 @@ class Transport:
         tls: TlsSource,
         system: System,
         peers: Collection[Peer],
-        ring: Callable[[], None],
+        on_input: Callable[[], None],
         readiness: Readiness,
     ):
         self._system = system
@@ -65,22 +65,22 @@ class Transport:
         self.events: deque[tuple[str, bool]] = deque()
         self._settings = settings
         self._tls = tls
-        self._notify = ring
+        self._notify = on_input
         self._configured_peers = {peer.node_id: peer for peer in peers}  # addresses from the daemon
-        self._announced_peers: dict[str, Peer] = {}  # addresses from hello frames
+        self._announced_peers: dict[str, Peer] = {}  # addresses that peers sent in their first frame (the "hello")
         self._members: dict[str, Peer] = {}  # addresses from the log
         self._outgoing: dict[str, _OutgoingConnection] = {}
         self._inbound: dict[str, trio.CancelScope] = {}
         self._inbound_count = 0
         self._inbox_bytes = 0
         self._inbox_waiters = trio.lowlevel.ParkingLot()  # readers that wait for space in the inbox
-        self._unsent: set[str] = set()  # members for whom something was queued since the last push
+        self._members_to_flush: set[str] = set()  # members for whom something was queued since the last push
         self._last_frame: tuple[Message, bytes] | None = None  # the last encoded message and its frame
         self._refusals = Refusals()
-        self._newcomers = HandshakeLimiter(settings.newcomers_address_max)
+        self._handshakes = HandshakeLimiter(settings.newcomers_address_max)
         self._nursery: trio.Nursery | None = None
 
-    # ---- for the turn loop --------------------------------------------------------------------
+    # ---- for the Raft loop --------------------------------------------------------------------
 
     def _send(self, member: str, message: Message) -> None:
         """Queues a message. Without a connection it is dropped, which Raft tolerates."""
@@ -96,23 +96,23 @@ class Transport:
             log.warning("%s takes nothing any more: its connection is closed", member)
             self._disconnect(member, outgoing)
             return
-        self._unsent.add(member)
+        self._members_to_flush.add(member)
 
     def send_all(self, messages: Iterable[tuple[str, Message]]) -> None:
         """Sends messages, batched per member. On return, the kernel has as much as its buffers take."""
         for member, message in messages:
             self._send(member, message)
-        for member in sorted(self._unsent):
+        for member in sorted(self._members_to_flush):
             outgoing = self._outgoing.get(member)
             if outgoing is None or outgoing.connection is None:
                 continue
             try:
                 if not outgoing.connection.push():
-                    outgoing.stuck.set()
+                    outgoing.has_backlog.set()
             except OSError as error:
                 log.debug("the connection to %s broke: %s", member, error)
                 self._disconnect(member, outgoing)
-        self._unsent.clear()
+        self._members_to_flush.clear()
 
     def _framed(self, message: Message) -> bytes:
         # The same entries go to all members, most often in equal messages: encode them once.
@@ -155,7 +155,7 @@ class Transport:
         """
         self._settings = replace(self._settings, advertise_address=address)
         for outgoing in self._outgoing.values():
-            outgoing.renewing = outgoing.connection is not None
+            outgoing.redialling = outgoing.connection is not None
             outgoing.scope.cancel()
 
     def forget(self, member: str) -> None:
@@ -203,7 +203,7 @@ class Transport:
         backoff = Backoff(self._settings.reconnect_ms_min, self._settings.reconnect_ms_max)
         was_reachable = True
         try:
-            while self._is_wanted(member, outgoing):
+            while self._is_needed(member, outgoing):
                 peer = self._address(member)
                 if peer is None:
                     return  # it was removed
@@ -220,8 +220,8 @@ class Transport:
                         was_reachable = False
                     except Exception:
                         log.exception("the connection to %s failed", member)
-                if outgoing.renewing:
-                    outgoing.renewing = False
+                if outgoing.redialling:
+                    outgoing.redialling = False
                     outgoing.connection = None
                     continue
                 self._set_connection(member, outgoing, None)
@@ -245,7 +245,7 @@ class Transport:
             raise
         return connection
 
-    def _is_wanted(self, member: str, outgoing: _OutgoingConnection) -> bool:
+    def _is_needed(self, member: str, outgoing: _OutgoingConnection) -> bool:
         idle_s = clock.monotonic_s() - outgoing.used_at
         return member in self._members or idle_s < self._settings.dial_idle_ms_max / 1000
 
@@ -261,13 +261,13 @@ class Transport:
             nursery.cancel_scope.cancel()
 
     async def _send_backlog(self, member: str, outgoing: _OutgoingConnection, connection: TlsConnection) -> None:
-        """Sends what the kernel did not take at once, until the connection breaks or nobody wants it any more."""
-        while self._is_wanted(member, outgoing):
-            outgoing.stuck = trio.Event()
+        """Sends what the kernel did not take at once, until the connection breaks or is no longer needed."""
+        while self._is_needed(member, outgoing):
+            outgoing.has_backlog = trio.Event()
             await self._drain(connection)
             idle_max = math.inf if member in self._members else self._settings.dial_idle_ms_max / 1000
             with trio.move_on_after(idle_max):
-                await outgoing.stuck.wait()
+                await outgoing.has_backlog.wait()
 
     async def _drain(self, connection: TlsConnection) -> None:
         # A timeout in the middle of a frame makes the connection unusable, so it raises and ends the connection.
@@ -295,7 +295,7 @@ class Transport:
             address = str(stream.socket.getpeername()[0])
         except OSError:
             address = ""
-        if self._inbound_count >= self._settings.connections_max or not self._newcomers.enter(address):
+        if self._inbound_count >= self._settings.connections_max or not self._handshakes.enter(address):
             self._note_refusal(address, "too many connections")
             await trio.aclose_forcefully(stream)
             return
@@ -326,7 +326,7 @@ class Transport:
                 address, f"no certificate of this cluster, or no TLS at all ({error.reason or 'cut off'})"
             )
         finally:
-            self._newcomers.leave(address)
+            self._handshakes.leave(address)
         return None
 
     def _note_refusal(self, peer: str, reason: str) -> None:

@@ -1,4 +1,7 @@
-"""Schedules a member's turns: immediately when input arrives, and when a timer is due."""
+"""Schedules a member's turns: immediately when input arrives, and when a timer is due.
+
+A "turn" is one iteration of a member's Raft loop: it handles the queued input, writes to disk and sends.
+"""
 
 from __future__ import annotations
 
@@ -10,9 +13,9 @@ PAUSE_SECONDS_MIN = 1e-6  # a shorter pause can be lost to rounding when it is a
 
 
 class Turns:
-    """Runs a turn on `ring` or when a timer is due. Turns never nest.
+    """Runs a turn when `trigger` is called or a timer is due. Turns never nest.
 
-    `ring` runs the turn in its caller's task, which saves a task switch per message. `run` raises any exception from
+    `trigger` runs the turn in its caller's task, which saves a task switch per message. `run` raises any exception from
     such a turn.
     """
 
@@ -26,7 +29,7 @@ class Turns:
         self._scope: trio.CancelScope | None = None  # while `run` waits for a timer
 
     def ring(self) -> None:
-        """Runs a turn now. If one is already running, `pause` reports the new input afterwards."""
+        """Runs a turn now. If one is already running, the new input makes another turn due after it."""
         if self._running or self._failure is not None:
             return
         try:

@@ -19,6 +19,7 @@ class StoreView(Store):
     """Reads through to a store. It has no tables of its own, so inherited methods that need them fail."""
 
     def __init__(self, store: Store, show: Show, named: Store | None = None) -> None:
+        """`show` filters each object. `named` has the objects that a request may name, by default this view."""
         self.unfiltered = unfiltered(store)
         self.named = named or self
         self.show = show
@@ -40,7 +41,10 @@ def unfiltered(store: Store) -> Store:
 
 
 def caller_view(store: Store) -> Store:
-    """Returns the objects that a request may name. A plan sees more: all that its change could affect."""
+    """Returns a view of the objects that a request may name.
+
+    The view of the planner that handles the request can be wider: it has all objects that the change could affect.
+    """
     return store.named if isinstance(store, StoreView) else store
 
 

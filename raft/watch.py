@@ -1,4 +1,8 @@
-"""Delivers a store's changes in ordered batches. A reader that falls too far behind gets a resync."""
+"""Delivers a store's changes in ordered batches.
+
+A reader that falls too far behind gets a "resync": a batch that tells it to read the whole store again. The store's
+"revision" is the log index of its latest change.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,8 @@ class Change:
     unix_ms: int = field(default=0, compare=False)  # when it was proposed
     content: bytes = field(default=b"", compare=False, repr=False)  # `after` serialised, by `Store.apply`
     actor: str = field(default="", compare=False)  # who made the transaction
-    held: object = field(default=None, compare=False, repr=False)  # keeps a task revision alive for earlier changes
+    # A strong reference to a TaskRevision, which tasks in earlier changes may refer to.
+    held: object = field(default=None, compare=False, repr=False)
 
 
 @dataclass(slots=True)

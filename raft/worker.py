@@ -3,6 +3,10 @@
 It is woken by messages, requests and timers, never by polling. A fault of the disk or of the state stops
 the member until the daemon is started again; a full disk or an unforeseen exception rebuilds the driver
 from disk, as a restart would, after a bounded pause.
+
+A "driver" (raft/driver.py) holds a member's Raft state and runs its "turns": iterations of the Raft loop, each of which
+handles the queued input, writes to disk and sends. `Worker.seen` is the member's latest status, which the main thread
+reads.
 """
 
 from __future__ import annotations
@@ -41,7 +45,7 @@ log = logging.getLogger(__name__)
 RESTART_MS_MIN = 500
 RESTART_MS_MAX = 10_000
 SEEN_MS = 20  # maximum lag of `seen`, except for roles, terms and voters
-BUSY_MS = 3  # how long more input is expected after a leader's turn, or one with changes or answers
+BUSY_MS = 3  # how long to poll for more input after a leader's turn, or a turn with changes or answers
 CALM_MS = 60_000  # a driver that ran longer than this resets the restart backoff
 
 
@@ -120,15 +124,15 @@ class Worker:
         self._started = started
         self._token: trio.lowlevel.TrioToken | None = None
         self._scheduler: Turns | None = None
-        self._seen_voters: frozenset[str] = frozenset()  # the voters when `seen` was last updated
+        self._published_voters: frozenset[str] = frozenset()  # the voters when `seen` was last updated
         self._pending_batches: list[ChangeBatch] = []  # applied, but not yet passed to the main thread
         self._publish_due = NEVER  # when to refresh `seen` and pass on the pending changes
         self._stopping = trio.Event()
         self._stop_requested = False
         self._transport: Transport | None = None
         self._members: tuple[Peer, ...] = ()
-        self._maintain_reserve: Callable[[float], None] = lambda now_s: None
-        self._mark = ProgressMark(settings.state_folder / FILE_NAME)
+        self._maintain_reserve: Callable[[float], None] = lambda now_s: None  # sets disk space aside
+        self._progress_mark = ProgressMark(settings.state_folder / FILE_NAME)
 
     # ---- from the main thread -----------------------------------------------------------------
 
@@ -140,7 +144,7 @@ class Worker:
 
     def stop(self) -> None:
         """Ends `run`; safe before it began."""
-        self._stop_requested = True  # `run` checks this, in case it had not published its token yet
+        self._stop_requested = True  # `run` checks this, in case it had not stored its trio token yet
         self._call_soon(self._stopping.set)
 
     def set_address(self, peer: Peer) -> None:
@@ -226,7 +230,7 @@ class Worker:
             database = self._system.open_database(self._settings.state_folder / FILE_NAME)
             self._maintain_reserve = self._system.reserve(database, self._settings.state_folder / FILE_NAME)
             driver = Driver(self._settings, database, clock.monotonic_s(), random.random)
-            self._mark.check(driver.journal)
+            self._progress_mark.check(driver.journal)
             with closing(self._system.readiness()) as readiness:
                 return await self._run_with_transport(driver, readiness)
         except MemberFault as fault:
@@ -313,7 +317,7 @@ class Worker:
             self._members = members
             transport.set_members(members)
         self._publish(driver, transport, turn, now)
-        self._mark.note(driver.journal, now)
+        self._progress_mark.note(driver.journal, now)
         self._maintain_reserve(now)
         driver.consensus.note_turn(min(now, self._turn_due), clock.monotonic_s())
 
@@ -329,7 +333,7 @@ class Worker:
         previous_state = self.seen
         if not status_fresh:
             self.seen = _member_state(driver, transport, now)
-            self._seen_voters = driver.consensus.voters
+            self._published_voters = driver.consensus.voters
             self._publish_due = NEVER
         if is_urgent or self._pending_batches or previous_state.gist() != self.seen.gist():
             self._handover.ship(driver.store, self._pending_batches, turn.answers, whole=turn.restored)
@@ -338,7 +342,7 @@ class Worker:
             self._started()
 
     def _state_is_fresh(self, driver: Driver, now: float) -> bool:
-        """Returns whether `state` is recent and accurate enough that this turn need not rebuild it."""
+        """Returns whether `seen` is recent and accurate enough that this turn need not rebuild it."""
         state = self.seen
         consensus = driver.consensus
         return (
@@ -347,7 +351,7 @@ class Worker:
             and state.term == consensus.algorithm.term()
             and state.role == consensus.role()
             and state.leader_id == consensus.algorithm.leader_id()
-            and self._seen_voters is consensus.voters
+            and self._published_voters is consensus.voters
         )
 
 

@@ -1,4 +1,9 @@
-"""Implements `./run sim`, which runs many seeds or replays one."""
+"""Implements `./run sim`, which runs many seeds or replays one.
+
+A seed determines a "plan": the members and the schedule of faults of one simulated run. A "guard rule" is a safety
+check of raft/rules.py, which can be turned off to prove that the simulator notices. In the output, a "promise" is an
+invariant.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,9 @@
-"""Simulates a client that proposes chains: batches of writes to one register, each expecting the one before.
+"""Simulates a client that proposes chains: batches of writes, each of which requires the one before.
 
 Chains are not retried, because a retry would find the first write done. An unanswered write may or may not take effect.
+
+All writes of a chain go to one "register", a named value in the store. A `Task` here is one such write, not a
+container.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""Checks the invariants of consensus throughout a run, and raises Violation as soon as one fails."""
+"""Checks the invariants of consensus throughout a run, and raises Violation as soon as one fails.
+
+A "driver" (raft/driver.py) holds a member's Raft state and runs its "turns": iterations of the Raft loop, each of which
+handles the queued input, writes to disk and sends. A "log id" identifies a member's log, and changes when its disk is
+lost. A "ticket" identifies the request that an answer belongs to; a `Probe` is the ticket of a linearizable read.
+`rehearsal` marks a pre-vote.
+"""
 
 from __future__ import annotations
 
@@ -33,10 +39,10 @@ class Checks:
         self._members = members
         self._corruption = corruption
         self._votes: dict[tuple[int, str, int], str] = {}  # the candidate, by term, voter and log id
-        self._reference = Store()
+        self._reference = Store()  # the result of applying the committed entries
         self._reference_index = 1
         self._digests: dict[int, Digest] = {1: ()}
-        self._effects: dict[str, int] = {}
+        self._effects: dict[str, int] = {}  # request id -> the log index at which it changed the store
 
     def after_turn(self, member: SimulatedMember, driver: Driver, turn: Turn) -> None:
         """Checks every invariant that one turn could violate."""
@@ -209,7 +215,7 @@ class Checks:
 
 
 def _digest(store: Store) -> Digest:
-    """Returns the ids, versions and values of the registers that the simulated clients use."""
+    """Returns the ids, versions and values of the Tenant objects that the simulated clients use as registers."""
     registers = [
         (tenant.meta.id, tenant.meta.version, tenant.description[:40]) for tenant in store.table(objects.Tenant)
     ]

@@ -2,6 +2,9 @@
 
 A client normally retries an operation with the same request id until it knows the outcome: across leader changes and
 restarts, and sometimes on two members at once.
+
+A register is a Tenant object in the store, whose description holds the value. A `Task` here is one client operation,
+not a container. A "ticket" is the object that a member returns with its answer, to identify the request.
 """
 
 from __future__ import annotations

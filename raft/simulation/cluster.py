@@ -1,4 +1,10 @@
-"""Runs a cluster in simulated time, scheduling the members' turns as raft/worker.py does."""
+"""Runs a cluster in simulated time, scheduling the members' turns as raft/worker.py does.
+
+A "driver" (raft/driver.py) holds a member's Raft state and runs its "turns": iterations of the Raft loop, each of which
+handles the queued input, writes to disk and sends. A "ticket" identifies the request that an answer belongs to. A
+member's `life` counts its starts and stops, so that events from before a restart are ignored. "Early" messages are
+those that a leader sends before its own disk write. `rehearsal` marks a pre-vote.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +34,8 @@ TURN_SECONDS = (0.0003, 0.0015)  # how long a turn takes
 RESTART_SECONDS = 0.3  # after an error that a restart may cure
 RECONNECT_SECONDS = (0.005, 0.2)
 STRANGER = "zz"  # the id of a sender that is not a member
-NEWER_LEVEL = FEATURE_LEVEL + 1  # the feature level of the newer build in a simulated cluster
+# The feature level (version of the stored data and commands) of the newer build in a simulated cluster.
+NEWER_LEVEL = FEATURE_LEVEL + 1
 UPGRADE_SHARE = 0.5  # probability that a member is upgraded when it stops because its build is too old
 
 
@@ -84,7 +91,7 @@ class Cluster:
         try:
             driver = member.start(self.events.now)
         except PowerCut:
-            self._cut_in_write(member, RESTART_SECONDS)
+            self._power_cut_during_write(member, RESTART_SECONDS)
             return
         except LevelUnknown as fault:
             self._stop_old_build(member, fault)
@@ -155,7 +162,7 @@ class Cluster:
         return True
 
     def lost(self, peer: Peer) -> bool:
-        """Returns whether the voter has lost the log to which its vote is tied."""
+        """Returns whether the voter has lost the log that it had when it became a voter."""
         return self.members[peer.node_id].log_id != peer.log_id
 
     def _take_down(self, member: SimulatedMember, seconds: float) -> None:
@@ -220,7 +227,7 @@ class Cluster:
             self._trace_role(member, driver)
         if turn.outbox or turn.answers:
             answers = [(ticket, outcome, self._read_register(driver, ticket)) for ticket, outcome in turn.answers]
-            self.events.at(member.busy_until, self._release, member, member.life, turn, answers)
+            self.events.at(member.busy_until, self._send_turn_output, member, member.life, turn, answers)
         self.schedule(member)
 
     def _run_turn(self, member: SimulatedMember, driver: Driver, local_time: float) -> Turn | None:
@@ -269,7 +276,7 @@ class Cluster:
 
     def _turn_failed(self, member: SimulatedMember, fault: PowerCut | MemberFault) -> None:
         if isinstance(fault, PowerCut):
-            self._cut_in_write(member, member.downtime_seconds)
+            self._power_cut_during_write(member, member.downtime_seconds)
             return
         if isinstance(fault, LevelUnknown):
             self._stop_old_build(member, fault)
@@ -280,7 +287,7 @@ class Cluster:
         self.counts["stops for a full disk" if is_disk_full else "stops for a disk's error"] += 1
         self.stop(member, RESTART_SECONDS if is_disk_full else member.downtime_seconds, str(fault))
 
-    def _cut_in_write(self, member: SimulatedMember, seconds: float) -> None:
+    def _power_cut_during_write(self, member: SimulatedMember, seconds: float) -> None:
         if member.disk.cut_at:
             self.counts[f"power cuts at {member.disk.cut_at}"] += 1
             self.counts["power cuts after early messages"] += member.sent_early > 0
@@ -299,7 +306,7 @@ class Cluster:
         if already_granted and (sender, Vote(request.term)) not in consensus.outbox:
             raise Violation(f"{sender} asked again for a vote that it had in term {request.term} and got no answer")
 
-    def _release(
+    def _send_turn_output(
         self, member: SimulatedMember, life: int, turn: Turn, answers: list[tuple[object, object, object]]
     ) -> None:
         """Sends the turn's messages and answers, unless a power cut comes first."""

@@ -1,8 +1,8 @@
 """Simulates a member's disk as a SQLite database that can fail at any statement.
 
 The database is real and in memory. A power cut leaves exactly the committed data, because SQLite's transactions are
-atomic (file_disk.py tests that with torn files). If a cut or an error hits the commit itself, the plan decides whether
-the transaction survives.
+atomic (file_disk.py tests that with torn files). If a cut or an error hits the commit itself, the field `kept` decides
+whether the transaction survives.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Injects the faults of a plan at their scheduled times."""
+"""Injects the faults of a plan at their scheduled times.
+
+plan.py lists the kinds of faults. To "echo" is to deliver old messages again, and a "probe" is a linearizable read. A
+`Follow` request makes the leader start or stop replicating to a member without a vote. `rehearsal` marks a pre-vote.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +37,7 @@ FOLLOW_SHARE = 0.4  # share of Follow requests among the changes that concern a 
 
 
 class Faults:
-    """Schedules everything that goes wrong until `end`."""
+    """Schedules all faults, and injects them until `end` is called."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -104,7 +108,7 @@ class Faults:
                     if host.driver is not None:
                         cluster.power_cut(host, fault.seconds * self._rng.uniform(0.5, 1.5))
             case "cut-in-write":
-                self._cut_in_write(member, fault)
+                self._arm_power_cut_in_write(member, fault)
             case "cut-in-send":
                 member.downtime_seconds = fault.seconds
                 member.cut_in_send = fault.number
@@ -136,7 +140,7 @@ class Faults:
             case "echo":
                 cluster.network.echo(fault.member, fault.number)
             case "comeback":
-                self._comeback(fault)
+                self._depose_and_reelect_leader(fault)
             case "hand-over":
                 self._ask_leader(HandOver("operator: hand over", fault.member))
 
@@ -150,8 +154,11 @@ class Faults:
                 self._cluster.network.block(name, other, fault.seconds, fault.flag)
                 self._cluster.network.block(other, name, fault.seconds, fault.flag)
 
-    def _cut_in_write(self, member: SimulatedMember, fault: Fault) -> None:
-        """Schedules a power cut at a later statement. One in three hits the leader while its entries are in flight."""
+    def _arm_power_cut_in_write(self, member: SimulatedMember, fault: Fault) -> None:
+        """Schedules a power cut at a later SQL statement.
+
+        One cut in three hits the leader while its entries are in flight.
+        """
         leader = self._cluster.leader()
         number = fault.number
         if number > STATEMENTS_OF_WRITE and leader is not None:
@@ -161,7 +168,7 @@ class Faults:
         member.disk.cut_in_statements = number
         member.disk.kept = fault.flag
 
-    def _comeback(self, fault: Fault) -> None:
+    def _depose_and_reelect_leader(self, fault: Fault) -> None:
         """Isolates the leader until it is deposed, then makes it lead again.
 
         With five or more voters, one follower is isolated with it. The leader keeps receiving requests meanwhile. In
@@ -179,18 +186,18 @@ class Faults:
                 cluster.network.block(name, other, fault.seconds, False)
                 cluster.network.block(other, name, fault.seconds, False)
         for number in range(PROBES):
-            self._events.after(fault.seconds * number / PROBES, self._probe, leader.name)
+            self._events.after(fault.seconds * number / PROBES, self._send_probe, leader.name)
         if len(isolated) == 2:
-            self._events.after(0.2, self._burst, leader)
+            self._events.after(0.2, self._send_write_burst, leader)
         return_after_s = fault.seconds + 0.6
         self._events.after(return_after_s, self._ask_leader, HandOver("operator: come back", leader.name))
         self._events.after(return_after_s + 0.3, self._isolate_and_echo, leader, follower)
 
-    def _probe(self, name: str) -> None:
+    def _send_probe(self, name: str) -> None:
         if not self._ended:
             self._cluster.ask(name, ReadBarrier(Probe()))
 
-    def _burst(self, leader: SimulatedMember) -> None:
+    def _send_write_burst(self, leader: SimulatedMember) -> None:
         self._bursts += 1
         for number in range(BURST_REQUESTS):
             request_id = f"burst{self._bursts}-{number}"
@@ -282,7 +289,10 @@ class Faults:
             self._cluster.ask(leader.name, request)
 
     def _use_newer_level(self, attempt: int) -> None:
-        """Raises the feature level although some members do not support it, retrying until that succeeds."""
+        """Raises the cluster's feature level (raft/features.py) although some members run a build that is too old.
+
+        It retries until that succeeds.
+        """
         leader = self._cluster.leader()
         if self._ended or (
             leader is not None and leader.driver is not None and feature_level_of(leader.driver.store) > 1

@@ -1,4 +1,8 @@
-"""Simulates one host, whose disk and clock survive power cuts while its driver does not."""
+"""Simulates one host, whose disk and clock survive power cuts while its driver does not.
+
+A "driver" (raft/driver.py) holds a member's Raft state and runs its "turns": iterations of the Raft loop, each of which
+handles the queued input, writes to disk and sends.
+"""
 
 from __future__ import annotations
 

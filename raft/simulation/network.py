@@ -1,8 +1,8 @@
 """Simulates unreliable connections between members, one per direction as in raft/transport.py.
 
-A connection keeps messages in order unless `NetworkConditions.disorder` is set. When it breaks, messages in flight
-are lost or arrive after those of the next connection. A sender does not notice a blocked connection: its messages are
-dropped, or held and delivered together later.
+A connection keeps messages in order unless `NetworkConditions.disorder`, the probability of reordering, is set. When it
+breaks, messages in flight are lost or arrive after those of the next connection. A sender does not notice a blocked
+connection: its messages are dropped, or held and delivered together later.
 """
 
 from __future__ import annotations

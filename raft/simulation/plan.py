@@ -1,7 +1,7 @@
 """Derives a run's members, network conditions and fault schedule from a seed.
 
 Each seed enables only some classes of faults, because together they would mask each other. Removing a class or a single
-fault leaves the rest unchanged, which shrinking relies on.
+fault leaves the rest unchanged, which shrink.py relies on to minimise a failure.
 """
 
 from __future__ import annotations
@@ -10,10 +10,17 @@ import random
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
 
+# The classes whose names do not explain them:
+# - disorder: messages are reordered. corruption: snapshot chunks are damaged. drift: clocks run at different rates.
+# - large: some writes are large. poison: some commands cannot be parsed. stranger: a non-member sends messages.
+# - one-way: one direction of a link is blocked. break: a connection breaks. blackout: all hosts lose power.
+# - cut-in-write, cut-in-send: the power fails during a disk write, or between two messages.
+# - rot: stored data are corrupted. echo: old messages are delivered again.
+# - hand-over: leadership is transferred. comeback: the leader is isolated until it is deposed, then leads again.
 CLASSES = (
     "loss", "delay", "repetition", "disorder", "corruption", "drift", "large", "poison", "stranger",  # continuous
     "chain",  # an extra client, which proposes several changes at once
-    "versions",  # the cluster moves to a feature level that older builds do not support
+    "versions",  # the cluster moves to a version of its data that older builds do not support
     "partition", "one-way", "flapping", "break", "power-cut", "cut-in-write", "cut-in-send", "blackout", "restart",
     "disk-full", "disk-error", "disk-slow", "disk-lost", "rot",
     "pause", "slow-member", "clock-jump", "membership", "hand-over", "echo", "comeback",
@@ -62,13 +69,13 @@ class Plan:
     settings: dict[str, int]
     weather: NetworkConditions
     drift: dict[str, float]  # clock rate by member
-    large_share: float
-    poison_share: float
-    strangers: bool
-    storm_seconds: float
+    large_share: float  # the fraction of writes that are large
+    poison_share: float  # the fraction of writes whose command cannot be parsed
+    strangers: bool  # whether a non-member sends messages
+    storm_seconds: float  # the length of the period with faults
     clients: int
     older: str  # the members that run an older build
-    newer_at: float  # when the cluster moves to a feature level that those members do not support
+    newer_at: float  # when the cluster moves to a version of its data that those members do not support
     classes: frozenset[str]
     faults: tuple[Fault, ...]
     real_files: bool = False

@@ -1,4 +1,9 @@
-"""Runs one plan: a period of faults (the "storm"), then a fault-free period in which the cluster must recover."""
+"""Runs one plan: a period of faults (the "storm"), then a fault-free period in which the cluster must recover.
+
+A "plan" is the members and the schedule of faults that a seed determines. A member's `driver` holds its Raft state, and
+is None while it is down. A client's "task" is one operation on a register, a named value in the store. A "chain" is a
+batch of dependent writes.
+"""
 
 from __future__ import annotations
 
@@ -47,11 +52,11 @@ def run(plan: Plan, rules: Rules = ALL_RULES, show: bool = False) -> Result:
         try:
             scenario.storm()
             scenario.recover()
-            scenario.stay_calm()
+            scenario.check_leader_stays()
         except _MajorityLost as error:
             cluster.note(str(error))
             cluster.counts["runs that lost a majority's disks"] = 1
-        undecided = scenario.judge()
+        undecided = scenario.check_linearizability()
     except Violation as error:
         violation = str(error)
         cluster.note(f"VIOLATION: {error}")
@@ -125,11 +130,12 @@ class _Scenario:
             self._check_majority_of_logs()
             raise Violation(f"requests after the storm hang: {self._health_problem()}")
 
-    def stay_calm(self) -> None:
+    def check_leader_stays(self) -> None:
         """Checks that neither a campaigning non-member nor a returning member deposes the leader."""
         if not (self.plan.strangers or self.plan.seed % AWAY_EVERY == 0):
             return
-        # A member that awaits its vote may hear no leader, so a non-member can raise its term. That term would
+        # A member that waits to become a voter again may hear no leader, so a non-member can raise its term. That term
+        # would
         # rightly depose the leader once replication to the member starts.
         if not self.events.run_until(self.events.now + RECOVERY_SECONDS_MAX, self._is_repaired):
             self._check_majority_of_logs()
@@ -173,7 +179,7 @@ class _Scenario:
         """
         drivers = [member.driver for member in self.cluster.members.values() if member.driver is not None]
         journals = [driver.journal for driver in drivers if driver.journal.membership]
-        newest = max(journals, key=_age_of_membership)
+        newest = max(journals, key=_position_of_membership)
         lost_voters = [peer.node_id for peer in newest.membership if self.cluster.lost(peer)]
         if 2 * len(lost_voters) >= len(newest.membership):
             raise _MajorityLost(
@@ -212,7 +218,7 @@ class _Scenario:
     def operations(self) -> list[tuple[str, Operation]]:
         return [entry for client in self.clients for entry in client.history()]
 
-    def judge(self) -> int:
+    def check_linearizability(self) -> int:
         """Checks that each register is linearizable, and returns how many were too complex to check."""
         by_register: dict[str, list[Operation]] = defaultdict(list)
         for register, operation in self.operations():
@@ -227,8 +233,8 @@ class _Scenario:
         return undecided
 
 
-def _age_of_membership(journal: Journal) -> tuple[int, int]:
-    """Returns the term and index of the membership's entry, or of the log's base if that entry was compacted."""
+def _position_of_membership(journal: Journal) -> tuple[int, int]:
+    """Returns the term and index of the membership's entry, or of the log's oldest entry after a compaction."""
     index = max(journal.membership_index, journal.first_index)
     return journal.term_at(index) or 0, index
 
