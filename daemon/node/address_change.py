@@ -1,8 +1,8 @@
 """Detects a change of this host's address, so that whatever depends on the old one is renewed at once.
 
-The host's session reports the new address to the leader, whose state carries it to all hosts. Connections from the
+The host reports the new address to the leader, which passes it on to all hosts. Connections from the
 old address are dead, although TCP is slow to notice, so this host closes its own. If it is the leader, it also
-notifies the other hosts, whose sessions still use the old address.
+notifies the other hosts, which are still connected to the old address.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from proto.process.grpc_trio import call
 
 logger = logging.getLogger(__name__)
 
-POLL_INTERVAL_S = 1.0  # the poll interval after a change, during which another one may have been missed
-POLL_INTERVAL_S_MIN = 0.1
+POLL_INTERVAL_S = 1.0  # the poll interval just after a change, when a further change may have gone unnoticed
+POLL_INTERVAL_S_MIN = 0.1  # the pause after an event, so that a burst of events causes few polls
 NOTIFY_TIMEOUT_S = 1.0
 PARALLEL_NOTIFIES_MAX = 32
 
@@ -32,7 +32,10 @@ async def follow_own_address(
     wait_for_event: Callable[[], Awaitable[None]],
     moved: Callable[[str], Awaitable[None]],
 ) -> None:
-    """Calls `moved` with each new address until cancelled. `wait_for_event` returns when it may have changed."""
+    """Calls `moved` with each new address until cancelled.
+
+    `wait_for_event` returns when the address may have changed.
+    """
     last_address = address()
     period_s = POLL_INTERVAL_S
     while True:

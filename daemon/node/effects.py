@@ -1,4 +1,4 @@
-"""Tracks whether a call has changed anything yet. A call that has not can be retried at the next leader."""
+"""Tracks whether an API call has changed anything yet. If it has not, it is safe to retry at the next leader."""
 
 from __future__ import annotations
 

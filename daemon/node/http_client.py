@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 for _name in ("httpx", "httpcore"):  # they log URLs
     logging.getLogger(_name).setLevel(logging.WARNING)
 
-STATUS_S_MAX = 10.0  # until the status of the response has arrived
+STATUS_S_MAX = 10.0  # the time limit until the status of the response has arrived
 _BAD_PROXY = "the URL of the HTTP proxy in the environment of fairwayd cannot be used"
 
 
@@ -34,8 +34,9 @@ _BAD_PROXY = "the URL of the HTTP proxy in the environment of fairwayd cannot be
 class Request:
     """Describes an HTTP request. Header names are in lower case. `ca_pem` replaces the host's trusted CAs.
 
-    With a `guard`, the request goes to the addresses that the guard allows. With `use_proxy`, it goes through the
-    proxy that the daemon's environment names; with both, only if no direct connection can be made.
+    `guard` is a function that may refuse addresses; with one, the request goes only to those that it allows. With
+    `use_proxy`, it goes through the proxy that the daemon's environment names; if there is a `guard` too, the proxy is
+    used only if no direct connection can be made.
     """
 
     url: str = field(repr=False)
@@ -69,7 +70,7 @@ class BadUrl(ValueError):
 
 
 class NoResponse(OSError):
-    """The server could not be reached, or did not answer in time. `reason` is the error that began the failure."""
+    """The server could not be reached, or did not answer in time. `reason` describes the root cause."""
 
     def __init__(self, message: str, reason: str) -> None:
         super().__init__(message)
@@ -78,7 +79,8 @@ class NoResponse(OSError):
 
 async def send(request: Request) -> Response:
     """Makes one attempt. Raises BadUrl, AddressRefused or NoResponse."""
-    await trio.to_thread.run_sync(importlib.import_module, "httpx")  # megabytes that most hosts never need
+    # Imported late, since it takes megabytes that most hosts never need.
+    await trio.to_thread.run_sync(importlib.import_module, "httpx")
     import httpx
 
     from runtime.registry.connection_errors import reason
@@ -90,7 +92,7 @@ async def send(request: Request) -> Response:
         raise BadUrl("the URL cannot be used") from None
     try:
         with trio.fail_after(STATUS_S_MAX) as deadline:
-            async with _opened(request, target) as response:
+            async with _open_response(request, target) as response:
                 deadline.deadline += 2 * request.response_s_max
                 return await _read(request, response, target.host)
     except (trio.TooSlowError, httpx.TimeoutException) as error:
@@ -101,8 +103,11 @@ async def send(request: Request) -> Response:
         raise NoResponse(_BAD_PROXY, _BAD_PROXY) from None
 
 
-async def _routes(request: Request, target: httpx.URL) -> list[str]:
-    """Returns the addresses to try in turn. An empty one stands for the URL's name, and so for the proxy."""
+async def _addresses_to_try(request: Request, target: httpx.URL) -> list[str]:
+    """Returns the addresses to try in turn.
+
+    An empty address means that httpx connects by the URL's host name, through the proxy if one applies.
+    """
     if request.guard is None:
         return [""]
     proxies = urllib.request.getproxies() if request.use_proxy else {}
@@ -113,21 +118,21 @@ async def _routes(request: Request, target: httpx.URL) -> list[str]:
         if not has_proxy:
             raise
         return [""]  # behind a proxy, hosts often cannot resolve outside names
-    return [*addresses[:2], ""] if has_proxy else addresses  # each address takes some of the time
+    return [*addresses[:2], ""] if has_proxy else addresses  # only two, to leave time for the proxy
 
 
 @contextlib.asynccontextmanager
-async def _opened(request: Request, target: httpx.URL) -> AsyncIterator[httpx.Response]:
+async def _open_response(request: Request, target: httpx.URL) -> AsyncIterator[httpx.Response]:
     import httpx
 
     from runtime.registry.connection_errors import tls_failure
 
-    routes = await _routes(request, target)
+    addresses_to_try = await _addresses_to_try(request, target)
     verify = await trio.to_thread.run_sync(trust, request.ca_pem)
     headers = {"host": target.netloc.decode(), "user-agent": "fairway", "accept-encoding": "identity"}
     headers = {name.title(): value for name, value in {**headers, **request.headers}.items()}
-    for address in routes:
-        is_last = address == routes[-1]
+    for address in addresses_to_try:
+        is_last = address == addresses_to_try[-1]
         async with httpx.AsyncClient(verify=verify, trust_env=request.use_proxy and not address) as client:
             prepared = client.build_request(
                 request.method,
@@ -140,7 +145,8 @@ async def _opened(request: Request, target: httpx.URL) -> AsyncIterator[httpx.Re
             try:
                 response = await client.send(prepared, stream=True)
             except (httpx.ConnectError, httpx.ConnectTimeout) as error:
-                if is_last or (not routes[-1] and tls_failure(error)):  # the proxy would meet the same certificate
+                # The proxy would meet the same certificate.
+                if is_last or (not addresses_to_try[-1] and tls_failure(error)):
                     raise
                 continue
             yield response

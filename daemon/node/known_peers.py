@@ -1,7 +1,8 @@
 """Gives Raft the addresses of all hosts with the voter role, from the store. Removed hosts are refused.
 
-Nodes from this host's session with the leader count too. After a restore from a backup, the local store does not
-know the new leader, and the connection that brings the new state would otherwise be refused.
+The nodes in this host's "view", the state that the leader sends it over its connection (its "session"), count too.
+After a restore from a backup, the local store does not know the new leader, and the connection that brings the new
+state would otherwise be refused.
 """
 
 from __future__ import annotations
@@ -31,20 +32,24 @@ def has_voter_role(node: objects.Node) -> bool:
 
 
 async def sync_raft_peers(member: Member) -> None:
-    """Follows the nodes until cancelled. A host that changed its address is dialled at the new one."""
-    announced: dict[str, Peer] = {}
+    """Keeps Raft's peers equal to the stored voters until cancelled.
+
+    A host that changed its address is dialled at the
+    new one.
+    """
+    known_to_raft: dict[str, Peer] = {}
     async with member.store.watch() as changes:
-        _update_peers(member, announced)
+        _update_peers(member, known_to_raft)
         async for batch in changes:
             if batch.resync or any(change.table == NODES for change in batch.changes):
-                _update_peers(member, announced)
+                _update_peers(member, known_to_raft)
 
 
 def adopt_session_peers(member: Member, view: HostView, adopted: set[str]) -> None:
-    """Updates Raft's peers with the view's nodes while Raft has no quorum here, and takes that back once its store
-    has caught up.
+    """Gives Raft the view's addresses while it has no quorum, and the stored ones once the store has caught up.
 
-    `adopted` holds their ids between calls. A view from disk may be older than the store, so it only adds nodes.
+    `adopted` holds the ids of the nodes taken from the view, between calls. A view that was loaded from disk (not
+    `complete`) may be older than the store, so it only adds nodes.
     """
     stored_peers = voter_peers(member.store)
     if member.status().quorum:
@@ -61,12 +66,12 @@ def adopt_session_peers(member: Member, view: HostView, adopted: set[str]) -> No
             adopted.add(node.meta.id)
 
 
-def _update_peers(member: Member, announced: dict[str, Peer]) -> None:
+def _update_peers(member: Member, known_to_raft: dict[str, Peer]) -> None:
     peers = voter_peers(member.store)
     for node_id, peer in peers.items():
-        if announced.get(node_id) != peer:
+        if known_to_raft.get(node_id) != peer:
             member.update_peer_address(peer)
-    for node_id in announced.keys() - peers.keys():
+    for node_id in known_to_raft.keys() - peers.keys():
         member.forget_peer(node_id)
-    announced.clear()
-    announced.update(peers)
+    known_to_raft.clear()
+    known_to_raft.update(peers)

@@ -24,7 +24,10 @@ Labels = tuple[str, ...]
 
 
 class Owner(NamedTuple):
-    """Names the tenant and app whose viewers see a sample. Without a tenant, only cluster-wide viewers do."""
+    """Names the tenant and app whose viewers see a sample.
+
+    A sample without a tenant is shown only to those who may view the whole cluster.
+    """
 
     tenant: str = ""
     app: str = ""
@@ -169,7 +172,8 @@ class Registry:
 
     def _lines(self, visible: Visible) -> Iterator[str]:
         sees_all = visible(Owner())
-        # All are collected first: what they read may change while the lines are written.
+        # All families are collected first, because the data that collectors read may change while the lines are
+        # written.
         families = [metric_family for collector in self._collectors for metric_family in collector()]
         for metric_family in families:
             samples = (

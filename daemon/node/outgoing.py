@@ -27,13 +27,14 @@ async def addresses_of(host: str, port: int, guard: Guard) -> list[str]:
 
     Connect to these rather than to the name, which may resolve differently a moment later.
     """
-    # Not one of the daemon's shared threads, which name servers that never answer would use up.
+    # The lookup gets a thread of its own. Name servers that never answer could otherwise use up the shared threads.
     resolve = functools.partial(socket.getaddrinfo, host.encode(), port, type=socket.SOCK_STREAM)
     results = await trio.to_thread.run_sync(resolve, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1))
     first, *others = dict.fromkeys(str(address_info[4][0]) for address_info in results)
     if problem := guard(first):
         raise AddressRefused(problem)
-    others.sort(key=lambda other: (":" in other) == (":" in first))  # IPv6 may be broken where IPv4 works
+    # The other IP version comes next, since one version may be broken.
+    others.sort(key=lambda other: (":" in other) == (":" in first))
     return [first, *(other for other in others[: ADDRESSES_MAX - 1] if not guard(other))]
 
 
@@ -43,7 +44,10 @@ def is_public(address: str) -> bool:
 
 @functools.lru_cache(maxsize=32)
 def trust(ca_pem: str) -> ssl.SSLContext:
-    """Returns a TLS context that trusts only `ca_pem`, or else the host's and public CAs. Blocks. Raises OSError."""
+    """Returns a TLS context that trusts only `ca_pem`. Blocks. Raises OSError.
+
+    If `ca_pem` is empty, it trusts the host's CAs and the public ones.
+    """
     if ca_pem:
         return client_context(ca_pem=ca_pem.encode("ascii", "ignore").decode())
     context = client_context()

@@ -1,4 +1,4 @@
-"""Converts failures of the container runtime to refusals."""
+"""Converts failures of the container runtime to `Refused`, the error that the API reports."""
 
 from __future__ import annotations
 

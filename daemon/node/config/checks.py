@@ -88,7 +88,8 @@ def _all_absolute(paths: tuple[str, ...]) -> str | None:
 def _dns_upstreams(addresses: tuple[str, ...]) -> str | None:
     if len(addresses) > 8:
         return f"{len(addresses)} servers are given; at most 8 are asked"
-    # As in resolv.conf, a link-local server needs its zone. Only this host's own sockets get it.
+    # As in resolv.conf, a link-local server needs its zone. The zone is allowed here because only this host's own
+    # sockets use the address.
     plain = (address.partition("%")[0] if ":" in address else address for address in addresses)
     return next((error for error in map(unicast_address_error, plain) if error is not None), None)
 
@@ -122,7 +123,7 @@ def parse_labels(texts: tuple[str, ...]) -> dict[str, str]:
     return {name: value for name, _, value in (text.partition("=") for text in texts)}
 
 
-def _own_labels(texts: tuple[str, ...]) -> str | None:
+def _self_assigned_labels(texts: tuple[str, ...]) -> str | None:
     invalid = next((text for text in texts if "=" not in text), None)
     return own_labels_error(parse_labels(texts)) if invalid is None else f"{invalid!r} is not NAME=VALUE"
 
@@ -161,7 +162,7 @@ device_names = _as_metadata(_device_names)
 runtimes = _as_metadata(_runtimes)
 pools = _as_metadata(_pools)
 join_addresses = _as_metadata(entries_error)
-own_labels = _as_metadata(_own_labels)
+own_labels = _as_metadata(_self_assigned_labels)
 pool_name = _pattern(POOL_NAME, "a name of letters, digits, '_', '.', '=' and '-'")
 # containerd's rule for identifiers; they also become folder names.
 containerd_name = _pattern(
@@ -171,5 +172,5 @@ cgroup_parent = _pattern(
     r"(?:/[A-Za-z0-9_][A-Za-z0-9_.-]*)+",
     "a cgroup path: it begins with '/' and has plain names, as in /fairway",
 )
-# An interface's name has 15 bytes; the rest is for the task's part.
+# An interface's name has at most 15 bytes, and those after the prefix are needed to identify the task.
 interface_prefix = _pattern(r"[a-z][a-z0-9]{0,3}", "1 to 4 lower-case letters and digits, a letter first")

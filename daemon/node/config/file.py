@@ -119,7 +119,7 @@ class _Reader:
         if not all(names) or len(set(names)) < len(names):
             self._fail("timing.zones", "", "each [[timing.zones]] needs the name of another zone")
         for zone in timing.zones:
-            if zone.host_down_ms < timing.host_down_ms:  # hosts release floating addresses after the latter
+            if zone.host_down_ms < timing.host_down_ms:  # hosts give up floating addresses after the general timeout
                 self._fail("timing.zones", "", f"host_down_ms of zone {zone.name} must be at least that in [timing]")
         if timing.raft_election_ms_min < 4 * timing.raft_heartbeat_ms:
             self._fail("timing", "raft_election_ms_min", "raft_election_ms_min must be at least 4 raft_heartbeat_ms")
@@ -143,11 +143,11 @@ class _Reader:
         if backup.passphrase_file and not backup.folder:
             self._fail("backup", "passphrase_file", "passphrase_file is of no use without folder in [backup]")
 
-    def _fail_unknown(self, table: str, key: str, shown: str, valid_names: typing.Iterable[str]) -> typing.NoReturn:
+    def _fail_unknown(self, table: str, key: str, key_text: str, valid_names: typing.Iterable[str]) -> typing.NoReturn:
         names = list(valid_names)
         suggestions = difflib.get_close_matches(key, names, 1)
         hint = f"did you mean {suggestions[0]!r}?" if suggestions else f"known are: {', '.join(names)}"
-        self._fail(table, key, f"{shown} is not known; {hint}")
+        self._fail(table, key, f"{key_text} is not known; {hint}")
 
     def _fail(self, table: str, key: str, message: str) -> typing.NoReturn:
         line = self._line_of(table, key)

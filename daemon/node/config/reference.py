@@ -33,8 +33,8 @@ def sample() -> str:
     lines = [f"## {DEFAULT_PATH}: what is left out, or behind a '#', has its default. Unknown keys are refused."]
     for table in dataclasses.fields(Config):
         lines += ["", f"[{table.name}]"]
-        for key, default, about in _settings(table.name):
-            without_links = re.sub(r"\[(.*?)\]\(.*?\)", r"\1", about)
+        for key, default, description in _settings(table.name):
+            without_links = re.sub(r"\[(.*?)\]\(.*?\)", r"\1", description)
             lines += [*(f"## {line}" for line in textwrap.wrap(without_links, 110)), f"# {key} = {default}"]
     return "\n".join(lines) + "\n"
 
@@ -48,7 +48,9 @@ def _settings(table: str) -> Iterator[tuple[str, str, str]]:
 def _rows(section: str) -> Iterator[str]:
     yield from ("| key | default | meaning |", "| --- | --- | --- |")
     for table in section.split():
-        yield from (f"| `{table}.{key}` | `{default}` | {about} |" for key, default, about in _settings(table))
+        yield from (
+            f"| `{table}.{key}` | `{default}` | {description} |" for key, default, description in _settings(table)
+        )
 
 
 if __name__ == "__main__":

@@ -54,7 +54,7 @@ def runtime_settings(config: Config) -> RuntimeSettings:
 
 
 def proxy_settings(config: Config) -> ProxySettings:
-    """Returns the proxy's settings. Its folder is outside the daemon's, which only root may enter."""
+    """Returns the proxy's settings. Its folder is outside the daemon's run folder, which only root may enter."""
     proxy = config.proxy
     all_addresses = ("0.0.0.0", "::") if ipv6_support.kernel_has_ipv6() else ("0.0.0.0",)  # noqa: S104 - as configured
     host_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
@@ -70,6 +70,9 @@ def proxy_settings(config: Config) -> ProxySettings:
 
 
 def metrics_port(config: Config) -> int:
-    """Returns the metrics port, or 0 for none. An older file may use that number for another port, which wins."""
+    """Returns the metrics port, or 0 for none.
+
+    An older configuration file may use the same number for another port. Metrics are then turned off.
+    """
     port = config.metrics.port
     return 0 if port in (config.api.port, config.raft.port, config.join.port) else port

@@ -1,4 +1,4 @@
-"""Derives node conditions, such as memory or disk pressure, from readings, and defines their effects. Pure.
+"""Derives node conditions, such as memory or disk pressure, from measurements, and defines their effects. Does no I/O.
 
 A condition has separate thresholds for starting and ending, so that a host near the limit does not flap. Pressure
 Stall Information (PSI: docs.kernel.org/accounting/psi.html) is the fraction of time that work spent waiting. On
@@ -52,25 +52,25 @@ BLOCKING = {
 EVICTING = frozenset({MEMORY, DISK, PIDS, READ_ONLY, FAILING, CONTAINERD, UNREACHABLE})
 
 # Each condition starts at its first threshold, and ends at the one named `_ENDS`.
-MEMORY_FRACTION = 0.04  # the share of memory that is available
+MEMORY_FRACTION = 0.04  # the fraction of memory that is available
 MEMORY_FRACTION_ENDS = 0.07
-MEMORY_STALLED = 0.25  # PSI "full", over a minute
+MEMORY_STALLED = 0.25  # PSI's "full" value (all tasks wait), averaged over a minute
 MEMORY_STALLED_ENDS = 0.10
-CPU_STALLED = 0.90  # PSI "some", over five minutes
+CPU_STALLED = 0.90  # PSI's "some" value (at least one task waits), averaged over five minutes
 CPU_STALLED_ENDS = 0.75
 DISK_FRACTION = 0.04  # the share of space, or of inodes, that is free
 DISK_FRACTION_ENDS = 0.07
 PIDS_FRACTION = 0.90  # the share of process ids in use
 PIDS_FRACTION_ENDS = 0.80
 STEADY_FRACTION = 0.25  # with more than this share of memory, disks and processes free, polls can be rare
-CONTAINERD_SILENT_S = 10.0  # longer than a restart takes
+CONTAINERD_SILENT_S = 10.0  # longer than a restart of containerd takes
 CLOCK_SKEW_MS = 5_000
 CLOCK_SKEW_ENDS_MS = 3_000
 
 
 @dataclass(frozen=True)
 class FileSystem:
-    """Describes a file system. `where` names it in messages; `error` is that of a failed write."""
+    """Describes a file system. `where` names it in messages; `error` says why a test write failed."""
 
     where: str
     free: float = 1.0

@@ -35,12 +35,13 @@ class HostCounters:
     cpu_s: Mapping[str, float]  # of all cores together, by CPU_MODES
     memory_bytes: int
     memory_available_bytes: int
-    disks: Sequence[Disk] = ()  # the file systems that Fairway writes to; the collector adds those that answer
+    # The file systems that Fairway writes to; the caller of `read_host` fills in those that do not hang.
+    disks: Sequence[Disk] = ()
     swap_bytes: int = 0
     swap_used_bytes: int = 0
     load: tuple[float, ...] = (0.0, 0.0, 0.0)  # over 1, 5 and 15 minutes
     boot_unix_s: int = 0
-    oom_kills: int = 0  # of any process
+    oom_kills: int = 0  # processes that the kernel killed for lack of memory, tasks or not
     interfaces: Mapping[str, Traffic] = field(default_factory=dict)
     devices: Mapping[str, DeviceCounters] = field(default_factory=dict)
     pressure: Pressure | None = None

@@ -48,6 +48,7 @@ def describe_host(config: Config, root: Path = _ROOT) -> objects.NodeDescription
         memory_bytes=memory_bytes,
         machine_cpu_millis=(os.cpu_count() or 0) * 1000,
         machine_memory_bytes=total_memory_bytes(root),
+        # The optional network features that this kernel does not have.
         lacks=network_features.missing_optional_features(config.network.host_network_allowed),
         runtimes=installed_runtimes(config.containerd.runtimes),
         permissions=own_permissions(config),

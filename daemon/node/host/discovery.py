@@ -1,4 +1,7 @@
-"""Finds a host's cluster through DNS, an external program or multicast DNS."""
+"""Finds a host's cluster through DNS, an external program or multicast DNS.
+
+The "join port" is the TCP port on which a voter admits new hosts.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ OUTPUT_BYTES_MAX = 64 << 10
 
 
 class Discovery:
-    """Looks up join addresses. Nothing is cached."""
+    """Looks up the addresses at which a host can join a cluster. Nothing is cached."""
 
     async def resolve(self, name: str) -> list[str]:
         """Returns all addresses of `name`. Raises OSError."""
@@ -30,7 +33,10 @@ class Discovery:
         return [str(socket_address[0]) for *_, socket_address in results]
 
     async def run(self, argv: Sequence[str]) -> bytes:
-        """Returns the program's output. Raises OSError, or ValueError with a message to put after its name."""
+        """Returns the program's output.
+
+        Raises OSError, or ValueError with a message to put after the program's name.
+        """
         return await output_of(argv, b"", OUTPUT_BYTES_MAX)
 
     async def ask_lan(self, address: str) -> list[tuple[str, int]]:

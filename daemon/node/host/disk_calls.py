@@ -16,14 +16,14 @@ T = TypeVar("T")
 
 
 class DiskCalls:
-    """Runs at most one call per key while that call hangs and holds its thread.
+    """Runs calls in threads, and starts no further call for a key (such as a path) while an earlier one hangs.
 
     One disk can therefore neither use up all threads nor delay every poll of the others.
     """
 
     def __init__(self) -> None:
         self._threads = trio.CapacityLimiter(THREADS_MAX)
-        self._hung_calls: dict[Hashable, threading.Lock] = {}  # each is held until its call returns
+        self._hung_calls: dict[Hashable, threading.Lock] = {}  # each lock is held until its call returns
 
     async def ask(self, key: Hashable, call: Callable[[], T]) -> T | None:
         """Returns the result of `call`, or None if it fails or times out."""

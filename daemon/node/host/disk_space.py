@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 FULL_BYTES = 8 << 20
-UNPACKED_TIMES = 2  # an image takes about its size again when it is unpacked
+UNPACKED_TIMES = 2  # an image and its unpacked layers together take about twice its size
 
 
 class ImageSpace:
@@ -17,13 +17,16 @@ class ImageSpace:
         self, high_percent: int, low_percent: int, statvfs: Callable[[Path], os.statvfs_result] = os.statvfs
     ) -> None:
         self.folders: Sequence[Path] = ()  # where containerd keeps images, once it has reported that
-        self.given_up: set[str] = set()  # digests that were evicted here for lack of space
+        self.given_up: set[str] = set()  # digests of the images that this host deleted for lack of space
         self._high_percent = high_percent
         self._low_percent = low_percent
         self._statvfs = statvfs
 
     def has(self, digest: str, size_bytes: int, *more_folders: Path) -> bool:
-        """Returns whether an image may be prefetched. An evicted one must fit below the low watermark."""
+        """Returns whether there is space to prefetch an image.
+
+        Disk usage must stay below `high_percent`, or below `low_percent` for an image in `given_up`.
+        """
         percent = self._low_percent if digest in self.given_up else self._high_percent
         for folder in (*self.folders, *more_folders):
             try:
@@ -37,7 +40,7 @@ class ImageSpace:
 
 
 def is_full(status: os.statvfs_result) -> bool:
-    """Returns whether the cluster state on this file system has only its own reserve left (raft/reserve.py)."""
+    """Returns whether the file system is so full that Raft can write only to the space it has set aside."""
     return status.f_blocks > 0 and status.f_bfree * status.f_frsize < FULL_BYTES
 
 
@@ -47,4 +50,4 @@ def used_and_total_bytes(status: os.statvfs_result) -> tuple[int, int]:
     return used, used + status.f_bavail * status.f_frsize
 
 
-CONDITION = "disk use"  # the condition of a host whose disk stays above its high watermark
+CONDITION = "disk use"  # the condition that a host reports while its disk usage stays above `high_percent`

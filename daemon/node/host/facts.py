@@ -30,8 +30,8 @@ VERSION_SECONDS_MAX = 5.0
 UPSTREAMS_ASKED_MAX = 3
 PROXY_ERROR_CHARACTERS_MAX = 300
 _TIMEX_BYTES = 256
-_TIME_ERROR = 5
-_FULL = frozenset({errno.ENOSPC, errno.EDQUOT})  # reported as disk pressure instead
+_TIME_ERROR = 5  # what adjtimex(2) returns for an unsynchronised clock
+_FULL = frozenset({errno.ENOSPC, errno.EDQUOT})  # a full disk is reported as low disk space, not as a write error
 
 
 def disk_folders(config: Config) -> list[tuple[Path, str]]:
@@ -45,10 +45,10 @@ def disk_folders(config: Config) -> list[tuple[Path, str]]:
     ]
 
 
-def disks(places: Sequence[tuple[Path, str]]) -> list[Disk]:
-    """Returns the distinct file systems that hold `places`."""
+def disks(folders: Sequence[tuple[Path, str]]) -> list[Disk]:
+    """Returns the distinct file systems that hold `folders`."""
     disks_by_device: dict[int, Disk] = {}
-    for path, purpose in places:
+    for path, purpose in folders:
         try:
             device = path.stat().st_dev
             status = os.statvfs(path)
@@ -64,7 +64,7 @@ def disks(places: Sequence[tuple[Path, str]]) -> list[Disk]:
 
 
 def containerd_error(config: Config) -> str:
-    """Returns why containerd's socket accepts no connection, or "". Used before the daemon has a runtime."""
+    """Returns why containerd's socket accepts no connection, or "". Used before the daemon has connected to it."""
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as unix:
             unix.settimeout(CONTAINERD_SECONDS_MAX)

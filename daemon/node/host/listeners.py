@@ -28,7 +28,10 @@ class HostListeners:
         return ports.listeners
 
     def describe(self, listeners: Iterable[Listener], own_addresses: Iterable[str] = ()) -> list[objects.HostListener]:
-        """Returns up to LISTENERS_MAX listeners by port, except on `own_addresses`, where fairwayd serves DNS."""
+        """Describes up to LISTENERS_MAX listeners, sorted by port.
+
+        Leaves out those on the tasks' gateway and on `own_addresses`, where fairwayd itself serves DNS.
+        """
         listeners = [listener for listener in listeners if listener.address not in (GATEWAY_ADDRESS, *own_addresses)]
         inodes = {listener.inode for listener in listeners if listener.inode}
         if not inodes <= self._owners.keys():

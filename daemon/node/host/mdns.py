@@ -1,6 +1,8 @@
 """Announces and discovers the join ports of voters by multicast DNS (RFC 6762, 6763). All calls block.
 
 zeroconf runs an asyncio loop in its own thread when it is created in a thread without one.
+
+The "join port" is the TCP port on which a voter admits new hosts.
 """
 
 from __future__ import annotations
@@ -39,7 +41,7 @@ def query_join_ports(version: int, address: str) -> list[tuple[str, int]]:
 
 def announce(node_id: str, address: str, port: int) -> Zeroconf:
     """Answers on the interface of `address` until the result is closed. Raises OSError."""
-    # Not under the host's name, which Avahi may be announcing with other addresses.
+    # The server name is not the host's name, which Avahi may be announcing with other addresses.
     service = ServiceInfo(
         SERVICE, f"{node_id}.{SERVICE}", port, server=f"fairway-{node_id}.local.", parsed_addresses=[address]
     )

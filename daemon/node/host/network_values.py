@@ -1,4 +1,10 @@
-"""Converts stored services and networks to the values that the network planners read. Pure."""
+"""Converts stored services and networks to the plain dataclasses that the network planners read. Does no I/O.
+
+A "frontend" is the network side of a service: its virtual IP address, ports and names. An "export" offers a service to
+other regions, and an "import" is a service that another region offers. `follows_primary` says that clients go to the
+task that passes the service's primary probe. `lost_members` has the addresses, by slot, of stateful tasks whose hosts
+are down. In a `closed` network, tasks reach each other only if a policy allows it.
+"""
 
 from __future__ import annotations
 
@@ -52,6 +58,7 @@ def frontend_value(frontend: objects.Frontend) -> model.Frontend:
 def _export(frontend: objects.Frontend) -> model.Export:
     export = frontend.export
     mesh = frontend.http.mesh
+    # The HTTP port, if the mesh lets only some callers use it.
     restricted_port = frontend.http.port if mesh.restricted or mesh.allow else 0
     return model.Export(tuple(export.ports), tuple(export.regions), export.failover, restricted_port)
 

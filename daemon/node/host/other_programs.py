@@ -25,7 +25,7 @@ from net.tasks.listeners import listening
 logger = logging.getLogger(__name__)
 
 SAVED_FIREWALLS = ("nftables.conf", "nftables.d/*", "nftables/*.nft", "sysconfig/nftables.conf")
-# A map of the tables that versions before 0.2 made, which nft cannot load.
+# The type of an nftables map that versions before 0.2 created. nft cannot load a dump that contains it.
 _UNLOADABLE = "type ipv4_addr . mark : ipv4_addr"
 _ETC = Path("/etc")
 
@@ -35,19 +35,26 @@ class OtherPrograms:
     """Lists the possible conflicts, each as text for messages."""
 
     ports_taken: tuple[str, ...] = ()  # ports that fairwayd would need; only on a host without a cluster
-    networks_hidden: tuple[str, ...] = ()  # networks inside the cluster's address pools, or the default ones
-    networks_partly_hidden: tuple[str, ...] = ()
-    saved_firewalls: tuple[str, ...] = ()  # files that hold our table in a form that nft cannot load
-    stale_firewalls: tuple[str, ...] = ()  # files that hold our table, on a host without a cluster
-    locked_firewalls: tuple[str, ...] = ()  # tables that drop packets of tasks and that only their owner may change
-    programs: Mapping[Program, Sequence[str]] = field(default_factory=dict)  # with their interfaces or processes
+    # The host's networks that would be unreachable, since they lie inside an address pool of the cluster (or a default
+    # pool, without a cluster).
+    networks_hidden: tuple[str, ...] = ()
+    networks_partly_hidden: tuple[str, ...] = ()  # the host's networks that contain such a pool
+    saved_firewalls: tuple[str, ...] = ()  # files that hold Fairway's nftables table in a form that nft cannot load
+    stale_firewalls: tuple[str, ...] = ()  # files that hold that table in any other form, on a host without a cluster
+    # Nftables tables that drop packets of tasks and that only the program that owns them may change.
+    locked_firewalls: tuple[str, ...] = ()
+    # Programs that are known to interfere, each with the interfaces or processes that reveal it.
+    programs: Mapping[Program, Sequence[str]] = field(default_factory=dict)
     overlay_port_owner: str = ""  # the program on the default VXLAN port; only on a host without a cluster
     metrics_port_taken: tuple[str, ...] = ()
-    closed_inputs: tuple[str, ...] = ()  # chains that drop connections from outside, unless their owner allows them
+    closed_inputs: tuple[str, ...] = ()  # firewall chains that drop incoming connections by default
 
 
 def find_other_programs(config: Config, pools: Collection[str]) -> OtherPrograms:
-    """Returns the conflicts that can be detected. `pools` are the cluster's, or empty without one. Blocks."""
+    """Returns the conflicts that can be detected. Blocks.
+
+    `pools` has the cluster's address pools, and is empty on a host without a cluster.
+    """
     try:
         networks = host_networks(config.network.interface_prefix)
         ports_taken = () if pools else own_ports_taken(config)
@@ -100,7 +107,7 @@ def own_ports_taken(config: Config) -> tuple[str, ...]:
 
 
 def _taken_ports(config: Config, ports: Collection[tuple[str, int]]) -> tuple[str, ...]:
-    own_inodes = own_sockets()  # still open from a cluster membership that is just ending
+    own_inodes = own_sockets()  # this daemon's sockets may still be open if it is just leaving a cluster
     listeners = [
         listener
         for listener in listening("tcp") | listening("udp")
@@ -111,7 +118,7 @@ def _taken_ports(config: Config, ports: Collection[tuple[str, int]]) -> tuple[st
 
 
 def saved_firewalls(table: str, folder: Path = _ETC) -> tuple[list[str], list[str]]:
-    """Returns the nftables boot files that hold a dump of our table: (those nft cannot load, the others)."""
+    """Returns the nftables boot files that hold a dump of `table`: (those that nft cannot load, the others)."""
     unloadable: list[str] = []
     loadable: list[str] = []
     for path in sorted(path for pattern in SAVED_FIREWALLS for path in folder.glob(pattern)):

@@ -1,4 +1,7 @@
-"""Tells which build of Fairway this process runs, and whether its installation is complete."""
+"""Tells which build of Fairway this process runs, and whether its installation is complete.
+
+A build's "digest" is a hash of its installed files, which tells apart two builds with the same version.
+"""
 
 from __future__ import annotations
 
@@ -33,6 +36,6 @@ def dpkg_has_another_build(root: Path = Path("/")) -> bool:
 
 
 def installed_digest(state_folder: Path, root: Path) -> str:
-    """Returns the digest of the host's build, or "" if an upgrade has left work for the next one to finish."""
+    """Returns the digest of the host's build, or "" if an upgrade was left unfinished, so that it is repeated."""
     unfinished = dpkg_has_another_build(root) and not (state_folder / FETCHED_PACKAGE).exists()
     return "" if unfinished else own_build().digest

@@ -1,4 +1,7 @@
-"""Converts standalone and per-service policies to the values that the network planners read. Pure."""
+"""Converts network policies to the plain dataclasses that the network planners read. Does no I/O.
+
+A "standalone" policy is a stored object of its own. The other kind is part of a service's definition.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Decides which service may connect to which through the proxy, by the rules that the kernel enforces. Pure."""
+"""Decides which service may connect to which through the proxy, by the network policies. Does no I/O.
+
+These are the same rules that the kernel enforces on direct connections. A "frontend" is the network side of a service:
+its virtual IP address, ports and names. A host's "view" is its copy of the part of the cluster's state that the leader
+sends it.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +16,7 @@ from proto.objects_pb2 import Frontend
 
 class Reachability:
     def __init__(self, planner: str) -> None:
+        """`planner` names the caller in reports about stored objects that cannot be converted."""
         self.values = SafeValues(planner)
         self.policies = Policies(())
         self.networks: dict[str, NetworkInfo] = {}
@@ -40,7 +46,10 @@ class Reachability:
         return PolicyEvaluator(self.policies, self.networks).verdict(connection).allowed
 
     def _party(self, service: Frontend, end: str) -> Party:
-        """Returns one end of a connection. `end` stands in for the address, which only detects calls to self."""
+        """Returns one end of a connection.
+
+        `end` is a placeholder for its address, which is used only to detect that a task connects to itself.
+        """
         if (key := (service.service_id, end)) not in self._parties:
             self._parties[key] = Party(
                 TASK, end, service.service, self.values.frontend(service), tuple(service.networks)

@@ -1,4 +1,8 @@
-"""Converts stored objects for a host's planners. An unreadable object becomes a value that allows nothing. Pure."""
+"""Converts stored objects to plain dataclasses for a host's planners, tolerating errors. Does no I/O.
+
+If a conversion raises, `FaultBoundary.plan` records the error and uses a fallback value that allows no traffic. A
+"frontend" is the network side of a service: its virtual IP address, ports and names.
+"""
 
 from __future__ import annotations
 
@@ -14,22 +18,23 @@ from proto.process.fault_boundary import FaultBoundary
 
 class SafeValues:
     def __init__(self, planner: str) -> None:
+        """`planner` names the caller in the recorded errors."""
         self.boundary = FaultBoundary(planner)
 
     def frontend(self, frontend: objects.Frontend) -> model.Frontend:
         return self.boundary.plan(
-            frontend.service_id, lambda: frontend_value(frontend), lambda: _bare_frontend(frontend)
+            frontend.service_id, lambda: frontend_value(frontend), lambda: _fallback_frontend(frontend)
         )
 
     def policy(self, policy: objects.Policy) -> Policy:
-        def closed() -> Policy:
+        def deny_all() -> Policy:
             selector = policy.selects
             selects = Selector(
                 policy.meta.tenant, selector.app, selector.service, tuple(sorted(selector.labels.items()))
             )
             return _without_rules(policy, policy.meta.id, policy.meta.name, selects)
 
-        return self.boundary.plan(policy.meta.id, lambda: policy_value(policy), closed)
+        return self.boundary.plan(policy.meta.id, lambda: policy_value(policy), deny_all)
 
     def network(self, network: objects.Network, shared_name: str = "") -> model.NetworkInfo:
         meta = network.meta
@@ -42,7 +47,7 @@ class SafeValues:
         )
 
 
-def _bare_frontend(frontend: objects.Frontend) -> model.Frontend:
+def _fallback_frontend(frontend: objects.Frontend) -> model.Frontend:
     """Returns a frontend without address or ports, which policies still select."""
     selector = Selector(frontend.tenant, frontend.app, frontend.service)
     return model.Frontend(

@@ -1,9 +1,11 @@
 """Saves a host's view on disk, for a daemon that restarts and cannot reach a leader.
 
-The saved view keeps DNS, health checks and the network working; losing it matters only until the leader is reached.
-A small view is written as a snapshot. A large one also gets a journal of later changes, which makes saving cheap,
-and a new snapshot once the journal is as large. Older builds read only the snapshot. The variables of tasks are sealed
-under a key of this host, once no host may go back to a build that cannot open them.
+A host's "view" is its copy of the part of the cluster's state that the leader sends it. The saved view keeps DNS,
+health checks and the network working; losing it matters only until the leader is reached. A small view is written as a
+snapshot. A large one also gets a journal of later changes, which makes saving cheap, and a new snapshot once the
+journal is as large as the snapshot. Older builds read only the snapshot. The environment variables of tasks are sealed
+(encrypted) under a key of this host, once the cluster's feature level rules out a downgrade to a build that cannot
+decrypt them.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ logger = logging.getLogger(__name__)
 
 SNAPSHOT_FILE, JOURNAL_FILE = FILES = ("host-state.pb", "host-state.journal")
 SMALL_BYTES_MAX = 256 << 10
-# Record header: the length, and a CRC-32 seeded with the snapshot's, which ties the record to that snapshot.
+# Record header: the length, and a CRC-32 seeded with the snapshot's CRC, which ties the record to that snapshot.
 _RECORD = struct.Struct(">II")
 
 
@@ -42,7 +44,7 @@ def view_cipher(host_key: PrivateKey) -> VariableCipher:
 class SavedView:
     def __init__(self, folder: Path, cipher: VariableCipher = NO_CIPHER) -> None:
         self._cipher = cipher
-        self._seals = False
+        self._should_seal = False
         self._snapshot = folder / SNAPSHOT_FILE
         self._journal = folder / JOURNAL_FILE
         self._checksum = 0  # of the snapshot
@@ -57,12 +59,12 @@ class SavedView:
 
     async def save(self, view: HostView) -> None:
         """Writes the queued changes or a new snapshot. Calls must not overlap. Raises OSError."""
-        # The leader does not send back what the host knows of its own tasks.
+        # The status of local tasks is in no update from the leader, so it is saved explicitly.
         self.note(HostState(revision=view.revision, put=(item for _, item in view.items_of("task"))))
         changes = self._unsaved
         self._unsaved = []
-        if not self._seals and view.cluster is not None and view.cluster.feature_level >= RELEASES_LEVEL:
-            self._seals = True
+        if not self._should_seal and view.cluster is not None and view.cluster.feature_level >= RELEASES_LEVEL:
+            self._should_seal = True
             self._journal_free_bytes = 0
         try:
             if self._journal_free_bytes > 0:
@@ -78,7 +80,7 @@ class SavedView:
             raise
 
     def _sealed(self, state: HostState) -> bytes:
-        if self._seals:
+        if self._should_seal:
             self._cipher.seal(state, "")
         return state.SerializeToString()
 

@@ -1,4 +1,8 @@
-"""Advises the operator of a host that has lost its state or identity. Pure. No advised step discards a volume."""
+"""Advises the operator of a host that has lost its state or identity. Does no I/O. No advised step discards a volume.
+
+"State" is the cluster's state, which each voter stores. "Identity" is the host's key and certificate. A host's "view"
+is its copy of the part of the cluster's state that the leader sends it.
+"""
 
 from __future__ import annotations
 

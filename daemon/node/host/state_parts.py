@@ -1,6 +1,8 @@
-"""Divides a host's state into parts, so that a new session sends only those that differ. Pure.
+"""Divides the state that the leader sends to a host into parts, each with a digest. Does no I/O.
 
-Leaders and hosts of all builds must agree on `part_of`, so it must never change.
+When a host reconnects (a new "session"), the leader sends only the parts whose digests differ. The state consists of
+items, whose keys have the form KIND/ID. Leaders and hosts of all builds must agree on `part_of`, so it must never
+change.
 """
 
 from __future__ import annotations
@@ -10,7 +12,8 @@ import zlib
 from proto.host_pb2 import HostItem, HostState
 
 COMMON_PARTS = tuple(str(number) for number in range(256))
-OWN = ""  # the per-host part, which has no digest: each session begins with all of it
+OWN = ""  # the part with this host's own items. It has no digest, since each session begins with all of it
+# The host's tasks, the logs to keep, the images for their replacements ("ahead"), and its volumes and copies.
 OWN_KINDS = frozenset({"task", "log", "ahead", "volume", "copy"})
 
 
@@ -31,7 +34,7 @@ def endpoints_part(service_id: str) -> str:
 
 def follow_digests(digests: dict[str, int], state: HostState) -> None:
     """Updates `digests` with the digest that the leader last sent for each part."""
-    if state.complete and not state.resumed:
+    if state.complete and not state.resumed:  # it replaces all parts, not only those that differ
         digests.clear()
     for part, digest in state.digests.items():
         if digest:

@@ -46,26 +46,26 @@ class Usage:
     disks: list[Disk]
     memory_available_bytes: int
     memory_bytes: int
-    own_memory_bytes: int = 0
+    own_memory_bytes: int = 0  # `own_` values are those of the daemon's process
     own_descriptors: int = 0
     own_descriptors_max: int = 0
     descriptors: int = 0
     descriptors_max: int = 0
-    connections: int = 0
+    connections: int = 0  # entries in the kernel's connection tracking table
     connections_max: int = 0
 
 
 @dataclass(frozen=True)
 class Survey:
-    """Holds the facts that the doctor checks. The defaults are those of a healthy host."""
+    """Holds the facts that `fairway doctor` checks. The defaults are those of a healthy host."""
 
     missing_features: tuple[str, ...] = ()
-    address_conflict: str = ""
-    address_missing: bool = False
-    filters: list[str] = field(default_factory=list)
+    address_conflict: str = ""  # the MAC address of another machine that uses this host's IP address
+    address_missing: bool = False  # no interface has this host's address
+    filters: list[str] = field(default_factory=list)  # packet filters of other programs
     blocking_firewalls: list[str] = field(default_factory=list)
     other_programs: OtherPrograms = field(default_factory=OtherPrograms)
-    forwarding: bool = True
+    forwarding: bool = True  # the kernel forwards IPv4 packets
     clock_unsynchronised: bool = False
     restic_missing: bool = False
     proxy_error: str = ""
@@ -95,7 +95,10 @@ class System:
         return fairway_version()
 
     def describe(self) -> objects.NodeDescription:
-        """Describes the host without what only a member knows: containerd version, missing features, listeners."""
+        """Describes the host except for containerd's version, missing features and listening ports.
+
+        Those are known only once the host has joined a cluster.
+        """
         return describe_host(self._config)
 
     async def missing_features(self, containerd_version: str) -> list[str]:
@@ -144,14 +147,17 @@ class System:
         return facts.pressure()
 
     def disks(self, pool: str = "") -> list[Disk]:
-        """Returns the disks of `pool`, or by default the disks that every host has."""
-        places = [
+        """Returns the disks of the disk pool `pool`, or by default the disks that every host has."""
+        folders = [
             (candidate.path, f"pool {pool}") for candidate in self._config.storage.pools if candidate.name == pool
         ]
-        return facts.disks(places if pool else facts.disk_folders(self._config))
+        return facts.disks(folders if pool else facts.disk_folders(self._config))
 
     def bind_mount_disks(self, source: str) -> list[Disk]:
-        """Returns the disk of a bind mount's source, unless it is read-only and so may be full. Raises OSError."""
+        """Returns the disk of a bind mount's source, unless it is read-only. Raises OSError.
+
+        A read-only file system may be full without harm.
+        """
         return [] if os.statvfs(source).f_flag & os.ST_RDONLY else facts.disks([(Path(source), "bind mount")])
 
     def usage(self, disks: bool = True) -> Usage:
@@ -168,7 +174,10 @@ class System:
         return read_host(self._config)
 
     def survey(self, address: str, pools: Collection[str]) -> Survey:
-        """Collects facts for the doctor. `address` and `pools` are empty on a host without a cluster."""
+        """Collects facts for `fairway doctor`.
+
+        `address` is the host's and `pools` are the cluster's address pools. Both are empty without a cluster.
+        """
         return Survey(
             missing_features=(*network_features.check(), *runtime_features.missing_controllers()),
             address_conflict=who_else_has(address) if address else "",

@@ -15,7 +15,7 @@ APT_S_MAX = 60.0
 _ROOT = Path("/")
 _REPLACED = re.compile(rb" (/(?:usr/)?lib\S*\.so[.\d]*)(?:\.dpkg-new|;[0-9a-f]+)? \(deleted\)$", re.MULTILINE)
 _SECURITY = re.compile(r"^([^\s/]+)/\S*-security", re.MULTILINE | re.IGNORECASE)
-# What follows the version: "cloud-amd64" of 6.1.0-28-cloud-amd64 and of 6.12.38+deb13-cloud-amd64.
+# The flavour of a kernel follows its version: "cloud-amd64" of 6.1.0-28-cloud-amd64 and of 6.12.38+deb13-cloud-amd64.
 _FLAVOUR = re.compile(r"-([a-z].*)")
 
 
@@ -61,7 +61,7 @@ def _version_numbers(release: str) -> list[int]:
 def replaced_libraries(process: Path, root: Path = _ROOT) -> list[str]:
     """Returns the replaced libraries of the host that a process still uses. `process` is its folder in /proc."""
     with contextlib.suppress(OSError):  # the process has ended
-        if (process / "root").samefile(root):  # those of containers come with their images
+        if (process / "root").samefile(root):  # skips containers, whose libraries come from their images
             maps = (process / "maps").read_bytes()
             paths = _REPLACED.findall(maps) if b"(deleted)" in maps else []
             return [path.rpartition(b"/")[2].decode(errors="replace") for path in paths]
@@ -93,7 +93,9 @@ def security_source_files() -> list[str]:
     """Returns the files of apt's sources that name a security archive. Raises OSError, SubprocessError."""
     listing = query_packages("apt-get", "indextargets", "--format", "$(SUITE) $(SOURCESENTRY)")
     entries = (line.partition(" ") for line in listing.splitlines())
-    return sorted({place.rpartition(":")[0] for suite, _, place in entries if suite.endswith("-security")})
+    return sorted(
+        {source_entry.rpartition(":")[0] for suite, _, source_entry in entries if suite.endswith("-security")}
+    )
 
 
 def held_packages() -> list[str]:

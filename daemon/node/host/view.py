@@ -1,4 +1,11 @@
-"""Holds this host's view of the cluster: the items last sent by the leader. saved_view.py saves them on disk."""
+"""Holds this host's view of the cluster: the items last sent by the leader. saved_view.py saves them on disk.
+
+An item's key has the form KIND/ID. The leader sends a "complete" state when the host connects, and then only changes.
+If a complete state is `resumed`, it replaces only those parts (groups of items) whose digests differ. A "frontend" is
+the network side of a service: its virtual IP address, ports and names. An "endpoint" is the address and readiness of
+one task. It is "withdrawn" when it is no longer ready. A "pool folder" holds a volume's data in a disk pool. `revision`
+is that of the store when the leader sent the state.
+"""
 
 from __future__ import annotations
 
@@ -23,17 +30,18 @@ class HostView:
     def __init__(self) -> None:
         self.revision = 0
         self.complete = False  # a leader's complete state was seen since this daemon started
-        self.names_logs = False  # that state names all logs to keep; an older leader's does not
-        self.digests: dict[str, int] = {}  # of its parts, for the next session (state_parts.py)
-        self.status_watchers: list[Callable[[Task, TaskStatus], None]] = []  # get a task as it was, and its new status
-        self.position = 0  # for `changed_since`
+        self.names_logs = False  # that state lists all task logs to keep, which an older leader's state does not
+        self.digests: dict[str, int] = {}  # digests of the state's parts, to send when reconnecting (state_parts.py)
+        # Called with a task before a change, and its new status.
+        self.status_watchers: list[Callable[[Task, TaskStatus], None]] = []
+        self.position = 0  # counts all changes, as a cursor for `changed_since`
         self._changed_keys: deque[str] = deque(maxlen=CHANGED_KEYS_MAX)  # changed keys, the latest last
         self._endpoints = Endpoints()
         self._items: dict[str, dict[str, HostItem]] = {"endpoint": self._endpoints.shown}  # kind -> key -> item
         self._by_app: dict[tuple[str, str], list[Frontend]] = {}
         self._by_app_version = -1
-        self._versions: dict[str, int] = {}  # kind -> counts its changes
-        self._withdrawn_at: dict[str, int] = {}  # task id -> revision without a ready endpoint of it
+        self._versions: dict[str, int] = {}  # kind -> number of its changes
+        self._withdrawn_at: dict[str, int] = {}  # task id -> the revision since which its endpoint is not ready
 
     def apply(self, state: HostState) -> set[str]:
         """Applies a complete state or a delta. Returns the affected kinds of item ("task", "endpoint", ...)."""
@@ -64,7 +72,7 @@ class HostView:
         """Overrides the readiness of endpoints from now on, and returns whether any changed.
 
         `is_ready` gets each endpoint as the leader sent it. None restores the leader's values. Either way, endpoints
-        that the overlay does not reach are avoided.
+        that the overlay network does not reach are avoided.
         """
         self._endpoints.override(is_ready)
         return self._derive_endpoints()
@@ -106,8 +114,8 @@ class HostView:
     def _note_withdrawn(self, changed_keys: set[str] | None) -> None:
         """Records the revision at which each local task's endpoint was withdrawn.
 
-        `changed_keys` has the keys in the update, or is None for all. One update here may have reached another host as
-        two, the first of which made the endpoint ready, so the latest revision counts.
+        `changed_keys` has the keys in the update, or is None for all. The latest revision counts, because what arrives
+        here as one update may have reached another host as two, the first of which made the endpoint ready.
         """
         tasks = {task.meta.id for task in self.tasks}
         for task_id in tasks:
@@ -132,7 +140,7 @@ class HostView:
             self._versions["task"] = self.version("task") + 1
 
     def withdrawn_at(self, task_id: str) -> int | None:
-        """Returns the revision from which no load balancer gets the task, or None while one may."""
+        """Returns the revision from which load balancers no longer use the task, or None while they may."""
         return self._withdrawn_at.get(task_id)
 
     def _items_of_kind(self, kind: str) -> Iterator[HostItem]:
@@ -170,7 +178,7 @@ class HostView:
 
     @property
     def has_trash(self) -> bool:
-        """Returns whether the leader stores anonymous volumes and what this host sets aside."""
+        """Returns whether the cluster is new enough to track anonymous volumes and this host's trash."""
         return (self.cluster or Cluster()).feature_level >= TRASH_LEVEL
 
     @property
@@ -220,7 +228,7 @@ class HostView:
 
     @property
     def sought(self) -> list[Volume]:
-        """Returns the volumes whose data the cluster is searching for, with only their names and ids."""
+        """Returns the volumes whose data are missing, so that hosts search their disks. Only names and ids are set."""
         return [item.volume for item in self._items_of_kind("sought") if item.volume.HasField("search")]
 
     @property
@@ -237,7 +245,7 @@ class HostView:
         return self.used_volume_ids | {item.volume.meta.id for item in self._items_of_kind("sought")}
 
     def kept_volumes(self, folders: Iterable[LocalVolume]) -> set[str]:
-        """Returns `kept_volume_ids` plus the ids of those `folders` that may hold missing data.
+        """Returns `kept_volume_ids` plus the ids of those `folders` that may hold the data of a `sought` volume.
 
         These match by name, since a volume that was removed and recreated after a backup has another id.
         """

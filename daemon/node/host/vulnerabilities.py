@@ -1,4 +1,4 @@
-"""Detects container runtimes with known vulnerabilities that expose a host through its tasks. Pure."""
+"""Detects container runtimes with known vulnerabilities that expose a host through its tasks. Does no I/O."""
 
 from __future__ import annotations
 
@@ -14,10 +14,12 @@ _DEBIAN = re.compile(r"(\d+\.\d+\.\d+)\S*\+deb\d+u(\d+)")
 @dataclass(frozen=True)
 class _Vulnerability:
     program: str
-    what: str
-    names: str
-    fixed: tuple[tuple[int, int, int], ...]  # the first release of each line that has the fix; later lines have it
-    debian: tuple[tuple[str, int], ...] = ()  # for each Debian: the release that it keeps, and the update with the fix
+    effect: str
+    cve_ids: str
+    # The first fixed release of each minor version; all later minor versions have the fix.
+    fixed: tuple[tuple[int, int, int], ...]
+    # For each Debian release: the upstream version that it ships, and the number of its update that has the fix.
+    debian: tuple[tuple[str, int], ...] = ()
 
 
 _VULNERABILITIES = (
@@ -51,10 +53,10 @@ def known_vulnerabilities(program: str, version_text: str) -> list[Finding]:
     ]
     if not unfixed:
         return []
-    effects = "; ".join(f"it {vulnerability.what} ({vulnerability.names})" for vulnerability in unfixed)
+    effects = "; ".join(f"it {vulnerability.effect} ({vulnerability.cve_ids})" for vulnerability in unfixed)
     fixed_versions = ", ".join(".".join(map(str, version)) for version in unfixed[0].fixed)
     project = {"runc": "opencontainers/runc", "containerd": "containerd/containerd"}[program]
-    path_hint = " as /usr/local/sbin/runc" if program == "runc" else ""  # which comes first in the PATH of containerd
+    path_hint = " as /usr/local/sbin/runc" if program == "runc" else ""  # that folder comes first in containerd's PATH
     return [
         Finding(
             level=FINDING_LEVEL_WARNING,

@@ -1,4 +1,8 @@
-"""Finds address pools that are free on a host, and the networks that a pool would make unreachable. Pure."""
+"""Finds address pools that are free on a host, and the networks that a pool would make unreachable. Does no I/O.
+
+The "host pool" is the range from which each host gets a block of addresses for its tasks. The "VIP pool" has the
+virtual IP addresses of services.
+"""
 
 from __future__ import annotations
 
@@ -10,10 +14,11 @@ from daemon.node.errors import Kind, Refused
 
 HOST_POOL = "10.112.0.0/13"
 VIP_POOL = "10.120.0.0/16"
-# The defaults first. Kubernetes' usual ranges (10.96.0.0/12 and 10.244.0.0/16) come late: not all of them have routes.
-_TENS = (112, 176, 192, 208, 160, 144, 128, 80, 64, 48, 32, 16, 224, 0, 96, 240)
+# The default comes first. Kubernetes' usual ranges (10.96.0.0/12 and 10.244.0.0/16) come late, because they may be in
+# use although the host has no route to them.
+_SECOND_OCTETS = (112, 176, 192, 208, 160, 144, 128, 80, 64, 48, 32, 16, 224, 0, 96, 240)
 CANDIDATES = (
-    *((IPv4Network(f"10.{second}.0.0/13"), IPv4Network(f"10.{second + 8}.0.0/16")) for second in _TENS),
+    *((IPv4Network(f"10.{second}.0.0/13"), IPv4Network(f"10.{second + 8}.0.0/16")) for second in _SECOND_OCTETS),
     (IPv4Network("172.24.0.0/13"), IPv4Network("172.16.0.0/16")),
     (IPv4Network("172.16.0.0/13"), IPv4Network("172.31.0.0/16")),
     *((IPv4Network(f"100.{second}.0.0/13"), IPv4Network(f"100.{second + 8}.0.0/16")) for second in (96, 112, 80, 64)),
@@ -32,7 +37,7 @@ class RoutedNetwork(Protocol):
 def free_pools(host_pool: str, vip_pool: str, routes: Collection[RoutedNetwork], address: str) -> tuple[str, str]:
     """Returns (host pool, VIP pool), filling in each empty one with the first free candidate.
 
-    A candidate is free if it overlaps no route of the host and not its address. Raises Refused if none is.
+    A candidate is free if it overlaps neither a route of the host nor its address. Raises Refused if none is.
     """
     taken = [IPv4Network(network.cidr) for network in routes]
     if ":" not in address:
@@ -57,7 +62,7 @@ def cut_off(pools: Collection[str], routes: Collection[RoutedNetwork]) -> Iterat
 
 
 def partly_hidden(pools: Collection[str], routes: Collection[RoutedNetwork]) -> Iterator[tuple[RoutedNetwork, str]]:
-    """Yields (network, pool) for each network larger than a pool, which would hide a part of it."""
+    """Yields (network, pool) for each network larger than a pool, part of which the pool would make unreachable."""
     for network, pool in _overlapping_routes(pools, routes):
         if not IPv4Network(network.cidr).subnet_of(pool):
             yield network, str(pool)

@@ -1,4 +1,8 @@
-"""Loads the cluster's CA from the store, where its key is sealed under the cluster key and opened only to sign."""
+"""Loads the cluster's CA from the store, where its private key is encrypted ("sealed") with the cluster key.
+
+Only voters hold the cluster key, and they decrypt ("open") the CA's key only to sign. A "rotation" replaces the CA, the
+cluster key or both.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,10 @@ def open_authority(cluster: objects.Cluster, cluster_key: bytes | None) -> Certi
 
 
 def open_newest_authority(cluster: objects.Cluster, cluster_key: bytes | None) -> CertificateAuthority:
-    """Returns the CA that outlasts a running rotation, for certificates that would not be renewed in time."""
+    """Returns the new CA during a rotation, and otherwise the current one.
+
+    Use it for certificates that would not be renewed before the old CA is dropped.
+    """
     if not cluster.next_ca_private_key_sealed:
         return open_authority(cluster, cluster_key)
     certificate_pem = cluster.authorities[-1].certificate_pem
@@ -58,4 +65,5 @@ def cluster_of(store: Store) -> objects.Cluster:
 
 
 def ca_context(cluster_id: str) -> str:
+    """Returns the associated data with which the CA's key is encrypted."""
     return f"{CONTEXT_CA_KEY}/{cluster_id}"

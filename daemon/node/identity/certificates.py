@@ -2,7 +2,7 @@
 
 They are X.509 v3 (RFC 5280) with EC P-256. The identity is a URI in the subject alternative name:
 `fairway://CLUSTER/node/ID`, `fairway://CLUSTER/operator/NAME` or `fairway://CLUSTER/account/ID`. A node's id is also
-bound to its key.
+derived from its key. An "operator" is an admin who is identified by a certificate alone.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ _URI = re.compile(r"fairway://([0-9a-z]{26})/(node|operator|account)/([a-z0-9._-
 class PeerKind(enum.Enum):
     NODE = "node"
     OPERATOR = "operator"  # an admin
-    ACCOUNT = "account"  # has the rights of its Account; builds without roles refuse it
+    ACCOUNT = "account"  # has the rights of its Account object; builds that predate accounts refuse it
 
 
 @dataclass(frozen=True)
@@ -55,7 +55,9 @@ class PeerIdentity:
 
     kind: PeerKind
     name: str
-    on_behalf: str = ""  # OnBehalf in base 64, from a call's metadata; trusted only if a region calls
+    # The user for whom another region makes this call: an OnBehalf message in base 64, from the call's metadata. It is
+    # trusted only if the caller is a region.
+    on_behalf: str = ""
 
     @property
     def actor(self) -> str:
@@ -167,7 +169,10 @@ class CertificateAuthority:
 
 
 def is_ca_of(certificate: x509.Certificate, cluster_id: str) -> bool:
-    """Returns whether the certificate is named like the cluster's CA. A rotation appends a number to the name."""
+    """Returns whether the certificate is named like the cluster's CA.
+
+    When the CA is replaced, a number is appended to the name.
+    """
     return (
         re.fullmatch(rf"CN={re.escape(_ca_name(cluster_id))}( \d+)?", certificate.subject.rfc4514_string()) is not None
     )
@@ -258,13 +263,13 @@ def certificate_der(certificate: x509.Certificate) -> bytes:
 
 
 def has_metrics_name(certificate: x509.Certificate) -> bool:
-    """Returns whether the certificate has METRICS_NAME. Those from releases before 0.6 do not."""
+    """Returns whether the certificate has the DNS name by which Prometheus verifies hosts. It is new in 0.6."""
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     return METRICS_NAME in names.get_values_for_type(x509.DNSName)
 
 
 def serves_api(certificate: x509.Certificate) -> bool:
-    """Returns whether the certificate has API_NAME, by which clients verify a voter."""
+    """Returns whether the certificate has the DNS name by which clients verify a voter."""
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     return API_NAME in names.get_values_for_type(x509.DNSName)
 
@@ -280,8 +285,8 @@ def _builder(common_name: str, key: PublicKey, now_unix_ms: int, days: float) ->
         .subject_name(_name(common_name))
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(_moment(now_unix_ms - CLOCK_SKEW_MS_MAX))
-        .not_valid_after(_moment(now_unix_ms + round(days * _DAY_MS)))
+        .not_valid_before(_to_datetime(now_unix_ms - CLOCK_SKEW_MS_MAX))
+        .not_valid_after(_to_datetime(now_unix_ms + round(days * _DAY_MS)))
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )
 
@@ -304,10 +309,10 @@ def _name(common_name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
 
 
-def _moment(unix_ms: int) -> datetime.datetime:
+def _to_datetime(unix_ms: int) -> datetime.datetime:
     # X.509 times have whole seconds.
     return datetime.datetime.fromtimestamp(unix_ms // 1000, datetime.UTC)
 
 
 def _date(unix_ms: int) -> str:
-    return _moment(unix_ms).strftime("%Y-%m-%d %H:%M UTC")
+    return _to_datetime(unix_ms).strftime("%Y-%m-%d %H:%M UTC")

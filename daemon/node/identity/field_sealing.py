@@ -1,4 +1,7 @@
-"""Seals and opens the secret fields of stored objects (raft/schema.py) with the cluster key."""
+"""Encrypts ("seals") and decrypts the secret fields of stored objects (raft/schema.py).
+
+It uses the cluster key, which only voters hold.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ def seal_fields(identity: Identity, stored: Message) -> None:
 
 
 def unseal_field(identity: Identity, stored: Any, name: str) -> bytes:
-    """Returns the plaintext of a sealed field, which may be empty. Raises Refused if this host cannot open it."""
+    """Returns the plaintext of a sealed field, which may be empty. Raises Refused if this host cannot decrypt it."""
     sealed = getattr(stored, name)
     context = field_context(identity.cluster_id, stored, name)
     try:
@@ -32,5 +35,5 @@ def unseal_field(identity: Identity, stored: Any, name: str) -> bytes:
 
 
 def field_context(cluster_id: str, stored: Message, name: str) -> str:
-    """Returns a sealing context unique to the field, so that sealed values cannot be swapped."""
+    """Returns associated data that are unique to the field, so that sealed values cannot be swapped."""
     return f"fairway/{kind_of_message(type(stored)).table}/{cluster_id}/{meta_of(stored).id}/{name}"

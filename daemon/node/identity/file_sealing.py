@@ -1,4 +1,8 @@
-"""Seals secrets under the cluster key for the store. Configs are stored in plaintext."""
+"""Seals secrets under the cluster key for the store. Configs are stored in plaintext.
+
+To "seal" is to encrypt with authentication. Only voters hold the cluster key. While that key is being replaced (a
+"rotation"), `cluster_key` holds two keys. A "fingerprint" is a keyed hash of a secret's content.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
 """Stores this host's identity: its key and certificate, the cluster's CA and key, and the voters to reconnect to.
 
-The folder holds node.key, cluster.key (voters) and cluster.json with mode 0600, and node.crt and ca.crt. During a
-rotation, ca.crt holds two CAs and cluster.key two keys. cluster.json is written last: without it the host belongs to
-no cluster. The file `spare` has a copy of all five.
+The folder holds node.key, cluster.key (voters) and cluster.json with mode 0600, and node.crt and ca.crt. The cluster
+key encrypts the secrets in the store. While the CA and that key are being replaced (a "rotation"), ca.crt holds two CAs
+and cluster.key two keys. cluster.json is written last: without it the host belongs to no cluster. The file `spare` has
+a copy of all five.
 """
 
 from __future__ import annotations
@@ -27,7 +28,8 @@ CA_FILE = "ca.crt"
 CLUSTER_KEY_FILE = "cluster.key"
 CLUSTER_FILE = "cluster.json"
 FILE_MODES = {KEY_FILE: 0o600, CERTIFICATE_FILE: 0o644, CA_FILE: 0o644, CLUSTER_KEY_FILE: 0o600, CLUSTER_FILE: 0o600}
-ROSTER_FILE = "roster.pb"  # see daemon/network/sites/roster.py
+# In a cluster with several sites, the hosts needed to reach the leader (daemon/network/sites/roster.py).
+ROSTER_FILE = "roster.pb"
 
 
 class IdentityBroken(ValueError):
@@ -55,7 +57,7 @@ class Membership:
     node_id: str
     node_name: str
     voter: bool  # Raft runs here; the log decides whether the host has a vote
-    address: str  # underlay address that this host was joined with
+    address: str  # the host's own network address at the time it joined
     nodes: tuple[KnownNode, ...] = ()
 
 
@@ -142,7 +144,8 @@ class Identity:
         Raises OSError. The first host of a cluster calls `save` once its first transaction is durable.
         """
         _prepare_folder(self.folder)
-        (self.folder / spare.FILE).unlink(missing_ok=True)  # it would undo a save that is cut short
+        # A repair from the old spare copy would undo an interrupted save.
+        (self.folder / spare.FILE).unlink(missing_ok=True)
         durable.write(self.key_path, keys.private_key_pem(self.key), 0o600)
         durable.write(self.certificate_path, certificates.certificate_pem(self.certificate), 0o644)
         durable.write(self.folder / CA_FILE, self.ca_pem, 0o644)

@@ -1,6 +1,7 @@
-"""Encrypts a new cluster key to each voter's own key, so that it can be distributed through the Raft log.
+"""Encrypts ("wraps") a new cluster key to each voter's own key, so that the Raft log can distribute it.
 
-It uses ECDH with an ephemeral P-256 key, HKDF-SHA-256 (RFC 5869), then the AES-256-GCM of sealing.py.
+The cluster key is the one that encrypts the secrets in the store. Wrapping uses ECDH with an ephemeral P-256 key,
+HKDF-SHA-256 (RFC 5869), then the AES-256-GCM of sealing.py.
 """
 
 from __future__ import annotations

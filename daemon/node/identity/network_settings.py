@@ -1,4 +1,8 @@
-"""Validates the cluster's network settings and fills in their defaults. Pure."""
+"""Validates the cluster's network settings and fills in their defaults. Does no I/O.
+
+The "host pool" is the range from which each host gets a block of addresses for its tasks. The "VIP pool" has the
+virtual IP addresses of services.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +25,8 @@ VXLAN_PORT = ports.VXLAN
 DNS_DOMAIN = "fairway.internal"  # ICANN keeps .internal for private use (2024)
 
 _MTU_BYTES_MIN = 1280  # RFC 8200's minimum
-_MTU_BYTES_MAX = 65_485  # 65535 minus the tunnel's 50
-_TRUSTED_MAX = 64
+_MTU_BYTES_MAX = 65_485  # 65535 minus the 50 bytes of VXLAN overhead
+_TRUSTED_MAX = 64  # entries in `trusted_cidrs`
 NO_IPV6 = "none"
 _IPV6_PREFIX_BITS = 96  # the remaining 32 bits hold an IPv4 address
 _DOMAIN = re.compile(r"(?:[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?\.)*[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")

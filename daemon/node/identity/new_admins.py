@@ -27,7 +27,11 @@ def admin_name(label: str) -> str:
 
 
 def remember(identity: Identity, name: str, key: PublicKey, now_unix_ms: int) -> RecordAdminRequest:
-    """Saves a new admin. A full disk must not lock root out, so the admin is then recorded at first use instead."""
+    """Saves a new admin.
+
+    A failed write is only logged, because a full disk must not lock root out. The cluster then records the admin when
+    the certificate is first used.
+    """
     admin = RecordAdminRequest(
         name=name,
         issued_on=identity.membership.node_name,

@@ -12,7 +12,7 @@ LABEL_CHARACTERS_MAX = 256
 
 # Only operators and tokens can set these labels, so security constraints can rely on them.
 TRUSTED_PREFIX = "trusted."
-OWN_PREFIX = "self."  # the only labels that a host may give itself with a strict token
+OWN_PREFIX = "self."  # the only labels that a host may give itself if its join token is marked as strict
 
 _NAME = re.compile(r"[a-z0-9](?:[a-z0-9.-]*[a-z0-9])?")
 _LABEL_KEY = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._/-]*[A-Za-z0-9])?")

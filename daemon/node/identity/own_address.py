@@ -10,7 +10,7 @@ from daemon.node.errors import Kind, Refused
 from proto.process.sockets import Sockets
 from proto.rules.addresses import ANYWHERE
 
-OTHERS_MAX = 8  # hosts whose routes are looked up; one reachable host is enough
+OTHERS_MAX = 8  # other hosts to which a route is looked up; one with a route is enough
 
 
 def own_address(sockets: Sockets) -> str:
@@ -29,9 +29,9 @@ def own_address(sockets: Sockets) -> str:
 def current_address(sockets: Sockets, configured: str, joined: str, others: Iterable[str] = ()) -> str:
     """Returns this host's current address.
 
-    It prefers `configured`, then `joined` while the host still has it, then the source address towards `others` (the
-    other hosts' addresses), then that of the default route. A host may change its address, but keeps its node id and
-    its address family.
+    It prefers `configured`, then `joined` (its address when it joined the cluster) while the host still has it, then
+    the source address towards `others` (the other hosts' addresses), then that of the default route. A host may change
+    its address, but keeps its node id and its address family.
     """
     if configured:
         return configured

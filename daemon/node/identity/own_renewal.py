@@ -1,8 +1,9 @@
 """Renews certificates without a leader, for a cluster that was off for longer than their lifetime.
 
-An expired certificate reaches no leader, and voters without valid ones elect none. So each voter signs its own with
-the CA's key. Other hosts ask at a voter's join port, which needs no certificate. A voter's own certificate is due
-for renewal at once, so the leader soon signs another and records its expiry.
+A host with an expired certificate cannot connect to a leader, and voters without valid ones cannot elect one. So each
+voter signs its own with the CA's key. Other hosts ask at a voter's join port (where new hosts join), which needs no
+certificate. A certificate that a voter has signed for itself is due for renewal at once, so the leader soon signs
+another and records its expiry.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from raft.store import Store
 logger = logging.getLogger(__name__)
 
 _DAY_MS = 86_400_000
-_DAYS_LEFT = NODE_LIFETIME_DAYS // 5  # renewal begins when a third is left
+_DAYS_LEFT = NODE_LIFETIME_DAYS // 5  # less than the third of the lifetime at which renewal begins
 
 
 def is_out_of_date(identity: Identity, now_unix_ms: int) -> bool:
@@ -37,13 +38,13 @@ def backdated(now_unix_ms: int) -> int:
 
 
 def sign_own(identity: Identity, store: Store, now_unix_ms: int) -> bytes:
-    """Returns a PEM certificate for this voter, already due for renewal. Raises Refused if it cannot open the CA."""
+    """Returns a PEM certificate for this voter, due for renewal at once. Raises Refused if it lacks the CA's key."""
     authority = open_authority(cluster_of(store), identity.cluster_key)
     return authority.sign_node(identity.key.public_key(), identity.cluster_id, backdated(now_unix_ms))
 
 
 def renew_from_disk(identity: Identity, raft_folder: Path, now_unix_ms: int) -> None:
-    """Renews an out-of-date certificate before Raft starts. Blocks. Failures are logged; `Renewal` retries."""
+    """Renews an out-of-date certificate before Raft starts. Blocks. Failures are logged; renewal.py retries."""
     if not is_out_of_date(identity, now_unix_ms) or not (raft_folder / FILE_NAME).exists():
         return
     try:

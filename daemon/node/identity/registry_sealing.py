@@ -1,4 +1,4 @@
-"""Seals registry passwords under the cluster key, and opens them on the voter that pulls."""
+"""Encrypts ("seals") and decrypts ("opens") registry passwords with the cluster key, which only voters hold."""
 
 from __future__ import annotations
 

@@ -41,7 +41,7 @@ class Renewal:
     ask: Ask
     now_unix_ms: Callable[[], int]
     random: Callable[[], float]
-    renewed: Callable[[], None] = lambda: None  # called after each swap, to recreate channels
+    renewed: Callable[[], None] = lambda: None  # called after each renewal, to recreate the gRPC channels
     problem: str = ""
 
     async def run(self) -> None:
@@ -70,12 +70,15 @@ class Renewal:
         try:
             with trio.fail_after(ASK_MS_MAX / 1000):
                 reply = await self.ask(request)
-            before = validity_unix_ms(self.identity.certificate)
+            old_validity = validity_unix_ms(self.identity.certificate)
             self.identity.renew(reply.certificate_pem, self.now_unix_ms())
             self.problem = ""
             self.renewed()
-            if validity_unix_ms(self.identity.certificate)[1] <= before[1] and before[0] <= self.now_unix_ms():
-                # A leader whose clock is behind: asking again at once would only give the same.
+            if (
+                validity_unix_ms(self.identity.certificate)[1] <= old_validity[1]
+                and old_validity[0] <= self.now_unix_ms()
+            ):
+                # The leader's clock is behind, so asking again at once would give the same result.
                 return ValueError("the new certificate is valid no longer than the old; compare the clocks")
         except Exception as error:
             return error

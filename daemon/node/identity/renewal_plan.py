@@ -1,4 +1,4 @@
-"""Decides when a certificate is renewed, how severe a failure is, and which nodes get the API name. Pure."""
+"""Decides when a certificate is renewed, how severe a failure is, and who may serve the API. Does no I/O."""
 
 from __future__ import annotations
 
@@ -51,9 +51,9 @@ def urgency(begins_unix_ms: int, expires_unix_ms: int, now_unix_ms: int) -> Urge
 
 
 def has_api_name(cluster: objects.Cluster, role: objects.NodeRole.ValueType) -> bool:
-    """Returns whether the node's certificate gets the name by which clients verify the API.
+    """Returns whether the node's certificate gets the DNS name by which clients verify the API.
 
-    With it, a worker that takes over a voter's address can pose as the cluster. Workers keep it only where health
-    checks may rely on it: in a cluster that is not strict, until the CA is first replaced.
+    With that name, a worker that takes over a voter's address can pose as the cluster. Workers keep it only where
+    health checks may rely on it: in a cluster that is not strict, until the CA is first replaced.
     """
     return role == objects.NODE_ROLE_VOTER or not (cluster.strict or len(cluster.authorities) > 1)

@@ -1,7 +1,8 @@
 """Restores damaged identity files from the spare copy when the daemon starts. All calls block.
 
-Older builds change the files without updating the spare. So files that form a valid identity win over the spare, and
-a spare is used only if it shares the key, the certificate or the membership with them.
+The identity files hold the host's keys, certificates and cluster membership. The "spare" is one file with a copy of all
+of them (spare.py). Older builds change the files without updating the spare. So files that form a valid identity win
+over the spare, and a spare is used only if it shares the key, the certificate or the membership with them.
 """
 
 from __future__ import annotations
@@ -29,8 +30,10 @@ def load_repaired(folder: Path) -> Identity | None:
     """Loads the identity, repairing it if needed, and ensures that it has a spare. Raises IdentityBroken."""
     copies = spare.read(folder)
     differing = [name for name, content in copies.items() if _content(folder / name) != content]
-    related = any(name in copies and name not in differing for name in (KEY_FILE, CERTIFICATE_FILE, CLUSTER_FILE))
-    if differing and related and not _is_sound(folder, differing):
+    is_same_identity = any(
+        name in copies and name not in differing for name in (KEY_FILE, CERTIFICATE_FILE, CLUSTER_FILE)
+    )
+    if differing and is_same_identity and not _files_are_valid(folder, differing):
         try:
             backup_folder = keep_copy(folder)
             for name in differing:
@@ -59,14 +62,15 @@ def keep_copy(folder: Path) -> Path:
     return backup_folder
 
 
-def _is_sound(folder: Path, differing: list[str]) -> bool:
+def _files_are_valid(folder: Path, differing: list[str]) -> bool:
     try:
         identity = Identity.load(folder)
     except IdentityBroken:
         return False
     if identity is None or identity.issuer_of(identity.certificate) is None or not _has_complete_keys(identity):
         return False
-    # Any bytes look like a cluster key. If the spare's is out of date, the store has the newer one for this node.
+    # The cluster key (which encrypts the store's secrets) cannot be validated, so a differing one counts as damaged
+    # unless the certificate has changed too. If the spare's key is out of date, the store has the newer one.
     return CLUSTER_KEY_FILE not in differing or CERTIFICATE_FILE in differing
 
 

@@ -1,6 +1,7 @@
 """Seals (encrypts) the secrets in the store under the cluster key, which only voters hold.
 
-During a rotation the cluster key is two concatenated keys. The first seals, and either opens.
+While the cluster key is being replaced, it consists of two concatenated keys. The first is used to encrypt, and either
+can decrypt ("open").
 """
 
 from __future__ import annotations
@@ -43,7 +44,8 @@ def seal(key: bytes, plaintext: bytes, context: str, nonce: bytes = b"") -> byte
     """Encrypts with AES-256-GCM. Returns format byte 1, a 12-byte nonce, and the ciphertext with its 16-byte tag.
 
     `context` names what is sealed and is required to open it, so that sealed fields cannot be swapped. The nonce is
-    random, which is safe because a key is used far fewer than 2^32 times. A given one must differ for each plaintext.
+    random, which is safe because a key is used far fewer than 2^32 times. A nonce that the caller supplies must differ
+    for each plaintext.
     """
     nonce = nonce or secrets.token_bytes(NONCE_BYTES)
     return _FORMAT + nonce + AESGCM(key[:KEY_BYTES]).encrypt(nonce, plaintext, context.encode())

@@ -1,6 +1,6 @@
-"""Derives the key of a host's tunnel between sites from its node key.
+"""Derives a host's WireGuard key for the tunnel between sites from the private key of its certificate.
 
-It lasts as long as the node key, so that a host can reach the voters after any length of downtime.
+The WireGuard key lasts as long as that key, so that a host can reach the voters after any length of downtime.
 """
 
 from __future__ import annotations

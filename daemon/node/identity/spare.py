@@ -1,6 +1,7 @@
-"""Keeps a checksummed copy of the identity files in one file, from which damaged ones are restored.
+"""Keeps a checksummed copy of this host's keys and certificates in one file, the "spare".
 
-The keys exist nowhere else: without them, a sole voter could not open its own state. All calls block.
+Damaged files are restored from it. The keys exist nowhere else: without them, a sole voter could not decrypt the
+secrets in its own store. All calls block.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ FILE = "spare"
 
 
 def write(folder: Path, files: Mapping[str, bytes]) -> None:
-    """Writes the spare. If that fails, removes it, so that it never keeps keys that a rotation has dropped."""
+    """Writes the spare. If that fails, removes it, so that it never keeps keys that have been replaced."""
     if read(folder) == files:
         return
     body = json.dumps({name: base64.b64encode(content).decode() for name, content in files.items()}).encode()

@@ -48,7 +48,7 @@ class NodeTls:
         return peer.name
 
     def join_server_context(self) -> ssl.SSLContext:
-        """Returns a context for the join port, which requests no certificate since joining hosts have none."""
+        """Returns a context for the port at which hosts join. It requests no certificate, since they have none yet."""
         return self._base_context(ssl.PROTOCOL_TLS_SERVER)
 
     def metrics_server_context(self) -> ssl.SSLContext:
@@ -63,15 +63,15 @@ class NodeTls:
 
     def server_credentials(self) -> grpc.ServerCredentials:
         """Returns gRPC server credentials for mutual TLS. Each handshake uses our newest certificate."""
-        shown_generation = self._identity.generation
+        served_generation = self._identity.generation  # rises when the certificate or the CAs change
 
         def newest() -> grpc.ServerCertificateConfiguration:
             # Called by gRPC's core in a thread of its own, before each handshake.
-            nonlocal shown_generation
-            if self._identity.generation == shown_generation:
+            nonlocal served_generation
+            if self._identity.generation == served_generation:
                 # None says "as before"; grpc's type stubs do not know that.
                 return cast(grpc.ServerCertificateConfiguration, None)
-            shown_generation = self._identity.generation
+            served_generation = self._identity.generation
             return self._certificate_configuration()
 
         return grpc.dynamic_ssl_server_credentials(

@@ -1,7 +1,7 @@
 """Creates, parses and checks join tokens: `fairway-ROLE-ID-SECRET-CA`, with all but the role in base 32.
 
 The store keeps only the secret's hash. The CA's fingerprint lets a host verify the cluster before it trusts
-anything. The role in the text is only informative: the stored object decides.
+anything. The role in the text is only informative: the stored JoinToken decides it.
 """
 
 from __future__ import annotations

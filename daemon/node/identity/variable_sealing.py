@@ -1,7 +1,8 @@
-"""Seals the values of `environment`, wherever a message has them.
+"""Encrypts ("seals") and decrypts ("opens") the values of `environment`, wherever a protobuf message has them.
 
 A sealed message keeps the names of its variables, and has their values in `sealed_environment`. Equal values of one app
-give equal bytes under one key, so planners compare specs without opening them.
+give equal bytes under one key, so planners compare specs without opening them. A "holder" is a message that has an
+`environment` field.
 """
 
 from __future__ import annotations
@@ -28,7 +29,9 @@ CACHED_BYTES_MAX = 4 << 20  # the total size of the cached plaintext values
 UNREADABLE = "(encrypted)"
 _CONTEXT = "fairway/environment"
 _FIELD = "sealed_environment"
-_READS_LABELS = f"{{{{{LABELS}}}}}"  # stands in for a template, so that the leader gives its tasks the labels
+# Replaces a sealed value that is a template over the service's labels, so that the leader still gives those labels to
+# its tasks.
+_READS_LABELS = f"{{{{{LABELS}}}}}"
 
 
 class VariableCipher:
@@ -44,7 +47,10 @@ class VariableCipher:
         return len({*keys_in(self._key)}) > 1
 
     def seal(self, message: Message, owner: str) -> None:
-        """Seals in place all values that are in the clear. Those of different owners cannot be compared."""
+        """Seals in place all values that are in the clear.
+
+        `owner`, such as an app, goes into the nonce, so equal values of different owners give different bytes.
+        """
         if self._key:
             for holder in holders_in(message):
                 if holder.environment and not holder.sealed_environment:
@@ -121,7 +127,7 @@ def mark_unreadable(message: Message) -> None:
 
 def holders_in(message: Any) -> list[Any]:
     """Returns the message and those of its nested messages that can have variables."""
-    is_holder, fields = _shape_of(message.DESCRIPTOR)
+    is_holder, fields = _paths_to_variables(message.DESCRIPTOR)
     holders = [message] if is_holder else []
     for name, is_repeated, is_map_field in fields:
         if not is_repeated:
@@ -135,7 +141,7 @@ def holders_in(message: Any) -> list[Any]:
 
 
 @cache
-def _shape_of(descriptor: Descriptor) -> tuple[bool, tuple[tuple[str, bool, bool], ...]]:
+def _paths_to_variables(descriptor: Descriptor) -> tuple[bool, tuple[tuple[str, bool, bool], ...]]:
     """Returns whether such a message has variables, and its fields that lead to one: name, is repeated, is a map."""
     relevant_fields = (
         field for field in descriptor.fields if field.message_type and _leads_to_holder(field.message_type, set())

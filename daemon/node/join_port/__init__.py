@@ -1,1 +1,1 @@
-"""Implements the wire protocol of the join port, which joining hosts and paired regions use."""
+"""Implements the wire protocol of the TCP port at which new hosts join and other regions are linked."""

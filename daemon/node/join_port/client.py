@@ -1,4 +1,8 @@
-"""Makes one exchange with a join port, after checking that it belongs to the expected cluster."""
+"""Makes one exchange with a join port, after checking that it belongs to the expected cluster.
+
+The "join port" is the TCP port on which a voter admits new hosts. It first sends a "greeting" with the cluster's CA
+certificates, and then answers one request.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,7 @@ from proto.process.sockets import Sockets
 from proto.rules.addresses import host_port_text
 
 CONNECT_MS_MAX = 10_000
-EXCHANGE_MS_MAX = 45_000  # longer than the timeouts of the relay and the leader
+EXCHANGE_MS_MAX = 45_000  # longer than the timeouts of the leader, and of a voter that relays the request to it
 
 
 class NoLeaderYet(Refused):
@@ -37,10 +41,10 @@ async def request_join_port(
 ) -> tuple[host_pb2.JoinReply, host_pb2.JoinGreeting]:
     """Sends one request to the join port of a cluster that has, or had, a CA with one of `ca_fingerprints`.
 
-    Returns the reply and the greeting, in which only verified CAs remain trusted. The reply is empty if `wanted`
-    rejects the greeting. With `node_ids`, only one of these hosts may answer. An empty `request.address` is set to this
-    host's address on that path. Raises Refused if the port is unreachable, belongs to another cluster, or refuses the
-    request.
+    Returns the reply and the greeting, in which only verified CAs are marked as `trusted`. The reply is empty if
+    `wanted` rejects the greeting. With `node_ids`, only one of these hosts may answer. An empty `request.address` is
+    set to this host's source address for the connection. Raises Refused if the port is unreachable, belongs to another
+    cluster, or refuses the request.
     """
     address = host_port_text(host, port)
     try:
@@ -59,11 +63,11 @@ async def request_join_port(
             request.address = sockets.address_towards(str(stream.socket.getpeername()[0])) or source
         try:
             with trio.fail_after(EXCHANGE_MS_MAX / 1000):
-                secure, greeting = await _handshake(stream, address, ca_fingerprints, now_unix_ms, node_ids)
+                tls_stream, greeting = await _handshake(stream, address, ca_fingerprints, now_unix_ms, node_ids)
                 if not wanted(greeting):
                     return host_pb2.JoinReply(), greeting
-                await send_frame(secure, request)
-                reply = await receive_frame(secure, host_pb2.JoinReply, REPLY_BYTES_MAX)
+                await send_frame(tls_stream, request)
+                reply = await receive_frame(tls_stream, host_pb2.JoinReply, REPLY_BYTES_MAX)
         except trio.TooSlowError as error:
             raise Refused(f"{address} did not answer in time; try again", Kind.UNAVAILABLE) from error
         except (FrameError, trio.BrokenResourceError) as error:
@@ -92,14 +96,15 @@ async def _handshake(
     # Nothing is trusted yet: the peer is checked below, against the token, before anything is sent.
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    secure = trio.SSLStream(stream, context)
-    await secure.do_handshake()
-    greeting = await receive_frame(secure, host_pb2.JoinGreeting, REPLY_BYTES_MAX)
+    tls_stream = trio.SSLStream(stream, context)
+    await tls_stream.do_handshake()
+    greeting = await receive_frame(tls_stream, host_pb2.JoinGreeting, REPLY_BYTES_MAX)
     cas = _trusted_cas(greeting, address, ca_fingerprints)
-    _require_node(secure.getpeercert(binary_form=True), cas, address, now_unix_ms, node_ids)
-    for authority in greeting.authorities:  # any host can greet, and must not add a CA of its own
+    _require_node(tls_stream.getpeercert(binary_form=True), cas, address, now_unix_ms, node_ids)
+    # Any host of the cluster can send a greeting, and must not be able to add a CA.
+    for authority in greeting.authorities:
         authority.trusted = x509.load_pem_x509_certificate(authority.certificate_pem) in cas
-    return secure, greeting
+    return tls_stream, greeting
 
 
 def _trusted_cas(

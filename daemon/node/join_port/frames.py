@@ -8,7 +8,7 @@ import trio
 from google.protobuf.message import DecodeError, Message
 
 REQUEST_BYTES_MAX = 64 << 10
-REPLY_BYTES_MAX = 1 << 20  # also the limit for the greeting
+REPLY_BYTES_MAX = 1 << 20  # also the limit for the server's first frame
 
 _LENGTH_BYTES = 4
 _RECEIVE_BYTES = 16 << 10

@@ -1,4 +1,8 @@
-"""Limits the concurrent connections and token guesses of unauthenticated clients on the join port."""
+"""Limits the concurrent connections and token guesses of unauthenticated clients on the join port.
+
+The "join port" is the TCP port on which a voter admits new hosts. A voter that is not the leader relays each connection
+to the leader.
+"""
 
 from __future__ import annotations
 
@@ -13,18 +17,18 @@ class JoinPortLimits:
 
     connections_max: int = 64
     connections_per_address_max: int = 16
-    exchange_ms_max: int = 10_000  # handshake, greeting and request of one connection
-    register_ms_max: int = 20_000  # the leader's part, a commit included
+    exchange_ms_max: int = 10_000  # for the TLS handshake, the server's first message and the request
+    register_ms_max: int = 20_000  # for the leader to register the host, including the Raft commit
     relay_connect_ms_max: int = 3_000
     relay_ms_max: int = 35_000  # longer than exchange_ms_max plus register_ms_max
-    relay_bytes_max: int = 2 << 20  # each way
+    relay_bytes_max: int = 2 << 20  # in each direction
     wrong_tokens_max: int = 10  # from one address in one window
     wrong_token_window_ms: int = 60_000
     wrong_token_addresses_max: int = 1024  # how many such addresses are remembered
 
 
 class AttemptLimiter:
-    """Limits attempts per key in fixed windows. Pure: the time is an argument."""
+    """Limits attempts per key in fixed windows. The caller passes the time."""
 
     def __init__(self, count_max: int, window_ms: int, keys_max: int) -> None:
         self._count_max = count_max
@@ -57,7 +61,8 @@ class Connection:
 class Connections:
     """Tracks the open connections of a port.
 
-    When it is full, a new one evicts the oldest of the address with the most, so that idle ones lock nobody out.
+    At the limit, a new connection evicts the oldest connection of the address that has the most, so that idle
+    connections cannot lock anybody out.
     """
 
     def __init__(self, limits: JoinPortLimits) -> None:

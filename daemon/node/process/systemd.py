@@ -52,7 +52,7 @@ async def is_shutting_down() -> bool:
 
 
 def is_being_uninstalled() -> bool:
-    """Returns whether this daemon is stopped for good. The marker of an earlier process does not count."""
+    """Returns whether this daemon is being stopped for an uninstall. A file naming another process is ignored."""
     with contextlib.suppress(OSError):
         return UNINSTALLING.read_bytes().strip() == b"%d" % os.getpid()
     return False
@@ -61,7 +61,8 @@ def is_being_uninstalled() -> bool:
 class DescriptorStore:
     """Has systemd keep the FIFOs of tasks open while the daemon is down (the unit's FileDescriptorStoreMax=).
 
-    systemd passes them to the next daemon through LISTEN_FDS, which holds them until their reader is done.
+    The FIFOs carry the tasks' output. systemd passes them through LISTEN_FDS to the next daemon, which keeps each open
+    until it has finished reading it.
     """
 
     def __init__(self) -> None:
@@ -69,7 +70,8 @@ class DescriptorStore:
         self._kept: dict[str, int] = _inherited_descriptors()
 
     def keep(self, name: str, file: int) -> None:
-        # Without FDPOLL=0, systemd would close a FIFO once all writers have, which is just when it is needed.
+        # Without FDPOLL=0, systemd would close a FIFO once all writers have closed it, which is when its unread data
+        # must be kept.
         if name not in self._kept and notify(f"FDSTORE=1\nFDNAME={name}\nFDPOLL=0", file):
             self._kept[name] = -1
 

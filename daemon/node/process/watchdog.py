@@ -18,21 +18,21 @@ from daemon.node.process.systemd import notify
 
 logger = logging.getLogger(__name__)
 
-ROUND_S_MAX = 180.0  # longer than any call that a round waits for
-FEEDS_PER_LIMIT = 6
+ROUND_S_MAX = 180.0  # the time limit of one iteration; longer than any call that an iteration waits for
+FEEDS_PER_LIMIT = 6  # notifications within one watchdog timeout
 
-_rounds: dict[object, tuple[str, float]] = {}  # running iterations, one per loop: name and start time
+_iterations: dict[object, tuple[str, float]] = {}  # running iterations, one per loop: name and start time
 
 
 @contextlib.contextmanager
 def watched(name: str) -> Iterator[None]:
-    """Wraps one iteration of a loop. If it lasts longer than ROUND_S_MAX, systemd restarts the daemon."""
+    """Wraps one iteration of a loop. If it lasts longer than the limit, systemd restarts the daemon."""
     key = object()
-    _rounds[key] = name, trio.current_time()
+    _iterations[key] = name, trio.current_time()
     try:
         yield
     finally:
-        del _rounds[key]
+        del _iterations[key]
 
 
 async def feed(consensus_stalled_s: Callable[[], float]) -> None:
@@ -43,7 +43,7 @@ async def feed(consensus_stalled_s: Callable[[], float]) -> None:
         return
     faulthandler.enable()  # systemd's SIGABRT then leaves the stack of every thread in the journal
     while True:
-        ages_s = [(name, trio.current_time() - began_s) for name, began_s in _rounds.values()]
+        ages_s = [(name, trio.current_time() - began_s) for name, began_s in _iterations.values()]
         stuck = [name for name, age_s in (*ages_s, ("consensus", consensus_stalled_s())) if age_s > ROUND_S_MAX]
         if stuck:
             logger.critical("stuck for more than %g s: %s; systemd restarts fairwayd", ROUND_S_MAX, ", ".join(stuck))

@@ -1,4 +1,7 @@
-"""Admits the callers that proto/rules/callers.py lists for a gRPC method, and refuses all others."""
+"""Admits the callers that proto/rules/callers.py lists for a gRPC method, and refuses all others.
+
+An "operator" is a person or program with a client certificate. A voter may forward an operator's call to the leader.
+"""
 
 from __future__ import annotations
 
@@ -43,9 +46,9 @@ class AccessContext:
 
     cluster_id: str | None  # None: it belongs to none, and only root on the host can call it
     node: Callable[[str], objects.Node | None]
-    leads: bool = False  # only the leader knows for certain which hosts were removed
-    votes: bool = True  # root on this host may control the cluster
-    trust: Trust | None = None
+    leads: bool = False  # this host is the leader, the only one that knows for certain which hosts were removed
+    votes: bool = True  # this host is a voter, so its root user may control the cluster
+    trust: Trust | None = None  # checks that the caller's CA is still trusted
     refuse_revoked: Callable[[PeerIdentity], None] = lambda _: None
 
 
@@ -59,19 +62,18 @@ def admit(path: str, context: grpc.aio.ServicerContext[Any, Any], access_context
     role = _caller_role(caller, access_context)
     tenant = metadata_of(context, TENANT)
     if role is Who.VOTER and callers & Who.OPERATOR and (actor := forwarded_actor(context)):
-        origin = metadata_of(context, ORIGIN_KEY) or _name(caller, access_context)
-        return _with_regions(
+        origin = metadata_of(context, ORIGIN_KEY) or _node_name(caller, access_context)
+        return _with_region_metadata(
             Caller(_forwarded_peer(caller, actor), tenant, origin, open_calls=caller.open_calls), context
         )
     if role is Who.OPERATOR and caller.peer is not None and not path.startswith("/fairway.v1.Control/"):
-        access_context.refuse_revoked(
-            caller.peer
-        )  # daemon/access/ refuses calls of Control, where the audit log sees it
+        # For the Control service, daemon/access/ does this check instead, so that the audit log records the refusal.
+        access_context.refuse_revoked(caller.peer)
     if role & callers:
         caller = replace(caller, tenant=tenant, origin=origin_of(context))
-        return _with_regions(caller, context) if role & OPERATORS else caller
+        return _with_region_metadata(caller, context) if role & OPERATORS else caller
     if role is NOBODY:
-        if access_context.leads:  # the others may be behind
+        if access_context.leads:  # other hosts may not know of a new host yet
             raise removed_refusal()
         raise Refused(f"{caller.actor} is not a host that is known here", Kind.DENIED)
     if role is Who.ROOT_OF_WORKER:
@@ -89,7 +91,7 @@ def admit(path: str, context: grpc.aio.ServicerContext[Any, Any], access_context
 _CALLER_NAMES = {Who.ROOT: "no host", Who.OPERATOR: "an operator", Who.VOTER: "a host", Who.WORKER: "a worker"}
 
 
-def _with_regions(caller: Caller, context: grpc.aio.ServicerContext[Any, Any]) -> Caller:
+def _with_region_metadata(caller: Caller, context: grpc.aio.ServicerContext[Any, Any]) -> Caller:
     if caller.peer is not None and caller.has_account and (on_behalf := metadata_of(context, BEHALF_KEY)):
         caller = replace(caller, peer=replace(caller.peer, on_behalf=on_behalf))
     return replace(caller, region=region) if (region := metadata_of(context, REGION)) else caller
@@ -106,7 +108,7 @@ def _caller_role(caller: Caller, access_context: AccessContext) -> Who:
     return Who.VOTER if node.role == objects.NODE_ROLE_VOTER else Who.WORKER
 
 
-def _name(voter: Caller, access_context: AccessContext) -> str:
+def _node_name(voter: Caller, access_context: AccessContext) -> str:
     node = access_context.node(require_node(voter))
     return node.meta.name if node is not None else ""
 

@@ -31,7 +31,8 @@ class Caller:
     tenant: str = ""  # as requested in the call's metadata
     origin: str = field(default="", compare=False)  # its address; for a Unix socket, empty or the name of its host
     certificate: x509.Certificate | None = field(default=None, compare=False)  # None if a voter forwarded the call
-    open_calls: OpenCalls | None = field(default=None, compare=False)  # the calls under its connection's CA
+    # The running calls of all callers whose certificates have the same CA.
+    open_calls: OpenCalls | None = field(default=None, compare=False)
     region: str = ""  # as requested in the call's metadata
 
     @property
@@ -41,7 +42,7 @@ class Caller:
 
     @property
     def has_account(self) -> bool:
-        """Returns whether the caller's rights are in the store, unlike those of root and operators."""
+        """Returns whether the caller's rights are in the store, unlike those of root and operators (admins)."""
         return self.peer is not None and self.peer.kind is PeerKind.ACCOUNT
 
     @property

@@ -12,8 +12,8 @@ import grpc
 from daemon.node.errors import Kind, Refused
 from proto.rules.metadata import REFUSAL_CODE, REFUSED_KEY
 
-DETAILS_BYTES_MAX = 6_000  # as they are sent; peers refuse headers of more than 8 KiB in all
-PATH_BYTES_MAX = 500
+DETAILS_BYTES_MAX = 6_000  # measured after percent-encoding; peers refuse headers of more than 8 KiB in all
+PATH_BYTES_MAX = 500  # for the path of the Compose key that a refusal is about
 
 _SEPARATORS = ("\n", "; ", ", ")
 
@@ -33,14 +33,14 @@ def details_of(message: str) -> str:
     """Truncates a message to fit a status. gRPC would replace an oversized one with an error of its own."""
     if _encoded_bytes(message) <= DETAILS_BYTES_MAX:
         return message
-    shown = message[:DETAILS_BYTES_MAX]
-    while _encoded_bytes(shown) > DETAILS_BYTES_MAX:
-        shown = shown[: len(shown) * 3 // 4]
-    for separator in _SEPARATORS:  # a list ends with a whole entry
-        whole_entries = shown.rpartition(separator)[0]
-        if len(whole_entries) > len(shown) // 2:
+    truncated = message[:DETAILS_BYTES_MAX]
+    while _encoded_bytes(truncated) > DETAILS_BYTES_MAX:
+        truncated = truncated[: len(truncated) * 3 // 4]
+    for separator in _SEPARATORS:  # if the message is a list, cut it after a whole entry
+        whole_entries = truncated.rpartition(separator)[0]
+        if len(whole_entries) > len(truncated) // 2:
             return f"{whole_entries}{separator}... and {message.count(separator, len(whole_entries))} more"
-    return f"{shown.rstrip()} ... ({len(message) - len(shown)} more characters)"
+    return f"{truncated.rstrip()} ... ({len(message) - len(truncated)} more characters)"
 
 
 async def abort(context: grpc.aio.ServicerContext[Any, Any], refused: Refused) -> NoReturn:
@@ -82,8 +82,8 @@ ONLY_VOTER_SLOW = (
 )
 
 
-# By exactly this sentence hosts of release 0.1 learn that they were removed, and their leaders send no code: never
-# change it.
+# Never change this sentence. Hosts of release 0.1 recognise their removal by it, and leaders of that release send no
+# refusal code with it.
 _REMOVED_TEXT = "this host was removed from the cluster"
 _REMOVED_CODE = "removed"
 

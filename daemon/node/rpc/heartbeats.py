@@ -1,8 +1,11 @@
-"""Encodes the heartbeats of an idle session as datagrams, which cost a fraction of a gRPC message. Pure.
+"""Encodes the heartbeats of an idle session as datagrams, which cost a fraction of a gRPC message. Does no I/O.
 
-A heartbeat datagram carries the host's position in the session's stream. The leader compares that with its own, so
-datagrams never hide a stuck stream. Both datagrams are signed with a per-session key that the leader sends on the
-stream.
+A "session" is a host's gRPC stream to the leader, on which the host sends reports and receives instructions. A
+heartbeat datagram says how far the host has got with each. The leader compares that with its own counts, so datagrams
+never hide a stuck stream. The heartbeat and the leader's answer are both signed with a per-session key that the leader
+sends on the stream.
+
+In signatures, b"pulse" is the label of a heartbeat.
 """
 
 from __future__ import annotations
@@ -22,21 +25,22 @@ _ANSWER = struct.Struct(">QQq")
 
 
 class HeartbeatDatagram(NamedTuple):
-    number: int  # rises within a session, so none counts twice
+    number: int  # rises within a session, so that no datagram counts twice
     report_sequence: int  # the sequence number of the host's last report
     instruction_count: int  # how many instructions the host has received
 
 
 class Answer(NamedTuple):
-    """Holds the leader's answer to a heartbeat datagram. The fields after `number` are as in HostInstruction."""
+    """Holds the leader's answer to a heartbeat datagram."""
 
-    number: int  # of the heartbeat datagram
-    cluster_network_revision: int
+    number: int  # the number of the heartbeat datagram that is answered
+    cluster_network_revision: int  # as in the protobuf message HostInstruction
     leader_unix_ms: int
 
 
-STUCK = Answer(0, 0, 0)  # asks for a new session; to hosts before 0.18.0 it is no answer
-NO_MAJORITY = Answer(0, 0, 1)  # acknowledges nothing, but shows that datagrams get through
+STUCK = Answer(0, 0, 0)  # asks the host to open a new session; hosts before 0.18.0 ignore it
+# From a leader without a majority: it acknowledges nothing, but shows that datagrams get through.
+NO_MAJORITY = Answer(0, 0, 1)
 
 
 def lengthened_heartbeat_ms(host_count: int) -> int:

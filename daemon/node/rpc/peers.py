@@ -22,12 +22,13 @@ KEEPALIVE_MS = 5_000
 KEEPALIVE_TIMEOUT_MS = 3_000
 RECONNECT_BACK_OFF_MS_MAX = 1_000
 CONNECT_MS_MAX = 1_000
-CONNECT_OTHER_SITE_MS_MAX = 3_000  # five round trips with that of WireGuard, each around the world and through a relay
+# Allows for five round trips, including WireGuard's handshake, each around the world and through a relay.
+CONNECT_OTHER_SITE_MS_MAX = 3_000
 _CONNECT_OPTION = "grpc.min_reconnect_backoff_ms"
 _NAME_OPTION = "grpc.ssl_target_name_override"
 _TIMEOUTS = (_CONNECT_OPTION, "grpc.keepalive_timeout_ms", "grpc.http2.ping_timeout_ms")
 
-# An idle connection to a host that has rebooted looks fine until it is used. Calls that change nothing are repeated.
+# An idle connection to a host that has rebooted looks fine until it is used. So read-only calls are retried.
 _HOST = "fairway.v1.Host"
 _RETRY_CONFIG = {
     "name": [{"service": _HOST, "method": name} for name, rule in METHODS[_HOST].items() if not rule.mutates],
@@ -45,11 +46,11 @@ OPTIONS: list[tuple[str, int | str]] = [
     ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
     ("grpc.keepalive_time_ms", KEEPALIVE_MS),
     ("grpc.keepalive_timeout_ms", KEEPALIVE_TIMEOUT_MS),
-    # Else gRPC waits a minute for the answer to a ping, and sends two only while nothing else is sent.
+    # By default, gRPC waits a minute for the answer to a ping, and sends only two pings on an idle connection.
     ("grpc.http2.ping_timeout_ms", KEEPALIVE_TIMEOUT_MS),
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.initial_reconnect_backoff_ms", 100),
-    # Despite its name: how long one try may take, with the handshakes of TLS and HTTP/2.
+    # Despite its name, this option limits one connection attempt, including the handshakes of TLS and HTTP/2.
     (_CONNECT_OPTION, CONNECT_MS_MAX),
     ("grpc.max_reconnect_backoff_ms", RECONNECT_BACK_OFF_MS_MAX),
     # Hosts of a cluster talk to each other directly, whatever the environment says.
@@ -66,6 +67,7 @@ def channel_options(node_id: str, *, in_other_site: bool = False) -> list[tuple[
 
 
 def foreign_options(connect_s_max: float) -> list[tuple[str, int | str]]:
+    """Returns the options for a channel to the API of another cluster."""
     overrides = {_CONNECT_OPTION: round(connect_s_max * 1000), _NAME_OPTION: API_NAME}
     return list({**dict(OPTIONS), **overrides}.items())  # type: ignore[arg-type]
 
@@ -75,10 +77,13 @@ class Peers:
 
     def __init__(self, credentials: Callable[[], grpc.ChannelCredentials]) -> None:
         self.generation = 0  # rises when channels must be made again
-        self.address_of: AddressOf = as_given  # maps the private address that each method takes to the one to dial
+        # Maps a host's private address, which the methods take, to the address to dial.
+        self.address_of: AddressOf = as_given
         self._credentials = credentials
         self._channels: dict[str, tuple[str, grpc.aio.Channel]] = {}
-        self._retired: list[grpc.aio.Channel] = []  # grows by one per host at each renewal, every two months
+        # Replaced channels that may still carry calls; one per host is added at each certificate renewal, every two
+        # months.
+        self._replaced_channels: list[grpc.aio.Channel] = []
 
     def channel(self, node_id: str, address: str, port: int, patience_ms: int = 0) -> grpc.aio.Channel:
         """Returns the channel to a host, which connects on first use. Call it only from the gRPC thread.
@@ -111,7 +116,10 @@ class Peers:
         return self._temporary(*self._target_and_options(node_id, address, port))
 
     def any_host(self, address: str, port: int) -> AbstractAsyncContextManager[HostStub]:
-        """Yields a stub for whichever host of the cluster is at this address, by the name that all of them have."""
+        """Yields a stub for whichever host of the cluster is at this address.
+
+        The host is verified by METRICS_NAME, a DNS name that is in every host's certificate.
+        """
         return self._temporary(host_port_text(address, port), [*OPTIONS, (_NAME_OPTION, METRICS_NAME)])
 
     @contextlib.asynccontextmanager
@@ -140,8 +148,8 @@ class Peers:
         return HostStub(self.channel(node_id, address, port))
 
     def renew(self) -> None:
-        """Retires all channels after our certificate or CAs have changed. Calls in flight continue."""
-        self._retired += [channel for _, channel in self._channels.values()]
+        """Replaces all channels after our certificate or CAs have changed. Calls in flight continue."""
+        self._replaced_channels += [channel for _, channel in self._channels.values()]
         self._channels.clear()
         self.generation += 1
 
@@ -158,9 +166,9 @@ class Peers:
             await self.forget(node_id)
 
     async def close_retired(self) -> None:
-        """Closes the channels that `renew` retired, which ends their calls."""
-        while self._retired:
-            await call(self._retired.pop().close(None))
+        """Closes the channels that `renew` replaced, which ends their calls."""
+        while self._replaced_channels:
+            await call(self._replaced_channels.pop().close(None))
 
     async def close(self) -> None:
         """Closes all channels."""

@@ -38,30 +38,30 @@ async def relay(
     Streamed replies go to `send`. Otherwise the reply is returned, possibly before the request stream ends. Raises
     AioRpcError with the other host's refusal, or Refused if that host is gone.
     """
-    streams_in = method.descriptor.client_streaming
-    streams_out = method.descriptor.server_streaming
+    client_streaming = method.descriptor.client_streaming
+    server_streaming = method.descriptor.server_streaming
     try:
-        make = getattr(channel, f"{_STREAM[streams_in]}_{_STREAM[streams_out]}")(
+        make = getattr(channel, f"{_STREAM[client_streaming]}_{_STREAM[server_streaming]}")(
             method.path,
             request_serializer=lambda message: message.SerializeToString(),
             response_deserializer=method.reply_class.FromString,
         )
-        call_object: Any = patient(make(**options)) if streams_in else make(request, **options)
-    except grpc.aio.UsageError as error:  # its channel is closed when a host is removed
+        call_object: Any = patient(make(**options)) if client_streaming else make(request, **options)
+    except grpc.aio.UsageError as error:  # the channel to a host is closed when that host is removed
         raise Refused(GONE, Kind.UNAVAILABLE) from error
     reply = None
     failure = None
     try:
         async with trio.open_nursery() as nursery:
-            if streams_in:
-                nursery.start_soon(_feed, call_object, request)
+            if client_streaming:
+                nursery.start_soon(_send_requests, call_object, request)
             try:
                 if send is None:
                     reply = await call(call_object)
                 else:
                     while (message := await call(call_object.read())) is not grpc.aio.EOF:
                         await send(message)
-            except Exception as error:  # kept from the nursery, which would wrap it
+            except Exception as error:  # caught here, because the nursery would wrap it in an ExceptionGroup
                 failure = error
             nursery.cancel_scope.cancel()
     finally:
@@ -73,7 +73,7 @@ async def relay(
     return reply
 
 
-async def _feed(stream: Any, receive: Receive) -> None:
+async def _send_requests(stream: Any, receive: Receive) -> None:
     while (message := await receive()) is not None:
         try:
             await call(stream.write(message))

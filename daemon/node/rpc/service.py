@@ -46,7 +46,7 @@ HOST = host_pb2.DESCRIPTOR.services_by_name["Host"]
 
 # gRPC refuses further messages and the status while a cancelled write is under way, and the caller would wait for ever.
 WRITE_GRACE_S = 1.0
-STEP_DOWN_S_MAX = 3.0  # from a leader's first refusal until it knows that it leads no more
+STEP_DOWN_S_MAX = 3.0  # how long a deposed leader may refuse calls before it knows that it no longer leads
 STEP_DOWN_POLL_S = 0.05
 
 Context = Any  # grpc.aio.ServicerContext, whose type parameters nothing here depends on
@@ -97,8 +97,8 @@ class Method:
 
     def is_repeatable(self, request: Any) -> bool:
         """Returns whether the call is safe to retry."""
-        changes_once = not self.rule.mutates or bool(getattr(request, "request_id", ""))
-        return changes_once and not self.is_stream
+        is_idempotent = not self.rule.mutates or bool(getattr(request, "request_id", ""))
+        return is_idempotent and not self.is_stream
 
 
 # Handles one RPC instead of the service class, to forward it to the leader. Returns False to run it locally.
@@ -206,7 +206,7 @@ async def _run(
         return await function(*arguments)
     until_s = math.inf
     repeatable = method.is_repeatable(request)
-    while True:  # a leader that was stalled learns from this very call that another one leads
+    while True:  # retries, because a leader that was stalled may learn only during this call that another one leads
         with track_effects() as effects:
             try:
                 if await redirect(method, caller, context, receive, send, None if streams_in else request):

@@ -1,4 +1,7 @@
-"""Ties each call to its caller's CA. TLS checks that only once, and a gRPC server cannot close one connection."""
+"""Refuses and ends the calls of callers whose CA is no longer trusted.
+
+TLS checks the CA only once per connection, and a gRPC server cannot close a single connection.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,8 @@ from proto.rules.callers import rule_of
 from proto.rules.metadata import CA_REPLACED
 from proto.rules.roles import Verb
 
-# The only admin methods that a certificate from the outgoing CA may call. The others hand out keys or access.
+# The only admin methods that may be called with a certificate from a CA that is being replaced. The other admin methods
+# hand out keys or access.
 _DURING_ROTATION = ("StartRotation", "GetRotation", "RemoveNode")
 _CONTROL = "/fairway.v1.Control/"
 
@@ -50,7 +54,10 @@ class Trust:
         self._open: dict[x509.Certificate, OpenCalls] = {}
 
     def admit(self, path: str, certificate: x509.Certificate, *, is_node: bool) -> OpenCalls:
-        """Returns the open calls of the certificate's CA. Raises Refused if that CA is or is being replaced."""
+        """Returns the open calls of the certificate's CA.
+
+        Raises Refused if that CA has been replaced, or is being replaced and the method needs the new one.
+        """
         issuer = self._identity.issuer_of(certificate)
         if issuer is None:
             raise Refused("this certificate is from a CA that has been replaced", Kind.UNAVAILABLE, CA_REPLACED)
