@@ -29,8 +29,8 @@ PROBLEM_KINDS: dict[str, AlertKind] = {}
 DEFAULT_ALERTS: dict[str, AlertKind] = {}  # the entries of PROBLEM_KINDS that become alerts
 
 
-def _declare(name: str, fire_s: float, resolve_s: float, **traits: Any) -> str:
-    PROBLEM_KINDS[name] = DEFAULT_ALERTS[name] = AlertKind(fire_s, resolve_s, **traits)
+def _declare(name: str, fire_s: float, resolve_s: float, **options: Any) -> str:
+    PROBLEM_KINDS[name] = DEFAULT_ALERTS[name] = AlertKind(fire_s, resolve_s, **options)
     return name
 
 
@@ -57,16 +57,16 @@ ROUTE_FAILING = _declare("route-failing", 120, 60, reported=True, ignorable=True
 ROLLOUT_STUCK = _declare("rollout-stuck", 60, 30, ignorable=True)
 _RESERVED = frozenset(DEFAULT_ALERTS)  # user rules may reuse the names declared below, but not those above
 BACKUP_FAILED = _declare("backup-failed", 0, 0, harms=False)
-BACKUP_AHEAD = _declare("backup-ahead", 0, 0, harms=False)
+BACKUP_AHEAD = _declare("backup-ahead", 0, 0, harms=False)  # the target has a newer backup than the cluster knows
 BACKUP_SHRUNK = _declare("backup-shrunk", 0, 0, harms=False)
 BACKUP_UNVERIFIED = _declare("backup-unverified", 0, 0, harms=False)
 REGION_SILENT = _declare("region-silent", 30, 15)
-ADDRESS_FAILING = _declare("address-failing", 60, 30)
+ADDRESS_FAILING = _declare("address-failing", 60, 30)  # an address of the cluster or a service, such as a floating one
 PLANNER_FAILING = _declare("planner-failing", 30, 30)
 IMAGE_OUTDATED = _declare("image-outdated", 0, 0, harms=False)
 DISK_OVERUSE = _declare("disk-overuse", 0, 0)
 DISK_WAS_FULL = _declare("disk-was-full", 0, 60, harms=False, reported=True)
-PATH_FAILING = _declare("path-failing", 60, 30)
+PATH_FAILING = _declare("path-failing", 60, 30)  # the network path between two hosts
 DNS_FAILING = _declare("dns-failing", 120, 60, reported=True)
 TOKEN_EXPIRING = _declare("token-expiring", 0, 0, harms=False)
 JOB_OVERDUE = _declare("job-overdue", 30, 15, ignorable=True)
@@ -97,7 +97,7 @@ IGNORABLE = [name for name, kind in DEFAULT_ALERTS.items() if kind.ignorable]
 NAME = r"[a-z0-9]([a-z0-9_-]*[a-z0-9])?"
 NAME_CHARACTERS_MAX = 63
 RULES_MAX = 20  # per service
-SYMPTOMS_MAX = 200  # the most symptoms that one host reports
+SYMPTOMS_MAX = 200  # the most problems that one host reports
 THRESHOLD_MS_DEFAULT = WITHIN_MS_DEFAULT = 300_000
 HOUR_MS = 3_600_000
 CPU_PERCENT_MAX = 100_000

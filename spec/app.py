@@ -1,4 +1,7 @@
-"""Converts a long-form Compose project into an `AppSpec`, and validates an `AppSpec` from any source."""
+"""Converts a Compose project in long syntax into an `AppSpec`, and validates an `AppSpec` from any source.
+
+The `settle_` functions fill in or resolve values that depend on several keys, once all keys have been read.
+"""
 
 from __future__ import annotations
 
@@ -53,6 +56,7 @@ def _read_external(value: Any, resource: Any, at: KeyPath) -> None:
 
 def _read_ipv6(value: Any, network: Any, at: KeyPath) -> None:
     network.ipv6_disabled = not Flag().parse(value)
+    # Nonzero if the file asks for IPv6. The CLI replaces the 1 with the key's line number.
     network.ipv6_wanted_line = 0 if network.ipv6_disabled else 1
 
 
@@ -179,7 +183,7 @@ APP = Table(
 
 
 def read_app(data: Mapping[str, Any], findings: Diagnostics, values: Mapping[Path, str]) -> control.AppSpec:
-    """Converts a long-form Compose project into an app, reporting errors to `findings`.
+    """Converts a Compose project in long syntax into an app, reporting errors to `findings`.
 
     `values` holds the content of secrets and configs that use `environment`, keyed like ("secrets", "password").
     """
@@ -212,18 +216,18 @@ def read_app(data: Mapping[str, Any], findings: Diagnostics, values: Mapping[Pat
         labels = entries(entries(definition, place).get("deploy"), place["deploy"]).get("labels")
         if labels:
             Pairs().fill(labels, app.service_labels[name], "values", place["deploy"]["labels"])
-        if _is_bridged(definition) and not app.services[name].networks:
+        if _uses_bridge_mode(definition) and not app.services[name].networks:
             join_bridge(app, app.services[name])
         if DEFAULT_NETWORK in app.services[name].networks and DEFAULT_NETWORK not in app.networks:
             app.networks[DEFAULT_NETWORK].SetInParent()
     settle_containers(app, root["services"])
     settle_templates(app, root)
-    _settle_dependencies(app, services, root["services"])
+    _resolve_dependencies(app, services, root["services"])
     settle_files(app, data, root, values)
     return app
 
 
-def _is_bridged(service: Any) -> bool:
+def _uses_bridge_mode(service: Any) -> bool:
     return isinstance(service, dict) and (service.get("network_mode") or "") in BRIDGE_MODES
 
 
@@ -231,7 +235,7 @@ def join_bridge(app: control.AppSpec, spec: objects.ServiceSpec) -> None:
     """Attaches a service to the equivalent of Docker's `bridge` network.
 
     That provides an interface, outside access and published ports. The app's default network is used, unless it is
-    restricted or belongs to another app.
+    internal, closed (traffic needs a policy) or belongs to another app.
     """
     name = DEFAULT_NETWORK
     # The lookup creates the network if it is missing.
@@ -246,7 +250,7 @@ def _given_keys(value: Any) -> set[str]:
     return {key for key, child in value.items() if child and not key.startswith("x-")} if value else set()
 
 
-def _settle_dependencies(app: control.AppSpec, services: Mapping[str, Any], at: KeyPath) -> None:
+def _resolve_dependencies(app: control.AppSpec, services: Mapping[str, Any], at: KeyPath) -> None:
     """Drops optional dependencies on undefined services, and ensures that awaited services can complete.
 
     A service whose completion is awaited runs once if it has no restart policy, as in Compose.
@@ -260,7 +264,7 @@ def _settle_dependencies(app: control.AppSpec, services: Mapping[str, Any], at: 
                 if isinstance(options, dict) and options.get("required") is False:
                     spec.depends_on.remove(dependency)
             elif dependency.condition == objects.Dependency.CONDITION_COMPLETED:
-                _settle_completion(
+                _ensure_can_complete(
                     app.services[dependency_name],
                     services[dependency_name],
                     at[name]["depends_on"][dependency_name],
@@ -268,7 +272,7 @@ def _settle_dependencies(app: control.AppSpec, services: Mapping[str, Any], at: 
                 )
 
 
-def _settle_completion(spec: objects.ServiceSpec, definition: Mapping[str, Any], at: KeyPath, name: str) -> None:
+def _ensure_can_complete(spec: objects.ServiceSpec, definition: Mapping[str, Any], at: KeyPath, name: str) -> None:
     if spec.restart.condition != objects.RestartPolicy.CONDITION_ANY:
         return
     if definition.get("restart") or (definition.get("deploy") or {}).get("restart_policy"):

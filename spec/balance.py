@@ -201,7 +201,7 @@ def _check_ports(value: Any, at: KeyPath) -> None:
 
 
 def _rules_kind(peers_key: str) -> Custom:
-    """Returns the kind for a list of policy rules. `peers_key` is "from" for ingress and "to" for egress."""
+    """Returns the value type for a list of policy rules. `peers_key` is "from" for ingress and "to" for egress."""
     opposite_key = "to" if peers_key == "from" else "from"
 
     def fill(value: Any, policy: Any, at: KeyPath) -> None:

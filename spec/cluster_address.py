@@ -1,4 +1,8 @@
-"""Defines the floating addresses and DNS names of the cluster's ingress and API (`fairway network address`)."""
+"""Defines the floating addresses and DNS names of the cluster's ingress and API (`fairway network address`).
+
+A "hook" is a program that the leader runs to set DNS records or to move a floating address. A "sealed" field is stored
+encrypted.
+"""
 
 from __future__ import annotations
 
@@ -99,7 +103,7 @@ def check_hook_env(hook_name: str, env: bytes, at: KeyPath) -> None:
             at["env"].refuse(f"{name} is not {one_of(allowed_names)}")
 
 
-def _settle(address: ClusterAddress) -> None:
+def _fill_defaults(address: ClusterAddress) -> None:
     address.ClearField("status")
     if address.ip:
         address.ip = FLOATING_ADDRESS.parse(address.ip)
@@ -148,6 +152,6 @@ ADDRESS = Form(
     ),
     Field("all-regions", "all_regions", Flag(), "also publish the ingress hosts of the other regions"),
     rule=_check,
-    settle=_settle,
+    settle=_fill_defaults,
     level=lambda _: SITES_LEVEL,
 )

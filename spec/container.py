@@ -78,7 +78,7 @@ _URL_WITH_PASSWORD = re.compile(r"://[^/\s:]*:[^/\s]*@")
 
 
 def looks_secret(name: str, value: str) -> bool:
-    """Returns whether plans should hide a variable, because of its name or a password in a URL."""
+    """Returns whether `fairway plan` should hide a variable's value, due to its name or a password in a URL."""
     return _SECRET.search(name) is not None or _URL_WITH_PASSWORD.search(value) is not None
 
 
@@ -214,7 +214,7 @@ def _read_seccomp(name: str, at: KeyPath) -> str:
 
 
 def _read_devices(value: Any, spec: Any, at: KeyPath) -> None:
-    from spec.devices import add_named, is_cdi_name  # that module has its own field tables
+    from spec.devices import add_named, is_cdi_name  # imported late, since that module defines field tables of its own
 
     for place, entry in elements(value, at):
         source = text_of(entry.get("source") if isinstance(entry, dict) else entry)
@@ -344,7 +344,7 @@ MICROSECONDS = _Microseconds()
 _CPU_LIMIT_DESCRIPTION = "As in Docker, rounded down to a thousandth of a core"
 
 
-def _annotation_kinds() -> Pairs:
+def _annotations_type() -> Pairs:
     return Pairs(rule=annotation_problem, count_max=ENTRIES_MAX)
 
 
@@ -415,7 +415,7 @@ RUNNING = (
         label="stop grace",
     ),
     Field("labels", "container.labels", Pairs(), "Labels of the container", label="container label"),
-    Field("annotations", "container.annotations", _annotation_kinds(), "As in Docker", label="annotation"),
+    Field("annotations", "container.annotations", _annotations_type(), "As in Docker", label="annotation"),
 )
 
 RIGHTS = (

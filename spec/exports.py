@@ -59,7 +59,10 @@ def names_regions(policy: objects.Policy | objects.ServicePolicy) -> bool:
 
 
 def uses_regions(spec: objects.ServiceSpec) -> bool:
-    """Returns whether the service is exported or its policy names a region. Both need feature level 8."""
+    """Returns whether the service is exported or its policy names a region.
+
+    Both need feature level 8, a version of the cluster's data that all hosts must support.
+    """
     return spec.HasField("export") or names_regions(spec.policy)
 
 

@@ -1,4 +1,4 @@
-"""Resolves the cluster names and the content of the secrets and configs in a Compose file."""
+"""Resolves the secrets and configs of a Compose file: their names in the cluster, and their content."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def content_problem(content: bytes) -> str:
 
 
 def settle_files(app: control.AppSpec, data: Mapping[str, Any], root: KeyPath, values: Mapping[Path, str]) -> None:
-    """Gives the secrets and configs in use their cluster names, and adds the content of non-external ones to `app`.
+    """Names the secrets and configs in use as the cluster does, and adds the content of non-external ones to `app`.
 
     `values` maps the path of a definition, such as ("secrets", "password"), to the value of its `environment` variable.
     """

@@ -82,12 +82,12 @@ def for_tenant(text: str, tenant: str) -> str:
 
 
 def advice_in(tenant: str, text: str) -> str:
-    """Adds --tenant to suggested commands in views of all tenants, where the default tenant needs no option."""
+    """Adds --tenant to the commands that a message suggests, unless the tenant is the default one."""
     return text if tenant == "default" else for_tenant(text, tenant)
 
 
 def program_text(command: Sequence[str]) -> str:
-    """Returns a command's program for messages shown to viewers. Omits the arguments, which may hold passwords."""
+    """Returns a command's program, for messages. Omits the arguments, which may hold passwords."""
     return re.split(r"[\s=]", "".join(command[:1])[:80])[0]
 
 

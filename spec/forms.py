@@ -17,7 +17,10 @@ NAME = Text(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", what="a name; use at most 63 
 
 
 class Sealed(Text):
-    """Reads secret text into a bytes field. The leader seals it before storing it, and it is never shown."""
+    """Reads secret text into a bytes field.
+
+    The leader encrypts ("seals") it before storing it, and it is never shown.
+    """
 
     def parse(self, value: Any) -> bytes:
         return text_of(value).removeprefix("\ufeff").strip().encode()
@@ -45,8 +48,8 @@ class Form(Table):
     """Describes the fields and validation of one kind of stored object.
 
     `needs` lists the required keys. `rule` checks the fields against each other. `settle` fills in derived fields on
-    the leader. `warning` returns the CLI's warning about a valid object, or "". `level` returns the feature level below
-    which a leader would ignore some of the object's fields, or 0.
+    the leader. `warning` returns the CLI's warning about a valid object, or "". `level` returns the feature level (the
+    version of the cluster's data) below which a leader would ignore some of the object's fields, or 0.
     """
 
     def __init__(

@@ -1,4 +1,7 @@
-"""Defines the fields that check the health of tasks: `healthcheck` and `x-fairway.probes`."""
+"""Defines the fields that check the health of tasks: `healthcheck` and `x-fairway.probes`.
+
+The "primary" probe selects the one task of a stateful service that gets the clients, such as a database's primary.
+"""
 
 from __future__ import annotations
 
@@ -137,7 +140,7 @@ def path_problem(path: str) -> str:
 
 
 def _command_kind(name: str) -> Custom:
-    """Returns the kind of a command in the container: a list of words, or a line for the shell."""
+    """Returns the value type for a command in the container: a list of words, or a line for the shell."""
 
     def fill(value: Any, probe: Any, at: KeyPath) -> None:
         arguments = command(value, at) if isinstance(value, list) else [*_SHELL, text_of(value)]

@@ -1,7 +1,8 @@
-"""Defines value types ("kinds"), each with its parsing, validation, display in plans, and JSON schema.
+"""Defines value types ("kinds"), each with its parsing, validation, display, and JSON schema.
 
 A kind reads what `docker-compose config` would print: strings, numbers, lists and mappings in their long forms. It
-writes the value into a protobuf field, and validates that field separately, since a message may not come from a file.
+writes the value into a protobuf field, and validates that field separately, since a message may not come from a file. A
+"plan" is the output of `fairway plan`, which lists what a deploy would change.
 """
 
 from __future__ import annotations

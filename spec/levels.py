@@ -1,4 +1,8 @@
-"""Lists the feature level that each part of an app needs, for the command line and the leader alike."""
+"""Lists the feature level that each part of an app needs, for the command line and the leader alike.
+
+A "feature level" is a version number of the stored data and commands, which the cluster raises once all hosts support
+it. Each `*_LEVEL` constant names the level that introduced a group of features (proto/rules/levels.py).
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,7 @@ from spec.exports import uses_regions
 from spec.volumes.backups import RECOVERY_KEYS, needs_recovery_level
 from spec.volumes.storage import is_tracked
 
-FIRST_NEW_FIELD = 40  # in every message of proto/http.proto
+FIRST_NEW_FIELD = 40  # in every message of proto/http.proto, fields from this number on need MONITORING_LEVEL
 
 # The first and last field numbers that COMPOSE_LEVEL added to each message.
 _COMPOSE_FIELD_RANGES: dict[str, tuple[int, int]] = {

@@ -17,5 +17,5 @@ def starts_nginx(command: Iterable[str], environment: Iterable[str] = ()) -> boo
 
 
 def names_nginx(spec: ContainerSpec) -> bool:
-    """Detects nginx from the spec alone, because image records from earlier versions lack this information."""
+    """Detects nginx from the spec alone, because earlier versions did not store whether an image runs nginx."""
     return bool(_IMAGE.search(spec.image)) or starts_nginx([*spec.entrypoint.values, *spec.command.values])

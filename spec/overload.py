@@ -1,4 +1,8 @@
-"""Describes an overloaded leader for `status`, `doctor` and alerts."""
+"""Describes an overloaded leader for `fairway status`, `fairway doctor` and alerts.
+
+A leader that is `behind` with its work stops counting the silence of hosts, for at most `pause_left_ms`. A `busy` one
+has many changes waiting. When many hosts fall silent at once, it leaves their tasks alone for `hold_left_ms`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Defines the fields for replica counts, placement, start order and restarts."""
+"""Defines the fields for replica counts, placement, start order and restarts.
+
+`precedence` is the protobuf field that holds a service's scheduling priority, preemption setting and start group.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ from spec.table import Field, Part, Table
 
 REPLICAS_MAX = 10_000
 RESTART_DELAY_MS = 1_000
-SPREAD_MAX = 3  # spread preferences per service; the scheduler's ranking has room for no more
+SPREAD_MAX = 3  # spread preferences per service; the scheduler's sort key for hosts has room for no more
 AFFINITIES_MAX = 8
 WEIGHT_MAX = 100
 PRIORITY_MAX = 1_000
@@ -61,7 +64,7 @@ CONSTRAINT = _Constraint(rule=constraint_problem)
 
 class _Replicas(Integer):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        return []  # plans show the replica count separately
+        return []  # `fairway plan` shows the replica count separately
 
 
 def _read_restart(value: Any, spec: Any, at: KeyPath) -> None:
@@ -107,7 +110,7 @@ _AFFINITY = Table(
 )
 
 
-def _affinities_kind(anti: bool) -> Any:
+def _affinities_type(anti: bool) -> Any:
     def fill(value: Any, spec: Any, at: KeyPath) -> None:
         for place, entry in elements(value, at):
             affinity = spec.placement.affinities.add(anti=anti)
@@ -277,13 +280,13 @@ PLACEMENT = (
     Field(
         "x-fairway.placement.affinity",
         "",
-        _affinities_kind(anti=False),
+        _affinities_type(anti=False),
         "[Prefer hosts](scheduling.md) near other services or with certain labels",
     ),
     Field(
         "x-fairway.placement.anti_affinity",
         "",
-        _affinities_kind(anti=True),
+        _affinities_type(anti=True),
         "[Avoid hosts](scheduling.md) near other services or with certain labels",
     ),
     Field(

@@ -41,8 +41,9 @@ class Diagnostics:
     problems: list[Problem] = field(default_factory=list)
     warnings: list[Problem] = field(default_factory=list)
     unknown_keys: set[Path] = field(default_factory=set)  # paths of unknown keys, which are errors on any machine
-    missing_here: set[Path] = field(default_factory=set)  # keys whose file or variable only this machine may lack
-    pattern_instructions: int = 0  # RE2 instructions charged for the patterns checked so far
+    # Keys that name a file or variable which is missing here, but may exist on another machine.
+    missing_here: set[Path] = field(default_factory=set)
+    pattern_instructions: int = 0  # the total compiled size of the regular expressions (RE2) checked so far
     read_file: Callable[[str, int], bytes] = no_file  # (absolute path, byte limit) -> content; raises OSError
     variables: Mapping[str, str] = field(default_factory=dict)  # the deploying user's variables
     binds: list[tuple[Path, Any]] = field(default_factory=list)  # bind mounts, which may refer to project files

@@ -72,7 +72,7 @@ def parts() -> dict[str, list[str]]:
 
 
 def _methods() -> list[str]:
-    """Returns a table of the API methods, with one row for each right and scope."""
+    """Returns a table of the API methods, with one row for each access right and scope."""
     scope_names = {Scope.OWN: "any grant", Scope.TENANT: "the tenant or app", Scope.CLUSTER: "the cluster"}
     rules = sorted(METHODS["fairway.v1.Control"].items())
     rows = ["| right | least role | needed for | gRPC methods |", "| --- | --- | --- | --- |"]

@@ -1,5 +1,6 @@
 """Holds the messages about rehearsals (practice clusters restored from a backup) that the daemon and CLI share."""
 
+# A rehearsal "holds back" (does not do) whatever would affect the original cluster or the outside world.
 END_COMMAND = "fairway cluster restore --end-rehearsal"
 HELD_BACK = "held back, since this cluster is a rehearsal"
 HELD_THINGS = (

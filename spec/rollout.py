@@ -18,7 +18,7 @@ KEEP_MS = 600_000  # default time for which old tasks are kept after a blue/gree
 MILLION = 1_000_000
 YEAR_MS = 366 * 86_400_000
 METRIC_LABELS_MAX = 16
-_CHECK_MAX = 10**12
+_METRIC_THRESHOLD_MAX = 10**12
 ACTIONS = {
     "pause": objects.FAILURE_ACTION_PAUSE,
     "continue": objects.FAILURE_ACTION_CONTINUE,
@@ -92,7 +92,7 @@ def _update_table(actions: dict[str, Any]) -> Table:
     )
 
 
-def _one_at_a_time(config: Any) -> None:
+def _set_default_parallelism(config: Any) -> None:
     config.parallelism = 1
 
 
@@ -132,7 +132,7 @@ def _parse_percentage(text: str) -> int:
 
 def _parse_number(text: str) -> int:
     number = decimal(text)
-    if number is None or number > _CHECK_MAX:
+    if number is None or number > _METRIC_THRESHOLD_MAX:
         raise ValueError(f"{text!r} is not a number from 0 to 10^12; a share needs `of`, the metric it is a share of")
     return int(number * MILLION)
 
@@ -264,13 +264,13 @@ def _check_rollout(context: Any, at: KeyPath) -> None:
 
 
 class _SummarisedPart(Part):
-    """Reports a change in plans without listing the fields that differ."""
+    """Reports a change in `fairway plan` without listing the fields that differ."""
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         return [f"{label} changed"]
 
 
-class _QuietRollout(_Rollout):
+class _SummarisedRollout(_Rollout):
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
         return [f"{label} changed"]
 
@@ -279,7 +279,7 @@ ROLLOUT = (
     Field(
         "deploy.update_config",
         "update",
-        _SummarisedPart(_update_table(ACTIONS), prepare=_one_at_a_time),
+        _SummarisedPart(_update_table(ACTIONS), prepare=_set_default_parallelism),
         "[How tasks are updated](rollouts.md)",
         label="how it is updated",
         restarts=False,
@@ -290,7 +290,7 @@ ROLLOUT = (
         "rollback",
         _SummarisedPart(
             _update_table({word: value for word, value in ACTIONS.items() if word != "rollback"}),
-            prepare=_one_at_a_time,
+            prepare=_set_default_parallelism,
         ),
         "[How tasks are rolled back](rollouts.md)",
         label="how it is rolled back",
@@ -300,7 +300,7 @@ ROLLOUT = (
     Field(
         "x-fairway.rollout",
         "rollout",
-        _QuietRollout(_ROLLOUT),
+        _SummarisedRollout(_ROLLOUT),
         "[Canary](rollouts.md#canary) and [blue/green](rollouts.md#bluegreen) rollouts",
         label="rollout strategy",
         restarts=False,

@@ -94,7 +94,7 @@ _AUTOSCALE = Table(
 )
 
 
-def _at_least_one(scale: Any) -> None:
+def _set_default_minimum(scale: Any) -> None:
     scale.replicas_min = 1
 
 
@@ -215,7 +215,7 @@ SCALING = (
     Field(
         "x-fairway.autoscale",
         "autoscale",
-        _Autoscale(_AUTOSCALE, prepare=_at_least_one),
+        _Autoscale(_AUTOSCALE, prepare=_set_default_minimum),
         "[Adjust the number of tasks](probes-and-scaling.md#autoscaling) to their load",
         label="scaling",
         restarts=False,

@@ -16,7 +16,7 @@ PLACEHOLDER = re.compile(r"\{([A-Za-z0-9][\w.-]*)\}")  # the name of a secret wi
 
 
 def variable_from(mount: objects.FileMount, content: bytes) -> str:
-    """Returns the variable's value, given the secret's content.
+    """Returns the variable's value: the secret's content between the mount's `prefix` and `suffix`.
 
     Strips the BOM and the final line break that editors add. Raises ValueError, which never shows the content.
     """

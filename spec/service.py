@@ -1,4 +1,7 @@
-"""Lists all fields of a service, in the order in which they are read, compared and documented."""
+"""Lists all fields of a service, in the order in which they are read, compared and documented.
+
+The `settle_` functions fill in values that depend on several keys, once all keys have been read.
+"""
 
 from __future__ import annotations
 
@@ -123,14 +126,14 @@ def read_service(value: Any, spec: objects.ServiceSpec, at: KeyPath) -> None:
         )
         del settings["oom_score_adj"]
     SERVICE.read(settings, spec, at)
-    _settle_ports(spec, at)
+    _drop_ports_on_host_network(spec, at)
     deploy = entries(settings.get("deploy"), at["deploy"])
-    _settle_kind(spec, settings, deploy, at)
+    _clear_global_replicas(spec, settings, deploy, at)
     settle_job(spec, settings, at)
     settle_replicas(spec, "scale" in settings or "replicas" in deploy, at)
     settle_zones(spec, "scale" in settings or "replicas" in deploy)
-    _settle_quota(spec, settings, at)
-    _settle_swap(spec, settings, at)
+    _convert_cpu_quota(spec, settings, at)
+    _convert_swap_limit(spec, settings, at)
     for name in _CLEARED_IF_EMPTY:
         if not getattr(spec, name).ListFields():  # the file only repeats the defaults
             spec.ClearField(name)
@@ -144,7 +147,7 @@ def check_service(context: ServiceContext, at: KeyPath) -> None:
         at.refuse("has no image")
 
 
-def _settle_kind(
+def _clear_global_replicas(
     spec: objects.ServiceSpec, settings: Mapping[str, Any], deploy: Mapping[str, Any], at: KeyPath
 ) -> None:
     """Clears a global service's replica count. A count in a file is rejected; one in an API message is ignored."""
@@ -156,7 +159,7 @@ def _settle_kind(
             place.refuse("has no effect with a global mode, which runs one task on each host")
 
 
-def _settle_ports(spec: objects.ServiceSpec, at: KeyPath) -> None:
+def _drop_ports_on_host_network(spec: objects.ServiceSpec, at: KeyPath) -> None:
     """Drops published ports, with a warning, if the service uses the host's network. Docker does the same."""
     published = [port for port in spec.ports if port.published]
     if spec.container.host_network and published:
@@ -165,7 +168,7 @@ def _settle_ports(spec: objects.ServiceSpec, at: KeyPath) -> None:
             spec.ports.remove(port)
 
 
-def _settle_quota(spec: objects.ServiceSpec, settings: Mapping[str, Any], at: KeyPath) -> None:
+def _convert_cpu_quota(spec: objects.ServiceSpec, settings: Mapping[str, Any], at: KeyPath) -> None:
     """Converts `cpu_quota`, the CPU time per period, to a CPU limit."""
     if str(settings.get("cpu_quota")) == "-1":  # no limit
         return
@@ -185,7 +188,7 @@ def _settle_quota(spec: objects.ServiceSpec, settings: Mapping[str, Any], at: Ke
     spec.resources.cpu_limit_millis = max(1, quota_us * 1000 // period_us)
 
 
-def _settle_swap(spec: objects.ServiceSpec, settings: Mapping[str, Any], at: KeyPath) -> None:
+def _convert_swap_limit(spec: objects.ServiceSpec, settings: Mapping[str, Any], at: KeyPath) -> None:
     """Derives the swap limit from `memswap_limit`, which is memory plus swap, as in Docker. 0 means unset."""
     at = at["memswap_limit"]
     limit_bytes = spec.resources.memory_limit_bytes

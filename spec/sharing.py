@@ -1,6 +1,8 @@
 """Defines `pid`, `ipc` and `network_mode`.
 
 With these, a task shares namespaces with its host, or with the task in the same slot of another service.
+
+The service whose namespaces are joined is called their "owner".
 """
 
 from __future__ import annotations
@@ -157,7 +159,7 @@ def _check_host_network(context: Any, at: KeyPath) -> None:
 
 
 def _flag() -> Custom:
-    """Returns the kind for a flag that is set by another row with the same key."""
+    """Returns the value type for a flag that another `Field` with the same key sets."""
     return Custom(lambda value, spec, at: None, formatter=yes_or_no, none="no")
 
 

@@ -1,6 +1,7 @@
 """Lists the kinds of stored objects that operators can refer to by name.
 
-The list drives `inspect`, completion and event subjects. Every command loads this module, so keep its imports light.
+The list is used by `fairway inspect`, by shell completion, and to say what an event is about. Every command loads this
+module, so keep its imports light.
 """
 
 from __future__ import annotations
@@ -15,9 +16,9 @@ class Stored:
     `word` is its name in the API. `plural` names its table in the store and its field in InspectReply. `listed_by` is
     the command that lists it, by default `WORD ls`.
 
-    A kind that consists only of plain fields names them in `form`, as "module:FORM". Its `create`, `ls`, `show` and
-    `rm` commands are generated from that, with `about` and `example` as help. `lister` names a custom `ls` that shows
-    more than the fields, as "module:FUNCTION".
+    A kind that consists only of plain fields has a table of those fields (spec/forms.py), which `form` names as
+    "module:NAME". Its `create`, `ls`, `show` and `rm` commands are generated from that, with `about` and `example` as
+    help. `lister` names a custom `ls` that shows more than the fields, as "module:FUNCTION".
     """
 
     word: str

@@ -25,12 +25,12 @@ class Field:
     """Defines one field of a table.
 
     `key` is its path in the file, relative to the table, and `also` lists aliases. `target` is its path in the message;
-    if that is empty, `kind` decides where the value goes. `about` is a one-line description. `label` is its name in
-    plans, by default the last part of the key.
+    if that is empty, `kind` decides where the value goes. `about` is a one-line description. `label` is its name in the
+    output of `fairway plan`, by default the last part of the key.
 
     `restarts` is true if a change replaces the service's tasks. `rule` checks the field against others, given the whole
     message and the key path. `needs_value` rejects the key if it has no value; set it where ignoring the key would
-    select or allow more.
+    match more objects or allow more access than intended.
     """
 
     key: str
@@ -45,7 +45,7 @@ class Field:
 
     @cached_property
     def name(self) -> str:
-        """Returns the field's name in plans."""
+        """Returns the field's name in the output of `fairway plan`."""
         return self.label or self.key.rpartition(".")[2].replace("_", " ")
 
     @cached_property
@@ -167,10 +167,13 @@ class Table:
 class Part(Kind):
     """Reads a nested message that has its own table."""
 
-    between = "."
+    between = "."  # separates this field's key from its nested keys in the documentation
 
     def __init__(self, table: Table, *, prepare: Callable[[Any], None] | None = None, short: str = "") -> None:
-        """Takes `prepare`, which sets defaults, and `short`, the key that a value other than a mapping is given to."""
+        """Takes `prepare`, which sets defaults, and `short`, the key for the short syntax.
+
+        A value that is not a mapping is read as `{short: value}`.
+        """
         super().__init__()
         self.table = table
         self._prepare = prepare
@@ -203,7 +206,7 @@ class Part(Kind):
 
 
 class Parts(Part):
-    """Reads a list of nested messages. `shown` formats one of them for plans."""
+    """Reads a list of nested messages. `shown` formats one of them for `fairway plan`."""
 
     between = "[]."
 

@@ -2,6 +2,9 @@
 
 Hosts expand the first two when they create a container, so the stored spec keeps the text as written. A volume name
 that differs from task to task makes a replicated service stateful.
+
+A `Subject` holds the values with which a template is expanded for one task. A volume's `shared_name` is its Compose
+`name`.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from spec.placement import GLOBAL_KINDS
 from spec.problems import KeyPath
 from spec.templates import LABELS, Budget, Subject, TemplateError, fill, placeholders_in
 
-HOSTNAME_WORK_CHARACTERS_MAX = 4096  # limited because the leader expands the host name of every task
+HOSTNAME_WORK_CHARACTERS_MAX = 4096  # limits the work for one host name, because the leader expands that of every task
 _HOSTNAME = re.compile(
     r"(?=.{1,63}$)[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?(\.[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?)*"
 )
@@ -105,12 +108,12 @@ def settle_templates(app: control.AppSpec, at: KeyPath) -> None:
             place["driver_opts"].warn("Swarm templates are not filled in here: all tasks mount the path as written")
         if "{{" in volume.shared_name:
             try:
-                per_task_volumes.update(_settle_volume(app, key, place["name"]))
+                per_task_volumes.update(_resolve_volume_name(app, key, place["name"]))
             except TemplateError as error:
                 place["name"].refuse(f"cannot be filled in as a Swarm template: {error}")
     for name in app.services:
         if _volumes_of(app, name) & per_task_volumes:
-            _separate_volumes(app, name, per_task_volumes, at["services"][name]["volumes"])
+            _give_each_task_its_volumes(app, name, per_task_volumes, at["services"][name]["volumes"])
 
 
 def _volumes_of(app: control.AppSpec, service: str) -> set[str]:
@@ -120,7 +123,7 @@ def _volumes_of(app: control.AppSpec, service: str) -> set[str]:
     return {key for key in sources if key in app.volumes and not app.volumes[key].driver_options}
 
 
-def _settle_volume(app: control.AppSpec, key: str, at: KeyPath) -> list[str]:
+def _resolve_volume_name(app: control.AppSpec, key: str, at: KeyPath) -> list[str]:
     """Resolves a templated volume name, and returns the keys of the per-task volumes. Raises TemplateError."""
     volume = app.volumes[key]
     text = volume.shared_name
@@ -160,7 +163,7 @@ def _copy_for_service(app: control.AppSpec, key: str, service: str) -> str:
     return copy_key
 
 
-def _separate_volumes(app: control.AppSpec, name: str, per_task_volumes: set[str], at: KeyPath) -> None:
+def _give_each_task_its_volumes(app: control.AppSpec, name: str, per_task_volumes: set[str], at: KeyPath) -> None:
     spec = app.services[name]
     if spec.kind in GLOBAL_KINDS or spec.HasField("stateful"):
         return  # all of its volumes are separate anyway

@@ -18,8 +18,8 @@ from typing import Any
 
 CHARACTERS_MAX = 128 << 10  # per expanded template
 WORK_CHARACTERS_MAX = 1 << 20  # total length of the function arguments in one container's templates
-_TOKEN_CHARACTERS = 16  # the budget charged for a token
-_SPELLING_CHARACTERS = 512  # the budget charged for a spelling comparison
+_TOKEN_CHARACTERS = 16  # what one token costs of the work limit
+_SPELLING_CHARACTERS = 512  # what one check for a misspelled placeholder costs of the work limit
 NESTING_LEVELS_MAX = 16
 SPELLINGS_MAX = 4  # names per string that are checked for being misspelled placeholders
 LABELS = ".Service.Labels"
@@ -51,7 +51,7 @@ class TemplateError(ValueError):
 
 @dataclass
 class Budget:
-    """Bounds the work of the templates that share it. A short one can read a long label many times."""
+    """Bounds the work of the templates that share it, since a short template can read a long label many times."""
 
     characters: int = WORK_CHARACTERS_MAX
 

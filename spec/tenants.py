@@ -1,4 +1,4 @@
-"""Defines a tenant's grants and quota, which are the options of `fairway tenant` and `fairway quota`."""
+"""Defines what a tenant may use and its quota, which are the options of `fairway tenant` and `fairway quota`."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def _normalize_registry(text: str) -> str:
 
 
 class _Normalized(Text):
-    """Stores text in the canonical form that `normalize` returns, so that grants can be compared as strings."""
+    """Stores text in the canonical form that `normalize` returns, so that values can be compared as strings."""
 
     def __init__(self, normalize: Callable[[str], str]) -> None:
         super().__init__(rule=read_by(normalize), characters_max=512)
@@ -203,7 +203,8 @@ QUOTA = Table(
 )
 
 SETTINGS = Table(*TENANT.fields, *(replace(field, target=f"quota.{field.target}") for field in QUOTA.fields))
-# These settings reserve something against other tenants, or take effect only in an isolated tenant.
+# These settings are only for an isolated tenant, whose tasks are kept apart from those of other tenants. They reserve
+# something for the tenant, or have no effect without isolation.
 _ISOLATED_ONLY_KEYS = (
     "domain app-domain port-range address issuer registry hosts exclusive-hosts "
     "max-processes max-rtprio max-memlock max-drain-wait"
@@ -211,15 +212,16 @@ _ISOLATED_ONLY_KEYS = (
 ISOLATED_ONLY_FIELDS = tuple(field for field in TENANT.fields if field.key in _ISOLATED_ONLY_KEYS.split())
 # A new tenant's quota. These resources are finite, and one tenant could otherwise take them all.
 INITIAL_QUOTA = {"tasks": 2000, "networks": 256, "services": 1024, "routes": 1000, "files": 1000}
-INITIAL_STORE_BYTES = 64 << 20  # applies from feature level 9 on
-INITIAL_WRITTEN_BYTES = 50 << 30
-# Defaults for a new tenant in a strict cluster. Its tasks may use half of the hosts' memory, or at least the minimum.
+INITIAL_STORE_BYTES = 64 << 20  # applies once all hosts support this quota (feature level 9)
+INITIAL_WRITTEN_BYTES = 50 << 30  # for writable layers, logs, and anonymous and local volumes
+# Defaults for a new tenant in a strict cluster. Its tasks may use half of the hosts' memory, but no less than
+# STRICT_MEMORY_BYTES_MIN.
 STRICT_TASK_MEMORY_BYTES = 512 << 20
 STRICT_MEMORY_BYTES_MIN = 1 << 30
 
 
 def needs_isolation_level(quota: Quota) -> bool:
-    """Returns whether the quota has a limit that hosts below feature level 9 would store and ignore."""
+    """Returns whether the quota has a limit that older hosts (below feature level 9) would store and ignore."""
     return quota.HasField("store_bytes") or quota.HasField("written_bytes")
 
 
@@ -230,7 +232,7 @@ def message_and_field(tenant: Tenant, field: Field) -> tuple[Any, str]:
 
 
 def domain_owners(tenants: Iterable[Tenant]) -> dict[str, tuple[str, str]]:
-    """Maps each granted domain to (tenant, app). The app is "" unless the domain is reserved for one."""
+    """Maps each tenant's domain to (tenant, app). The app is "" unless the domain is reserved for one."""
     owners: dict[str, tuple[str, str]] = {}
     for tenant in tenants:
         apps = dict.fromkeys(tenant.domains, "") | app_domains(tenant)

@@ -1,4 +1,8 @@
-"""Defines webhooks, which receive the cluster's alerts and events (`fairway webhook`)."""
+"""Defines webhooks, which receive the cluster's alerts and events (`fairway webhook`).
+
+Fields that begin with `sealed_` are stored encrypted. A "heartbeat" webhook is called at regular intervals, so that an
+outside monitor notices when the calls stop.
+"""
 
 from __future__ import annotations
 
@@ -81,7 +85,7 @@ def gets_alerts(webhook: Webhook) -> bool:
 
 
 def level_for(webhook: Webhook) -> int:
-    """Returns the feature level that the webhook needs, or 0.
+    """Returns the feature level (version of the cluster's data) that the webhook needs, or 0.
 
     An older leader would send it JSON or nothing, and would store a password in plaintext.
     """
@@ -115,7 +119,7 @@ def _check(webhook: Webhook, at: KeyPath) -> None:
     if url and not _url_problem(url):
         for key, problem in (
             *_misplaced_options(webhook),
-            *_route_problems(webhook, url),
+            *_connection_problems(webhook, url),
             *_content_problems(webhook, url),
         ):
             at[key].refuse(problem)
@@ -137,7 +141,7 @@ def _misplaced_options(webhook: Webhook) -> Iterator[tuple[str, str]]:
         yield "event", f"must name alerts with the type {type_name}"
 
 
-def _route_problems(webhook: Webhook, url: str) -> Iterator[tuple[str, str]]:
+def _connection_problems(webhook: Webhook, url: str) -> Iterator[tuple[str, str]]:
     parts = urlsplit(url)
     if webhook.type != Webhook.TYPE_EMAIL and parts.scheme in MAIL_PORTS:
         yield "type", "must be email for a mail server"
@@ -199,7 +203,7 @@ def _event_problem(text: str) -> str:
     return f"{text!r} is not {ALL}, {WARNING}, {ALERT}, {AUDIT}, or a kind like node or task.failed"
 
 
-def _settle(webhook: Any) -> None:
+def _fill_defaults(webhook: Any) -> None:
     webhook.host = urlsplit(webhook.sealed_url.decode()).hostname or ""
     webhook.problem = ""
     if webhook.type == Webhook.TYPE_HEARTBEAT:
@@ -241,7 +245,7 @@ WEBHOOK = Form(
     Field("every", "interval_ms", Duration(10_000, 86_400_000), "interval of a heartbeat (default: 1m)"),
     needs=("url",),
     rule=_check,
-    settle=_settle,
+    settle=_fill_defaults,
     warning=_warning,
     level=level_for,
 )

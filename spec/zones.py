@@ -23,14 +23,17 @@ def stays_on_disconnect(spec: objects.ServiceSpec) -> bool:
     return spec.on_disconnect == ON_DISCONNECT_KEEP
 
 
-def _owner(spec: objects.ServiceSpec) -> str:
+def _namespace_owner(spec: objects.ServiceSpec) -> str:
     """Returns the service whose namespaces this one joins, or ""."""
     container = spec.container
     return container.sharing.processes or container.sharing.ipc or container.network_of
 
 
 def _check_on_disconnect(context: Any, at: KeyPath) -> None:
-    """Validates `on_disconnect: keep`. The leader rejects volumes with leases, as it knows other apps' volumes."""
+    """Validates `on_disconnect: keep`.
+
+    Volumes with leases are also not allowed. The leader checks that, since only it knows other apps' volumes.
+    """
     spec = context.spec
     if not stays_on_disconnect(spec):
         return
@@ -38,7 +41,9 @@ def _check_on_disconnect(context: Any, at: KeyPath) -> None:
         at.refuse("cannot be keep for a job: only the leader counts its runs")
     if spec.floating_addresses:
         at.refuse("cannot be keep with a floating address, which a host that is cut off has to give up")
-    if _owner(spec) or any(_owner(other) == context.name for other in context.app.services.values()):
+    if _namespace_owner(spec) or any(
+        _namespace_owner(other) == context.name for other in context.app.services.values()
+    ):
         at.refuse("cannot be keep for services that share a network, processes or IPC: the leader restarts those")
 
 

@@ -38,9 +38,10 @@ def key_set_name(auth: JwtAuth) -> str:
 
 
 def newer_auth(route: Route, content_of: ContentOf) -> str:
-    """Returns a plural phrase for the route's `auth` settings that need feature level 7, or "" if there are none.
+    """Names the route's `auth` settings that older builds would misread, as a plural phrase, or returns "".
 
-    It covers only new kinds of values under keys that older builds already know.
+    These need the cluster to be at feature level 7. It covers only new kinds of values under keys that older builds
+    already know.
     """
     if any(map(header_prefix, route.external_auth.headers)):
         return "header prefixes in auth.external"

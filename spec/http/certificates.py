@@ -43,7 +43,8 @@ class Bundle:
     not_after_unix_ms: int
 
 
-_cache: dict[tuple[bytes, ...], Bundle] = {}  # cached by file digests, because every proxy plan needs them again
+# Cached by file digests, because they are needed whenever the proxy's configuration is rebuilt.
+_cache: dict[tuple[bytes, ...], Bundle] = {}
 
 
 def bundle_in(*contents: bytes) -> Bundle:

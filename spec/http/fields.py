@@ -24,9 +24,9 @@ class HostName(Text):
 class CheckedTable(Table):
     """Extends a table with checks that span several keys.
 
-    `needs` lists the required keys, and `apart` the groups of mutually exclusive keys. `rule` is a further check of the
-    message. `guards` lists access restrictions that must not be empty: the message cannot tell empty from absent, and
-    an absent restriction allows everything.
+    `needs` lists the required keys, and `exclusive` the groups of mutually exclusive keys. `rule` is a further check of
+    the message. `restrictions` lists the keys that restrict access and must not be empty: the message cannot tell empty
+    from absent, and an absent restriction allows everything.
     """
 
     def __init__(
@@ -39,14 +39,14 @@ class CheckedTable(Table):
     ) -> None:
         super().__init__(*fields)
         self._needs = needs
-        self._apart = apart
-        self._guards = guards
+        self._exclusive = apart
+        self._restrictions = guards
         self._rule = rule
         self._by_key = {field.key: field for field in fields}
 
     def read(self, value: Any, message: Any, at: KeyPath) -> None:
         if isinstance(value, dict):
-            for key in self._guards:
+            for key in self._restrictions:
                 setting = value.get(key, True)
                 if setting in (None, [], {}) or (isinstance(setting, dict) and None in setting.values()):
                     subkeys = [field.path[1] for field in self.fields if field.key.startswith(f"{key}.")]
@@ -66,7 +66,7 @@ class CheckedTable(Table):
         fields = _set_fields(message)
         if missing := [key for key in self._needs if not self._keys_for_fields((key,), fields)]:
             at.refuse(f"needs {' and '.join(missing)}")
-        for group in self._apart:
+        for group in self._exclusive:
             if len(set_keys := self._keys_for_fields(group, fields)) > 1:
                 at.below(set_keys[1].split(".")).refuse(f"cannot be combined with {set_keys[0]}")
         if self._rule is not None:
@@ -92,7 +92,7 @@ class FileName(Kind):
         at.findings.files.append((at.path, file))
 
     def check(self, value: Any, at: KeyPath) -> None:
-        if value.kind != self._kind or not value.name:  # otherwise a page could expose a secret
+        if value.kind != self._kind or not value.name:  # otherwise a secret could be served as an HTML page
             at.refuse(f"must name a {'secret' if self._kind == objects.FILE_KIND_SECRET else 'config'}")
 
 

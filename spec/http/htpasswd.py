@@ -52,8 +52,8 @@ _IF_PASSWORD = f"If it is a password, write {PLAIN} before it"
 class Users:
     """Holds a parsed htpasswd file.
 
-    `hashes` maps each user to a hash in one of SCHEMES. `newer` is true if builds below feature level 7 would misread
-    the file.
+    `hashes` maps each user to a hash in one of SCHEMES. `needs_newer_build` is true if older builds of Fairway (below
+    feature level 7) would misread the file.
     """
 
     hashes: dict[str, str] = field(default_factory=dict)
@@ -118,7 +118,8 @@ def _hash_in(rest: str, line_label: str, users: Users) -> str:
             f"{_IF_PASSWORD}"
         )
         return ""
-    if _DES_LIKE.fullmatch(first_field):  # files that are already stored keep it as a password, which may be in use
+    # Also returned as a password below, since a file that is already stored may rely on that.
+    if _DES_LIKE.fullmatch(first_field):
         users.problems.append(f"{line_label} looks like a hash of crypt(3) (`htpasswd -d`); {_ADVICE}. {_IF_PASSWORD}")
     elif _DIGEST_LIKE.fullmatch(first_field):
         users.warnings.append(

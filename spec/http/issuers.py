@@ -49,11 +49,14 @@ def _binding_key_problem(text: str) -> str:
 
 
 def _level(issuer: http.Issuer) -> int:
-    """Returns the feature level that the issuer needs. An older leader would store its secrets in plaintext."""
+    """Returns the feature level (version of the cluster's data) that the issuer needs.
+
+    An older leader would store the "sealed" fields, which must be encrypted, in plaintext.
+    """
     return RELEASES_LEVEL if issuer.sealed_env else MONITORING_LEVEL if issuer.sealed_eab_key else 0
 
 
-def _settle(issuer: http.Issuer) -> None:
+def _fill_defaults(issuer: http.Issuer) -> None:
     issuer.directory = issuer.directory or LETS_ENCRYPT_DIRECTORY
 
 
@@ -71,5 +74,5 @@ ISSUER = Form(
     Field("eab-hmac-key", "sealed_eab_key", Sealed(rule=_binding_key_problem), "HMAC key for external account binding"),
     level=_level,
     rule=_check,
-    settle=_settle,
+    settle=_fill_defaults,
 )

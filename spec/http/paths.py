@@ -33,8 +33,8 @@ _PARENT_SEGMENT = rf"[^?]*{_SLASH}{_DOT}{_DOT}{_SEGMENT_END}"
 _LEAVES_PREFIX = rf"{_PARENT_SEGMENT}|{_SLASH}{_SLASH}.*"
 LEAVING = f"{_PARENT_SEGMENT}|{_UNPRINTABLE}"  # paths that a server may resolve to outside their prefix
 _UNRESERVED = "%(?:2[dDeE]|3[0-9]|[46][1-9a-fA-F]|[57][0-9aA]|5[fF]|7[eE])"
-_DOTTED = rf"[^?]*(?:\\.*|/{_DOT}{_DOT}?(?:[/?;].*)?)"
-_NOT_NORMAL = rf"{_DOTTED}|[^?]*(?://|{_UNRESERVED}).*|{_UNPRINTABLE}"
+_DOT_SEGMENT_OR_BACKSLASH = rf"[^?]*(?:\\.*|/{_DOT}{_DOT}?(?:[/?;].*)?)"
+_NOT_NORMAL = rf"{_DOT_SEGMENT_OR_BACKSLASH}|[^?]*(?://|{_UNRESERVED}).*|{_UNPRINTABLE}"
 _AMBIGUOUS = f"[^?]*(?:{_ESCAPE}(?:2[fF]|5[cC])|{_SEMICOLON}).*"
 
 
@@ -64,7 +64,7 @@ def normal_path(path: str) -> str:
 
 def spellings_to_normalize(routes: Sequence[Route]) -> list[Spelling]:
     """Returns the path spellings that must be normalized, given all routes of a host name."""
-    spellings = [*_escaping_spellings(routes), *_non_literal_spellings(routes), *_auth_bypass_spellings(routes)]
+    spellings = [*_traversal_spellings(routes), *_non_literal_spellings(routes), *_auth_bypass_spellings(routes)]
     is_unrestricted = _takes_every_path(routes) and not any(map(_may_refuse, routes))
     for route in routes:
         prefix_regex = f"{_loose_path_regex(_literal_prefix(route))}.*"
@@ -72,7 +72,7 @@ def spellings_to_normalize(routes: Sequence[Route]) -> list[Spelling]:
             spellings.append(Spelling((_NOT_NORMAL, prefix_regex)))  # the auth service may have rules for paths
         if route.path_pattern and is_unrestricted:
             spellings += [
-                Spelling((_DOTTED, prefix_regex)),
+                Spelling((_DOT_SEGMENT_OR_BACKSLASH, prefix_regex)),
                 Spelling((prefix_regex,), f"{re.escape(_literal_prefix(route))}.*"),
             ]
         elif route.path_pattern:
@@ -83,7 +83,7 @@ def spellings_to_normalize(routes: Sequence[Route]) -> list[Spelling]:
 def refused_spellings(routes: Sequence[Route]) -> list[Spelling]:
     """Returns the path spellings that are rejected if they remain after normalization."""
     if len(routes) < 2 or not any(map(_restricts_access, routes)):
-        return [*(() if _takes_every_path(routes) else _escaping_spellings(routes)), *_auth_bypass_spellings(routes)]
+        return [*(() if _takes_every_path(routes) else _traversal_spellings(routes)), *_auth_bypass_spellings(routes)]
     pattern_routes = (route for route in routes if route.path_pattern)
     ambiguous_spellings = [
         Spelling((_ambiguous_for(route), f"{_loose_path_regex(_literal_prefix(route))}.*")) for route in pattern_routes
@@ -91,7 +91,7 @@ def refused_spellings(routes: Sequence[Route]) -> list[Spelling]:
     return list(
         dict.fromkeys(
             [
-                *_escaping_spellings(routes),
+                *_traversal_spellings(routes),
                 *_non_literal_spellings(routes),
                 *_auth_bypass_spellings(routes),
                 *ambiguous_spellings,
@@ -138,7 +138,7 @@ def _literal_prefix(route: Route) -> str:
     return match[1].rstrip("/") if match and "|" not in outermost and "\\Q" not in route.path_pattern else ""
 
 
-def _escaping_spellings(routes: Sequence[Route]) -> Iterator[Spelling]:
+def _traversal_spellings(routes: Sequence[Route]) -> Iterator[Spelling]:
     """Yields the spellings that could jump into or out of a route through `..`, `//` or unprintable characters.
 
     A path that does not contain a route's first segment cannot reach that route under any interpretation.
@@ -161,8 +161,8 @@ def _auth_bypass_spellings(routes: Sequence[Route]) -> Iterator[Spelling]:
     protected = (
         route for route in routes if route.external_auth.service and route.pass_path != Route.PASS_PATH_AS_SENT
     )
-    for stem in sorted(set(map(_literal_prefix, protected))):
-        yield Spelling((_PARENT_SEGMENT, f"{_loose_path_regex(stem)}.*"))
+    for prefix in sorted(set(map(_literal_prefix, protected))):
+        yield Spelling((_PARENT_SEGMENT, f"{_loose_path_regex(prefix)}.*"))
 
 
 def _rewrites_path(route: Route) -> bool:
@@ -190,7 +190,7 @@ def _non_literal_spellings(routes: Sequence[Route]) -> Iterator[Spelling]:
             else (_SEGMENT_END, "(?:[/?].*)?")
         )
         for paths in groups:
-            alternatives = "|".join(_loose_path_regex(stem).removeprefix(_SEPARATOR) for stem in paths)
+            alternatives = "|".join(_loose_path_regex(prefix).removeprefix(_SEPARATOR) for prefix in paths)
             start = _SEPARATOR if paths != [""] else ""
             yield Spelling((f"{start}(?:{alternatives}){ends[0]}",), f"(?:{'|'.join(map(re.escape, paths))}){ends[1]}")
 

@@ -15,10 +15,11 @@ from spec.table import Field, Parts
 
 PATTERN_CHARACTERS_MAX = 512
 MATCH_INSTRUCTIONS_MAX = 32_768  # for a pattern without a replacement
-REPLACE_INSTRUCTIONS_MAX = 1_000  # capturing groups costs up to this much per byte
+REPLACE_INSTRUCTIONS_MAX = 1_000  # lower, since a match with capture groups can cost this many steps per input byte
 APP_INSTRUCTIONS_MAX = 500_000  # for all patterns of an app, since the leader compiles them on its event loop
-_COUNTED_INSTRUCTIONS_MIN = 100  # smaller patterns take just as long to compile
-_FAILURE_INSTRUCTIONS = 200_000  # charged for a failure: RE2 gives up on a huge pattern only at its memory limit
+_COUNTED_INSTRUCTIONS_MIN = 100  # the least that a pattern counts for, since smaller ones compile no faster
+# What a pattern that fails to compile counts for, since RE2 gives up on a huge one only at its memory limit.
+_FAILURE_INSTRUCTIONS = 200_000
 REDIRECTS_MAX = 16
 GROUP_NUMBER_MAX = 9
 _NOT_IN_RE2 = re.compile(r"(?<!\\)(?:\(\?<?[=!]|\(\?P=|\\[1-9])")
@@ -38,7 +39,7 @@ def compiled(pattern: str) -> Any:
 
 
 class _Pattern(Text):
-    """Validates a pattern. Once an app exceeds its instruction budget, rejects it and compiles no more patterns."""
+    """Validates a pattern. Once an app's patterns exceed APP_INSTRUCTIONS_MAX, it compiles no more of them."""
 
     def __init__(self, instructions_max: int) -> None:
         super().__init__(characters_max=PATTERN_CHARACTERS_MAX)

@@ -168,7 +168,7 @@ _TRANSCODE = CheckedTable(
     needs=("descriptors", "services"),
 )
 _PASS_PATH = Choice({"as-sent": Route.PASS_PATH_AS_SENT, "normalized": Route.PASS_PATH_NORMALIZED})
-# These apply to calls in the mesh too.
+# These settings apply both to routes and to calls between services in the mesh.
 CALLS = (
     Field("timeout", "timeout_ms", TIME, "From the end of the request to the end of the response; default: none"),
     Field("idle_timeout", "idle_timeout_ms", TIME, "Longest time without data; default: 1h"),

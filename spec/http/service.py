@@ -20,9 +20,9 @@ CLUSTER_ROUTES_MAX = 10_000  # counted once for each host name
 HTTP_PORT = 80
 HTTPS_PORT = 443
 INGRESS_PORTS = (("tcp", HTTP_PORT), ("tcp", HTTPS_PORT), ("udp", HTTPS_PORT))
-INGRESS_LABEL = "ingress"  # a node label; with "false", the node serves no routes and gets none of their keys
+INGRESS_LABEL = "ingress"  # a host label; with "false", the host serves no routes and gets none of their private keys
 WEB_PAGE_APP = "(fairway)"  # owns the route to Fairway's web page; not a valid name for a real app
-WEB_PAGE_CONDITION = "web page"  # the condition of a voter that cannot serve the page
+WEB_PAGE_CONDITION = "web page"  # the condition that a voter reports if it cannot serve the web page
 PROXY_PROGRAM = "fairway-proxy"  # the name of Envoy's process
 ANY_HOST = "*"
 HASHING = (Http.BALANCE_RING_HASH, Http.BALANCE_MAGLEV)
@@ -84,7 +84,7 @@ def _format_route(route: Route) -> str:
 
 
 def _import_key_kind(*types: str) -> Custom:
-    """Returns the kind for an import key, which cli/compose/routes must already have replaced with routes."""
+    """Returns the value type for a key that imports routes. The CLI must already have replaced it with routes."""
     return Custom(
         lambda value, http, at: at.refuse("is only known in Compose files"), schema={"type": [*types, "object"]}
     )

@@ -1,4 +1,8 @@
-"""Defines and validates the options of maintenance runs and schedules (`fairway maintenance`)."""
+"""Defines and validates the options of maintenance runs and schedules (`fairway maintenance`).
+
+A "run" takes hosts through maintenance a few at a time: it drains each, runs an action there (updates, a command, a
+script or an upgrade of Fairway) and may reboot it. A schedule starts runs in recurring time windows.
+"""
 
 from __future__ import annotations
 
@@ -123,7 +127,7 @@ def run_problems(spec: MaintenanceSpec, script: bytes) -> list[str]:
 
 
 def schedule_problems(schedule: MaintenanceSchedule) -> list[str]:
-    """Returns the errors in a schedule. Its script must not be sealed yet."""
+    """Returns the errors in a schedule. Its `sealed_script` must not be encrypted yet."""
     if schedule.spec.HasField("package"):
         return ["a schedule cannot upgrade Fairway"]
     return [*map(str, SCHEDULE.problems(schedule)), *_conflicts(schedule.spec, schedule.sealed_script)]
@@ -131,7 +135,7 @@ def schedule_problems(schedule: MaintenanceSchedule) -> list[str]:
 
 def _conflicts(spec: MaintenanceSpec, script: bytes) -> list[str]:
     terms = ",".join(spec.hosts).split(",", HOSTS_MAX + SEARCHES_MAX)
-    searches = [term for term in terms if re.search(r"[=*?\[]", term)]
+    patterns = [term for term in terms if re.search(r"[=*?\[]", term)]
     rules = (
         (not action_text(spec) and not may_reboot(spec), "say what to do: --patch, --reboot, --command or --script"),
         (spec.command and spec.script_name, "use either --command or --script"),
@@ -150,9 +154,9 @@ def _conflicts(spec: MaintenanceSpec, script: bytes) -> list[str]:
         (len(script) > SCRIPT_BYTES_MAX, f"the script is larger than {bytes_text(SCRIPT_BYTES_MAX)}"),
         (b"\0" in script, "the script is not text"),
         (not all(spec.hosts), "--hosts is empty; leave it out for all hosts"),
-        (len(terms) - len(searches) > HOSTS_MAX, f"--hosts takes at most {HOSTS_MAX} names"),
+        (len(terms) - len(patterns) > HOSTS_MAX, f"--hosts takes at most {HOSTS_MAX} names"),
         (
-            len(searches) > SEARCHES_MAX or sum(map(len, searches)) > SEARCH_CHARACTERS_MAX,
+            len(patterns) > SEARCHES_MAX or sum(map(len, patterns)) > SEARCH_CHARACTERS_MAX,
             f"--hosts takes at most {SEARCHES_MAX} patterns and labels, with {SEARCH_CHARACTERS_MAX} characters in all",
         ),
     )
@@ -169,7 +173,10 @@ def drains_only_for_reboot(spec: MaintenanceSpec) -> bool:
 
 
 def needed_levels(spec: MaintenanceSpec) -> list[tuple[int, str]]:
-    """Returns the feature levels that the options need, each with the name of its feature in the plural."""
+    """Returns the feature levels (versions of the cluster's data) that the options need.
+
+    Each comes with the name of its feature in the plural.
+    """
     feature = "runs with --patch" if spec.patch else "runs with --no-drain and a reboot"
     return [(PATCHING_LEVEL, feature)] if drains_only_for_reboot(spec) else []
 

@@ -1,7 +1,9 @@
 """Decides which hosts an upgrade has to change.
 
-The client and the leader both apply these rules, because the leader of a cluster that is being upgraded may predate
-them.
+The client and the leader both apply these rules, because the leader of a cluster that is being upgraded may run a build
+that lacks them.
+
+A "run" is a maintenance run, which installs a package on one host after another.
 """
 
 from __future__ import annotations
@@ -102,7 +104,7 @@ def is_outdated(package: FairwayPackage, host_version: str) -> bool:
 
 
 def is_outdated_for(package: FairwayPackage, node: Node) -> bool:
-    """Applies `is_outdated` to a node, unless its version is on trial and may still be rolled back."""
+    """Applies `is_outdated` to a node, unless its last upgrade is unconfirmed and may still be rolled back."""
     return not node.life.upgrading and is_outdated(package, node.description.fairway_version)
 
 

@@ -1,7 +1,7 @@
 """Parses and evaluates maintenance windows, such as "second Tuesday 02:00-05:00", and blackout dates.
 
-Times are wall-clock times. If a clock change skips a time, it is taken as the usual interval after midnight. If a
-time occurs twice, the first occurrence counts.
+Times are wall-clock times. If a clock change skips a time, it is taken as that many hours and minutes after midnight.
+If a time occurs twice, the first occurrence counts.
 """
 
 from __future__ import annotations

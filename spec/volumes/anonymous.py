@@ -34,9 +34,10 @@ def anonymous_targets(mounts: Iterable[Mount], image_volumes: Iterable[str]) -> 
 
 
 def writable_files(mounts: Iterable[Mount]) -> dict[str, Mount]:
-    """Returns, by mount point, the single project files of which a task gets its own copy.
+    """Returns, by mount point, the single files from the Compose project's folder that a task may write to.
 
-    A copy that the task changes after its start becomes an anonymous volume.
+    Such files are uploaded ("shipped") at deploy, and each task gets its own copy. A copy that the task changes after
+    its start becomes an anonymous volume.
     """
     files = (
         mount for mount in mounts if mount.kind == Mount.KIND_SHIPPED and mount.shipped.file and not mount.read_only

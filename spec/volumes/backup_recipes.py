@@ -1,8 +1,8 @@
 """Defines the dump and load scripts behind backup recipes such as `x-fairway: {backup: postgres}`.
 
 They run in `sh` with the tools and variables of the official images. A `load` must read the dumps of all earlier
-releases. It runs against a server that has just initialised an empty volume and is restarted afterwards. That server's
-accounts have the current passwords, and keep them. The output of a `load` is shown to the operator.
+releases. A `load` runs against a server that has just initialised an empty volume and is restarted afterwards. That
+server's accounts have the current passwords, and keep them. The output of a `load` is shown to the operator.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ from proto.data_backups_pb2 import BackupHooks
 from proto.objects_pb2 import ContainerSpec
 
 SUBPATH = "FAIRWAY_SUBPATH"  # the variable that tells a recipe's `load` which folder of the volume the task mounts
-# tests/volumes restores the layouts of these images. Other publishers' images use different folders and variables.
+# The tests in tests/volumes restore backups of these images. Other publishers' images use different folders and
+# variables.
 _RECIPE_BY_IMAGE = {
     **dict.fromkeys(("library/postgres", "postgis/postgis", "timescale/timescaledb", "pgvector/pgvector"), "postgres"),
     "library/mariadb": "mariadb",
@@ -49,7 +50,9 @@ old_passwords() {
 
 @dataclass(frozen=True)
 class Recipe:
-    """Holds the backup scripts for one kind of database. `setup` is prepended to each of the others.
+    """Holds the backup scripts for one kind of database.
+
+    `ready` waits until the server answers. `setup` is prepended to `dump`, `ready` and `load`.
 
     `exclude` lists the files that the dump replaces. The folders of database servers are recognised by their content
     instead (storage/server_folders.py).
@@ -88,7 +91,8 @@ export PGOPTIONS="-c default_transaction_read_only=off -c statement_timeout=0"
 sql() { psql -XqAt -v ON_ERROR_STOP=1 "$@"; }
 listens() { find_server && pg_isready -h 127.0.0.1 && find_server && sql -d template1 -c 'SELECT 1'; }
 """,
-    # A restore has an empty folder for a tablespace only if that is in the volume, and outside the server's own folder.
+    # Tablespaces are left out of the dump unless all are in the volume and outside the server's data folder, because
+    # only then does a restore find an empty folder for each.
     dump=r"""
 option=$(sql -d template1 -v volume="${FAIRWAY_VOLUME%/}/" <<'END'
 SELECT DISTINCT '--no-tablespaces' FROM pg_tablespace, concat(pg_tablespace_location(oid), '/') AS path

@@ -18,13 +18,13 @@ from spec.table import Field, Part, Table
 from spec.volumes.backup_recipes import RECIPES
 from spec.volumes.storage import DRIVERS, STORAGE, DriverCapability, driver_of
 
-# Kinds of snapshots in a repository.
-LIVE = "live"
-SNAPSHOT = "snapshot"
-STOPPED = "stopped"
-DUMP = "dump"
-STATE = "state"
-IMAGE = "image"
+# Kinds of backups in a restic repository, which restic calls snapshots.
+LIVE = "live"  # files copied while they were in use
+SNAPSHOT = "snapshot"  # files copied from a snapshot of the volume
+STOPPED = "stopped"  # files copied while no task was using them
+DUMP = "dump"  # the output of a dump command
+STATE = "state"  # the cluster's state
+IMAGE = "image"  # a container image
 FILES = "files"  # a volume's files that are backed up alongside its dump
 KIND_LABELS = {
     LIVE: "live copy",
@@ -33,9 +33,10 @@ KIND_LABELS = {
     DUMP: "dump",
     STATE: "cluster state",
 }
-ORIGINAL = "original"  # the history of a cluster that was never restored
+ORIGINAL = "original"  # labels the backups of a cluster that was never restored
 ID_CHARACTERS = 8  # the length of restic's short snapshot ids
-PASSWORD_BYTES_MIN = 12  # the password also serves as a backup passphrase, so it has the same minimum
+# The password also encrypts backups of the cluster's state, like their passphrase, so it has the same minimum.
+PASSWORD_BYTES_MIN = 12
 ACCESS_BYTES_MAX = 128 << 10
 
 _PERIODS = {"hourly": "hour", "daily": "day", "weekly": "week", "monthly": "month", "yearly": "year"}
@@ -97,7 +98,10 @@ def check_policy(policy: BackupPolicy, at: KeyPath) -> None:
 
 
 class VolumeKeys(Part):
-    """Reads a volume's `x-fairway`. Keeps `backup` out of the storage settings, so that a plain folder stays plain."""
+    """Reads a volume's `x-fairway`. Keeps `backup` out of the storage settings.
+
+    A volume with only that key thus remains a plain folder without storage settings.
+    """
 
     def __init__(self) -> None:
         super().__init__(Table(*STORAGE.fields, Field("backup", "", Part(POLICY), "[Backups](data-backups.md)")))
@@ -188,6 +192,7 @@ BACKUP_HOOKS = Field(
 def describe_restore(run: BackupRun) -> str:
     """Describes a successful restore or drill."""
     duration = duration_text(max(run.result.finished_unix_ms - run.started_unix_ms, 1000) // 1000 * 1000)
+    # `staged`: the service was started on the restored data.
     service_outcome = ", and its service worked on it" * run.staged
     if run.result.unchecked:
         service_outcome = ", and its service started on it; no health check or `check` command shows whether it works"
@@ -198,6 +203,7 @@ RECOVERY_KEYS = "recipe, exclude, check and timeout of backups"
 
 
 def needs_recovery_level(hooks: BackupHooks) -> bool:
+    """Returns whether the settings use one of RECOVERY_KEYS, which older hosts do not support."""
     return bool(hooks.recipe or hooks.exclude or hooks.HasField("check") or hooks.timeout_ms)
 
 

@@ -1,4 +1,8 @@
-"""Defines what containers mount: volumes, host folders, tmpfs, secrets and configs."""
+"""Defines what containers mount: volumes, host folders, tmpfs, secrets and configs.
+
+"Project files" are files from the Compose project's folder. A deploy uploads ("ships") them to the cluster, and a
+mount's `shipped` field identifies them. They are either mounted, or copied into a new volume to "seed" it.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +40,10 @@ FILE_KIND_NAMES = {objects.FILE_KIND_SECRET: "secret", objects.FILE_KIND_CONFIG:
 
 
 def _is_absolute(source: str) -> bool:
-    """Returns whether the path is absolute. A Windows client's paths have a drive letter until it packs their files."""
+    """Returns whether the path is absolute.
+
+    A Windows client's paths have a drive letter until it uploads their files.
+    """
     return source.startswith("/") or PurePath(source).is_absolute()
 
 

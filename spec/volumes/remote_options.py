@@ -40,7 +40,8 @@ _OPPOSITES = {
     "nostrictatime": "strictatime",
     "nolazytime": "lazytime",
 }
-# These say when and by whom a line of fstab is mounted, or ask for the default. `suid` and `dev` are never granted.
+# These options say when and by whom a line of fstab is mounted, or ask for the default. `suid` and `dev` are never
+# allowed.
 _DROPPED = frozenset(
     {"defaults", "rw", "suid", "dev", "auto", "noauto", "nofail", "_netdev", "bg", "fg"}
     | {"user", "nouser", "users", "nousers", "owner", "noowner", "group", "nogroup"}
@@ -86,7 +87,7 @@ def read_options(device: str, options: Sequence[str]) -> RemoteOptions:
 def text_problem(options: Sequence[str]) -> str:
     """Returns the first problem with the options' characters or lengths, or "".
 
-    The message refers to a whole option, since a piece after a comma may be the end of a password.
+    Options are split by `sep` first, so that the message never quotes what follows a comma within a password.
     """
     if not any(map(remote_option_problem, options)):
         return ""
@@ -95,7 +96,7 @@ def text_problem(options: Sequence[str]) -> str:
 
 
 def shown_options(options: Sequence[str]) -> list[str]:
-    """Returns the options with passwords and keys masked, for plans, events and errors."""
+    """Returns the options with passwords and keys masked, for output, events and errors."""
     pairs = (option.partition("=") for option in _split(options))
     return [name + equals + ("***" if _SECRET.search(name) and value else value) for name, equals, value in pairs]
 

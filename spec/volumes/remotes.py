@@ -26,7 +26,7 @@ _GLUSTER_OPTIONS = {
     "entry-timeout": "=[0-9.]+",
     "negative-timeout": "=[0-9.]+",
 }
-_HELPER_OPTIONS = frozenset(["cred", "credentials"])  # the kernel accepts and ignores them
+_HELPER_OPTIONS = frozenset(["cred", "credentials"])  # only mount.cifs reads them; the kernel ignores them
 _HOST_FILES = frozenset(["secretfile", "conf"])
 _HOST = r"(?:\w[\w.-]*|\[[\w:.%-]+\])"
 _ADDRESS = r"[\w:][\w:.%-]*"
@@ -80,7 +80,7 @@ def remote_names(mount: Mount) -> list[str]:
     """
     try:
         return _urls(mount.file_system, read_options(mount.source, mount.options))
-    except ValueError:  # no host mounts it
+    except ValueError:  # the mount is invalid, so no host will mount it
         return [f"{mount.file_system}://"]
 
 
@@ -99,11 +99,13 @@ def remote_problem(mount: Mount) -> str:
 def remote_warnings(mount: Mount) -> Iterator[str]:
     """Yields warnings about options that do not have the effect that they suggest."""
     options = read_options(mount.source, mount.options)
-    differs = bool(options.ignored)
+    has_misleading_options = bool(options.ignored)
     if PROTOCOLS.get(mount.file_system) is SMB:
         mounted = _smb_path(options.source)
-        differs = any(not f"{mounted}/".startswith(f"{_smb_path(share)}/") for share in _ignored_shares(options))
-    if differs:
+        has_misleading_options = any(
+            not f"{mounted}/".startswith(f"{_smb_path(share)}/") for share in _ignored_shares(options)
+        )
+    if has_misleading_options:
         names = " and ".join(dict.fromkeys(name for name, _ in options.ignored))
         yield f"{mount.target} mounts {options.source}: Linux ignores {names}; put the share and folder into device"
     for name in sorted(_HELPER_OPTIONS & {option.partition("=")[0] for option in options.client}):

@@ -1,4 +1,8 @@
-"""Defines volume options and driver capabilities, and describes a volume's state."""
+"""Defines volume options and driver capabilities, and describes a volume's state.
+
+A "pool" is a folder on a host's disk that holds volumes. The driver `image` keeps a volume in a file system image file.
+A volume's "claim" is the right of one host to use it.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +43,7 @@ class DriverCapability(enum.Flag):
     """Lists driver capabilities. Without SHARE, only one host's tasks can use a volume at a time."""
 
     FILES = enum.auto()  # without it, the volume is a block device
-    LIMIT = enum.auto()
+    LIMIT = enum.auto()  # its size is limited
     GROW = enum.auto()
     SNAPSHOT = enum.auto()  # with restore and clone
     MOVE = enum.auto()
@@ -146,7 +150,7 @@ def capabilities(storage: Storage) -> DriverCapability:
 
 
 def fails_over(storage: Storage) -> bool:
-    """Returns whether another host can take the volume over, in which case its claim is a lease."""
+    """Returns whether another host can take the volume over, in which case its claim lasts only for a lease."""
     return bool(storage.copies) or DriverCapability.ATTACH in capabilities(storage)
 
 
@@ -239,7 +243,7 @@ def reservations(volume: Volume) -> Iterator[tuple[str, str]]:
 
 
 def awaits_snapshot(volume: Volume) -> bool:
-    """Returns whether the volume is a clone whose temporary snapshot has not been taken yet."""
+    """Returns whether the volume is a clone, and the temporary snapshot of its source has not been taken yet."""
     return bool(volume.source.snapshot.clone_id) and not volume.source.snapshot.handle
 
 

@@ -1,6 +1,7 @@
 """Defines the entries of the trash: what they hold, how long they stay, and which go first when space is needed.
 
-An entry is a whole volume under a hidden name, a snapshot, or an earlier content within a volume's own file system.
+An entry is a whole volume under a hidden name, a snapshot, or a volume's earlier content that is kept within its own
+file system. A "removal" is one operation that puts one or more entries into the trash.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ class Eviction(enum.IntEnum):
     """Says how readily an entry is deleted early to free space."""
 
     FIRST = 0  # removed on purpose
-    LAST = 1  # evicted only for its own tenant's quota or limit, since nobody asked to remove it
+    LAST = 1  # evicted only to meet its own tenant's quota or limit, since nobody asked to remove it
     NEVER = 2
 
 
@@ -57,7 +58,7 @@ TERMS = {
 
 @dataclass(frozen=True)
 class Entry:
-    """Points at one entry. `record` is a part of `volume`, which holds the data."""
+    """Points at one entry. `volume` holds its data, and `record`, a field of `volume`, says why it is in the trash."""
 
     volume: Volume
     record: Trashed
@@ -75,7 +76,8 @@ class Entry:
     @property
     def name(self) -> str:
         """Returns the name that the volume had within its app."""
-        name = self.volume.settings.name or self.volume.meta.name  # a folder may be named after an earlier entry
+        # `meta.name` may be the hidden name of an earlier entry.
+        name = self.volume.settings.name or self.volume.meta.name
         return name.partition("@lost-")[0].partition("@trash-")[0]
 
     @property
@@ -92,6 +94,7 @@ class Entry:
 
     @property
     def is_being_deleted(self) -> bool:
+        # `end` is set once the entry is to be deleted.
         return bool(self.record.end) or (in_trash(self.volume) and self.volume.removing)
 
     def expiry_from(self, unix_ms: int) -> int:
@@ -125,7 +128,7 @@ def is_named(volume: Volume) -> bool:
 
 
 def can_be_kept(volume: Volume) -> bool:
-    """Returns whether the volume's data is in a pool, where it can outlive the volume."""
+    """Returns whether the volume's data is in a disk pool, where it can outlive the volume."""
     return driver_of(volume.storage) in (LOCAL, IMAGE) and not volume.driver_options
 
 
@@ -163,12 +166,12 @@ def eviction_order(entries: Iterable[Entry]) -> list[Entry]:
 
 
 def is_evictable(volume: Volume) -> bool:
-    """Returns whether the volume's space counts as free, because it leaves the trash when that is needed."""
+    """Returns whether the volume's space counts as free, because it is deleted from the trash when space is needed."""
     return in_trash(volume) and whole_entry(volume).terms.eviction is Eviction.FIRST
 
 
 def is_left_behind(volume: Volume) -> bool:
-    """Returns whether the volume's slot has started without its data, and no operator has dealt with that."""
+    """Returns whether a new task has started in the volume's slot without it, and no operator has reviewed that."""
     record = volume.trash
     return record.cause == Trashed.CAUSE_LEFT_BEHIND and not (record.reviewed or record.foreign or volume.removing)
 

@@ -39,8 +39,8 @@ def why_not_kept(volume: str) -> str:
 def backup_problems(app: AppSpec, *, is_shipped: bool) -> Iterator[tuple[str, str]]:
     """Yields (service, error) for invalid backup settings.
 
-    A missing volume is tolerated until the project's files are shipped, if the service has a bind mount that may become
-    one.
+    `is_shipped` says that the deploy has uploaded the project's files. Until then, a missing volume is tolerated if the
+    service has a bind mount, since the upload may turn that into a volume.
     """
     dumping_services: dict[str, str] = {}
     for name, spec in sorted(app.services.items()):
