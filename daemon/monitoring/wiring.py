@@ -1,4 +1,10 @@
-"""Declares the loops and handlers of diagnosis, metrics, history, events and alerts."""
+"""Declares the loops and handlers of diagnosis, metrics, history, events and alerts.
+
+Each public function yields the Features of one area. A Feature lists the loops, API handlers and metrics that the
+daemon runs. `parts` holds the daemon's shared components, of which `parts.subject` bundles those that the doctor
+inspects, and `parts.places` knows the voters' addresses. `followers` are called when the host's view of the cluster
+changes. If one of the `vital_loops` fails, so does the daemon.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Reports to the leader when problems that only this host can see begin and end."""
+"""Reports to the leader when problems that only this host can see begin and end.
+
+Such a problem is called a symptom. One that is marked `near` keeps a firing alert open, but starts none.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,8 @@ from spec.alerts import DNS_FAILING, OOM_KILL, ROUTE_FAILING
 from spec.formatting import advice_in
 
 POLL_INTERVAL_S = 60.0
-POLLS_UNTIL_KNOWN = 3  # a new daemon must not report upstream name servers as healthy before tasks have queried them
+# A daemon that has just started must not report upstream name servers as healthy before tasks have queried them.
+POLLS_UNTIL_KNOWN = 3
 REFRESH_S = 60.0  # minimum time between reports of a symptom if only its message has changed
 
 
@@ -93,15 +97,15 @@ class AlertAgent:
                 self._last_symptoms = []
                 self._refresh_at_s = sample.monotonic_s + REFRESH_S
             self._last_symptoms = symptoms_of(inputs, self._last_symptoms)
-            unknown = [Symptom(alert=DNS_FAILING, near=True)] if self._poll_count < POLLS_UNTIL_KNOWN else []
-            self._reports.symptoms(Symptoms(symptoms=[*self._last_symptoms, *unknown]))
+            undecided = [Symptom(alert=DNS_FAILING, near=True)] if self._poll_count < POLLS_UNTIL_KNOWN else []
+            self._reports.symptoms(Symptoms(symptoms=[*self._last_symptoms, *undecided]))
             self._boundary.end_round()
             for boundary in (self._boundary, self._logs.boundary):
                 self._reports.faults(boundary.planner, boundary.faults)
 
     def _facts(self) -> HostFacts:
         facts = HostFacts(**alert_facts(self._host), **self._polled)
-        return replace(facts, raft_error="") if facts.raft_disk_full else facts  # the disk's alert covers that
+        return replace(facts, raft_error="") if facts.raft_disk_full else facts  # reported as a full disk instead
 
     def _oom_kills(self, sample: UsageSample) -> Iterator[Symptom]:
         """Yields recent OOM kills in tasks that are still running. The leader knows about tasks that ended."""

@@ -1,4 +1,7 @@
-"""Runs the leader's loop that maintains the stored alerts."""
+"""Runs the leader's loop that maintains the stored alerts.
+
+A problem is what the health tracker finds in one round. It becomes an alert if it lasts long enough.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ from raft.cluster_level import feature_level_of
 
 BUSY_S = 5.0  # interval between rounds while there is a problem
 SETTLE_S = 8.0  # wait after an election, so that hosts have reported and the store is current
-LOGS_S_MAX = 2.0
+LOGS_S_MAX = 2.0  # time limit for fetching the log lines that alerts quote
 LOGS_AT_ONCE_MAX = 20
 
 
@@ -55,10 +58,10 @@ def alert_metrics(voter: VoterContext) -> Iterator[Family]:
 class AlertController:
     """Keeps the stored alerts current, for one term of the leader."""
 
-    def __init__(self, voter: VoterContext, leading: Term, tracker: HealthTracker) -> None:
+    def __init__(self, voter: VoterContext, term: Term, tracker: HealthTracker) -> None:
         self._voter = voter
         self._store = voter.store
-        self._leading = leading
+        self._term = term
         self._tracker = tracker
         self._began_s = clock.monotonic_s()
         self._durations = Durations()
@@ -79,17 +82,20 @@ class AlertController:
         observed = Observation(problems, self._durations, now_s, health.removed)
         logs: dict[str, Sequence[str]] = {}
         plan = partial(plan_alerts, observed=observed, logs=logs)
-        if trial := preview(plan, store, clock.unix_ms(), new_id):
-            changes = trial.changes(store.get, ("alerts",))
+        if planned := preview(plan, store, clock.unix_ms(), new_id):
+            changes = planned.changes(store.get, ("alerts",))
             await self._read_logs(
                 [change.after for change in changes if _needs_logs(change.before, change.after)], logs
             )
-            await self._leading.writer.commit(plan)
-        busy = self._durations.since_s or self._durations.gone_s
-        return ticker.next_tick(BUSY_S) - trio.current_time() if busy else None
+            await self._term.writer.commit(plan)
+        has_problems = self._durations.since_s or self._durations.gone_s
+        return ticker.next_tick(BUSY_S) - trio.current_time() if has_problems else None
 
     async def _read_logs(self, alerts: Sequence[Any], logs: dict[str, Sequence[str]]) -> None:
-        """Fetches the last log lines of the alerts' tasks into `logs`. Late lines are omitted: alerts must not wait."""
+        """Fetches the last log lines of the alerts' tasks into `logs`.
+
+        Lines that do not arrive in time are omitted, so that they do not delay the alerts.
+        """
         limiter = trio.CapacityLimiter(LOGS_AT_ONCE_MAX)
 
         async def read(task: objects.Task) -> None:

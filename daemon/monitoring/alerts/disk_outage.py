@@ -8,7 +8,7 @@ from proto.alerts_pb2 import Symptom
 from spec.alerts import DISK_WAS_FULL
 from spec.formatting import duration_text
 
-REPORTED_S = 600.0
+REPORTED_S = 600.0  # how long an outage is reported after it has ended
 ADVICE = "find out what filled the disk (`fairway df -v`, and `du -x` on the host), or it may happen again"
 
 
@@ -20,7 +20,10 @@ class DiskOutage:
         self._ended_s: float | None = None
 
     def note(self, now_s: float, *, stopped_for_space: bool, has_leader: bool) -> None:
-        """Takes one sample. Outages that follow each other before the report has ended count as one."""
+        """Records the voter's current state.
+
+        An outage that begins while the previous one is still being reported counts as part of it.
+        """
         if self._ended_s is not None and now_s - self._ended_s >= REPORTED_S:
             self._began_s = self._ended_s = None
         if stopped_for_space and not has_leader:

@@ -2,6 +2,9 @@
 
 A new leader reads from the store how long pending alerts have lasted, and restarts the time for which a problem must
 be absent before its alert resolves.
+
+An episode is one continuous stretch of a problem. An `excused` problem is planned or not known to be over, and does not
+count as present.
 """
 
 from __future__ import annotations
@@ -28,6 +31,7 @@ class Durations:
     _past: dict[Key, list[tuple[float, float]]] = field(default_factory=dict)  # start and end of recent episodes
 
     def note(self, problems: Mapping[Key, Problem], alerts: Iterable[Alert], now_s: float, now_unix_ms: int) -> None:
+        """Updates the times from the problems that exist now and the stored alerts."""
         stored = {key_of(alert): alert for alert in alerts if is_open(alert)}
         for key, problem in problems.items():
             if problem.excused:
@@ -41,7 +45,8 @@ class Durations:
         gone = (key for key, alert in stored.items() if key not in problems or not problems[key].holds(alert))
         self.gone_s = {key: self.gone_s.get(key, now_s) for key in gone}
         for key in list(self._past):
-            oldest_s = self.gone_s.get(key, now_s) - FLAPPING_WINDOW_S  # they are needed until the alert resolves
+            # Past episodes are kept until the problem's alert resolves.
+            oldest_s = self.gone_s.get(key, now_s) - FLAPPING_WINDOW_S
             if recent := [(start, end) for start, end in self._past.pop(key) if end >= oldest_s]:
                 self._past[key] = recent
 

@@ -1,7 +1,8 @@
-"""Derives the problems that only a host can see from a sample of its usage. Pure.
+"""Derives symptoms, the problems that only a host can see, from a sample of its usage. Pure.
 
-A value just short of its threshold is reported too, as `near`, which gives alerts hysteresis, even across restarts.
-A symptom keeps its previous message, so that changing figures do not cause a report for each sample.
+A value just short of its threshold is reported too, marked `near`. That keeps a firing alert open but starts none,
+which gives alerts hysteresis, even across restarts. A symptom keeps its previous message, so that changing figures do
+not cause a report for each sample.
 """
 
 from __future__ import annotations
@@ -62,18 +63,19 @@ def _by_key(symptoms: Iterable[Symptom]) -> dict[tuple[str, str], Symptom]:
 
 
 def _evaluate(inputs: RuleInputs, margin: bool) -> Iterator[Symptom]:
+    """Yields the symptoms. With `margin`, values that are only near their threshold count too."""
     yield from inputs.others
-    share = FREE_MARGIN if margin else 1.0
+    free_factor = FREE_MARGIN if margin else 1.0
     disks = [
-        replace(disk, free_bytes=int(disk.free_bytes * share), free_inodes=int(disk.free_inodes * share))
+        replace(disk, free_bytes=int(disk.free_bytes * free_factor), free_inodes=int(disk.free_inodes * free_factor))
         for disk in inputs.sample.host.disks
     ]
     for finding in host_findings(replace(inputs.facts, disks=disks)):
         if finding.check in ALERT_BY_CHECK and finding.level != FINDING_LEVEL_INFO:
             yield _symptom(ALERT_BY_CHECK[finding.check], "", finding)
     for volume in inputs.sample.volumes:
-        used_bytes = volume.size_bytes - int((volume.size_bytes - volume.used_bytes) * share)
-        adjusted_volume = replace(volume, used_bytes=used_bytes, free_inodes=int(volume.free_inodes * share))
+        used_bytes = volume.size_bytes - int((volume.size_bytes - volume.used_bytes) * free_factor)
+        adjusted_volume = replace(volume, used_bytes=used_bytes, free_inodes=int(volume.free_inodes * free_factor))
         if volume.read_only:
             yield _read_only(volume)
         for finding in volume_findings(adjusted_volume):
@@ -122,18 +124,18 @@ def _symptom(name: str, subject_id: str, finding: Finding) -> Symptom:
     return Symptom(alert=name, subject_id=subject_id, severity=severity, reason=finding.message, advice=finding.advice)
 
 
-def _format_excess(task: TaskSample, rule: AlertRule, share: float) -> str:
-    """Describes the task's usage if it reaches `share` of the rule's threshold; otherwise returns ""."""
+def _format_excess(task: TaskSample, rule: AlertRule, fraction: float) -> str:
+    """Describes the task's usage if it reaches `fraction` of the rule's threshold; otherwise returns ""."""
     used_bytes = task.counters.memory_unreclaimable_bytes
     limit_bytes = task.counters.memory_limit_bytes
     if rule.cpu_percent and task.rates is not None:
         percent = 100 * task.rates.cpu_cores / (task.cpu_limit_cores or 1)
-        if percent >= share * rule.cpu_percent:
+        if percent >= fraction * rule.cpu_percent:
             reference = "its CPU limit" if task.cpu_limit_cores else "a core"
             return f"{percent:.0f}% of {reference}; the threshold is {rule.cpu_percent}%"
-    if rule.memory_percent and limit_bytes and 100 * used_bytes >= share * rule.memory_percent * limit_bytes:
+    if rule.memory_percent and limit_bytes and 100 * used_bytes >= fraction * rule.memory_percent * limit_bytes:
         used = f"{used_bytes / limit_bytes:.0%} of its memory limit of {bytes_text(limit_bytes)}"
         return f"{used}; the threshold is {rule.memory_percent}%"
-    if rule.memory_bytes and used_bytes >= share * rule.memory_bytes:
+    if rule.memory_bytes and used_bytes >= fraction * rule.memory_bytes:
         return f"{bytes_text(used_bytes)} of memory; the threshold is {bytes_text(rule.memory_bytes)}"
     return ""

@@ -30,7 +30,7 @@ logger = logging.getLogger(__name__)
 PAUSE_S = 1.0  # between reads of a log that has no new lines, or does not exist yet
 FULL_READ_BYTES_MIN = 64 << 10  # a read of at least this size means that more lines are waiting
 FULL_READ_LINES_MIN = 2_000  # the same, in lines
-SHARE_MAX = 0.1  # fraction of a CPU core that matching may use per tenant
+SHARE_MAX = 0.1  # largest fraction of a CPU core that matching may use per tenant
 MATCH_HOLD_S_MIN = 20.0  # a triggered rule stays active at least this long, which outlasts the sampling interval
 
 
@@ -40,10 +40,10 @@ class _Matches:
 
     rule: AlertRule
     pattern: LogPattern
-    seen_s: deque[float]  # times of the last `count` matches
+    seen_s: deque[float]  # times of the last `rule.count` matches
     lines: deque[bytes] = field(default_factory=lambda: deque(maxlen=LINES_MAX))
     task: Task = field(default_factory=Task)  # the task whose log matched last
-    reached_s: float | None = None  # when the rule's window last held `count` matches
+    reached_s: float | None = None  # when the rule's window last contained `rule.count` matches
 
     @property
     def within_s(self) -> float:
@@ -59,6 +59,7 @@ class _Matches:
             self.reached_s = max(seen_s, self.reached_s or seen_s)
 
     def holds(self, now_s: float) -> bool:
+        """Returns whether the rule counts as triggered now."""
         return self.reached_s is not None and now_s - self.reached_s <= max(self.within_s, MATCH_HOLD_S_MIN)
 
 
@@ -130,7 +131,7 @@ class LogWatch:
             if self._rules(service_id) != [match.rule for match in watched.matches]:
                 for scope in self._services.pop(service_id).followers.values():
                     scope.cancel()
-            for task_id in watched.followers.keys() - tasks.keys():  # the follower finishes the log
+            for task_id in watched.followers.keys() - tasks.keys():  # the follower still reads to the log's end
                 del watched.followers[task_id]
         watched_tasks = (
             [task for task in tasks.values() if self._rules(task.service_id)] if self.boundary.faults else []
@@ -153,7 +154,7 @@ class LogWatch:
         since_unix_ms = began_unix_ms - int(1000 * max(match.within_s for match in watched.matches))
         with scope, self.boundary.containing(task.meta.id):
             while True:
-                is_known = task.meta.id in watched.followers
+                is_still_on_host = task.meta.id in watched.followers
                 try:
                     await self._read(task, watched, since_unix_ms, began_unix_ms)
                     return
@@ -162,7 +163,7 @@ class LogWatch:
                 except (RuntimeFailure, OSError) as error:
                     logger.debug("the log of %s cannot be read for alerts: %s", task.meta.name, error)
                     since_unix_ms = clock.unix_ms()
-                if not is_known:
+                if not is_still_on_host:
                     return
                 await trio.sleep(PAUSE_S)
 
@@ -192,8 +193,10 @@ class LogWatch:
             await trio.sleep(max(self._throttled_until_s[tenant] - now_s, 0 if is_behind else PAUSE_S))
 
 
-def _match_lines(rules: Sequence[_Matches], lines: Sequence[LogLine]) -> tuple[list[tuple[_Matches, LogLine]], float]:
+def _match_lines(
+    rule_states: Sequence[_Matches], lines: Sequence[LogLine]
+) -> tuple[list[tuple[_Matches, LogLine]], float]:
     """Returns the matching (rule, line) pairs and the CPU seconds that matching took."""
     began_s = clock.thread_cpu_s()
-    hits = [(rule, line) for rule in rules for line in lines if rule.pattern.matches(line.text)]
+    hits = [(rule, line) for rule in rule_states for line in lines if rule.pattern.matches(line.text)]
     return hits, clock.thread_cpu_s() - began_s

@@ -1,4 +1,8 @@
-"""Turns problems and their durations into changes to the stored alerts. Pure."""
+"""Turns problems and their durations into changes to the stored alerts. Pure.
+
+A problem may name other problems as its causes, and is then their effect. An `excused` problem is planned or not known
+to be over: it keeps a firing alert open, but starts none. Alerts of one `group` are sent in one message.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +50,11 @@ class Observation:
         return None if problem is None or problem.excused else problem
 
     def lasted_s(self, key: Key) -> float:
-        """Returns how long a present problem has lasted. Episodes add up, except for a user's rule with its `for`."""
+        """Returns how long a present problem has lasted.
+
+        The episodes of a flapping problem are added up, except for a user's rule, whose `for` requires one continuous
+        episode.
+        """
         episodes = self.durations.flapping(key) if self.problems[key].rule is None else ()
         return max(self.now_s - self.durations.since_s[key], sum(end - start for start, end in episodes))
 
@@ -111,7 +119,9 @@ def _end_alerts(
     open_alerts: dict[Key, Alert], resolved: dict[str, Alert], observed: Observation, now_unix_ms: int
 ) -> None:
     """Drops the pending alerts whose problem is over, and moves the firing ones to `resolved`."""
-    recovering = {alert.explained_by for key, alert in open_alerts.items() if key not in observed.durations.gone_s}
+    cause_ids_with_effects = {
+        alert.explained_by for key, alert in open_alerts.items() if key not in observed.durations.gone_s
+    }
     previous = {key_of(alert): alert for alert in sorted(resolved.values(), key=lambda alert: alert.resolved_unix_ms)}
     remaining_s: dict[Key, float] = {}
     for key in observed.durations.gone_s:
@@ -119,10 +129,11 @@ def _end_alerts(
             continue
         firing = alert.state == Alert.STATE_FIRING
         wait_s = _resolve_wait_s(alert, previous.get(key), observed.durations) if firing else GAP_S_MAX
-        if alert.meta.id in recovering:
+        if alert.meta.id in cause_ids_with_effects:
             wait_s = max(wait_s, RECOVERY_S_MAX)
         remaining_s[key] = wait_s - observed.absent_s(key)
-    # An earlier message would repeat the others of its group as firing, although their problems are over.
+    # An alert waits for the other alerts of its group that are about to resolve. If it resolved first, its message
+    # would list them as firing, although their problems are over.
     ending_groups = {
         open_alerts[key].group
         for key, seconds in remaining_s.items()
@@ -142,9 +153,13 @@ def _end_alerts(
 
 
 def _resolve_wait_s(alert: Alert, previous: Alert | None, durations: Durations) -> float:
-    """Returns how long the problem must be gone: twice its longest recent pause, if it has come back before."""
+    """Returns how long the problem must be gone before its alert resolves.
+
+    For a problem that has come back before, that is twice the longest recent pause between its episodes.
+    """
     usual_s = DEFAULT_ALERTS.get(alert.meta.name, AlertKind(0)).resolve_s
-    if not usual_s or alert.HasField("rule"):  # the outcome of a run is final, and a rule's times are the user's
+    # No longer wait applies to the outcome of a job's run, which is final, or to a rule whose times the user chose.
+    if not usual_s or alert.HasField("rule"):
         return usual_s
     pauses_s = [start - end for (_, end), (start, _) in pairwise(durations.flapping(key_of(alert)))]
     if previous is not None:
@@ -209,7 +224,8 @@ def _fire_alerts(
             alert.fired_unix_ms = now_unix_ms
         problem.describe(alert)
         if before.state == Alert.STATE_FIRING and before.rule == alert.rule:
-            alert.severity = max(alert.severity, before.severity)  # if it fell, it would change with each restart
+            # The severity never falls, or it would go up and down with each restart of a failing task.
+            alert.severity = max(alert.severity, before.severity)
         previous_lines = before.log_lines if before.task_id == alert.task_id else ()
         alert.log_lines[:] = problem.log_lines or logs.get(alert.task_id, previous_lines)
         if problem.key in effects:
@@ -233,7 +249,7 @@ def _link_to_causes(open_alerts: Mapping[Key, Alert], observed: Observation, now
         if (alert := open_alerts.get(problem.key)) is None or alert.state != Alert.STATE_FIRING:
             continue
         if not alert.explained_by and alert.fired_unix_ms != now_unix_ms:
-            continue  # it has been sent
+            continue  # receivers have already been told about this alert
         root = observed.cause_of(problem)
         former_cause = keys.get(alert.explained_by)
         candidates = [*([root.key] if root is not None else []), *problem.causes]

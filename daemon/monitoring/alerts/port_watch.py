@@ -25,7 +25,7 @@ from spec.formatting import advice_in, plural
 from spec.http.routes import forwards
 
 POLL_INTERVAL_S = 15.0
-POLLS_UNTIL_FAILING = 5  # a busy server has a queue too, but it shrinks now and then
+POLLS_UNTIL_FAILING = 5  # connections also queue up at a server that is merely busy, but its queue shrinks now and then
 
 
 @dataclass(frozen=True)
@@ -74,7 +74,8 @@ class PortWatch:
                 continue
             if problem.poll_count >= POLLS_UNTIL_FAILING:
                 yield _symptom(task, port, problem.waiting)
-            elif problem.poll_count == self._poll_count:  # a daemon that has just started must not report all clear
+            elif problem.poll_count == self._poll_count:
+                # The daemon has just started and cannot tell yet. `near` keeps a firing alert open, but starts none.
                 yield Symptom(alert=PORT_FAILING, subject_id=task.service_id, near=True)
 
 

@@ -1,4 +1,4 @@
-"""Creates and ends silences. Pure."""
+"""Creates and ends silences, which suppress the notifications of matching alerts for a while. Pure."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ from proto.doctor_pb2 import ExamineReply, ObservePathRequest, PathObservation, 
 from proto.host_pb2 import ReadPolicyCountsReply
 from proto.process.sockets import Sockets
 
-AT_ONCE_MAX = 4  # examinations and observations; each takes a thread and some CPU
+AT_ONCE_MAX = 4  # concurrent examinations and path observations; each takes a thread and some CPU
 
 
 class DoctorAgent:
@@ -53,7 +53,10 @@ class DoctorAgent:
             return await self._host_check.examine()
 
     async def observe_path(self, request: ObservePathRequest) -> PathObservation:
-        """Inspects this host's part of a path. Raises Refused if its network is not known yet."""
+        """Inspects this host's part of a network path, for `fairway network trace`.
+
+        Raises Refused if the host has not received its network configuration yet.
+        """
         async with self._limiter:
             try:
                 return await self._network.observe_path(request)

@@ -46,7 +46,7 @@ from spec.volumes.trash import is_listed
 HOST_S_MAX = 5.0
 KEPT_CHANNELS_MAX = 100  # in a cluster with more hosts than this, each connection is closed after use
 
-ServiceFindings = Callable[[], Awaitable[list[doctor.Finding]]]  # takes them from the cluster's list of problems
+ServiceFindings = Callable[[], Awaitable[list[doctor.Finding]]]  # returns the services' current problems as findings
 
 
 class ClusterCheck:
@@ -62,7 +62,7 @@ class ClusterCheck:
         context = self._context
         store = self._context.store
         if context.leadership.current is None:
-            await context.is_up_to_date()  # catches up with the caller's last change, if a leader answers
+            await context.is_up_to_date()  # waits for recent changes to reach this store, if a leader answers
         # The store is empty on a host that takes no part in consensus.
         all_nodes = list(store.table(objects.Node)) or self._local_agent.known_nodes()
         nodes = sorted(all_nodes, key=lambda node: node.meta.name)
@@ -156,6 +156,7 @@ class ClusterCheck:
 
 
 def _sample_hosts(nodes: Sequence[objects.Node], count: int) -> Sequence[objects.Node]:
+    """Picks `count` hosts at random, preferring voters and then hosts with known problems."""
     if len(nodes) <= count:
         return nodes
     shuffled = random.sample(nodes, len(nodes))
@@ -174,7 +175,10 @@ def describe_no_answer(node: objects.Node, error: grpc.aio.AioRpcError) -> str:
 def single_host_reply(
     reply: doctor.ExamineReply, name: str, *, member: bool, why: doctor.Finding | None = None
 ) -> doctor.DoctorReply:
-    """Builds the reply of a host that cannot ask any other. `why` replaces the usual note."""
+    """Builds the reply of a host that can examine only itself.
+
+    `member` says whether it belongs to a cluster. `why` replaces the usual note on why no other host was examined.
+    """
     findings = [doctor.Finding(where=name)]
     findings[0].MergeFrom(
         why

@@ -88,6 +88,7 @@ class HostCheck:
         return HostFacts(**facts)
 
     async def _facts_of_member(self, context: HostContext) -> dict[str, Any]:
+        """Returns the fields of HostFacts that exist only on a host that belongs to a cluster."""
         network = context.network
         now_s = clock.unix_s()
         upstreams = network.upstream_servers()
@@ -105,7 +106,7 @@ class HostCheck:
                 *map(str, await trio.to_thread.run_sync(damaged.quarantined_in, context.identity.folder.parent))
             ],
             "cleanup_advice": self._cleanup_advice(),
-            "overload": leading.overload() if (leading := context.leadership and context.leadership.current) else None,
+            "overload": term.overload() if (term := context.leadership and context.leadership.current) else None,
         }
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._ask_upstreams, upstreams, facts)
@@ -150,7 +151,7 @@ def _site_findings(context: HostContext | None) -> Iterator[Finding]:
 
 
 def alert_facts(context: HostContext) -> dict[str, Any]:
-    """Returns the fields of HostFacts that alerts use and that need no survey of the machine."""
+    """Returns the fields of HostFacts that alerts use and that are known without inspecting the machine."""
     return {
         "certificate_left_ms": validity_unix_ms(context.identity.certificate)[1] - clock.unix_ms(),
         "renewal_problem": context.renewal.problem,

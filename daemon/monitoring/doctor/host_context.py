@@ -30,14 +30,14 @@ class HostContext:
     runtime: Runtime
     network: Network
     network_agent: NetworkAgent
-    view: HostView
-    renewal: Renewal
+    view: HostView  # the part of the cluster's state that the leader sends to this host
+    renewal: Renewal  # renews the host's certificate
     backups: ScheduledBackups | None
-    member: Member | None
+    member: Member | None  # this host's Raft member
     leadership: Leadership | None
     address: Callable[[], str]
     connected: Callable[[], bool]  # whether it has a session with a leader
     volumes: Callable[[], Sequence[VolumeSample]] = tuple  # returns the latest samples
     tunnel: TunnelAgent | None = None
     config: Config | None = None
-    disks: Callable[[], Sequence[Disk]] = tuple  # returns the latest samples, including disks of pools and bind mounts
+    disks: Callable[[], Sequence[Disk]] = tuple  # the same, including the disks of storage pools and bind mounts

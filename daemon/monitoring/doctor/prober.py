@@ -1,4 +1,8 @@
-"""Probes a few other hosts each period, and reports failing paths as conditions and metrics."""
+"""Probes a few other hosts each period, and reports failing paths as conditions and metrics.
+
+A host is probed on three paths: the underlay (the hosts' own network), the overlay with small packets, and the overlay
+with packets of the full MTU. A condition is a lasting problem that is stored on the reporting host's Node.
+"""
 
 from __future__ import annotations
 
@@ -28,8 +32,8 @@ OVERLAY_MTU = "overlay MTU"
 _PATHS = (UNDERLAY, OVERLAY, OVERLAY_MTU)
 ATTEMPTS_A_ROUND_MAX = 3
 IDLE_INTERVAL_FACTOR = 2
-# The leader discards reports of paths to down hosts, so they are repeated. The interval is one second per host in the
-# cluster, within these limits.
+# The leader discards reports of paths to down hosts, so the reports are repeated. The interval is one second per host
+# in the cluster, within these limits.
 REPEAT_SECONDS_MIN = 10.0
 REPEAT_SECONDS_MAX = 300.0
 SOURCE = "probes"
@@ -98,18 +102,18 @@ class Prober:
         ]
 
     def _condition_of(self, node_id: str) -> str:
-        """Returns the condition kind for the most basic path that has a problem.
+        """Returns the condition kind for the first of the three paths that has a problem, or "".
 
-        If the overlay works, lost probes indicate a closed probe port.
+        If the overlay works although probes on the underlay fail, a firewall blocks only the probes' port.
         """
         underlay, overlay, large = (self._states.get((node_id, path), PathState()) for path in _PATHS)
         if node_id in self._answer_by_tcp:
             return CLOSED_PROBE_PORT if underlay.failing or overlay.failing else ""
-        is_closed = underlay.failing and not overlay.lost_rounds
-        for path, state in zip(_PATHS, (PathState() if is_closed else underlay, overlay, large), strict=True):
+        is_port_closed = underlay.failing and not overlay.lost_rounds
+        for path, state in zip(_PATHS, (PathState() if is_port_closed else underlay, overlay, large), strict=True):
             if state.failing or state.lossy:
                 return path if state.failing else LOSSES.get(path, "")
-        return CLOSED_PROBE_PORT if is_closed else ""
+        return CLOSED_PROBE_PORT if is_port_closed else ""
 
     def _message(self, host: Host, kind: str) -> str:
         address = host.address if kind in (UNDERLAY, LOSSES[UNDERLAY]) else host.tunnel_address

@@ -91,7 +91,7 @@ def local_raft_status(member: Member) -> host.RaftMember:
 
 
 class ControlRaft:
-    """Handles Raft requests. The status works on any voter even without a majority, when it is needed most."""
+    """Handles the API's Raft requests. Any voter can report the status, even without a majority."""
 
     async def raft_status(self, _request: control.RaftStatusRequest, context: Call) -> control.RaftStatusReply:
         return await ask_voters(context, context.store.table(objects.Node))
@@ -113,7 +113,7 @@ class ControlRaft:
 async def ask_voters(context: VoterContext, all_nodes: Iterable[objects.Node]) -> control.RaftStatusReply:
     """Collects the voters' Raft status.
 
-    The caller passes `all_nodes`, since a host outside consensus has an empty store.
+    The caller passes `all_nodes`, since the store is empty on a host that takes no part in consensus.
     """
     local_status = local_raft_status(context.member)
     nodes = [node for node in all_nodes if node.role == objects.NODE_ROLE_VOTER or node.meta.id in local_status.voters]
@@ -132,6 +132,6 @@ async def _ask(context: VoterContext, node: objects.Node, answers: dict[str, hos
             stub.ReadRaft(host.ReadRaftRequest(), timeout=ASK_TIMEOUT_S)  # type: ignore[arg-type]
         )
     except grpc.aio.AioRpcError as error:
-        silent = error.code() in (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
+        is_unreachable = error.code() in (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILABLE)
         no_answer_message = f"does not answer at {host_port_text(node.address, node.api_port)}"
-        answers[node.meta.id] = no_answer_message if silent else error.details() or error.code().name.lower()
+        answers[node.meta.id] = no_answer_message if is_unreachable else error.details() or error.code().name.lower()

@@ -94,7 +94,7 @@ def _view(
 
 
 def if_lost(node_id: str, voters: Collection[str], up: Collection[str], leader_id: str) -> str:
-    """Describes what the cluster does if this host is lost as well."""
+    """Describes what the cluster does if this host fails, in addition to the voters that are already down."""
     if node_id not in voters:
         return "cluster keeps running"
     remaining_count = len(set(up) - {node_id})

@@ -1,7 +1,7 @@
 """Keeps the last weeks of events on a voter's disk, outside Raft.
 
-Every voter derives the same events from the same revision. Each records which revisions it has seen, and fetches the
-events of missed revisions from other voters (gaps.py).
+Every voter derives the same events from the same revision of the store. Each records the spans (ranges) of revisions
+that it has seen. A span that it has missed is a gap, whose events it fetches from other voters (gaps.py).
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ AGE_MS_MAX = 30 * 86_400_000
 BYTES_MAX = 256 << 20
 BYTES_MIN = 4 << 20  # this much is kept however full the disk is
 FREE_BYTES_MIN = 512 << 20  # with less free disk space, the file stops growing: Raft needs the space more
-UNWRITTEN_MAX = 20_000  # events that wait in memory; older ones become a gap
+UNWRITTEN_MAX = 20_000  # events that may wait in memory; beyond that, the oldest are dropped and become a gap
 WRITE_INTERVAL_S = 0.05
 RETRY_S = 10.0
 FILL_WAIT_S_MAX = 3.0  # how long a reader waits for gaps to be filled
@@ -46,7 +46,7 @@ FILL_WAIT_S_MAX = 3.0  # how long a reader waits for gaps to be filled
 class EventArchive:
     """Archives the store's events.
 
-    It watches the store from its own creation on, so that a starting daemon misses as few as possible.
+    It starts watching the store as soon as it is constructed, so that a starting daemon misses few events.
     """
 
     READ_MAX = 1_000  # events per read
@@ -198,7 +198,10 @@ class EventArchive:
         self._covered = covered
 
     async def _run_in_thread(self, work: Callable[..., T], *arguments: Any) -> T:
-        """Runs `work` in a thread. Raises Refused. A damaged file is replaced, which makes everything a gap."""
+        """Runs `work` in a thread, and raises Refused if the file is unusable.
+
+        A damaged file is replaced with an empty one, so that all revisions become a gap.
+        """
         async with self._lock:
             try:
                 return await trio.to_thread.run_sync(work, *arguments)

@@ -1,4 +1,8 @@
-"""Stores a voter's events in an SQLite file. Every method blocks and may raise sqlite3.Error or OSError."""
+"""Stores a voter's events in an SQLite file. Every method blocks and may raise sqlite3.Error or OSError.
+
+An event's position is its store revision and its index within that revision. A span is a range of revisions, and the
+covered spans are those whose events have all been written to the file.
+"""
 
 # ruff: noqa: S608  # conditions are constants of this file; values are always parameters
 
@@ -89,12 +93,13 @@ class EventFile:
     def read(
         self, event_filter: EventFilter, start: EventPosition | None, count: int, newest_first: bool
     ) -> list[tuple[EventPosition, Event]]:
-        """Returns the next events beyond `start`, a few of which may not match. Also raises DecodeError."""
+        """Returns the next events beyond `start`. A few of them may not match the filter. May raise DecodeError."""
         criteria: list[tuple[str, object]] = [
             ("instr(words, ?) = 1", event_filter.kind),
             ("app = ?", event_filter.app),
             ("subject_id = ?", event_filter.subject_id),
-            ("+unix_ms >= ?", event_filter.since_unix_ms),  # the plus keeps SQLite from sorting all that by_time finds
+            # The unary plus keeps SQLite from using the index by_time, after which it would have to sort all matches.
+            ("+unix_ms >= ?", event_filter.since_unix_ms),
             ("+unix_ms <= ?", max(event_filter.until_unix_ms, 0)),
             ("warning = ?", event_filter.warnings),
             ("notable = ?", event_filter.notable),

@@ -18,16 +18,16 @@ SPANS_MAX = 1_000  # with more spans, the oldest gaps are no longer filled
 
 @dataclass(frozen=True)
 class EventFilter:
-    tenants: tuple[str, ...] = ()  # empty: all, and the cluster itself
+    tenants: tuple[str, ...] = ()  # empty: the events of all tenants and of the cluster itself
     kind: str = ""
     app: str = ""
     service: str = ""  # also matches the events of the service's tasks
     subject_id: str = ""
     since_unix_ms: int = 0
     until_unix_ms: int = 0
-    warnings: bool = False
-    notable: bool = False
-    terms: tuple[str, ...] = ()  # case-folded
+    warnings: bool = False  # only warnings
+    notable: bool = False  # only events for which `is_notable` holds
+    terms: tuple[str, ...] = ()  # search terms, case-folded
 
     def matches(self, event: Event) -> bool:
         return (

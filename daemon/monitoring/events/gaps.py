@@ -1,4 +1,7 @@
-"""Gets from other voters the events that this one has missed, because it was down, is new, or has lost its file."""
+"""Gets from other voters the events that this one has missed, because it was down, is new, or has lost its file.
+
+A gap is a range of store revisions whose events are missing from this voter's archive.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ from proto.process.backoff import Backoff
 from proto.process.grpc_trio import call
 
 CALL_S_MAX = 5.0
-CATCH_UP_S = 8.0  # time for the other voters to catch up; what none has by then is lost
+CATCH_UP_S = 8.0  # time for the other voters to catch up; events that no voter has by then count as lost
 RETRY_S_MIN = 1.0  # keep retrying: a voter that is down may be the only one that has the events
 RETRY_S_MAX = 600.0
 

@@ -16,7 +16,10 @@ EVENTS_MAX = 10_000
 
 
 class EventQueue:
-    """Queues events. When full, it drops the oldest of the tenant with the most; the cluster counts as a tenant."""
+    """Queues events. When full, it drops the oldest event of the tenant that has the most events queued.
+
+    The cluster's own events count as one tenant.
+    """
 
     def __init__(self, events_max: int) -> None:
         self._events_max = events_max
@@ -61,7 +64,7 @@ class EventQueue:
 
 
 class EventLog:
-    """Holds recent events for readers, which keep a position and see a gap as a jump in it."""
+    """Holds recent events. Each reader remembers its position, and notices dropped events by a jump in it."""
 
     def __init__(self) -> None:
         self._events = EventQueue(EVENTS_MAX)

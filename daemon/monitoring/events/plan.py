@@ -154,10 +154,11 @@ def _task(before: objects.Task | None, after: objects.Task | None) -> list[Event
 
 
 def _volume_or_trash(before: objects.Volume | None, after: objects.Volume | None) -> list[EventDetails]:
+    """Describes the changes to a volume and to its entries in the trash."""
     details: list[EventDetails] = []
-    was_named, is_now_named = (volume is not None and is_named(volume) for volume in (before, after))
-    if was_named != is_now_named:
-        details.append((CREATED if is_now_named else REMOVED, "", False))
+    was_named_volume, is_named_volume = (volume is not None and is_named(volume) for volume in (before, after))
+    if was_named_volume != is_named_volume:
+        details.append((CREATED if is_named_volume else REMOVED, "", False))
     elif before is not None and after is not None and is_listed(before) and is_listed(after):
         details += [*_volume(before, after), *_backups(before.backup_status, after.backup_status)]
     previous_records = {entry.id: entry.record for entry in entries_of(before or objects.Volume())}
@@ -223,6 +224,7 @@ def _node(before: objects.Node | None, after: objects.Node | None) -> list[Event
         details.append(
             ("unreachable", UNREACHABLE_MESSAGE, True) if is_unreachable(after) else ("reachable", "", False)
         )
+    # A clone of the machine runs with the same identity.
     if has_running_copy(after) and not has_running_copy(before):
         details.append(("copied", copy_text(after), True))
     return details
@@ -242,6 +244,7 @@ def _service(before: objects.Service | None, after: objects.Service | None) -> l
         details.append(("updated", f"version {after.generation}", False))
     if before.rollout.state != after.rollout.state or before.generation != after.generation:
         details += _rollout(after)
+    # `switched` means that tasks of older versions no longer get traffic.
     if after.traffic.switched and not before.traffic.switched:
         details.append(("switched", f"traffic goes to version {after.traffic.generation}", False))
     if before.spec.replicas != after.spec.replicas:
@@ -257,7 +260,7 @@ def _service(before: objects.Service | None, after: objects.Service | None) -> l
 def _is_reconfigured(before: objects.ServiceSpec, after: objects.ServiceSpec) -> bool:
     """Returns whether the specs differ in more than their variables.
 
-    Within one version, variables differ only because they were sealed under another key.
+    Within one version of a service, variables differ only because they were encrypted again under a new key.
     """
     return before != after and without_variables(before) != without_variables(after)
 

@@ -36,6 +36,7 @@ def cluster_problems(cluster: objects.Cluster, context: HealthContext) -> Iterat
             "the cluster cannot lose another",
             missing_voter_advice(context.store.table(objects.Node)),
             critical=True,
+            # No alert starts if one of the missing voters is out of service on purpose.
             excused=context.any_planned(missing),
             causes=host_causes(missing),
         )
@@ -57,7 +58,7 @@ def cluster_problems(cluster: objects.Cluster, context: HealthContext) -> Iterat
 def _should_be_redundant(context: HealthContext) -> bool:
     """Returns whether the cluster is meant to have three voters.
 
-    It is not if it never had them, or if an operator shrank it while it was healthy.
+    That is not the case if it never had three, or if an operator removed hosts while it was healthy.
     """
     host_count = len(context.store.table(objects.Node))
     alerts = (alert for alert in context.store.table(Alert) if alert.meta.name == names.MAJORITY_AT_RISK)

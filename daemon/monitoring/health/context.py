@@ -21,16 +21,17 @@ from raft.store import Store
 from spec.alerts import LEADER_OVERLOADED
 
 AWAY_MS_MAX = 900_000  # how long the absence of a host that is drained or in maintenance counts as planned
-RESTART_MS_MAX = 300_000  # the same for a host that announced its shutdown
+RESTART_MS_MAX = 300_000  # the same limit for a host that announced its shutdown
 
 
 @dataclass
 class HealthContext:
     """Describes the cluster at one moment.
 
-    `symptoms` holds (node id, symptom) pairs by subject id. `voters` says by id whether the leader hears each voter,
-    and is empty on a follower. `authorities` holds the expiry times of the host CA and the route CA, or 0 for none.
-    `images` holds the registry's last answer by service id.
+    `symptoms` holds the problems that hosts have reported, as (node id, symptom) pairs by the id of the affected
+    object. `voters` says by id whether the leader hears from each voter, and is empty on a follower. `authorities`
+    holds the expiry times of the host CA and the route CA, or 0 for none. `images` holds, by service id, the result of
+    the last check for a newer image.
     """
 
     store: Store
@@ -70,8 +71,9 @@ class HealthContext:
 
     @cached_property
     def invalid_certificates(self) -> Mapping[str, Certificate]:
-        """Returns, by host name, the certificates that clients refuse now. One whose order is under way is left out."""
+        """Returns, by host name, the certificates that clients refuse now, except those that are still being issued."""
         with_problems = self.store.table(Certificate).where(_has_problem)
+        # `own` describes a certificate that the user supplied, rather than one from an issuer.
         validities = (
             (certificate, certificate.own if certificate.own.problem else certificate) for certificate in with_problems
         )
@@ -84,11 +86,12 @@ class HealthContext:
 
     @cached_property
     def firing(self) -> set[tuple[str, str]]:
-        """Returns the subject's id and the name of each alert that fires."""
+        """Returns a (subject id, alert name) pair for each firing alert."""
         alerts = self.store.table(Alert)
         return {(alert.subject_id, alert.meta.name) for alert in alerts if alert.state == Alert.STATE_FIRING}
 
     def sibling(self, service: objects.Service, name: str) -> objects.Service | None:
+        """Returns the service called `name` in the same app as `service`."""
         return self.store.table(objects.Service).unique("name", (service.meta.tenant, service.app, name))
 
     def node(self, node_id: str) -> objects.Node | None:
@@ -123,8 +126,11 @@ class HealthContext:
     def _is_planned(self, node: objects.Node) -> bool:
         now = self.now_unix_ms
         down_ms = now - node.state_since_unix_ms if node.state == objects.NODE_STATE_DOWN else 0
+        # The host is still expected back after the whole cluster stopped. `held` would mean that many hosts failed at
+        # once instead.
         if node.awaited_until_unix_ms > now and not node.held:
             return True
+        # The host has announced a shutdown or an upgrade.
         if (node.life.stop or node.life.upgrading) and down_ms < RESTART_MS_MAX:
             return True
         for cordon in cordons_of(node):

@@ -1,6 +1,7 @@
 """Derives the problems of one stored object from the findings of `doctor` and the hosts' reports. Pure.
 
-This package adds what `doctor` ignores: whether a problem is planned, and which other problem explains it.
+The object is called the problem's subject. This package adds what `doctor` ignores: whether a problem is planned, and
+which other problem explains it.
 """
 
 from __future__ import annotations
@@ -65,9 +66,10 @@ def problems_of(subject: Any, context: HealthContext) -> list[Problem]:
         case Region():
             problems = from_finding(names.REGION_SILENT, subject, region_finding(subject))
         case Account():
-            ended = subject.expires_unix_ms <= context.now_unix_ms  # its alert stays, but old tokens raise none
+            # The problem of an expired token is `excused`: a firing alert stays open, but no new alert starts.
+            has_expired = subject.expires_unix_ms <= context.now_unix_ms
             finding = token_expiry(subject, context.now_unix_ms)
-            problems = from_finding(names.TOKEN_EXPIRING, subject, finding, excused=ended)
+            problems = from_finding(names.TOKEN_EXPIRING, subject, finding, excused=has_expired)
         case _:
             return []
     worst: dict[str, Problem] = {}

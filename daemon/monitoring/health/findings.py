@@ -13,7 +13,7 @@ from proto import objects_pb2 as objects
 from proto.doctor_pb2 import Finding
 from spec import alerts as names
 
-# These checks of the cluster share their findings with the list of problems.
+# The cluster-wide checks of `doctor` whose findings also appear in the cluster's list of problems, and so raise alerts.
 LISTED_CHECKS = (
     "voters",
     "hosts",
@@ -33,6 +33,7 @@ LISTED_CHECKS = (
     "planners",
     "tokens",
 )
+# The remaining checks, each with the reason why it raises no alert.
 WHY_NOT_LISTED = {
     "quorum": "a cluster without a majority cannot store an alert; its heartbeats stop instead",
     "clocks": "comparing them takes a call to every host; a clock that is far off raises host-unhealthy",

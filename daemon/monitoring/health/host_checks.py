@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from spec import alerts as names
 
-# The host evaluates these with each sample of its usage, and reports the findings to the leader.
+# The host runs these checks with each sample of its usage, and reports the findings to the leader.
 ALERT_BY_CHECK = {
     "disk": names.DISK_FILLING,
     "inodes": names.DISK_FILLING,
@@ -15,6 +15,7 @@ ALERT_BY_CHECK = {
     **dict.fromkeys(("consensus", "leader", "loops"), names.HOST_UNHEALTHY),
 }
 
+# The checks whose findings the host does not report, each with the reason.
 WHY_NOT_REPORTED = {
     **dict.fromkeys(("containerd", "kernel features", "memory", "clock"), "the stored node raises host-unhealthy"),
     "paths": "the stored node raises path-failing",

@@ -1,4 +1,8 @@
-"""Finds the problems of a host. Pure."""
+"""Finds the problems of a host. Pure.
+
+An `excused` problem is planned or not known to be over: it keeps a firing alert open, but starts none. A symptom is a
+problem that the host itself has reported.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ from spec.formatting import names_text
 DISK_STOP_SUPPRESS_MS_MAX = 3_600_000
 
 _UNHEALTHY = {*conditions.BLOCKING, conditions.PROXY, conditions.POOL_FAILING, conditions.CSI_DRIVER}
-_UNHEALTHY -= {UNREACHABLE}  # path-failing reports it
+_UNHEALTHY -= {UNREACHABLE}  # that condition raises the alert path-failing instead
 
 
 def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Problem]:
@@ -34,10 +38,10 @@ def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Proble
     planned = context.any_planned([node_id])
     if node.state == objects.NODE_STATE_DOWN:
         draining = (cordon for cordon in cordons_of(node) if cordon.availability == objects.AVAILABILITY_DRAINING)
-        retired = any(cordon.holder == OPERATORS for cordon in draining)
+        is_drained_by_operator = any(cordon.holder == OPERATORS for cordon in draining)
         reason = f"the host is down: {node.state_message or 'not heard of'}"
         advice = doctor.DOWN_ADVICE
-        excused = planned or retired
+        excused = planned or is_drained_by_operator
         yield Problem(names.HOST_DOWN, node, reason, advice, True, excused, node=name, since_unix_ms=since_unix_ms)
     elif node.state == objects.NODE_STATE_SILENT:
         reason = f"the host is silent, and its tasks keep running: {node.state_message}"
@@ -101,9 +105,9 @@ def _path_problems(node: objects.Node, context: HealthContext) -> Iterator[Probl
 
 
 def _was_filled_by_task(node: objects.Node, context: HealthContext) -> bool:
-    """Returns whether a task was recently stopped for filling this host's disk, so that its alert suffices.
+    """Returns whether a task was recently stopped for filling this host's disk, so that the task's alert suffices.
 
-    That alert is not recorded as a cause of the host's, which would reveal the task's app to other tenants.
+    The task's alert is not recorded as a cause of the host's alert, since that would reveal the app to other tenants.
     """
     silenced = {alert.subject_id for alert in context.store.table(Alert).where(_is_silenced_disk_stop)}
     return any(

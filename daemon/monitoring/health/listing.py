@@ -22,7 +22,7 @@ _FIELDS_FROM_ALERT = ("app", "subject_kind", "subject", "subject_id", "reason", 
 
 
 class VisibleProblems:
-    """Shows one caller the problems whose alerts it could see. `store` is its view."""
+    """Shows one caller the problems whose alerts it may see. `store` is filtered by that caller's access."""
 
     def __init__(self, store: Store, health: Health) -> None:
         self._store = store
@@ -37,7 +37,7 @@ class VisibleProblems:
         return [problem for subject_id in self.health.by_subject for problem in self.of(subject_id)]
 
     def with_causes(self, problem: Problem) -> CurrentProblem:
-        """Returns the message for a problem that the caller sees."""
+        """Returns the API message for a visible problem, including its visible causes."""
         problems = self.health.problems
         message = CurrentProblem()
         message.MergeFrom(self.without_causes(problem) or CurrentProblem())
@@ -47,6 +47,7 @@ class VisibleProblems:
         return message
 
     def without_causes(self, problem: Problem) -> CurrentProblem | None:
+        """Returns the API message for the problem alone, or None if the caller may not see it."""
         if problem.key not in self._messages:
             alert = Alert()
             problem.describe(alert)
@@ -59,7 +60,7 @@ class VisibleProblems:
 def list_problems(store: Store, health: Health, target: str) -> ListProblemsReply:
     """Lists the problems of `target`, or all problems.
 
-    `store` is the caller's view. Raises Refused if `target` names nothing in it.
+    `store` is filtered by the caller's access. Raises Refused if `target` names nothing in it.
     """
     kind, ids = _find(store, target) if target else ("", set())
     visible = VisibleProblems(store, health)
@@ -109,7 +110,7 @@ def _find(store: Store, target: str) -> tuple[str, set[str]]:
     stem, _, slot = name.rpartition(".")
     spellings = {name, stem} if stem and slot.isdigit() else {name}
     if not any(spellings & {service.meta.name, service.spec.container_name} for service in services):
-        # These come first, since a search of the tasks that fails compares the name with each of them.
+        # Apps, hosts and volumes are tried first, since an unsuccessful search for a task scans all tasks.
         for kind, find in (("app", lookup.find_app), ("node", lookup.find_node), ("volume", lookup.find_volume)):
             try:
                 return kind, {find(store, target).meta.id}
@@ -120,7 +121,7 @@ def _find(store: Store, target: str) -> tuple[str, set[str]]:
             return kind_name_of(others[0]), {other.meta.id for other in others}
     ids = {task.service_id for task in lookup.find_tasks(store, target)}
     ids = ids or {service.meta.id for service in lookup.find_services(store, target)}
-    # An app often has the name of its main service, and no other spelling selects the app.
+    # An app often has the name of its main service. The app is included too, since there is no other way to name it.
     ids |= {service.meta.id for service in store.table(objects.Service) if service.app == target}
     return "service", ids | {volume.meta.id for volume in store.table(objects.Volume) if volume.app == target}
 

@@ -12,7 +12,8 @@ from daemon.state.tasks import serving
 from proto import objects_pb2 as objects
 from raft.store import Store
 
-# If a host is cut off from more peers than this, the peers' tasks are not reported: it has few of their clients.
+# If a host is cut off from more peers than this, the tasks on those peers are not reported as unreachable, since only
+# a small part of their clients runs on that host.
 FAR_ENDS_MAX = 20
 
 
@@ -26,7 +27,10 @@ class FailingPath(NamedTuple):
 
 
 def failing_paths(store: Store) -> dict[str, set[FailingPath]]:
-    """Returns the failing paths between ready hosts, each under the id of the end that has more of them."""
+    """Returns the failing network paths between ready hosts, by the id of the blamed host.
+
+    Of a path's two ends, the host with more failing paths is blamed.
+    """
     nodes = store.table(objects.Node)
     paths_by_node: dict[str, set[FailingPath]] = defaultdict(set)
     for node in nodes.where(_reports_paths):
@@ -68,7 +72,10 @@ class BlockedPaths:
         }
 
     def cutting_off(self, task: objects.Task, is_public: bool) -> dict[str, str]:
-        """Returns the part of `by_host` that matters to the task. Every host has clients of a public service."""
+        """Returns the entries of `by_host` for the hosts whose clients cannot reach the task.
+
+        If `is_public`, the task's service has routes or published ports, and so has clients on every host.
+        """
         blocked = self.by_host.get(task.node_id, {}) if serving(task) and task.address else {}
         return {
             peer_id: blamed_id

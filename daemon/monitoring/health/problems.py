@@ -26,7 +26,7 @@ from proto.doctor_pb2 import FINDING_LEVEL_ERROR, Finding
 from proto.http_pb2 import Certificate
 from spec.alerts import BELOW_REPLICAS, HOST_DOWN, PROBLEM_KINDS, AlertKind, kind_of_rule
 
-Key = tuple[str, str]  # the subject's id, and the name of the rule
+Key = tuple[str, str]  # the id of the affected object, and the problem's name, which is also its alert's name
 
 REASON_CHARACTERS_MAX = 500
 _TENANT_KINDS = (
@@ -58,8 +58,8 @@ class Problem:
     task: objects.Task | None = None
     node: str = ""
     log_lines: Sequence[str] = ()
-    rule: AlertRule | None = None  # None: a default alert
-    starting: bool = False  # it is excused because a new version is on its way
+    rule: AlertRule | None = None  # the user's rule behind the problem; None for a built-in alert
+    starting: bool = False  # the problem is excused because new tasks are still starting
     ignored: bool = False  # its service has turned this alert off; commands still show the problem
     findings: Sequence[Finding] = ()  # if the problem sums up several findings, `doctor` shows these instead
     since_unix_ms: int = 0  # as far as the stored objects tell; 0: not known
@@ -72,7 +72,7 @@ class Problem:
     def kind(self) -> AlertKind:
         """Returns the problem's alert kind.
 
-        A problem that only keeps an alert open may have the name of a user's rule without that rule.
+        A problem that only keeps an alert open may be named after a user's rule while `rule` is None.
         """
         return PROBLEM_KINDS.get(self.name, AlertKind(0)) if self.rule is None else kind_of_rule(self.rule)
 
@@ -121,7 +121,10 @@ class Problem:
             alert.rule.CopyFrom(self.rule)
 
     def holds(self, alert: Alert) -> bool:
-        """Returns whether the alert stays open. If its rule has changed, it must reach the new threshold."""
+        """Returns whether this problem keeps the alert open.
+
+        An excused problem keeps only a firing alert open, and only if the alert's rule has not changed.
+        """
         return not self.excused or (alert.state == Alert.STATE_FIRING and self.rule in (None, alert.rule))
 
 
@@ -157,6 +160,7 @@ def from_finding(name: str, subject: Any, finding: Finding | None, **fields: Any
 
 
 def from_symptom(subject: Any, symptom: Symptom, node: str, excused: bool = False, **fields: Any) -> Problem:
+    """Converts a symptom, a problem that a host has reported. One that is only `near` its threshold is excused."""
     critical = bool(symptom.severity)
     excused = excused or symptom.near
     return Problem(symptom.alert, subject, symptom.reason, symptom.advice, critical, excused, node=node, **fields)
@@ -169,4 +173,5 @@ def from_alert(subject: Any, alert: Alert, task: objects.Task | None) -> Problem
 
 
 def host_causes(node_ids: Collection[str], *rules: str) -> list[Key]:
+    """Returns the keys of these hosts' possible problems: being down, and the problems named in `rules`."""
     return [(node_id, name) for name in (HOST_DOWN, *rules) for node_id in sorted(node_ids)]

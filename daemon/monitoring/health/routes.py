@@ -22,6 +22,7 @@ def other_backends(service: objects.Service) -> list[str]:
 
 
 def backend_causes(service: objects.Service, context: HealthContext) -> list[Key]:
+    """Returns the keys of the backends' possible problems, which would explain a failing route of the service."""
     backends = filter(None, (context.sibling(service, name) for name in other_backends(service)))
     return [(backend.meta.id, name) for backend in backends for name in (names.RESTART_LOOP, names.BELOW_REPLICAS)]
 
@@ -37,7 +38,7 @@ def with_invalid_certificates(context: HealthContext) -> Iterator[str]:
 def route_problems(service: objects.Service, context: HealthContext) -> Iterator[Problem]:
     """Yields the problems of the backends of a service's routes.
 
-    A backend that is down has an alert of its own, so only one that wants no task is reported here.
+    A backend that is down has an alert of its own, so only one that is stopped or scaled to 0 is reported here.
     """
     for name in other_backends(service):
         backend = context.sibling(service, name)

@@ -1,4 +1,9 @@
-"""Finds the problems of a service, and their possible causes. Pure."""
+"""Finds the problems of a service, and their possible causes. Pure.
+
+An `excused` problem is planned or not known to be over: it keeps a firing alert open, but starts none. A symptom is a
+problem that a host has reported. `as_published` returns a service with the routes and ports that are in effect now,
+which during a release may still be those of the previous version.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +45,8 @@ from spec.formatting import names_text
 START_MS_MAX = 300_000  # time for a new task to become ready, in addition to its start period
 _HAS_FAILED = (objects.HEALTH_UNHEALTHY, objects.HEALTH_NOT_READY)  # NOT_READY means that the task was ready before
 FIRST_LOAD_MS_MAX = 120_000  # time for the autoscaler to learn the load of new tasks
-DISK_STOP_MS_MIN = 60_000  # a stopped task is a problem for this long, even if a rollback replaces it at once
+# A task that was stopped for its disk use counts as a problem for this long, even if a rollback replaces it at once.
+DISK_STOP_MS_MIN = 60_000
 
 
 def service_problems(service: objects.Service, context: HealthContext) -> Iterator[Problem]:
@@ -76,7 +82,10 @@ def _health_of(service: objects.Service, context: HealthContext) -> ServiceHealt
 
 
 def _dependencies(service: objects.Service, context: HealthContext) -> Iterator[ServiceHealth]:
-    """Yields the health of each service in `depends_on` that exists and was not skipped by a rollback."""
+    """Yields the health of each existing service in `depends_on`.
+
+    Leaves out a `skipped` job: one whose version a rollback has restored without running it.
+    """
     dependencies = (context.sibling(service, dependency.service) for dependency in all_dependencies(service))
     return (
         _health_of(dependency, context)
@@ -86,7 +95,10 @@ def _dependencies(service: objects.Service, context: HealthContext) -> Iterator[
 
 
 def _release_rollback(service: objects.Service, context: HealthContext) -> ServiceProblem | None:
-    """Reports that the cluster took a release back, on one service of the app."""
+    """Reports that the cluster has automatically rolled back the app's release.
+
+    Only one service of the app gets this problem, so that there is only one alert.
+    """
     if (releases := failed_release_and_rollback(context.store, service.meta.tenant, service.app)) is None:
         return None
     failed, current = releases
@@ -153,8 +165,8 @@ def _task_problems(health: ServiceHealth, context: HealthContext) -> Iterator[Pr
         yield problem(names.BELOW_REPLICAS, shortfall, excused=planned or starting, starting=starting, causes=causes)
     elif _has_clients(service) and (completion := health.completion()):
         yield problem(names.BELOW_REPLICAS, completion, critical=not health.ready)
-    if held_version := _held_version(health, context):
-        yield held_version
+    if blocked_version := _blocked_version_problem(health, context):
+        yield blocked_version
     if stuck := health.stuck_rollout():
         is_in_progress = service.rollout.state == objects.Rollout.STATE_GOING
         yield problem(
@@ -176,8 +188,13 @@ def _task_problems(health: ServiceHealth, context: HealthContext) -> Iterator[Pr
 
 
 def _is_dispensable(service: objects.Service, context: HealthContext) -> bool:
-    """Returns whether the app may be up without the service: it is a migration, or has not taken over yet."""
+    """Returns whether the app can be up while the service is down.
+
+    That is so for a migration job, and for a service that an unfinished release has added, or has given its first
+    routes or ports.
+    """
     transition = service.transition
+    # `kept_generation` is the version from before the unfinished release, and 0 if the service did not exist then.
     is_new = transition.HasField("kept_generation") and not transition.kept_generation
     awaits_clients = _has_clients(service) and not _has_clients(as_published(service))
     return is_new or awaits_clients or is_migration(context.store, service)
@@ -186,7 +203,7 @@ def _is_dispensable(service: objects.Service, context: HealthContext) -> bool:
 def _with_idle_dependency(
     service_problem: ServiceProblem, service: objects.Service, context: HealthContext
 ) -> ServiceProblem:
-    """Names a dependency that is stopped or scaled to 0 as the cause, since that has no problem of its own."""
+    """Names a dependency that is stopped or scaled to 0 as the cause, since no problem is reported for it."""
     for dependency in _dependencies(service, context):
         if dependency.service.stopped:
             message = f"{service_problem.message}; it depends on {dependency.name}, which is stopped"
@@ -213,6 +230,7 @@ def _autoscaling_problems(health: ServiceHealth) -> Iterator[Problem]:
 
 
 def _has_clients(service: objects.Service) -> bool:
+    """Returns whether the service is reachable from outside the cluster, through routes or published ports."""
     return has_routes(service) or any(port.published for port in service.spec.ports)
 
 
@@ -265,7 +283,10 @@ def _role_problems(health: ServiceHealth, context: HealthContext) -> Iterator[Pr
 
 
 def _absent_host_problems(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
-    """Reports a global service whose hosts are all away or gone. It wants no task then, so none is missing."""
+    """Reports a global service whose matching hosts are all down, out of service or removed.
+
+    Such a service has no wanted task, so the usual count of missing tasks does not notice the outage.
+    """
     service = health.service
     if service.spec.kind != objects.SERVICE_KIND_GLOBAL or any(map(wanted, health.tasks)):
         return
@@ -321,12 +342,16 @@ def _of_paths(health: ServiceHealth, context: HealthContext) -> Iterator[Problem
     )
 
 
-def _held_version(health: ServiceHealth, context: HealthContext) -> Problem | None:
-    """Reports a new version that waits for a dependency while the old one runs. If that fails, it is stuck."""
+def _blocked_version_problem(health: ServiceHealth, context: HealthContext) -> Problem | None:
+    """Reports a new version that waits for a dependency while the old version runs.
+
+    The wait is excused unless the dependency has failed.
+    """
     store = context.store
     service = health.service
     find = partial(context.sibling, service)
     tasks_of = partial(store.table(objects.Task).by, "service")
+    # `retiring` means that the release removes the service, so there is no new version.
     if not health.ready or service.transition.retiring or not (reason := waits_for(service, find, tasks_of)):
         return None
     healths = _dependencies(service, context)
@@ -386,7 +411,7 @@ def _external_causes(health: ServiceHealth, context: HealthContext) -> tuple[boo
         if dependency_health.is_down:
             hosts |= _last_hosts(dependency_health)
             causes += [(dependency.meta.id, name) for name in (names.RESTART_LOOP, names.BELOW_REPLICAS)]
-        elif not any(map(assigned, health.unready)):  # it may be waiting for a migration
+        elif not any(map(assigned, health.unready)):  # the service may be waiting for a migration job
             causes.append((dependency.meta.id, names.JOB_FAILED))
     broken_nodes = (
         node for node in filter(None, map(context.node, sorted(hosts))) if conditions.evicting_since_unix_ms(node)
@@ -408,7 +433,8 @@ def _is_starting(health: ServiceHealth) -> bool:
         return False
     if placed:
         return all(alive(task) and is_new(task) for task in placed)
-    if stopping := [task for task in health.tasks if not wanted(task) and not ended(task)]:  # their successors wait
+    # The new tasks have no host yet, and may be waiting for the old ones to stop.
+    if stopping := [task for task in health.tasks if not wanted(task) and not ended(task)]:
         return any(health.now_unix_ms - task.meta.updated_unix_ms < limit_ms for task in stopping)
     return bool(health.service.spec.depends_on) and all(map(is_new, health.unready))
 
@@ -416,6 +442,7 @@ def _is_starting(health: ServiceHealth) -> bool:
 def _reported_problems(
     health: ServiceHealth, known_problems: Sequence[Problem], context: HealthContext
 ) -> Iterator[Problem]:
+    """Converts the symptoms that hosts have reported for the service into problems."""
     service = health.service
     rules = {rule.name: rule for rule in service.spec.alerts.rules}
     for node_id, symptom in context.symptoms.get(service.meta.id, ()):

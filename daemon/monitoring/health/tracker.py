@@ -1,7 +1,8 @@
 """Keeps the one list of the cluster's problems, for alerts, commands and the web page.
 
-A round examines only what has changed, has a problem or is watched. Hosts report their symptoms to the leader when
-these change. Another voter evaluates its own store, and takes what only the leader knows from the stored alerts.
+The object that has a problem is its subject. A round examines only the subjects that have changed, have a problem, or
+can develop one without a change (`is_watched`). Hosts report their symptoms, the problems that only they can see, to
+the leader. A follower evaluates its own store, and takes what only the leader knows from the stored alerts.
 """
 
 from __future__ import annotations
@@ -41,15 +42,15 @@ SWEEP_S = 600.0  # between checks of certificates, tokens and updates, which age
 VOTER_SILENT_MS_MAX = 10_000
 EXAMINED_AT_ONCE_MAX = 50  # subjects examined before yielding to the event loop
 CHANGES_MAX = 20_000  # store changes buffered between two rounds; with more, everything is examined
-FOLLOWER_CHANGES_MAX = 2_000  # the same on a follower, which may never be asked again
-CHEAP_ROUND_SUBJECTS_MAX = 100
+FOLLOWER_CHANGES_MAX = 2_000  # the same on a follower, which runs a round only on request, so perhaps never again
+CHEAP_ROUND_SUBJECTS_MAX = 100  # with more subjects to examine, a recent result is reused even if the store has changed
 REUSED_S = 1.0  # callers share the result of a round for this long, unless the store changes
 
-Images = Callable[[], Mapping[str, ImageUpdate]]  # see HealthContext
+Images = Callable[[], Mapping[str, ImageUpdate]]  # returns the last check for a newer image, by service id
 
 
 class HealthTracker:
-    """Evaluates the problems of all objects, for one term of the leader or, without `leading`, for a follower."""
+    """Evaluates the problems of all objects. `leading` is the leader's term, or None on a follower."""
 
     def __init__(self, voter: VoterContext, leading: Term | None = None, images: Images = dict) -> None:
         self.leading = leading
@@ -66,7 +67,7 @@ class HealthTracker:
         self._last_s = -math.inf
         self._swept_s = -math.inf
         self._recheck_ids: set[str] = set()  # ids of the subjects for the next round
-        self._authorities = (0, 0)
+        self._ca_expiries = (0, 0)
         self._was_redundant = False
 
     async def current(self, reused_s: float = REUSED_S) -> Health:
@@ -75,21 +76,26 @@ class HealthTracker:
         async with self._lock:
             if self._last is None or self._last_revision < revision or clock.monotonic_s() >= self._last_s + reused_s:
                 previous = self._last
-                self._last = None  # a round that fails has lost the changes that it took
+                self._last = None  # if this round fails, its store changes are lost, so the next examines all
                 self._last_revision = self._store.revision
                 self._last_s = clock.monotonic_s()
-                self._last = await self._examine(complete=previous is not None)
+                self._last = await self._examine(is_incremental=previous is not None)
             return self._last
 
-    async def _examine(self, complete: bool) -> Health:
+    async def _examine(self, is_incremental: bool) -> Health:
         alerts = [alert for alert in self._store.table(Alert) if alert.state != Alert.STATE_RESOLVED]
         symptoms = self._symptoms()
         images = self._images()
-        due = self._due_subjects(complete) | symptoms.keys() | images.keys() | {alert.subject_id for alert in alerts}
+        due = (
+            self._due_subjects(is_incremental)
+            | symptoms.keys()
+            | images.keys()
+            | {alert.subject_id for alert in alerts}
+        )
         voters = self._voters()
         self._was_redundant |= len(voters) >= REDUNDANT_VOTERS_MIN
         context = HealthContext(
-            self._store, clock.unix_ms(), symptoms, voters, self._authorities, images, self._was_redundant
+            self._store, clock.unix_ms(), symptoms, voters, self._ca_expiries, images, self._was_redundant
         )
         if self.leading is not None and (self.leading.is_busy() or self.leading.liveness.silence.suggests_overload):
             context.overload = self.leading.overload()
@@ -99,7 +105,7 @@ class HealthTracker:
         due.update(task.service_id for node_id in context.without_runtime for task in tasks.by("node", node_id))
         problems: dict[Key, Problem] = {}
         subjects: dict[str, Any] = {}
-        unknown: set[str] = set()  # ids of subjects that cannot be examined: their alerts stay
+        unknown: set[str] = set()  # ids of subjects whose examination failed; their alerts stay open
         self._recheck_ids = set()
         for number, subject_id in enumerate(sorted(due), start=1):
             if number % EXAMINED_AT_ONCE_MAX == 0:
@@ -129,14 +135,14 @@ class HealthTracker:
             elif alert.subject_id in unknown or (self._has_not_reported(alert) and _depends_on_host(alert, context)):
                 problems.setdefault(key, Problem(alert.meta.name, subject, excused=True))
         if self.leading is None:
-            self.boundary.end_round()  # the leader's loop does that for its own tracker
+            self.boundary.end_round()  # on the leader, the alert loop calls this instead
         return Health(problems, frozenset(alert.subject_id for alert in alerts) - subjects.keys())
 
-    def _due_subjects(self, complete: bool) -> set[str]:
+    def _due_subjects(self, is_incremental: bool) -> set[str]:
         store = self._store
         due = set(self._recheck_ids)
         batch = self._changes.take()
-        if batch.resync or not complete:
+        if batch.resync or not is_incremental:
             due.update(subject.meta.id for kind in SUBJECTS.values() for subject in store.table(kind))
         for change in batch.changes:
             if change.table in SUBJECTS:
@@ -146,7 +152,7 @@ class HealthTracker:
         renewed = any(change.table in ("clusters", "route_authorities") for change in batch.changes)
         if renewed or batch.resync or clock.monotonic_s() - self._swept_s >= SWEEP_S:
             self._swept_s = clock.monotonic_s()
-            self._authorities = _authorities(store)
+            self._ca_expiries = _ca_expiries(store)
             due.update(
                 subject.meta.id for kind in ("certificates", "accounts") for subject in store.table(SUBJECTS[kind])
             )
@@ -178,7 +184,7 @@ class HealthTracker:
 
 
 class HealthTrackers:
-    """Gives the loops and handlers of a term the same tracker, and those of a follower another."""
+    """Holds one tracker for the leader's current term, and another for the times when this voter is a follower."""
 
     def __init__(self, voter: VoterContext, images: Images) -> None:
         self._voter = voter
@@ -210,7 +216,7 @@ class HealthTrackers:
 def _problem_of_alert(store: Store, subject: Any, alert: Alert) -> Problem:
     """Rebuilds a problem from its stored alert.
 
-    A risk to the majority gets the causes that it has on the leader, so that all voters list the same problems.
+    MAJORITY_AT_RISK gets the same causes as on the leader, so that all voters list the same problems.
     """
     problem = from_alert(subject, alert, store.get(objects.Task, alert.task_id))
     if problem.name != MAJORITY_AT_RISK:
@@ -226,14 +232,17 @@ def _only_leader_knows(alert: Alert) -> bool:
 
 
 def _depends_on_host(alert: Alert, context: HealthContext) -> bool:
-    """Returns whether only the alert's host can report the problem's end. A down host's tasks run elsewhere."""
+    """Returns whether only the alert's host can report that the problem has ended.
+
+    That is not so for a service's alert if the host is down, since its tasks then run elsewhere.
+    """
     if alert.meta.name in DEFAULT_ALERTS and not DEFAULT_ALERTS[alert.meta.name].reported:
         return False
     node = context.store.table(objects.Node).unique("name", alert.node)
     return alert.subject_kind != "service" or (node is not None and node.state != objects.NODE_STATE_DOWN)
 
 
-def _authorities(store: Store) -> tuple[int, int]:
+def _ca_expiries(store: Store) -> tuple[int, int]:
     """Returns when the host CA and the route CA expire, in Unix ms; 0 for one that is not in use."""
     uses_route_ca = any(certificate.issuer == CLUSTER_ISSUER for certificate in store.table(Certificate))
     host_ca_pem = next((cluster.ca_certificate_pem for cluster in store.table(objects.Cluster)), b"")

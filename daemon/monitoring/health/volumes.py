@@ -1,4 +1,8 @@
-"""Finds the problems of a volume. Pure."""
+"""Finds the problems of a volume. Pure.
+
+An `excused` problem is planned or not known to be over: it keeps a firing alert open, but starts none. A symptom is a
+problem that a host has reported.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,7 @@ def volume_problems(volume: objects.Volume, context: HealthContext) -> Iterator[
             continue
         name = _ALERT_BY_VOLUME_PROBLEM.get(problem.kind, names.VOLUME_NOTICE)
         hosts = {volume.node_id, *(copy.node_id for copy in volume.copies if name == names.COPY_LAGGING)}
-        if problem.kind == "copies-missing":  # the copy on a host that is away may be forgotten already
+        if problem.kind == "copies-missing":  # the volume may no longer list its copy on a host that is down
             hosts.update(context.away)
         has_reached_own_size = name == names.VOLUME_FILLING and volume.full
         causes = host_causes(hosts, *(() if has_reached_own_size else (names.DISK_FILLING, names.HOST_UNHEALTHY)))

@@ -1,4 +1,8 @@
-"""Writes this host's history, and sends its summary to the hosts that replicate it."""
+"""Records this host's usage history, and sends a summary of it to the replica hosts that keep a copy.
+
+A tick is the 15-second unit of time, and a span is a range of ticks. A line holds the time series of one host, service,
+slot, route or volume. The summary is the history at a lower resolution.
+"""
 
 from __future__ import annotations
 
@@ -47,6 +51,7 @@ class HistoryAgent:
         self._service_ids: tuple[int, dict[str, str]] = -1, {}  # cached with the version of the view's frontends
 
     def take(self, sample: UsageSample) -> None:
+        """Queues the values of a usage sample for writing."""
         tick = self._ticks.of(sample.unix_ms, sample.monotonic_s)
         counters = self._traffic.last_sample
         routes = self._routes.values(counters, self._routed_services() if counters else {})

@@ -1,4 +1,8 @@
-"""Holds this host's own history and the summaries that it keeps for others. File access runs in a thread."""
+"""Holds this host's own usage history and the summaries that it keeps for others. File access runs in a thread.
+
+A summary is another host's history at a lower resolution. A tick is the 15-second unit of time, a span is a range of
+ticks, and a line holds the time series of one host, service, slot, route or volume.
+"""
 
 from __future__ import annotations
 

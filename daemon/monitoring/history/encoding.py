@@ -1,8 +1,11 @@
 """Encodes history lines as bytes, for the disk and for other hosts. Pure.
 
-A line (see series.py) is encoded as its metrics' names and a newline. Then each metric has a bitmap of the measured
-ticks, the totals and, if a cell has several ticks, the peaks. Numbers are little-endian floats, transposed by byte so
-that they compress.
+A line holds the time series of one subject, such as a service, by metric. A span is a range of cells, each of one or
+more 15-second ticks.
+
+A line is encoded as its metrics' names and a newline. Then each metric has a bitmap of the measured ticks, the cells'
+totals and, if a cell has several ticks, their peaks. Numbers are little-endian floats, transposed by byte so that they
+compress.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from daemon.monitoring.history.series import KEPT_TICKS, WIDTHS_TICKS, Key, Line
 from proto.history_pb2 import HistoryExtract, HistorySpan
 
 CELLS_MAX = 1_500
-SPAN_TICKS_MAX = 3 * KEPT_TICKS  # whole cells reach beyond both ends of a range
+SPAN_TICKS_MAX = 3 * KEPT_TICKS  # rounding to whole cells can extend a range at both ends
 METRICS_MAX = 16  # per line
 NAME_BYTES_MAX = 512  # limits a line's metric names together, and separately its key
 _PLAIN = b"p"

@@ -1,4 +1,9 @@
-"""Asks the hosts for their history, falling back on replicated summaries for hosts that do not answer."""
+"""Asks the hosts for their usage history, and merges their replies.
+
+For a host that does not answer, it reads that host's summary instead: a copy at a lower resolution, which replica hosts
+keep. A tick is the 15-second unit of time, and a span is a range of ticks. A line holds the time series of one host,
+service, slot, route or volume.
+"""
 
 from __future__ import annotations
 
@@ -27,14 +32,14 @@ _NOT_SERVED = (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.PERMISSION_DENIED)
 
 
 @dataclass(frozen=True)
-class _Holders:
+class _HostsWithData:
     """Remembers which hosts had data when all were last asked."""
 
     asked_s: float  # monotonic
     span: Span
     node_ids: set[str]
 
-    def hold(self, span: Span) -> bool:
+    def is_valid_for(self, span: Span) -> bool:
         """Returns whether this entry is fresh and covers `span`, allowing for the time that has passed."""
         age_s = clock.monotonic_s() - self.asked_s
         covers_span = self.span.start <= span.start and span.end <= self.span.end + span.width + age_s / TICK_S
@@ -50,7 +55,7 @@ class Gatherer:
 
     def __init__(self, voter: VoterContext) -> None:
         self._voter = voter
-        self._holders: dict[int, _Holders] = {}  # by the hash of a query
+        self._hosts_with_data: dict[int, _HostsWithData] = {}  # by the hash of a query
 
     async def answer(self, query: HistoryQuery) -> history.ReadHistoryReply:
         gathering = _Gathering(self._voter, query)
@@ -65,7 +70,7 @@ class Gatherer:
         all_node_ids = {node.meta.id for node in self._voter.store.table(objects.Node)}
         span = query.span
         query_hash = hash((query.kind, span.width, *query.owners.items()))
-        if (cached := self._holders.get(query_hash)) and cached.hold(span):
+        if (cached := self._hosts_with_data.get(query_hash)) and cached.is_valid_for(span):
             await gathering.ask((cached.node_ids | query.node_ids) & all_node_ids)
             return
         if query.kind == history.HISTORY_KIND_HOST:
@@ -74,13 +79,15 @@ class Gatherer:
                 return
         await gathering.ask(all_node_ids - gathering.asked)
         if len(all_node_ids) > ALWAYS_ASKED_HOSTS_MAX:
-            self._holders.pop(query_hash, None)
-            self._holders[query_hash] = _Holders(clock.monotonic_s(), span, gathering.holders())
-            if len(self._holders) > CACHED_QUERIES_MAX:
-                del self._holders[next(iter(self._holders))]
+            self._hosts_with_data.pop(query_hash, None)
+            self._hosts_with_data[query_hash] = _HostsWithData(clock.monotonic_s(), span, gathering.hosts_with_data())
+            if len(self._hosts_with_data) > CACHED_QUERIES_MAX:
+                del self._hosts_with_data[next(iter(self._hosts_with_data))]
 
 
 class _Gathering:
+    """Collects the hosts' replies to one query."""
+
     def __init__(self, voter: VoterContext, query: HistoryQuery) -> None:
         self._voter = voter
         self._query = query
@@ -93,9 +100,9 @@ class _Gathering:
         self._contributors: set[str] = set()
         self._replicas: dict[str, list[tuple[int, str]]] = {}  # by node id: (end tick, replica host) of its summaries
         self.asked: set[str] = set()
-        self.silent: dict[str, history.SilentHistory] = {}
+        self.silent: dict[str, history.SilentHistory] = {}  # the hosts that did not answer, by node id
 
-    def holders(self) -> set[str]:
+    def hosts_with_data(self) -> set[str]:
         """Returns the hosts that have, or may have, data for this query."""
         return (
             self._contributors

@@ -1,4 +1,9 @@
-"""Turns a history request into a query for the hosts, and their lines into the reply. Pure."""
+"""Turns a history request into a query for the hosts, and their lines into the reply. Pure.
+
+A tick is the 15-second unit of time. A span is a range of cells, each of one or more ticks, and each cell becomes one
+point of the reply. A line holds the time series of one owner (a service, host or volume) or of one of its parts (a slot
+or route).
+"""
 
 from __future__ import annotations
 
@@ -37,7 +42,7 @@ POINTS = 240
 LINES = 100
 
 REPLY_POINTS_MAX = 200_000
-FINER_POINTS_MAX = 100_000  # from all hosts together
+FINER_POINTS_MAX = 100_000  # points from all hosts together, when asking for a finer resolution than the reply has
 TARGETS_MAX = 1_000
 
 _Target = objects.Node | objects.Volume | objects.Service
@@ -49,7 +54,7 @@ class Owner:
 
     name: str
     tenant: str
-    parts: frozenset[str] = frozenset()  # the slots that were asked for; none: all
+    parts: frozenset[str] = frozenset()  # the slots that were asked for; empty means all
 
 
 @dataclass(frozen=True)
@@ -80,7 +85,7 @@ class HistoryQuery:
     def gathered_span(self) -> Span:
         """Returns the span to request from the hosts.
 
-        Their peaks are summed, so finer cells make it less likely that peaks of different moments add up.
+        The hosts' peaks are summed, so finer cells make it less likely that peaks of different moments add up.
         """
         span = self.span
         if self.kind == history.HISTORY_KIND_SERVICE:

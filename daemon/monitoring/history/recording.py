@@ -1,4 +1,8 @@
-"""Turns the collector's samples and the proxy's counters into the values of one tick. Pure."""
+"""Turns the collector's samples and the proxy's counters into the values of one tick. Pure.
+
+A tick is the 15-second unit of time in the usage history. A line holds the time series of one host, service, slot,
+route or volume.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +19,8 @@ Values = Iterator[tuple[Key, dict[str, float]]]
 class Ticks:
     """Assigns samples to ticks.
 
-    Samples follow the monotonic clock and may fall on the border between two ticks. Counting them avoids a tick with
-    two samples beside one with none.
+    Samples are taken by the monotonic clock, and may fall on the border between two ticks of the wall clock. Counting
+    ticks from the previous sample avoids giving one tick two samples and its neighbour none.
     """
 
     def __init__(self) -> None:

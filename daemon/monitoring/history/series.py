@@ -18,7 +18,7 @@ TICK_MS = TICK_S * 1000
 TICK_SLACK_MS = 3_000  # how far a sample may lie outside its tick
 DAY_TICKS = 24 * 3600 // TICK_S
 KEPT_TICKS = 30 * DAY_TICKS
-# Each divides, or is a multiple of, every width at which history is stored.
+# The possible widths of a cell. Each divides, or is a multiple of, every width at which history is stored.
 WIDTHS_TICKS = (1, 2, 4, 20, 40, 60, 120, 240, 480, 720, 1440, 2880, DAY_TICKS, 7 * DAY_TICKS, KEPT_TICKS)
 
 
@@ -47,9 +47,9 @@ def span_over(start: int, end: int, width: int) -> Span:
 @dataclass(slots=True)
 class Series:
     span: Span
-    totals: array[float]  # 0 in a gap, as is the peak; no value is negative
+    totals: array[float]  # by cell; totals and peaks are never negative, and are 0 for unmeasured cells
     peaks: array[float]
-    measured: int = 0  # bit i: tick `span.start + i`
+    measured: int = 0  # bit i is set if tick `span.start + i` was measured
 
     @classmethod
     def empty(cls, span: Span) -> Series:

@@ -1,5 +1,8 @@
 """Stores one host's history in an SQLite file. Calls block, and only one thread may make them at a time.
 
+A tick is the 15-second unit of time. A cell holds the values of one or more ticks, and a span is a range of cells. A
+line holds the time series of one host, service, slot, route or volume.
+
 There are two tiers, fine and coarse. Each is cut into periods of 120 cells, with one row per line and period. The
 current fine period is in memory, with a journal of one row per write; when it ends, it goes into both tiers.
 
@@ -29,7 +32,8 @@ logger = logging.getLogger(__name__)
 
 PERIOD_CELLS = 120
 LINES_MAX = 4_000  # in one fine period
-PARTS_UNTIL_LINES = 3_000  # slots and routes get lines up to here; the rest is for the host, services and volumes
+# Slots and routes get no new line once a period has this many, which reserves room for the host, services and volumes.
+PARTS_UNTIL_LINES = 3_000
 ROW_OVERHEAD_BYTES = 100
 _DAMAGED = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR)
 _SCHEMA = """
@@ -47,7 +51,7 @@ COMMIT;
 
 @dataclass(frozen=True)
 class Tier:
-    width: int  # ticks
+    width: int  # ticks per cell
     kept_ticks: int
     bytes_max: int
 
@@ -61,6 +65,7 @@ class Layout:
     coarse: Tier
 
 
+# OWN is for this host's history, and SUMMARY for the lower-resolution copies that it keeps for other hosts.
 OWN = Layout(Tier(1, DAY_TICKS, 64 << 20), Tier(20, KEPT_TICKS, 192 << 20))
 SUMMARY = Layout(Tier(4, DAY_TICKS, 12 << 20), Tier(120, KEPT_TICKS, 12 << 20))
 
@@ -85,7 +90,10 @@ class LineFilter:
 
 
 class HistoryStore:
-    """Stores history and never raises for disk errors: unwritten data is lost when the fine period or daemon ends."""
+    """Stores history and never raises for disk errors.
+
+    Data that cannot be written stays in memory until the fine period ends or the daemon stops.
+    """
 
     def __init__(self, path: Path, layout: Layout) -> None:
         self.path = path
@@ -155,7 +163,7 @@ class HistoryStore:
         if self._period is None:
             return
         coarse = self.layout.coarse
-        database.execute("DELETE FROM journal")  # first: on a full disk, its pages are the only room
+        database.execute("DELETE FROM journal")  # done first: on a full disk, this frees the only usable pages
         merged = _put(database, self.layout.fine, self._period, self._open_lines)
         coarse_lines = {
             key: {metric: series.resampled(coarse.width) for metric, series in line.items()}

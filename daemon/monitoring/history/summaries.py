@@ -1,7 +1,8 @@
 """Chooses the hosts that replicate a host's summary, and what to send them next. Pure.
 
-A host's replicas are on the hosts that follow it in the ring of ids. So each host sends to two and keeps about two
-summaries, whatever the size of the cluster, and the leader has no part in it.
+A summary is a host's usage history at a lower resolution. It goes to the hosts that follow that host in the ring of
+node ids. So each host sends to two hosts and keeps about two summaries, whatever the size of the cluster, and the
+leader is not involved.
 """
 
 from __future__ import annotations
@@ -32,7 +33,11 @@ def _zone(node: Node) -> str:
 
 
 def next_span(kept_until: int, first: int, recorded_until: int) -> Span | None:
-    """Returns the next span to send to a replica host, or None if it is current. No data is older than `first`."""
+    """Returns the next range of time to send to a replica host, or None if that host is up to date.
+
+    All times are in 15-second ticks. The replica has the data up to `kept_until`, and this host has the data from
+    `first` to `recorded_until`.
+    """
     fine = SUMMARY.fine
     coarse = SUMMARY.coarse
     end = recorded_until - recorded_until % fine.width

@@ -135,6 +135,7 @@ def _volume_samples(store: Store) -> NamedSamples:
 
 def _certificate_samples(store: Store) -> NamedSamples:
     for certificate in store.table(Certificate):
+        # `own` describes a certificate that the user supplied in a secret.
         if not (certificate.issuer or certificate.own.secret):  # no route needs it, so it is not renewed
             continue
         owner = Owner(tenant_of(certificate))

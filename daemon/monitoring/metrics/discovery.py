@@ -20,11 +20,15 @@ from proto.rules.paths import is_stretched
 from proto.rules.scraping import CLUSTER_LABEL, METRICS_PATH, query_parameters, without_query
 from raft.store import Store
 
+# A target group, as Prometheus defines it.
 Group = dict[str, Any]
 
 
 def _host_address(store: Store, node: objects.Node) -> str:
-    """Returns the address to scrape. Between sites, only the overlay is both unambiguous and encrypted."""
+    """Returns the address to scrape.
+
+    In a cluster with several sites, that is the overlay address: only it is unique, and reached through encryption.
+    """
     return node.network.tunnel_address if is_stretched(cluster_of(store)) else node.address
 
 

@@ -1,4 +1,7 @@
-"""Defines the pages that the metrics port serves."""
+"""Defines the pages that the metrics port serves.
+
+`Visible` is a predicate that says whether the scraper may see the metrics of a given tenant and app.
+"""
 
 from __future__ import annotations
 

@@ -29,9 +29,9 @@ from proto.process.grpc_trio import call
 from proto.rules.roles import Verb
 from raft.store import Store
 
-FRESH_S = 60.0  # how long a worker caches a voter's answer; revocations reach it at once, through its session
+FRESH_S = 60.0  # how long a worker caches a voter's answer; the leader pushes revocations to it at once
 STALE_S_MAX = 24 * 3600.0  # how long the cache is used while no voter answers, which is when metrics matter most
-VOTER_S_MAX = 1.5
+VOTER_S_MAX = 1.5  # time limit for one voter's answer
 VOTERS_ASKED_MAX = 4
 CACHED_MAX = 4096  # credentials
 WRONG_PER_MINUTE_MAX = 30  # wrong credentials from one address that a worker checks with voters
@@ -73,7 +73,7 @@ class Scrapers:
         peers: Peers,
         voters: Callable[[], Sequence[Leader]],
     ) -> None:
-        """`store` returns None on a host without a vote. `voters` returns the voters to ask then, in order."""
+        """`store` returns None on a host without a vote. `voters` returns the voters that it then asks, in order."""
         self._identity = identity
         self._revocations = revocations
         self._store = store

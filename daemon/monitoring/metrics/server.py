@@ -24,8 +24,8 @@ from proto.process.sockets import Sockets
 logger = logging.getLogger(__name__)
 
 CONNECTIONS_MAX = 128
-CONNECTIONS_PER_ADDRESS_MAX = 64  # a Prometheus keeps three for each tenant that it scrapes
-ANSWERS_AT_ONCE_MAX = 4  # each is built in memory
+CONNECTIONS_PER_ADDRESS_MAX = 64  # a Prometheus server keeps three connections for each tenant that it scrapes
+ANSWERS_AT_ONCE_MAX = 4  # each response is built in memory
 HEAD_BYTES_MAX = 16 << 10
 FIRST_REQUEST_S_MAX = 10.0  # includes the TLS handshake
 IDLE_S_MAX = 330.0  # Prometheus closes its idle connections after 5 minutes
@@ -37,6 +37,7 @@ _ACCEPT_BACK_OFF_S = 0.2
 _TEXT = "text/plain; charset=utf-8"
 _STATUS = {Kind.DENIED: 401, Kind.NOT_FOUND: 404, Kind.EXHAUSTED: 429}
 
+# Authenticates a request. The result, `Visible`, says which tenants' and apps' metrics the caller may see.
 Admit = Callable[[str, bytes | None, str], Awaitable[Visible]]  # takes Authorization header, certificate and address
 
 

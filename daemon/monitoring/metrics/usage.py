@@ -15,7 +15,8 @@ from daemon.node.metrics import Family, Owner, Sample, family
 from daemon.state.task_spec import spec_of
 from runtime.inside.usage import Pressure, Traffic
 
-SERVICE_KEPT_S = 3600.0  # a service's counters outlive its last task here, so that they survive a restart loop
+# How long a service's counters outlive its last task on this host, so that they survive a restart loop.
+SERVICE_KEPT_S = 3600.0
 
 _TASK_METRICS = (
     ("cpu_seconds_total", "cpu_s", "CPU time of a task, on all cores."),
@@ -57,7 +58,7 @@ class _Totals:
 
 
 class UsageMetrics:
-    """Reads the kernel's counters at each scrape: rates over samples of varying age would be uneven."""
+    """Reads the kernel's counters anew at each scrape, since older samples would make the computed rates uneven."""
 
     def __init__(self, collector: UsageCollector, view: HostView) -> None:
         self._collector = collector
@@ -99,7 +100,7 @@ class UsageMetrics:
     def _note_services(self, now_s: float) -> None:
         """Creates each service's counters at 0, since Prometheus would otherwise miss their first increase."""
         for task in self._view.tasks:
-            if not spec_of(task).job.once:  # each `fairway run` has a name of its own
+            if not spec_of(task).job.once:  # each `fairway run` has a new name, which would add new series
                 self._totals(slot_of(task), now_s)
 
     def _totals(self, slot: Slot, now_s: float) -> _Totals:

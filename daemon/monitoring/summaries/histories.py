@@ -27,14 +27,17 @@ from raft.store import Store
 from spec.audit import record_line
 
 EXAMINED_MAX = 20_000  # entries examined per page; the page is cut short at this limit
-_NUMBER_MAX = (1 << 60) - 1  # keys are this number minus the revision, so that the newest entry sorts first
+_NUMBER_MAX = (1 << 60) - 1  # a pagination key is this number minus the store revision, so the newest sorts first
 _KEY = re.compile(r"([0-9a-f]{15}) (\S+)")
 _EVENT_KEY = re.compile(r"([0-9a-f]{15}) ([0-9a-f]{15})")
 _BAD_KEY = "`after` must be the `next` of a page of the same kind"
 
 
 def events_of_caller(access: Access, event_filter: EventFilter) -> EventFilter:
-    """Narrows the filter to the caller's tenants and app, to use the indexes. It does not replace `may_see_event`."""
+    """Narrows the filter to the caller's tenants and app, so that the database can use its indexes.
+
+    Each event must still be checked with `may_see_event`.
+    """
     grants = access.rights.with_verb(access.verb)
     tenants = {access.tenant} if access.tenant_scoped else {grant.tenant for grant in grants}
     apps = {"" if is_pattern(grant.app) else grant.app for grant in grants}

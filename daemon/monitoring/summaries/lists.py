@@ -1,4 +1,7 @@
-"""Builds pages of stored objects. A page begins after a key, so changes between pages neither repeat nor skip a row."""
+"""Builds pages of stored objects. A page begins after a key, so changes between pages neither repeat nor skip a row.
+
+A tally holds the cached counts of a service's tasks. A task is "history" if it has ended and awaits no replacement.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,10 @@ Match = tuple[str, Callable[[], Summary]]  # a sort key, and a function that bui
 
 
 class ListBuilder:
-    """Builds lists for one reply to one caller. Seeing a service implies seeing its tasks, so they are not checked."""
+    """Builds lists for one reply to one caller.
+
+    A caller who may see a service may also see its tasks, so access is not checked for each task.
+    """
 
     def __init__(self, store: Store, tallies: Tallies, health: Health, leader_id: str) -> None:
         self.store = store
@@ -180,7 +186,7 @@ class ListBuilder:
                 continue
             tasks = self._tasks.by("service", service.meta.id) if named_tasks is None else named_tasks[service.meta.id]
             async for task in Yielder(tasks):
-                if self._is_wanted(task, query, terms):
+                if self._task_matches_query(task, query, terms):
                     total += 1
                     if on_page and (key := _task_key(prefix, task)) > after:
                         matches.append((key, partial(self._task_row, task)))
@@ -197,7 +203,7 @@ class ListBuilder:
                 named_tasks.setdefault(task.service_id, []).append(task)
         return named_tasks
 
-    def _is_wanted(self, task: objects.Task, query: Query, terms: tuple[str, ...]) -> bool:
+    def _task_matches_query(self, task: objects.Task, query: Query, terms: tuple[str, ...]) -> bool:
         if (not (query.ended or query.id) and is_history(task)) or (query.problems and not task_problem(task)):
             return False
         if not terms:

@@ -11,13 +11,12 @@ from proto.summaries_pb2 import Overview
 from spec.volumes.trash import is_listed
 
 PROBLEMS_MAX = 50
-NODE_PROBLEMS_MAX = (
-    20  # applies if there are other problems too: a lost rack must not hide the services that it took down
-)
+# Limits the hosts' problems if there are others too: a lost rack must not hide the services that it took down.
+NODE_PROBLEMS_MAX = 20
 
 
 async def overview_of(lists: ListBuilder) -> Overview:
-    """Returns the overview without its recent changes, which come from the events."""
+    """Returns the overview without its recent changes, which the caller adds from the event archive."""
     store = lists.store
     overview = Overview()
     counts = overview.counts

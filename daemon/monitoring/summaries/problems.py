@@ -22,6 +22,7 @@ _KINDS = {
     names.ROLLOUT_STUCK: Entry.KIND_ROLLOUT_STUCK,
     names.JOB_FAILED: Entry.KIND_JOB_FAILED,
 }
+# The kinds of objects that have rows in the lists.
 _WITH_ROWS = (objects.Node, objects.Service, objects.Volume)
 
 
@@ -45,7 +46,10 @@ class RowProblems:
         return next(filter(self._is_shown, self._health.of(subject.meta.id)), None)
 
     def of_overview(self) -> Iterator[Problem]:
-        """Yields the worst problem of each host, service and volume, and those of other objects that have no cause."""
+        """Yields the worst problem of each host, service and volume.
+
+        For other kinds of objects, it yields each problem that no other problem explains.
+        """
         for subject_id, (first, *_) in self._health.by_subject.items():
             if not isinstance(first.subject, _WITH_ROWS):
                 yield from (problem for problem in self._visible.of(subject_id) if not self._has_cause(problem))

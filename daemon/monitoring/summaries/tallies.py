@@ -18,16 +18,18 @@ CHANGES_KEPT_MAX = 2_000  # store changes buffered between two queries; with mor
 
 @dataclass(slots=True)
 class Tally:
+    """Holds the counts of one service's tasks."""
+
     wanted: int = 0
     running: int = 0
     ready: int = 0
-    updated: int = 0
+    updated: int = 0  # ready tasks of the service's current version
     task_count: int = 0
-    history_count: int = 0
-    troubled_count: int = 0
+    history_count: int = 0  # ended tasks that await no replacement
+    troubled_count: int = 0  # tasks for which `task_problem` returns a problem
     completed: int = 0
     restart_count: int = 0
-    failed_unix_ms: int = 0
+    failed_unix_ms: int = 0  # when a task last failed
 
 
 class Tallies:

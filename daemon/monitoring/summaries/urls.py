@@ -51,7 +51,8 @@ class Urls:
     def _route_urls(self, service: objects.Service) -> Iterator[tuple[int, str]]:
         """Yields the URLs of a service's routes.
 
-        If another service gives a name its TLS without a wildcard, the URL has `http`, which the proxy redirects.
+        If only another service's route enables TLS for a host name, and not through a wildcard, the URL has the scheme
+        `http`. It still works, since the proxy redirects it to `https`.
         """
         routes = service.spec.http.routes
         tls_hosts = {host for route in routes if route.HasField("tls") for host in route.hosts}

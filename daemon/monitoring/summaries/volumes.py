@@ -1,4 +1,4 @@
-"""Summarises a volume: its place, its backups, who mounts it, and what can be done to it. Pure."""
+"""Summarises a volume: its host, its backups, which services mount it, and what can be done to it. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from spec.volumes.trash import listed_snapshots
 
 
 def volume_summary(store: Store, volume: objects.Volume, node_name: Callable[[str], str]) -> VolumeSummary:
-    """Builds a volume's summary. `store` is the caller's view."""
+    """Builds a volume's summary. `store` is filtered by the caller's access."""
     supported = capabilities(volume.storage) if volume.node_id else DriverCapability(0)
     services = store.table(objects.Service).by("app", (volume.meta.tenant, volume.app))
     return VolumeSummary(

@@ -9,7 +9,7 @@ import trio
 
 T = TypeVar("T")
 
-ITEMS_PER_TURN = 100
+ITEMS_PER_TURN = 100  # items between two checkpoints
 
 
 class Yielder(Generic[T]):

@@ -1,4 +1,7 @@
-"""Sends alerts to webhooks, on the leader."""
+"""Sends alerts to webhooks, on the leader.
+
+A Notice is the stored record that one alert is to be sent, or has been sent, to one webhook.
+"""
 
 from __future__ import annotations
 
@@ -21,14 +24,17 @@ from spec.webhooks import gets_alerts
 
 POLL_INTERVAL_S = 600.0
 GATHER_S = 2.0  # delay between a change and its message, to batch changes
-PACE_S = 1.0  # between messages; Slack and Telegram take no more in the long run
+PACE_S = 1.0  # pause between messages; Slack and Telegram accept no higher sustained rate
 RETRY_WAITS_S = (1.0, 5.0, 15.0, 30.0, 60.0)  # the last wait repeats
-REFUSED_WAITS_S = (15.0, 60.0, 300.0)  # after a wrong password or the like, which may get an account locked
-REFUSALS_MAX = 5  # rejected messages per round
+REFUSED_WAITS_S = (15.0, 60.0, 300.0)  # after a refusal such as a wrong password; fast retries may lock the account
+REFUSALS_MAX = 5  # `_send_all` gives up after this many rejected messages
 
 
 class AlertSender:
-    """Sends what alerts_plan.py finds due. A message repeats only if the leader is lost between delivery and commit."""
+    """Sends the messages that alerts_plan.py finds due.
+
+    A message is sent twice only if the leader fails between delivering it and storing that fact.
+    """
 
     def __init__(self, context: VoterContext) -> None:
         self._context = context
@@ -39,14 +45,14 @@ class AlertSender:
             Loop(
                 "alert notices",
                 POLL_INTERVAL_S,
-                self._record,
+                self._update_notices,
                 changes_to("alerts", "webhooks", "notices"),
                 share_max=0.2,
             ),
             webhook_loop("alert webhooks", self._context.store, gets_alerts, self._serve),
         ]
 
-    async def _record(self) -> None:
+    async def _update_notices(self) -> None:
         await self._context.leading().writer.commit(plan_notices)
         self._changed.set()
 
@@ -56,19 +62,19 @@ class AlertSender:
         repeat_at_s = 0.0
         while (webhook := store.get(Webhook, webhook_id)) is not None:
             changed = self._changed.next
-            repeats = webhook.type == Webhook.TYPE_ALERTMANAGER
-            repeat = repeats and trio.current_time() >= repeat_at_s
-            due = due_messages(store, webhook, clock.unix_ms(), repeat)
+            needs_repeats = webhook.type == Webhook.TYPE_ALERTMANAGER
+            is_repeat_due = needs_repeats and trio.current_time() >= repeat_at_s
+            due = due_messages(store, webhook, clock.unix_ms(), is_repeat_due)
             if due.messages:
-                if failure := await self._send_all(webhook, repeat):
+                if failure := await self._send_all(webhook, is_repeat_due):
                     await self._back_off(webhook, failure, failures)
                     failures += 1
                     continue
                 failures = 0
-                repeat_at_s = trio.current_time() + ALERTMANAGER_REPEAT_S if repeat else repeat_at_s
+                repeat_at_s = trio.current_time() + ALERTMANAGER_REPEAT_S if is_repeat_due else repeat_at_s
                 continue
             wake_at_s = math.inf if due.again_ms is None else trio.current_time() + due.again_ms / 1000
-            with trio.move_on_at(repeat_at_s if repeats and not repeat else wake_at_s):
+            with trio.move_on_at(repeat_at_s if needs_repeats and not is_repeat_due else wake_at_s):
                 await changed.wait()
                 await trio.sleep(GATHER_S)
 
@@ -79,7 +85,7 @@ class AlertSender:
         failures = list[DeliveryResult]()
         while len(failures) < REFUSALS_MAX and not any(failure.again for failure in failures):
             try:
-                store = await context.current_store()  # a leader that was replaced must not send it too
+                store = await context.current_store()  # fails on a deposed leader, which must not send as well
             except Refused as refused:
                 return DeliveryResult(refused.message, again=True)
             pending = due_messages(store, webhook, clock.unix_ms(), repeat).messages

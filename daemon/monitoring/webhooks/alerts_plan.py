@@ -2,6 +2,9 @@
 
 A Notice is stored before an alert is sent, marked when the webhook has accepted it, and deleted when the webhook has
 accepted the alert's resolution. So any leader knows what is left to do.
+
+An alert is "explained" by another alert that is its cause. A `confined` webhook belongs to a tenant, and gets only that
+tenant's alerts.
 """
 
 from __future__ import annotations
@@ -21,13 +24,14 @@ from raft.store import OPERATIONS_MAX, Store
 from raft.transaction import PLAN_BYTES_MAX
 from spec.webhooks import ALERT, gets_alerts
 
-GROUP_INTERVAL_MS = 60_000  # further changes of a group are batched this long, unless all of it has resolved
+GROUP_INTERVAL_MS = 60_000  # minimum time between messages about one group, unless all its alerts have resolved
 UNSENT_KEPT_MS = 86_400_000  # a resolved alert that a webhook never accepted is retried for this long
 UNSENT_MS_MAX = 300_000  # an alert that stays undelivered for this long stops the heartbeat
-SEPARATE_MESSAGES_MAX = 5  # if more groups are due at once, people get a single digest
+SEPARATE_MESSAGES_MAX = 5  # if more groups are due at once, a chat or mail receiver gets a single digest
 DIGEST_GROUPS_MAX = 1_000
 ALERTMANAGER_GROUPS_MAX = 64  # in one request
-_FOR_PROGRAMS = (Webhook.TYPE_JSON, Webhook.TYPE_TEMPLATE)  # no digests: these match a resolution to its group
+# These types get no digests, since the receiving program matches a resolution to an earlier message by its group.
+_FOR_PROGRAMS = (Webhook.TYPE_JSON, Webhook.TYPE_TEMPLATE)
 
 
 @dataclass(frozen=True)
@@ -124,7 +128,8 @@ def due_messages(store: Store, webhook: Webhook, now_unix_ms: int, repeat: bool 
     explained: dict[str, list[Alert]] = defaultdict(list)
     if groups:
         for alert in store.table(Alert):
-            if _lacks_notice(store, webhook, alert):  # it gets one in a moment; without it the group may look resolved
+            # The alert's notice is about to be created. Until then its group is not sent, as it may look resolved.
+            if _lacks_notice(store, webhook, alert):
                 groups.pop(group_of(alert), None)
             if alert.explained_by and alert.state == Alert.STATE_FIRING and wants(webhook, alert):
                 explained[alert.explained_by].append(alert)
@@ -183,7 +188,7 @@ def plan_delivered(draft: Draft, webhook: Webhook, message: Message) -> None:
             continue
         is_repetition = notice is not None and notice.sent_unix_ms and notice.alert.severity == alert.severity
         if not (is_repetition and webhook.type == Webhook.TYPE_ALERTMANAGER):
-            after = deepcopy(notice) or _new_notice(webhook, alert)  # it may have been silenced on its way
+            after = deepcopy(notice) or _new_notice(webhook, alert)  # a silence may have deleted the notice
             after.sent_unix_ms = draft.now_unix_ms
             after.alert.severity = alert.severity
             (draft.create if notice is None else draft.update)(after)

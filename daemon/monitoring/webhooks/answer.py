@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 class DeliveryResult:
     """Holds the result of one delivery attempt.
 
-    `problem` is empty on full success. `again` means that a retry may help, and `partly` that only some recipients
-    accepted the message. `status` is the receiver's code and `said` its response text, which may quote secrets.
+    `problem` is empty on full success. `may_retry` means that a retry may help, and `partly` that only some recipients
+    accepted the message. `status` is the receiver's status code. `response_text` may quote secrets.
     """
 
     problem: str = ""

@@ -1,4 +1,8 @@
-"""Delivers one message to one webhook, by HTTP or mail, and stores the outcome."""
+"""Delivers one message to one webhook, by HTTP or mail, and stores the outcome.
+
+A `confined` webhook belongs to a tenant. The guard is called with each address that a delivery would connect to, and
+returns a reason to refuse it, or "".
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,10 @@ _KEY = re.compile(r"[\w.~+%-]{8,}")  # what may be a key in a URL, header or tem
 
 
 async def deliver(context: VoterContext, webhook: Webhook, message: Message) -> DeliveryResult:
-    """Makes one attempt. The result quotes no secret and, for a tenant, no response from a private network."""
+    """Makes one attempt to deliver the message.
+
+    The result quotes no secret. For a tenant's webhook, it also quotes no response from a private network.
+    """
     if is_rehearsal(context.store):
         return DeliveryResult(HELD_BACK, again=True)
     try:

@@ -1,4 +1,7 @@
-"""Sends events and audit records to webhooks. Every voter follows them, and the one that leads sends them."""
+"""Sends events and audit records to webhooks. Every voter follows them, and the one that leads sends them.
+
+A `confined` webhook belongs to a tenant, and gets only that tenant's events and records.
+"""
 
 from __future__ import annotations
 
@@ -26,11 +29,11 @@ from spec.app import DEFAULT_TENANT
 from spec.webhooks import ALERT, ALL, AUDIT, WARNING, names_alerts
 
 logger = logging.getLogger(__name__)
-WAITING_MAX = 1_000  # events for one webhook; older ones are dropped
+WAITING_MAX = 1_000  # events queued for one webhook; beyond that, the oldest are dropped
 BATCH_EVENTS_MAX = 50  # events in one request
 RETRY_WAITS_S = (1.0, 5.0, 25.0, 60.0, *(300.0,) * 12)  # about an hour in total
 AUDIT_RETRY_WAITS_S = (1.0, 5.0, 15.0, 30.0)  # the last wait repeats
-AUDIT_GATHER_S = 1.0  # between requests that are not full, since each one costs a commit
+AUDIT_GATHER_S = 1.0  # pause after a request with less than a full page of records, since each request costs a commit
 
 
 def wants(webhook: Webhook, event: objects.Event) -> bool:

@@ -20,7 +20,8 @@ from spec.audit import record_fields
 from spec.webhook_bodies import TEXT, Placeholders, content_type, render_body
 
 ALERTMANAGER_REPEAT_S = 60.0
-ALERTMANAGER_VALID_MS = 15 * 60_000  # outlasts an election, or a restart of the only host
+# How long Alertmanager keeps an alert firing without a repeat. This outlasts an election or a restart of the only host.
+ALERTMANAGER_VALID_MS = 15 * 60_000
 ALERTS_IN_JSON_MAX = 100
 _MARKUP = re.compile(r"(?<!\w)@(?=\w)|\](?=\()")
 _LINK_OR_TAG = re.compile(r"<(?=\S)")
@@ -67,7 +68,7 @@ def _break_mime_encoding(text: str) -> str:
 
 
 def _no_mentions(text: str) -> str:
-    """Breaks up Markdown mentions and links with a zero-width space, since no escape also works in Slack."""
+    """Breaks up Markdown mentions and links with a zero-width space, since Slack has no escape for them."""
     return _MARKUP.sub("\\g<0>\u200b", text)
 
 
@@ -93,7 +94,7 @@ _DISCORD = Style(
     "```",
     lambda text: text.replace("`", "`\u200b"),
 )
-_NTFY = Style(4_000, lambda text: len(text.encode()))  # from 4,096 bytes on, it becomes an attachment
+_NTFY = Style(4_000, lambda text: len(text.encode()))  # ntfy turns 4,096 bytes or more into an attachment
 _TELEGRAM = Style(4_096, _utf16_units, _no_mentions)
 _TEMPLATE = Style(4_000, _utf16_units, _disable_markup)
 
@@ -173,14 +174,17 @@ def _telegram(message: Message, envelope: Envelope) -> Request:
     path = url.path.rstrip("/").removesuffix("/sendMessage") + "/sendMessage"
     text = _with_title(message, envelope, _TELEGRAM)
     body: dict[str, Any] = {"text": text, "link_preview_options": {"is_disabled": True}}
-    if envelope.webhook.recipients:  # or else the URL names the chat
+    if envelope.webhook.recipients:  # without a recipient, the URL names the chat
         chat, _, topic = envelope.webhook.recipients[0].partition(":")
         body |= {"chat_id": chat, "message_thread_id": int(topic)} if topic else {"chat_id": chat}
     return _as_json(url._replace(path=path).geturl(), body)
 
 
 def _alertmanager(message: Message, envelope: Envelope) -> Request:
-    """Builds the Alertmanager request. Resolved alerts come first, since a recurring problem has the same labels."""
+    """Builds the Alertmanager request.
+
+    Resolved alerts come first: if a problem has returned, its new alert has the same labels, and must stay firing.
+    """
     url = urlsplit(envelope.url)
     path = url.path.rstrip("/").removesuffix("/api/v2/alerts") + "/api/v2/alerts"
     alerts = [_for_alertmanager(alert, envelope, firing=False) for alert in (*message.resolved, *message.superseded)]

@@ -15,7 +15,7 @@ from proto.process import clock
 from proto.webhooks_pb2 import Webhook
 
 RETRY_S = 10.0
-FAILING_MS_MAX = 300_000
+FAILING_MS_MAX = 300_000  # heartbeats stop once one of the leader's loops has been failing for this long
 
 
 class Heartbeats:
@@ -37,7 +37,7 @@ class Heartbeats:
 
     async def _beat(self, webhook: Webhook) -> DeliveryResult:
         try:
-            store = await self._context.current_store()  # confirmed by a majority
+            store = await self._context.current_store()  # fails unless a majority confirms the leader
             failing = self._context.leading().failing
         except Refused as refused:
             return DeliveryResult(refused.message, again=True)

@@ -35,7 +35,10 @@ class Options:
 async def post(
     url: str, body: bytes, secret: bytes, guard: Guard = address_problem, options: Options | None = None
 ) -> DeliveryResult:
-    """Sends the request once, with an HMAC signature if there is a secret, and returns the result."""
+    """Sends the request once, with an HMAC signature if there is a secret, and returns the result.
+
+    `guard` is called with each address before connecting, and returns a reason to refuse it, or "".
+    """
     options = options or Options()
     headers = {"content-type": JSON} if body else {}
     if secret:
@@ -57,10 +60,10 @@ async def post(
         return DeliveryResult(f"{error}; create the webhook again")
     except (AddressRefused, http_client.NoResponse) as error:
         return DeliveryResult(str(error), again=isinstance(error, http_client.NoResponse))
-    again = response.status in (408, 429) or response.status >= 500
+    is_retryable = response.status in (408, 429) or response.status >= 500
     text = response.body.decode(errors="replace")
-    wait_s = retry_after_s(response.retry_after, text, clock.unix_ms()) if again else 0.0
-    return DeliveryResult(response.problem, again, wait_s, status=f"status {response.status}", said=text)
+    wait_s = retry_after_s(response.retry_after, text, clock.unix_ms()) if is_retryable else 0.0
+    return DeliveryResult(response.problem, is_retryable, wait_s, status=f"status {response.status}", said=text)
 
 
 def retry_after_s(header: str, body: str, now_unix_ms: int) -> float:

@@ -21,7 +21,7 @@ from daemon.monitoring.webhooks.answer import DeliveryResult
 from daemon.node.outgoing import CONNECT_S_MAX, AddressRefused, Guard, addresses_of, describe_failure, trust
 from spec.webhooks import IMPLICIT_TLS, PLAIN_SMTP, STARTTLS, port_of
 
-TRY_S_MAX = 45.0  # servers delay their greeting, and scan a message before they take it
+TRY_S_MAX = 45.0  # servers may delay their greeting, and scan a message before they accept it
 QUIT_S_MAX = 1.0
 ANSWER_LINES_MAX = 1_000  # reply lines per connection
 _SEVEN_BITS = policy.SMTP.clone(cte_type="7bit")
@@ -57,7 +57,10 @@ class Server:
 
 
 async def send(server: Server, mail: Mail, guard: Guard) -> DeliveryResult:
-    """Makes one attempt to send the mail."""
+    """Makes one attempt to send the mail.
+
+    `guard` is called with each address before connecting, and returns a reason to refuse it, or "".
+    """
     host = urlsplit(server.url).hostname or ""
     port = port_of(server.url)
     try:
@@ -129,7 +132,7 @@ def _run_session(connection: socket.socket, server: Server, mail: Mail) -> Deliv
     parts = urlsplit(server.url)
     local_hostname = socket.gethostname()
     host = parts.hostname or ""
-    # Relays refuse such host names.
+    # SMTP relays refuse an unqualified, local or non-ASCII host name in EHLO.
     if "." not in local_hostname or local_hostname.startswith("localhost") or not local_hostname.isascii():
         local_hostname = mail.sender.rpartition("@")[2]
     connection.settimeout(TRY_S_MAX)

@@ -31,8 +31,8 @@ _CONTROLS = re.compile(r"\x1b\[[0-9;]{0,32}m|[\x00-\x08\x0e-\x1f\x7f-\x9f\u202a-
 class Message:
     """Holds the alerts, events or audit records that are sent together.
 
-    `firing` includes the group's alerts that were sent before. `affected` has the alerts that the others explain,
-    and `superseded` the alerts as they were sent before their severity rose.
+    Related alerts form a group, and `firing` includes those of the group that were sent before. `affected` has further
+    alerts that are caused by the firing ones. `superseded` has the alerts as they were sent before their severity rose.
     """
 
     firing: Sequence[Alert] = ()
@@ -109,7 +109,11 @@ class Style:
 
 
 def text_of(message: Message, style: Style, title: str = "") -> str:
-    """Renders whole lines only, so that no escape or fence is cut. Log lines fill the rest, the newest first."""
+    """Renders the message within the style's size limit.
+
+    Only whole lines are included, so that no escape or code fence is cut. Log lines fill the remaining space, and the
+    newest are preferred.
+    """
     lines = [*filter(None, [title]), *message.lines()]
     output: list[str] = []
     remaining = style.size_max - len(_LEFT_OUT) - 8

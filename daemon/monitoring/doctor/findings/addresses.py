@@ -1,4 +1,8 @@
-"""Finds problems with the addresses of the cluster and of its services. Pure."""
+"""Finds problems with the addresses of the cluster and of its services. Pure.
+
+A cluster address is an IP address or DNS name that leads to healthy hosts. Its hook is the program or provider call
+that points it at them.
+"""
 
 from __future__ import annotations
 
@@ -38,6 +42,7 @@ class HostAddresses:
 
 
 def has_own_addresses(spec: objects.ServiceSpec) -> bool:
+    """Returns whether the service has a floating address, or publishes a port at one specific host address."""
     return bool(spec.floating_addresses) or any(map(_is_bound_to_one_address, spec.ports))
 
 
@@ -75,7 +80,8 @@ def address_failures(address: ClusterAddress) -> Iterator[Finding]:
             f"it is tried again; to change its settings, run `fairway network address rm {address.meta.name}` and "
             "create it again. A program must be on every voter",
         )
-    if address.HasField("status") and not (status.hosts or status.held):
+    is_suppressed_by_rehearsal = status.held
+    if address.HasField("status") and not (status.hosts or is_suppressed_by_rehearsal):
         yield error(
             CHECK,
             f"no host of this cluster can serve {subject}",
@@ -114,6 +120,7 @@ def _warnings(store: Store, address: ClusterAddress) -> Iterator[Finding]:
             f"{subject} has both private and public addresses",
             "leave hosts out with --constraint, or give them the label ingress-address=IP",
         )
+    # A dark region has stopped answering. A passive region does not maintain this DNS name itself.
     for name in status.dark_regions:
         yield warning(CHECK, f"region {name} is dark, and is left out of {subject}", "it returns by itself")
     for name in status.passive_regions:

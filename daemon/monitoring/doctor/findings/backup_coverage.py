@@ -1,6 +1,7 @@
 """Finds data that has no backup, or only one that may not restore. Pure.
 
-The findings are notes: a cluster without backups is healthy, and scripts rely on the exit status.
+The findings are only notes, which leave the exit status of `fairway doctor` alone: a cluster without backups is
+healthy, and scripts rely on that status.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ def coverage_findings(
     data_volumes = sorted(filter(_holds_data, volumes), key=name_in_cluster)
     long_running = [service for service in present if not is_job(service.spec)]
     findings = [
-        *_live_copies(data_volumes, long_running, by_app),
+        *_inconsistent_backups(data_volumes, long_running, by_app),
         *_without_schedule([*filter(is_named, data_volumes)], by_app, targets),
         *_anonymous(data_volumes),
         *(finding for service in present for finding in _external_mounts(service)),
@@ -52,6 +53,7 @@ def coverage_findings(
 
 
 def _holds_data(volume: Volume) -> bool:
+    """Returns whether the volume is in use and has more than its initial files on a disk."""
     gone = volume.removing or in_trash(volume)
     return has_held_data(volume) and not (gone or volume.unchanged or volume.storage.driver == MEMORY)
 
@@ -59,7 +61,10 @@ def _holds_data(volume: Volume) -> bool:
 def _without_schedule(
     volumes: Sequence[Volume], by_app: dict[App, list[Service]], targets: Sequence[BackupTarget]
 ) -> Iterator[Finding]:
-    """Yields notes on volumes without a scheduled backup. Copies do not count: damage reaches them within a minute."""
+    """Yields notes on volumes without a scheduled backup.
+
+    Copies on other hosts do not count as backups, since damage to the data reaches them within a minute.
+    """
     target = targets[0].meta.name if len(targets) == 1 else "TARGET"
     first_step = "" if targets else "create a target (`fairway backup target create --help`), and "
     compose_keys: dict[App, dict[str, None]] = defaultdict(dict)
@@ -110,14 +115,16 @@ def _external_mounts(service: Service) -> Iterator[Finding]:
         yield shown_note(CHECK, message, "back it up on its server")
 
 
-def _live_copies(
+def _inconsistent_backups(
     volumes: Sequence[Volume], services: Sequence[Service], by_app: dict[App, list[Service]]
 ) -> Iterator[Finding]:
-    live: dict[str | tuple[str, str, str], Volume] = {}  # by id, and by tenant, app and key in the Compose file
-    for volume in filter(_is_copied_live, volumes):
+    """Yields notes on databases whose files are backed up while they change, without a snapshot or a dump."""
+    # Each volume is entered twice: by id, and by tenant, app and key in the Compose file.
+    without_snapshot: dict[str | tuple[str, str, str], Volume] = {}
+    for volume in filter(_is_backed_up_without_snapshot, volumes):
         app = tenant_of(volume), volume.app
-        live[volume.meta.id] = live[*app, key_in_file(volume, by_app.get(app, ()))] = volume
-    if live:
+        without_snapshot[volume.meta.id] = without_snapshot[*app, key_in_file(volume, by_app.get(app, ()))] = volume
+    if without_snapshot:
         for service in services:
             spec = service.spec
             if has_dump(spec.backup) or not is_database(spec.container.image):
@@ -129,7 +136,9 @@ def _live_copies(
                 spec.external_volumes.get(mount.source) or (tenant_of(service), service.app, mount.source)
                 for mount in writable_mounts
             )
-            if names := sorted({full_name(live[key]) for key in keys if key in live and key[-1]}):
+            if names := sorted(
+                {full_name(without_snapshot[key]) for key in keys if key in without_snapshot and key[-1]}
+            ):
                 message = (
                     f"{name_in_cluster(service)} is a database, and {', '.join(names)} is backed up as a live copy, "
                     "whose files may not fit together"
@@ -138,6 +147,6 @@ def _live_copies(
                 yield shown_note(CHECK, message, f"give the service `x-fairway: {{backup: {backup}}}`")
 
 
-def _is_copied_live(volume: Volume) -> bool:
+def _is_backed_up_without_snapshot(volume: Volume) -> bool:
     has_snapshots = volume.storage.driver == IMAGE and DriverCapability.SNAPSHOT in capabilities(volume.storage)
     return volume.HasField("backup") and not has_snapshots

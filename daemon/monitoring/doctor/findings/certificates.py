@@ -1,4 +1,7 @@
-"""Finds problems with the certificates of routes, for `doctor` and for alerts. Pure."""
+"""Finds problems with the certificates of routes, for `doctor` and for alerts. Pure.
+
+`certificate.own` describes a certificate that the user supplied in a secret, rather than one from an issuer.
+"""
 
 from __future__ import annotations
 
@@ -21,11 +24,11 @@ def certificate_findings(certificates: Sequence[Certificate], now_unix_ms: int) 
     for certificate in sorted(certificates, key=lambda certificate: certificate.meta.name):
         if certificate.own.problem:
             by_secret.setdefault(tuple(certificate.own.file_ids), []).append(certificate)
-    yield from (_own_certificate_finding(group, now_unix_ms) for group in by_secret.values())
+    yield from (_supplied_certificate_finding(group, now_unix_ms) for group in by_secret.values())
     yield from filter(None, (_certificate_finding(certificate, now_unix_ms) for certificate in certificates))
 
 
-def _own_certificate_finding(certificates: Sequence[Certificate], now_unix_ms: int) -> Finding:
+def _supplied_certificate_finding(certificates: Sequence[Certificate], now_unix_ms: int) -> Finding:
     """Returns one finding for all host names that use the same user-supplied certificate."""
     supplied = certificates[0].own
     hosts = format_list([certificate.meta.name for certificate in certificates])
@@ -56,6 +59,6 @@ def _certificate_finding(certificate: Certificate, now_unix_ms: int) -> Finding 
 def certificate_expiry(certificate: Certificate, now_unix_ms: int) -> Finding | None:
     """Returns the certificate's finding once expiry is near; until then, a failed renewal has many retries left."""
     if certificate.own.problem:
-        return _own_certificate_finding([certificate], now_unix_ms)
+        return _supplied_certificate_finding([certificate], now_unix_ms)
     near = certificate.not_after_unix_ms - now_unix_ms < CERTIFICATE_LEFT_MS_WARN
     return _certificate_finding(certificate, now_unix_ms) if near else None

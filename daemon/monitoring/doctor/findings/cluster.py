@@ -58,7 +58,9 @@ DOWN_ADVICE = (
     "look at its power and its network, and at `systemctl status fairwayd` and `fairway status` there; "
     f"{MOVED_ADVICE}; only if it is lost with its volumes: `fairway host rm --force`"
 )
+# For a host that still answers on the network while its fairwayd does not.
 SILENT_ADVICE = "look at `systemctl status fairwayd`, `fairway status` and `journalctl -u fairwayd` there"
+# For a down host whose tasks are not replaced, because their services have `on_disconnect: keep`.
 KEPT_ADVICE = "look at the link to its site; if the host is lost, `fairway host drain` replaces the tasks that it keeps"
 CLUSTER = "cluster"
 CHECKS = (
@@ -106,14 +108,14 @@ class ClusterFacts:
     tasks: Sequence[objects.Task]
     now_unix_ms: int
     ca_left_ms: int | None = None
-    rebalance_pending: bool = False  # a host came back too late for its tasks
+    rebalance_pending: bool = False  # a host came back after its tasks had been replaced elsewhere
     webhooks: Sequence[Webhook] = ()
     certificates: Sequence[Certificate] = ()
     volumes: Sequence[objects.Volume] = ()
     maintenances: Sequence[Maintenance] = ()
     backup_targets: Sequence[BackupTarget] = ()
     faults: Sequence[PlannerFault] = ()
-    rehearsal: bool = False  # what a rehearsal suppresses is not a fault
+    rehearsal: bool = False  # a rehearsal sends no webhooks, which is not a problem
     lacks_state: bool = False  # the voter that was asked has lost the state; its own finding says what to do
     accounts: Sequence[Account] = ()
 
@@ -241,6 +243,7 @@ def _round_trips_ms(facts: ClusterFacts) -> dict[str, Mapping[str, int]]:
 
 def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
     waiting_counts: Counter[str] = Counter()  # tasks by host
+    # Tasks that are not replaced while their host is down (`on_disconnect: keep`), by host.
     kept_counts = Counter(task.node_id for task in facts.tasks if kept(task))
     for node in facts.nodes:
         answer = facts.answers.get(node.meta.id)
@@ -248,6 +251,7 @@ def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
         left_ms = node.awaited_until_unix_ms - facts.now_unix_ms
         if node.state == objects.NODE_STATE_DOWN and left_ms > 0:
             waiting_counts = waiting_counts or Counter(task.node_id for task in facts.tasks if alive(task))
+            # The host's tasks wait for its return. `held` means that many hosts stopped answering at once.
             reason = "fell silent with many others" if node.held else "is not back since the whole cluster stopped"
             finding = error(
                 "hosts",
@@ -392,7 +396,10 @@ _PAGES = {
 
 
 def _conditions(facts: ClusterFacts, names: Mapping[str, str]) -> Iterator[Finding]:
-    """Yields the hosts' stored conditions, except stale ones and path failures that a host has just reported."""
+    """Yields the conditions (lasting problems) that are stored for each host.
+
+    Omits those that concern a down host, and failing paths that the host has just reported in its answer.
+    """
     down = {node.meta.id for node in facts.nodes if node.state == objects.NODE_STATE_DOWN}
     for node in facts.nodes:
         answer = facts.answers.get(node.meta.id)

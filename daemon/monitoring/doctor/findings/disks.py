@@ -1,4 +1,7 @@
-"""Finds tenants that are near their limit of disk space outside sized volumes, or have no limit. Pure."""
+"""Finds tenants that are near their limit of written bytes, or have no such limit. Pure.
+
+Written bytes are the disk space that a tenant uses outside volumes of a fixed size.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from proto.doctor_pb2 import Finding
 from spec.formatting import bytes_text
 from spec.tenants import INITIAL_WRITTEN_BYTES
 
-NEAR_SHARE = 0.8
+NEAR_SHARE = 0.8  # fraction of the limit above which a warning is given
 
 
 def disk_quota_findings(tenants: Iterable[objects.Tenant]) -> Iterator[Finding]:

@@ -1,6 +1,6 @@
 """Reports the security settings that the cluster leaves open. Pure.
 
-These are choices, so they do not change the exit status.
+These settings may be deliberate, so the findings do not change the exit status of `fairway doctor`.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ def exposure_findings(store: Store) -> Iterator[Finding]:
 
 def grant_findings(store: Store, now_unix_ms: int) -> Iterator[Finding]:
     """Yields notes on grants for apps that allow more than they seem to."""
+    # An account with `old_secret` belongs to a token that was renewed, and is skipped below.
     accounts = (
         account for account in store.table(Account) if state_of(account, now_unix_ms) in (State.ACTIVE, State.INVITED)
     )
@@ -48,16 +49,17 @@ def grant_findings(store: Store, now_unix_ms: int) -> Iterator[Finding]:
         for grant in account.grants
     ]
     grants += [(f"rule {rule.meta.name}", rule.grant) for rule in store.table(OidcRule)]
-    holders_by_gap: dict[tuple[str, str], set[str]] = {}
+    holders_by_right: dict[tuple[str, str], set[str]] = {}
     for holder, grant in grants:
         if grant.app and not grant.rule_id and Verb.DEPLOY in verbs_of(grant.role):
-            for gap in _gaps(store, grant):
-                holders_by_gap.setdefault(gap, set()).add(f"{holder} ({grant.app})")
-    for (action, advice), holders in holders_by_gap.items():
+            for hidden_right in _hidden_rights(store, grant):
+                holders_by_right.setdefault(hidden_right, set()).add(f"{holder} ({grant.app})")
+    for (action, advice), holders in holders_by_right.items():
         yield _security_note(f"{names_text(sorted(holders), 'grants', GRANTS_SHOWN_MAX)} may {action}", advice)
 
 
-def _gaps(store: Store, grant: Grant) -> Iterator[tuple[str, str]]:
+def _hidden_rights(store: Store, grant: Grant) -> Iterator[tuple[str, str]]:
+    """Yields what the grant allows beyond the obvious, each with advice on how to prevent it."""
     regrant_advice = "repeat the grant with `fairway auth grant`, or create the rule again, and add"
     if is_pattern(grant.app) and not grant.previews:
         yield "create apps that never expire", f"if they are meant to be previews, {regrant_advice} --previews"

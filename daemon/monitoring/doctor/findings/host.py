@@ -1,4 +1,7 @@
-"""Finds the problems of one host by applying thresholds to facts collected elsewhere. Pure."""
+"""Finds the problems of one host by applying thresholds to facts collected elsewhere. Pure.
+
+Drift is a difference between the kernel's network state and the desired one, which fairwayd has found and repaired.
+"""
 
 from __future__ import annotations
 
@@ -28,8 +31,8 @@ TABLE_USED_FRACTION_ERROR = 0.95
 CERTIFICATE_LEFT_MS_WARN = 14 * 86_400_000
 CERTIFICATE_LEFT_MS_ERROR = 2 * 86_400_000
 RECENT_DRIFT_S = 600.0
-LOOP_FAILING_S_MIN = 3.0  # a round may fail while another host takes over
-DRIFT_KEPT = 50  # only this many of the newest differences are recorded
+LOOP_FAILING_S_MIN = 3.0  # a loop of the leader may fail briefly while leadership changes
+DRIFT_KEPT = 50  # the host records only this many of the newest differences
 
 # All checks of a host, in the order in which they are reported.
 CHECKS = (
@@ -78,7 +81,10 @@ MACHINE_CHECKS = (
 
 @dataclass(frozen=True)
 class HostFacts:
-    """Holds what was observed on a host. A field that could not be observed keeps its default, which is no problem."""
+    """Holds what was observed on a host.
+
+    A field that could not be observed keeps its default, which produces no finding.
+    """
 
     containerd_error: str = ""
     missing_features: Sequence[str] = ()
@@ -88,9 +94,9 @@ class HostFacts:
     volumes: Sequence[VolumeSample] = ()
     memory_available_bytes: int = 0
     memory_bytes: int = 0
-    own_descriptors: int = 0
+    own_descriptors: int = 0  # file descriptors of fairwayd
     own_descriptors_max: int = 0
-    descriptors: int = 0
+    descriptors: int = 0  # file descriptors of the whole system
     descriptors_max: int = 0
     connections: int = 0
     connections_max: int = 0
@@ -106,10 +112,10 @@ class HostFacts:
     path_problems: Sequence[str] = ()
     local_dns_ok: bool = True
     upstreams: Sequence[str] = ()
-    upstreams_silent: Sequence[str] = ()
+    upstreams_silent: Sequence[str] = ()  # upstream name servers that do not answer
     foreign_firewalls: Sequence[str] = ()
     blocking_firewalls: Sequence[str] = ()  # chains that drop what the cluster sends
-    ports_taken: Sequence[str] = ()  # published ports that a host program holds, with its name
+    ports_taken: Sequence[str] = ()  # published ports on which another program listens, with that program's name
     other_programs: OtherPrograms = field(default_factory=OtherPrograms)
     raft_error: str = ""
     raft_disk_full: bool = False

@@ -1,4 +1,8 @@
-"""Finds problems with hosts' addresses: a refused new address, a running copy of the host, or a closed port. Pure."""
+"""Finds problems with a host's address. Pure.
+
+These are a new address that the cluster refused, a clone of the machine that runs with the same identity, and a closed
+UDP port.
+"""
 
 from __future__ import annotations
 

@@ -28,6 +28,7 @@ def why_overdue(service: objects.Service, tasks: Sequence[objects.Task], now_uni
         previous, last = service.runs[-2:]
         replaced = previous.outcome == objects.JobRun.OUTCOME_STOPPED and previous.generation == last.generation
         replaced = replaced and not previous.by_service_stop
+        # `moment_unix_ms` is a run's scheduled time, and 0 for a run that was started by a deploy or by hand.
         if replaced and previous.moment_unix_ms and last.moment_unix_ms and not last.outcome:
             return f"run {previous.number} was stopped unfinished, because the next one was due"
     return ""

@@ -64,6 +64,7 @@ def other_program_findings(programs: OtherPrograms, firewalls: Sequence[str], *,
             _remove_table_command(path),
         )
     if in_cluster:
+        # A network of this host is hidden if an address pool of the cluster overlaps it.
         for network in programs.networks_hidden:
             yield error(
                 "address pools",

@@ -30,9 +30,11 @@ def region_finding(region: Region) -> Finding | None:
     if region.state == Region.STATE_REFUSING:
         advice = f"run `fairway region rm {name}`, or pair them again"
         return warning(_CHECK, f"region {name} no longer accepts this one", advice)
+    # Pairing is the handshake that links two regions.
     if region.state == Region.STATE_PAIRING and region.problem:
         advice = f"it is tried again until `fairway region rm {name}`"
         return warning(_CHECK, f"region {name} has not confirmed the pairing{detail}", advice)
+    # A gateway is a host of the other region that accepts calls to the services which that region exports.
     if region.gateway_problem:
         message = f"the exports of region {name} cannot be reached: {region.gateway_problem}"
         return warning(_CHECK, message, gateway_advice(name))

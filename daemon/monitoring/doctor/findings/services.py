@@ -1,4 +1,8 @@
-"""Finds the problems of one service in its tasks, runs and rollout. Pure."""
+"""Finds the problems of one service in its tasks, runs and rollout. Pure.
+
+A service's `generation` numbers the versions of its specification. A task or run records the generation that it was
+created from.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,8 @@ from spec.formatting import duration_text, plural
 
 RECENT_MS = 600_000  # for how long a crash counts
 LOOP_WINDOW_MS = 3_600_000  # how long a crash counts towards a restart loop, if a recent crash has followed it
-CRASHES_MIN = 3  # crashes of one slot that make a restart loop; the store keeps no more (HISTORY_PER_SLOT_MAX)
+# Crashes of one slot that make a restart loop. The store keeps no more ended tasks per slot (HISTORY_PER_SLOT_MAX).
+CRASHES_MIN = 3
 ROLLOUT_STALLED_MS_MAX = 900_000
 ROLLED_BACK_MS_MAX = 86_400_000  # for how long a rollback is reported, unless a deploy follows
 FAILURE_ADVICE = "`fairway ps -a {name}` and `fairway logs {name}` say more"
@@ -56,7 +61,7 @@ class ServiceHealth:
         self.tasks = tasks
         self.now_unix_ms = now_unix_ms
         self.name = f"{service.app}/{service.meta.name}"
-        self.wanted = desired_running_count(service, tasks)
+        self.wanted = desired_running_count(service, tasks)  # the number of tasks that should run
         self.ready_tasks = [
             task for task in tasks if wanted(task) and task.status.ready and gets_traffic(service, task)
         ]
@@ -78,6 +83,7 @@ class ServiceHealth:
         return sorted((task for task in recent if (task.slot, task.generation) in current_slots), key=_end_unix_ms)
 
     def shortfall(self) -> ServiceProblem | None:
+        """Reports that fewer tasks are ready than the service should have."""
         if self.ready >= self.wanted:
             return None
         reason = format_list(sorted(set(map(_why_unready, self.unready)) or {"no task was made yet"}))
@@ -121,13 +127,14 @@ class ServiceHealth:
         )
 
     def tolerated_failure(self) -> ServiceProblem | None:
-        """Reports tasks that stay in service despite their health check."""
+        """Reports tasks that still get traffic although their health check fails."""
         failing = sorted(
             (task for task in self.ready_tasks if task.status.health == objects.HEALTH_UNHEALTHY), key=age_key
         )
         if not failing:
             return None
         names = format_list(sorted(task.meta.name for task in failing))
+        # A `spared` task is unhealthy, but its host lets it run, for the reason in its status message.
         explanation = "" if failing[0].status.spared else ", and `on_unhealthy: keep` lets it serve"
         return self._problem(
             f"the health check of {names} fails{explanation} ({failing[0].status.message})",
@@ -177,7 +184,7 @@ class ServiceHealth:
         return max(ready_ms, default=0) > longest_ms + WINDOW_MS_DEFAULT
 
     def last_crash(self) -> ServiceProblem:
-        """Describes the last crash of a loop whose earlier ones the store has forgotten."""
+        """Describes the last crash of a restart loop whose earlier crashes are no longer in the store."""
         last = self.crashes[-1]
         return self._problem(f"{last.meta.name} has failed again: {end_reason(last)}", FAILURE_ADVICE, last)
 
@@ -188,7 +195,10 @@ class ServiceHealth:
         return self._problem(f"{last.meta.name} was killed for lack of memory", OOM_ADVICE, last)
 
     def disk_stop(self, replaced_ms_max: int = 0) -> ServiceProblem | None:
-        """Reports tasks that were stopped for their disk use and await an operator, or were only just replaced."""
+        """Reports tasks that were stopped for using too much disk space.
+
+        Such a task counts while it waits for an operator or, if it was replaced, until `replaced_ms_max` after its end.
+        """
         stopped = [
             task
             for task in filter(is_disk_stopped, self.tasks)
@@ -209,7 +219,8 @@ class ServiceHealth:
         runs = self.service.runs
         if not (is_job(self.service.spec) and runs and runs[-1].outcome == objects.JobRun.OUTCOME_FAILED):
             return None
-        if self.service.skipped and runs[-1].generation != self.service.generation:  # that version was rolled back
+        # `skipped`: a rollback restored the job's current version without running it, so the failed run is obsolete.
+        if self.service.skipped and runs[-1].generation != self.service.generation:
             return None
         return self._failure_of(runs[-1], "its last run", "; `fairway trigger {name}` runs it again")
 
@@ -290,7 +301,7 @@ class ServiceHealth:
         return self._problem(message.removesuffix(": "), advice, task, progress_unix_ms)
 
     def _stuck_canary(self, advice: str) -> ServiceProblem | None:
-        """Reports a step whose wait is long over, and whose check does not pass."""
+        """Reports a step of a canary rollout whose waiting time is long over, and whose check still does not pass."""
         rollout = self.service.rollout
         steps = self.service.spec.rollout.steps
         if not has_active_canary_check(self.service) or rollout.check_state == objects.CHECK_STATE_GOOD:
@@ -311,7 +322,10 @@ def start_period_ms(spec: objects.ServiceSpec) -> int:
 
 
 def _has_crashed(task: objects.Task) -> bool:
-    """Returns whether the task ended badly by itself. A worker that exits with 0 after some work has not crashed."""
+    """Returns whether the task failed by itself.
+
+    Exiting with 0 counts as a crash only if the task is always restarted and ran for a short time.
+    """
     status = task.status
     if not ended(task) or status.state == objects.TASK_STATE_LOST or task.interrupted:
         return False
@@ -323,7 +337,7 @@ def _has_crashed(task: objects.Task) -> bool:
 
 
 def _end_unix_ms(task: objects.Task) -> int:
-    """Returns when the task ended, capped at the leader's write time because its host's clock may be ahead."""
+    """Returns when the task ended, but no later than when the leader stored that, since a host's clock may be ahead."""
     return min(task.status.finished_unix_ms or task.meta.updated_unix_ms, task.meta.updated_unix_ms)
 
 

@@ -1,4 +1,8 @@
-"""Describes the paths between the sites of a stretched cluster, and finds their problems. Pure."""
+"""Describes the paths between the sites of a cluster, and finds their problems. Pure.
+
+Each site is a zone. The relay is a host with a public address that forwards traffic between sites that have none. A
+"public place" is a host's public address with its port.
+"""
 
 from __future__ import annotations
 
@@ -69,7 +73,7 @@ def site_findings(facts: SiteFacts) -> Iterator[Finding]:
         message = f"no leader answers; {remote[0].meta.name} is reached {format_path(local, remote[0], facts.relay)}"
         yield warning(CHECK, message, path_advice(local, remote[0], facts.relay))
     nodes_by_path = ([node for node in remote if path_between(local, node, True) is path] for path in Path)
-    if paths := [_format_kind(facts, nodes) for nodes in nodes_by_path if nodes]:
+    if paths := [_format_shared_path(facts, nodes) for nodes in nodes_by_path if nodes]:
         yield note(CHECK, f"from zone {zone_of(local) or '(none)'}: {format_list(paths)}")
 
 
@@ -88,7 +92,7 @@ def _voters_first(node: objects.Node) -> tuple[bool, str]:
     return not node.voter, node.meta.name
 
 
-def _format_kind(facts: SiteFacts, nodes: list[objects.Node]) -> str:
+def _format_shared_path(facts: SiteFacts, nodes: list[objects.Node]) -> str:
     """Describes the path to hosts that are all reached in the same way."""
     path_text = format_path(facts.own, nodes[0], facts.relay)
     if len(nodes) > 1 and nodes[0].public_address:
@@ -111,7 +115,7 @@ def configured_findings(configured: str, local_node: objects.Node | None) -> Ite
 
 
 def relay_findings(nodes: Collection[objects.Node]) -> list[Finding]:
-    """Reports a stretched cluster that has no relay between its sites, or no spare one."""
+    """Reports a cluster that has no relay between its sites, or no host that could replace the relay."""
     public_nodes = [node for node in nodes if node.public_address and node.state != objects.NODE_STATE_DOWN]
     if len(public_nodes) > 1 or len({zone_of(node) for node in nodes if not node.public_address}) <= 1:
         return []

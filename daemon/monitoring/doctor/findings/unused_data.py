@@ -1,4 +1,7 @@
-"""Finds host data that belongs to no volume or was set aside. Adoptable data is reported on its volume. Pure."""
+"""Finds data on hosts that belongs to no volume, or that was set aside when other data replaced it. Pure.
+
+Unused data that an existing volume could take over is not reported here, but among that volume's problems.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Finds the hosts whose security updates stay pending. Pure."""
+"""Finds the hosts whose security updates stay pending. Pure.
+
+A patch run is a maintenance run (`fairway maintenance run --patch`) that installs updates on hosts.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ from spec.maintenance.runs import step_of
 
 _DAY_MS = 86_400_000
 PENDING_MS_MAX = 2 * _DAY_MS  # enough for unattended-upgrades, which runs once a day
-SCHEDULED_PENDING_MS_MAX = 40 * _DAY_MS  # monthly windows are up to five weeks apart
+SCHEDULED_PENDING_MS_MAX = 40 * _DAY_MS  # monthly maintenance windows are up to five weeks apart
 
 
 def has_security_updates(node: objects.Node) -> bool:
@@ -65,15 +68,16 @@ class PendingUpdates:
         node_ids: set[str] = set()
         for schedule in self._store.table(MaintenanceSchedule):
             if schedule.spec.patch and schedule.next_end_unix_ms:
-                with contextlib.suppress(Refused):  # it names a host that has left, and starts no run
+                with contextlib.suppress(Refused):  # a schedule that names a removed host starts no run
                     node_ids.update(node.meta.id for node in selected_nodes(self._store, schedule.spec))
         return node_ids
 
     @cached_property
     def _last_patches(self) -> dict[str, tuple[int, str]]:
-        """Returns, by node id, when the host's last patch ended, and its run's name.
+        """Returns, by node id, when the host was last patched, and the name of that run.
 
-        A patch that has paused its run before the confirmation is left out, since that raises an alert of its own.
+        A patch that paused its run before the final CONFIRM step is left out, since a paused run raises an alert of its
+        own.
         """
         last_patches: dict[str, tuple[int, str]] = {}
         for run in self._store.table(Maintenance):

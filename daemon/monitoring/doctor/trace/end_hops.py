@@ -1,4 +1,7 @@
-"""Checks the hops at both ends of a path against the hosts' observations, with advice for failures. Pure."""
+"""Checks the hops at both ends of a path against the hosts' observations, with advice for failures. Pure.
+
+A hop is one checked step in the output of `fairway network trace`. Each public function records the hop of its name.
+"""
 
 from __future__ import annotations
 

@@ -24,13 +24,14 @@ from raft.store import Store
 from raft.view import unfiltered
 
 BACKENDS_MAX = 4  # only this many tasks of a service are traced; the rest behave alike
+# The kinds of targets.
 SERVICE = "service"
 TASK = "task"
 HOST = "host"
-OUTSIDE = "outside"
-UNASSIGNED = "nobody"
+OUTSIDE = "outside"  # an address outside the cluster
+UNASSIGNED = "nobody"  # an address in the cluster's pools that nothing has
 NAME = "name"
-EXPORT = "export"
+EXPORT = "export"  # a service that another region exports
 
 
 @dataclass(frozen=True)
@@ -62,7 +63,7 @@ class Target:
 
     kind: str
     label: str
-    name: str = ""  # to be resolved on the way; empty: an address was given
+    name: str = ""  # the DNS name that the source looks up; empty if an address was given
     addresses: tuple[str, ...] = ()  # the addresses that a client connects to
     port: int = 0  # 0: not known
     protocol: str = "tcp"

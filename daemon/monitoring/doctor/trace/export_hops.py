@@ -1,4 +1,8 @@
-"""Checks the hops to a service of another region: the proxy of the caller's host, and that region's gateways. Pure."""
+"""Checks the hops to a service of another region: the proxy of the caller's host, and that region's gateways. Pure.
+
+A hop is one checked step in the output of `fairway network trace`. An export is a service that its region offers to
+other regions, and a gateway is a host of that region that accepts such calls.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Decides from the cluster state whether a path is allowed, as nftables would, and gives the reason. Pure.
 
-The verdict of the network policies decides. If it depends on networks alone, the reason names those networks, since
-they are what the user has to change.
+The network policies have the last word. If the networks that the two ends are attached to already forbid the path, the
+reason names those networks, since they are what the user has to change.
 """
 
 from __future__ import annotations
@@ -48,6 +48,7 @@ def decide(store: Store, source: Source, target: Target) -> Verdict:
         ),
     )
     if policy_verdict.allowed:
+        # `would` is the verdict of a policy that only counts packets instead of denying them.
         counted_rule = next((step.would for step in policy_verdict.steps if step.would), "")
         return Verdict(
             True,
@@ -64,6 +65,7 @@ def decide(store: Store, source: Source, target: Target) -> Verdict:
 
 
 def _party(store: Store, target: Target) -> Party:
+    """Returns the target as one end of a connection, in the form that policies are evaluated on."""
     if target.kind == OUTSIDE:
         return Party(policy_plan.OUTSIDE, target.addresses[0], target.label)
     if target.backends:

@@ -1,4 +1,7 @@
-"""Restricts what a trace may probe and reveal for a caller without cluster-wide access. Pure."""
+"""Restricts what `fairway network trace` may probe and reveal for a caller without cluster-wide access. Pure.
+
+`sees_hosts` is true for a caller with such access.
+"""
 
 from __future__ import annotations
 
@@ -31,12 +34,12 @@ def checked_target(store: Store, source: Source, target: Target, sees_hosts: boo
         if not sees_hosts or find_target(unfiltered(store), address, source, 0, target.protocol).kind != UNASSIGNED:
             raise hidden_address(address)
     if source.task is None and target.service is not None and target.service.meta.tenant in isolated_tenants(store):
-        return replace(target, name="")  # hosts do not know it by the name that was typed
+        return replace(target, name="")  # on a host, an isolated tenant's names do not resolve
     return target
 
 
 def without_details(observation: PathObservation | str) -> PathObservation | str:
-    """Redacts a host's rules and repairs, which name the networks, policies and addresses of all tenants."""
+    """Redacts a host's packet rules and network repairs, which name all tenants' networks, policies and addresses."""
     if isinstance(observation, str):
         return observation
     public = deepcopy(observation)

@@ -1,4 +1,8 @@
-"""Checks the hops between two hosts: rules, routes, tunnel, underlay, overlay and return path. Pure."""
+"""Checks the hops between two hosts: rules, routes, tunnel, underlay, overlay and return path. Pure.
+
+A hop is one checked step in the output of `fairway network trace`. `at_source` and `at_destination` are what the two
+hosts observed; for a host that did not answer, a string with the reason takes the place of the observation.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +14,12 @@ from proto import objects_pb2 as objects
 from proto.doctor_pb2 import PathObservation, PeerObservation
 from proto.rules.paths import zone_of
 
-# Hosts of release 0.1 do not fill `broken_rules`; their differences with these prefixes stand in for it.
+# Hosts with Fairway 0.1 do not fill `broken_rules`. Instead, the entries of `differences` with these prefixes are used.
 _LEGACY_BROKEN_PREFIXES = ("missing chain", "missing set", "other rules in chain")
 
 
 def kernel(recorder: HopRecorder, location: str, observation: PathObservation) -> None:
-    """Checks a host's packet rules, connection table and recent repairs, which no single hop covers."""
+    """Checks a host's packet rules, its connection table, and whether fairwayd recently had to repair its network."""
     broken = observation.broken_rules or [
         difference for difference in observation.differences if difference.startswith(_LEGACY_BROKEN_PREFIXES)
     ]

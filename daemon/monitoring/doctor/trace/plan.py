@@ -1,4 +1,7 @@
-"""Follows a packet's path through the hosts' observations, and names the first hop that fails. Pure."""
+"""Follows a packet's path through the hosts' observations, and names the first hop that fails. Pure.
+
+A hop is one checked step of the path, such as name resolution, routing or the tunnel.
+"""
 
 from __future__ import annotations
 
@@ -28,9 +31,9 @@ class Evidence:
     there: Mapping[str, PathObservation | str]  # as observed at the destination, by task id or host id
     nodes: Mapping[str, objects.Node]
     tunnel_ports: str  # the underlay's UDP ports, formatted for messages
-    partial: bool = False  # the source's host receives only the endpoints that it needs
+    partial: bool = False  # the source's host knows only the services that its tasks and ports need
     sites: objects.Sites | None = None  # set only in a cluster that spans several sites
-    gateways: PathObservation | str = ""  # as the source's host reaches them, if the target is in another region
+    gateways: PathObservation | str = ""  # the attempts to connect to the target's region, if it is another one
 
 
 def trace(evidence: Evidence) -> TracePathReply:

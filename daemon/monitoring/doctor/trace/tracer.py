@@ -41,7 +41,7 @@ class PathTracer:
     """Runs traces on any voter, with or without a majority, using that voter's copy of the state."""
 
     def __init__(self, context: VoterContext, local_agent: DoctorAgent, sees_hosts: bool) -> None:
-        """`sees_hosts` says whether the caller may see hosts; see `Access`."""
+        """`sees_hosts` says whether the caller has cluster-wide access, which includes the details of hosts."""
         self._sees_hosts = sees_hosts
         self._context = context
         self._local_agent = local_agent
@@ -73,19 +73,28 @@ class PathTracer:
         source_observations: list[doctor.PathObservation | str] = [at_source]
         async with trio.open_nursery() as nursery:
             if target.kind != NAME:
-                nursery.start_soon(self._observe_local, source, target, source_observations)
+                nursery.start_soon(self._observe_source, source, target, source_observations)
             observe_requests = self._target_requests(store, source, target)
             await ask_each(
-                observe_requests, lambda observe_request: self._observe_remote(*observe_request, at_destination)
+                observe_requests, lambda observe_request: self._observe_destination(*observe_request, at_destination)
             )
         gateways = await self._observe_gateways(source, target)
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
         ports = next((_tunnel_ports(cluster) for cluster in store.table(objects.Cluster)), "of the tunnel")
-        partial = is_partial(source.node, partial_by_default(store))
+        has_partial_endpoints = is_partial(source.node, partial_by_default(store))
         sites = next((cluster.sites for cluster in store.table(objects.Cluster) if is_stretched(cluster)), None)
         return trace(
             Evidence(
-                source, target, policy, source_observations[-1], at_destination, nodes, ports, partial, sites, gateways
+                source,
+                target,
+                policy,
+                source_observations[-1],
+                at_destination,
+                nodes,
+                ports,
+                has_partial_endpoints,
+                sites,
+                gateways,
             )
         )
 
@@ -97,12 +106,12 @@ class PathTracer:
             request.connects.add(address=gateway.address, port=gateway.port)
         return await self._observe(source.node, request)
 
-    async def _observe_local(
+    async def _observe_source(
         self, source: Source, target: Target, observations: list[doctor.PathObservation | str]
     ) -> None:
         observations.append(await self._observe(source.node, self._source_request(source, target)))
 
-    async def _observe_remote(
+    async def _observe_destination(
         self,
         node: objects.Node,
         request: doctor.ObservePathRequest,
@@ -173,6 +182,7 @@ class PathTracer:
 def _tunnel_ports(cluster: objects.Cluster) -> str:
     """Formats the UDP ports that the overlay uses between hosts."""
     state = cluster.encryption
+    # An epoch numbers a set of WireGuard keys, which has its own port. Epoch 0 means unencrypted VXLAN.
     epochs = [epoch for epoch in state.receiving if epoch]
     default = Encryption()
     keys = Encryption(state.sending, tuple(state.receiving), cluster.network.wireguard_port or default.port)

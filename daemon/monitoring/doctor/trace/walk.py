@@ -1,4 +1,4 @@
-"""Collects the hops of a trace, and formats text that several hops share. Pure."""
+"""Collects the hops (checked steps) of `fairway network trace`, and formats text that several hops share. Pure."""
 
 from __future__ import annotations
 
