@@ -29,7 +29,7 @@ from raft import interpreter
 from raft.errors import MemberFault
 from runtime.errors import RuntimeFailure
 
-# The gRPC port also accepts TLS 1.2. gRPC lets the client choose, so only one cipher is offered for that version.
+# The gRPC port also accepts TLS 1.2. gRPC lets the client choose the cipher, so only one is offered for that version.
 TLS_CIPHERS = "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256:ECDHE-ECDSA-AES128-GCM-SHA256"
 EXIT_CONFIGURATION = 78  # EX_CONFIG of sysexits(3)
 

@@ -1,8 +1,9 @@
 """Reconnects hosts whose addresses have changed, as long as one of them still knows where another one is.
 
-A host that has moved announces its address to every address that it knows, whichever host is there now. That host
-announces its own address in return, and lists the voters' addresses. Only an announcement, which mutual TLS
-authenticates, says where a host is. Any other address is merely a candidate to try. Without a move, nothing is sent.
+A host that has moved announces its address to every address that it knows, whichever host is there now. The receiving
+host announces its own address in return, and lists the voters' addresses. Only an announcement, which mutual TLS
+authenticates, proves where a host is. Any other address is merely a candidate to try. If no host has moved, nothing is
+sent.
 """
 
 from __future__ import annotations
@@ -38,10 +39,10 @@ WAIT_S_MAX = 16.0
 ANSWER_S_MAX = 2.0
 TRY_S_MAX = 600.0  # how long a candidate address is tried
 ADDRESSES_MAX = 64  # limits both the candidates and the hosts that wait for an announcement in return
-HOSTS_PER_ROUND_MAX = 16  # besides the voters
-VOTERS_MAX = 16  # in a reply
+HOSTS_PER_ROUND_MAX = 16  # hosts that get an announcement in each round, besides the voters
+VOTERS_MAX = 16  # voters listed in a reply
 
-Address = tuple[str, int]  # with the API port
+Address = tuple[str, int]  # IP address and API port
 
 
 class AddressSearch:
@@ -68,7 +69,7 @@ class AddressSearch:
         self._candidates_s: dict[Address, float] = {}  # when each candidate was learned
         self._awaiting_reply: dict[str, Address] = {}  # by node id: hosts that wait for an announcement in return
         self._wake = trio.Event()  # there is a new address to try
-        self._reply_due = trio.Event()  # an answer is owed
+        self._reply_due = trio.Event()  # set when a host is added to `_awaiting_reply`
         self._record_local_addresses()
 
     def moved(self, address: str) -> None:
@@ -81,7 +82,7 @@ class AddressSearch:
             nursery.start_soon(self._answer)
             backoff = Backoff(WAIT_S_MIN, WAIT_S_MAX)
             await trio.sleep(WAIT_S_MIN)
-            self._record_local_addresses()  # the saved state has been read by now
+            self._record_local_addresses()  # the state on disk, with this host's former address, is loaded by now
             while True:
                 self._wake = trio.Event()
                 await self._announce_to(self._addresses_to_try())
@@ -102,7 +103,10 @@ class AddressSearch:
             await trio.sleep(WAIT_S_MIN)
 
     async def try_addresses(self, addresses: Sequence[Address]) -> list[Address]:
-        """Tries addresses that an operator gave, now and for a while. Returns those of hosts of this cluster."""
+        """Tries addresses that an operator gave, now and for a while.
+
+        Returns the addresses at which a host of this cluster has answered.
+        """
         if len(addresses) > ADDRESSES_MAX:
             raise Refused(f"give at most {ADDRESSES_MAX} addresses at a time")
         for address in addresses:
@@ -154,7 +158,7 @@ class AddressSearch:
             has_lost_contact = not self._connected()
         if not has_lost_contact:
             self._candidates_s.clear()
-            if self._voter is None:  # a voter may yet lead, and find hosts missing
+            if self._voter is None:  # a voter keeps its former addresses, to search for hosts if it becomes leader
                 self._local_addresses = {self._local_address()[0]}
             return []
         hosts = [Leader(node.meta.id, node.address, node.api_port) for node in nodes]
@@ -169,7 +173,7 @@ class AddressSearch:
         ]
 
     def _is_direct(self, node_id: str, address: str) -> bool:
-        """Returns False for a host of another site, whose private address means nothing here."""
+        """Returns False for a host of another site, whose private address cannot be reached from this site."""
         return self._peers.address_of(node_id, address) == address
 
     def _add_candidates(self, addresses: Iterable[Address]) -> None:

@@ -38,7 +38,10 @@ FROM_THEN_ON = (
 
 
 def plan_strict(draft: Draft, actor: str) -> MakeStrictReply:
-    """Makes the cluster strict. Running services keep what they use, by permissions that name them. Raises Refused."""
+    """Makes the cluster strict. Raises Refused.
+
+    Each running service gets permissions for the host resources that it already uses.
+    """
     store = draft.store
     cluster = cluster_of(draft.store)
     reply = MakeStrictReply(was_strict=cluster.strict, still_open=_still_open(store))
@@ -55,6 +58,7 @@ def plan_strict(draft: Draft, actor: str) -> MakeStrictReply:
             "which it uses"
         )
     reply.keeps[:] = dict.fromkeys(reply.keeps)
+    # A permission with `limit` restricts a kind of host resource that would otherwise be free to use.
     limited_kinds = {
         permission.kind
         for permission in cluster.permissions
@@ -63,8 +67,9 @@ def plan_strict(draft: Draft, actor: str) -> MakeStrictReply:
     limits = [limit for limit in all_limits(actor, draft.now_unix_ms) if limit.kind not in limited_kinds]
     set_permissions(draft, [*cluster.permissions, *limits, *kept_permissions])
     after = draft.edit(cluster)
-    after.strict = after.strict_later = True
-    after.network.encryption = cluster.network.encryption or objects.ENCRYPTION_NONE  # no join turns it on
+    after.strict = after.strict_later = True  # `strict_later`: the cluster was not strict from its creation
+    # An explicit setting keeps a joining host from turning encryption on automatically.
+    after.network.encryption = cluster.network.encryption or objects.ENCRYPTION_NONE
     for token in store.table(objects.JoinToken):
         if is_usable(token, draft.now_unix_ms) and token.uses_max:
             draft.edit(token).strict = True
@@ -95,6 +100,7 @@ def _connections_that_stop(store: Store) -> Iterator[str]:
 
 
 def _still_open(store: Store) -> Iterator[str]:
+    """Describes the security gaps that remain in a strict cluster."""
     cluster = cluster_of(store)
     if names := hosts_in_the_clear(store):
         yield f"tasks' traffic leaves {_names(names, 'hosts')} unencrypted: {ENCRYPT_ADVICE}"

@@ -1,4 +1,10 @@
-"""Declares the loops and handlers of membership, rotation, maintenance, chaos experiments and backups."""
+"""Declares the loops and handlers of membership, rotation, maintenance, chaos experiments and backups.
+
+Each public function yields the Features of one area. A Feature lists the loops and API handlers that the daemon runs.
+`parts` holds the daemon's shared components, of which `parts.places` knows this host's and the voters' addresses, and
+`parts.link` is the connection to the leader. `followers` are called when the host's view of the cluster changes. If one
+of the `vital_loops` fails, so does the daemon. `exchanges` trade a credential for a certificate at the join port.
+"""
 
 from __future__ import annotations
 
@@ -90,7 +96,7 @@ def joining_features(parts: Parts) -> Iterator[Feature]:
         return parts.peer_addresses.address_of(node.meta.id, node.address)
 
     def leader_endpoint() -> LeaderEndpoint | None:
-        # A learner hears from consensus only when there are new entries, so its session must say who leads.
+        # A learner gets Raft messages only when there are new entries, so it learns the leader from its session.
         leader = voter.leader() or parts.link.other_leader()
         node = voter.store.get(objects.Node, leader.node_id) if leader is not None else None
         if node is None:
@@ -123,7 +129,8 @@ def joining_features(parts: Parts) -> Iterator[Feature]:
     if settings.announce:
 
         async def announce_unless_rehearsal() -> None:
-            while not is_real(voter.store):  # it would attract the original's new hosts, whose tokens it accepts
+            # A rehearsal accepts the original cluster's join tokens, so it would attract hosts meant for the original.
+            while not is_real(voter.store):
                 await voter.store.changed(voter.store.revision)
             await announce(parts.machine.discovery(), parts.identity.node_id, parts.places.own_address, settings.port)
 

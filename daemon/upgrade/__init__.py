@@ -1,1 +1,1 @@
-"""Holds the entry point of `fairway-upgrade-host`, by which labs also start earlier releases."""
+"""Holds the entry point of `fairway-upgrade-host`, which test clusters also use to start earlier releases."""

@@ -18,7 +18,7 @@ from daemon.operations.upgrade.versions import NotUpgraded, Versions, version_of
 from proto.formats.builds import identify, is_newer
 
 EXIT_NOT_UPGRADED = 1
-EXIT_NOT_BACK = 3
+EXIT_NOT_BACK = 3  # the upgrade failed, and so did the rollback
 
 
 def main() -> int:
@@ -92,7 +92,7 @@ def _uses_dpkg() -> bool:
 
 
 def _installed_from(source: Path, versions: Versions, running: service.Process | None) -> Path | None:
-    """Returns the current build if it is that of the package, runs, and is completely installed."""
+    """Returns the current build if it is the package's build, is running, and is completely installed."""
     running_prefix = Path(sys.prefix).resolve()
     if running is None or not running.build == versions.current() == running_prefix:
         return None

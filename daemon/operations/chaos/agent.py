@@ -27,7 +27,7 @@ class ChaosAgent:
     def __init__(self, runtime: Runtime, disk_percent_max: int) -> None:
         self._runtime = runtime
         self._disk_percent_max = disk_percent_max
-        self._beginning = trio.Lock()  # otherwise two faults would count on the same free space
+        self._start_lock = trio.Lock()  # faults start one at a time, or two could claim the same free disk space
 
     async def hold(self, request: HoldFaultRequest, send: Send) -> None:
         """Keeps the fault active until its deadline, the end of the task, or cancellation. Raises Refused."""
@@ -35,7 +35,7 @@ class ChaosAgent:
         check_fault(fault)
         async with contextlib.AsyncExitStack() as stack:
             try:
-                async with self._beginning:
+                async with self._start_lock:
                     process_id = await self._runtime.init_pid(request.task_id)
                     resources = await trio.to_thread.run_sync(self._prepare, request, process_id)
                     await stack.enter_async_context(hold_fault(resources, fault.duration_ms))

@@ -33,19 +33,19 @@ class ControlChaos:
 
     async def run_chaos(self, request: RunChaosRequest, call: Call, send: Send) -> None:
         store = await call.current_store()
-        busy_service_ids = call.under_experiment
+        experiment_service_ids = call.under_experiment
         service = find_service(store, request.service)
-        if service.meta.id in busy_service_ids:
+        if service.meta.id in experiment_service_ids:
             raise Refused("another experiment runs on this service; wait for its end", Kind.NOT_POSSIBLE)
         tasks = choose(store, service, request, random.SystemRandom())
         if request.fault.kind in (TaskFault.KIND_CPU, TaskFault.KIND_DISK):
             tasks = [call.require_entry(task) for task in tasks]
-        busy_service_ids.add(service.meta.id)
+        experiment_service_ids.add(service.meta.id)
         try:
             await call.audit(*tasks)
             report = await _Experiment(call, service, request, send).run(tasks)
         finally:
-            busy_service_ids.remove(service.meta.id)
+            experiment_service_ids.remove(service.meta.id)
         await send(report)
 
 
@@ -55,8 +55,8 @@ class _Experiment:
         self._service = service
         self._request = request
         self._send = send
-        self._holding: set[str] = set()  # ids of tasks whose fault is not over
-        self._silenced: set[str] = set()  # ids of tasks that serve nobody, whatever their status says
+        self._faulted_ids: set[str] = set()  # ids of tasks whose fault is not over
+        self._not_serving_ids: set[str] = set()  # killed or partitioned tasks, whose status may still say ready
         self._failure = ""
         self._began_s = trio.current_time()
         ready = standing_without(context.store, service, ()).available
@@ -66,11 +66,11 @@ class _Experiment:
     async def run(self, tasks: Sequence[objects.Task]) -> ChaosReport:
         """Runs the experiment and returns the final report. Raises Refused if the fault began on no task."""
         report = self._report
-        self._holding = {task.meta.id for task in tasks}
+        self._faulted_ids = {task.meta.id for task in tasks}
         async with trio.open_nursery() as nursery:
             for task in tasks:
                 nursery.start_soon(self._inject_fault, task)
-            while self._holding and not report.outcome:
+            while self._faulted_ids and not report.outcome:
                 await self._poll()
             nursery.cancel_scope.cancel()
         if not report.tasks:
@@ -101,7 +101,7 @@ class _Experiment:
         if report.ready < report.ready_before:
             report.degraded_ms += elapsed_ms - report.elapsed_ms
         report.elapsed_ms = elapsed_ms
-        report.ready = standing_without(self._context.store, self._service, self._silenced).available
+        report.ready = standing_without(self._context.store, self._service, self._not_serving_ids).available
         report.ready_min = min(report.ready_min, report.ready)
 
     def _abort_reason(self) -> str:
@@ -111,7 +111,7 @@ class _Experiment:
             return "the cluster's leader has changed"
         if service is None or service.removing or service.stopped or service.generation != self._service.generation:
             return "the service was updated or removed"
-        return over_budget(store, service, self._holding) if self._holding else ""
+        return over_budget(store, service, self._faulted_ids) if self._faulted_ids else ""
 
     async def _inject_fault(self, task: objects.Task) -> None:
         context = self._context
@@ -123,7 +123,7 @@ class _Experiment:
         async def on_started(_reply: object) -> None:
             self._report.tasks.add(id=task_id, name=task.meta.name, node=node)
             if fault.kind in (TaskFault.KIND_KILL, TaskFault.KIND_PARTITION):
-                self._silenced.add(task_id)
+                self._not_serving_ids.add(task_id)
             self._count()
 
         try:
@@ -135,9 +135,9 @@ class _Experiment:
                 isolated = isolated_tenant(context.store, task.meta.tenant) is not None
                 hold = HoldFaultRequest(task_id=task_id, fault=fault, isolated=isolated)
                 await context.forward_to(task.node_id, "HoldFault", hold, on_started, timeout=BEGIN_S_MAX + duration_s)
-                self._silenced.discard(task_id)
+                self._not_serving_ids.discard(task_id)
         except Refused as error:
             self._failure = f"{task.meta.name} on {node}: {error}"
         except grpc.aio.AioRpcError as error:
             self._failure = f"{task.meta.name} on {node}: {_CALL_FAILURES.get(error.code(), error.details())}"
-        self._holding.remove(task_id)
+        self._faulted_ids.remove(task_id)

@@ -38,8 +38,8 @@ read -r _
 class FaultResources:
     descriptor: int | None = None  # `hold_fault` closes the daemon's copy
     fill_bytes: int = 0  # allocated in the descriptor's file
-    workers: int = 0
-    groups: Sequence[Path] = ()  # control groups charged for the file and the workers
+    workers: int = 0  # busy-looping processes
+    groups: Sequence[Path] = ()  # the cgroups that are charged for the file and the workers
 
 
 @contextlib.asynccontextmanager

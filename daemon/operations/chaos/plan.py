@@ -1,4 +1,4 @@
-"""Decides which tasks an experiment may hit, and how hard. Pure; raises Refused."""
+"""Decides which tasks a chaos experiment may affect, and how severely. Pure; raises Refused."""
 
 from __future__ import annotations
 
@@ -70,7 +70,10 @@ def _why_unsuitable(store: Store, service: objects.Service, fault: TaskFault) ->
 
 
 def _why_unbounded(tasks: Collection[objects.Task], fault: TaskFault) -> str:
-    """Returns why the fault could affect other tenants: only task limits contain it. A tmpfs counts as memory."""
+    """Returns why the fault could affect other tenants, or "".
+
+    Only the task's resource limits contain a fault. A tmpfs counts against the memory limit.
+    """
     for task in tasks:
         if fault.kind == TaskFault.KIND_CPU and not spec_of(task).resources.cpu_limit_millis:
             return "it has no CPU limit, so the load would slow down other tenants; set deploy.resources.limits.cpus"

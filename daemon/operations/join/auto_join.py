@@ -25,11 +25,11 @@ from spec.encodings import NotText, read_text
 
 logger = logging.getLogger(__name__)
 
-POLL_INTERVAL_S = 1.0  # for the token file; also the first backoff delay
+POLL_INTERVAL_S = 1.0  # between reads of the token file; also the first backoff delay
 SEARCH_PAUSE_S_MAX = 10.0
 REFUSED_PAUSE_S_MAX = 30.0  # keeps retries well within the join port's limit on wrong tokens
 PROBLEMS_SHOWN_MAX = 3
-REFUSERS_MAX = 64
+FAILED_ENDPOINTS_MAX = 64
 TOKEN_FILE_BYTES_MAX = 4096
 _SEARCHING = "it is looking for one"
 
@@ -43,7 +43,7 @@ class AutoJoin:
         self._discovery = discovery
         self._sockets = sockets
         # Endpoints where joining failed, newest last. They are tried last: another voter or address family may work.
-        self._refusers: list[str] = []
+        self._failed_endpoints: list[str] = []
 
     async def run(
         self, wait_outside: Callable[[], Awaitable[str]], join: Callable[[JoinClusterRequest], Awaitable[None]]
@@ -77,13 +77,16 @@ class AutoJoin:
         finder = Finder(self._config, self._discovery)
         port = self._config.join.port
         endpoint = await finder.find(
-            lambda address: fetch_ca_fingerprints(address, port, token, clock.unix_ms(), self._sockets), self._refusers
+            lambda address: fetch_ca_fingerprints(address, port, token, clock.unix_ms(), self._sockets),
+            self._failed_endpoints,
         )
         if endpoint is None:
             raise Refused(_summary(finder.problems), Kind.UNAVAILABLE)
-        self._refusers = [*(other for other in self._refusers if other != endpoint), endpoint][-REFUSERS_MAX:]
+        self._failed_endpoints = [*(other for other in self._failed_endpoints if other != endpoint), endpoint][
+            -FAILED_ENDPOINTS_MAX:
+        ]
         await join(JoinClusterRequest(address=endpoint, token=token))
-        self._refusers = []
+        self._failed_endpoints = []
         self.problem = _SEARCHING
 
     async def _wait_for_other_token(self, token: str) -> None:

@@ -1,4 +1,8 @@
-"""Resolves `[join] addresses` to a join port of the token's cluster, without sending anything secret."""
+"""Resolves `[join] addresses` to a join port of the token's cluster, without sending anything secret.
+
+An entry of that list is an address, a DNS name, `lan` (mDNS), or a program that prints addresses. An endpoint is a
+HOST:PORT to which an entry resolves.
+"""
 
 from __future__ import annotations
 

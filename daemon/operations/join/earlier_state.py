@@ -23,7 +23,10 @@ class EarlierState:
         self._machine_id_file = config.identity_folder / "machine"  # id of the machine that made the host's key
 
     def note_left(self, cluster_name: str) -> None:
-        """Records the departure. Call it before removing the identity, so that no crash lets the host rejoin."""
+        """Records that the host has left its cluster.
+
+        Call it before removing the identity, so that a crash in between cannot make the host rejoin automatically.
+        """
         if self._config.join.addresses:
             with contextlib.suppress(OSError):  # on a full disk, an empty file is enough
                 self._left_marker.touch()
@@ -50,7 +53,7 @@ class EarlierState:
     def claim_key(self) -> None:
         """Discards a key that was made on another machine, before a join attempt.
 
-        Such a key came with a disk image, and all copies of that image would be one node.
+        Such a key came with a disk image. A node's id is derived from its key, so all clones would join as one node.
         """
         if self._recorded_machine_id() != self._machine_id():
             forget_key(self._config.identity_folder)

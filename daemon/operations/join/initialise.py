@@ -198,7 +198,8 @@ def first_address(config: Config, requested: str, sockets: Sockets, suggested: s
     """Returns the address for a cluster's first host, which no other host has seen yet. Raises Refused."""
     address = requested or config.host.advertise_address
     if not address:
-        # An IPv6 cluster could take no host without IPv6, so a client that happens to use it does not decide that.
+        # `suggested` is the address at which the client reached this host. An IPv6 one is ignored, since it would make
+        # the cluster unusable for hosts without IPv6.
         usable = ":" not in suggested and not unicast_address_error(suggested) and not is_loopback(suggested)
         return suggested if usable and sockets.is_own_address(suggested) else own_address(sockets)
     problem = unicast_address_error(address)

@@ -17,6 +17,7 @@ from proto import objects_pb2 as objects
 from raft.store import Store
 from spec.volumes.storage import CSI
 
+# The fields of a Node that describe the old host's daemon, and so are not inherited.
 _DAEMON_STATE_FIELDS = (
     "life",
     "conditions",
@@ -57,14 +58,14 @@ def transfer_node(draft: Draft, cluster: objects.Cluster, old: objects.Node, nod
     draft.delete(old)
     for lease in map(deepcopy, leases_held_by(store, old_id)):
         if lease.kind in (objects.Lease.KIND_HOST_BLOCK, objects.Lease.KIND_NODE_ORDINAL):
-            lease.holder_id = node_id  # the volumes of a global service are named after the ordinal
+            lease.holder_id = node_id  # keeps the host's number, after which global services' volumes are named
             draft.update(lease)
         else:
             draft.delete(lease)
     for task in store.table(objects.Task).by("node", old_id):
         lose_task(draft, task, f"host {old.meta.name} has joined again with a new key")
     for volume in store.table(objects.Volume):
-        # Nothing says that this is the same machine, so a CSI volume is first detached, as from a removed host.
+        # The new host may be another machine, so a CSI volume is first detached, as from a removed host.
         if volume.storage.driver != CSI and (volume.node_id == old_id or copy_on(volume, old_id)):
             after = draft.edit(volume)
             if after.node_id == old_id:
@@ -72,7 +73,7 @@ def transfer_node(draft: Draft, cluster: objects.Cluster, old: objects.Node, nod
             if (copy := copy_on(after, old_id)) is not None:
                 copy.node_id = node_id
     for image in (deepcopy(image) for image in store.table(objects.Image) if old_id in image.node_ids):
-        image.node_ids.remove(old_id)  # the host reports what it has
+        image.node_ids.remove(old_id)  # the new host will report which images it has
         draft.update(image)
     cluster = deepcopy(without_its_route_keys(store, cluster, old))
     for permission in cluster.permissions:

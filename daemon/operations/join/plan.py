@@ -1,4 +1,8 @@
-"""Decides whether a host may join, and plans its node. Pure: leases, MAC and signing are passed in."""
+"""Decides whether a host may join, and plans its node. Pure: leases, MAC and signing are passed in.
+
+Here a lease is a stored allocation: of a host's block of overlay addresses, or of its ordinal, a small unique number.
+The roster lists the few hosts that a new host needs in order to reach the leader through the tunnel between sites.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +60,7 @@ def plan_join(
     cluster_key: bytes,
     source_address: str = "",
 ) -> host_pb2.JoinReply:
-    """Adds the node (or renews it, for the same key) and returns the reply.
+    """Adds the node (or updates it, if its key is already known) and returns the reply.
 
     `key` is the request's public key, proven to be the host's. Raises Refused: DENIED for the token, INVALID for what
     the host reports about itself, CONFLICT for another node's name or address, EXHAUSTED.
@@ -110,7 +114,7 @@ def plan_join(
     new_cluster = rules.with_node(store, cluster, node)
     if existing is None:
         rules.check_reachable(store, new_cluster, node, source_address)
-    if replaced is not None:  # up to here it had the old id, so that its name and addresses count as its own
+    if replaced is not None:  # until now the node had the old id, so that the checks saw no name or address clash
         node.meta.id = node_id
         node.meta.version = 0
         node.public_key_sha256 = public_key_sha256(key)
@@ -127,7 +131,7 @@ def plan_join(
     if new_cluster != cluster:
         draft.update(new_cluster)
     node.public_key = public_key_der(key) if node.role == objects.NODE_ROLE_VOTER else b""
-    # Replaying the log may take a host that was a member before back to an older key; this brings it up to date.
+    # A former member that replays the Raft log may go back to an older cluster key; this gives it the current one.
     node.wrapped_cluster_key = wrap(cluster_key, node) if node.public_key and cluster.rotation.number else b""
     new_worker = existing is None and node.role != objects.NODE_ROLE_VOTER
     if serves_no_routes := cluster.strict and new_worker and INGRESS_LABEL not in node.meta.labels:
@@ -166,7 +170,7 @@ def plan_join(
 
 
 def _check_not_in_the_clear(store: Store, cluster: objects.Cluster, node: objects.Node) -> None:
-    """Raises Refused if a public address would join an unencrypted cluster.
+    """Raises Refused if a host with a public address would join an unencrypted cluster.
 
     Encryption is not turned on automatically once hosts talk to each other: WireGuard's ports may be closed between
     them.
@@ -309,8 +313,9 @@ def _describe(
     node.address = request.address
     node.refused_address = ""
     node.refused_address_reason = ""
+    # `copies` lists the clones of this host that the leader has locked out.
     if matching_copies := [copy for copy in node.copies if copy.address == request.address]:
-        for copy in matching_copies:  # the other copies stay out
+        for copy in matching_copies:  # the other clones stay locked out
             node.copies.remove(copy)
     else:
         node.ClearField("copies")
@@ -326,7 +331,7 @@ def _reply(
 ) -> host_pb2.JoinReply:
     voter = node.role == objects.NODE_ROLE_VOTER
     others = (other for other in store.table(objects.Node).where(has_voter_role) if other.meta.id != node.meta.id)
-    # Hosts that have a vote come first: they are sure to be there.
+    # Hosts that have a vote come first, since they are the most likely to be reachable.
     voters = sorted(others, key=lambda other: (not other.voter, other.meta.id))
     return host_pb2.JoinReply(
         node_id=node.meta.id,

@@ -61,8 +61,9 @@ class Registration:
     async def register(self, request: host_pb2.JoinRequest, peer_address: str) -> host_pb2.JoinReply:
         """Adds the host, and returns the reply only after the commit. Raises Refused.
 
-        A host without a token must already be a node of the cluster. Its certificate has expired or is from a dropped
-        CA, and it gets a new one.
+        A host without a token must already be a node of the cluster. Its certificate has expired or is from a replaced
+        CA, and it gets a new one. With `roster_only`, it gets only the list of hosts through which it can reach the
+        leader.
         """
         try:
             key = requested_key(request.certificate_request_pem)
@@ -111,10 +112,13 @@ class Registration:
         cluster = cluster_of(store)
 
         def sign(public_key: PublicKey) -> tuple[bytes, int]:
-            # Only now: a wrong token never gets as far as opening the CA's key.
+            # The CA's key is decrypted only here, so that a request with a wrong token never gets this far.
             authority = open_authority(cluster, cluster_key)
-            holders = store.get(objects.Node, node_id_of(public_key)), store.get(objects.JoinToken, request.token_id)
-            api_name = any(has_api_name(cluster, holder.role) for holder in holders if holder is not None)
+            node_and_token = (
+                store.get(objects.Node, node_id_of(public_key)),
+                store.get(objects.JoinToken, request.token_id),
+            )
+            api_name = any(has_api_name(cluster, stored.role) for stored in node_and_token if stored is not None)
             pem = authority.sign_node(public_key, cluster.meta.id, draft.now_unix_ms, api_name)
             return pem, validity_unix_ms(load_certificate(pem))[1]
 

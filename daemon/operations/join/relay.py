@@ -1,4 +1,7 @@
-"""Forwards a connection to the leader, within size and time limits, and tells it the client's address."""
+"""Forwards a connection from a voter's join port to the leader's, within size and time limits.
+
+The forwarding voter first sends a JoinOrigin message, which tells the leader the client's address.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Fetches the roster from the voters' join ports.
 
-The roster lists the few hosts that a tunnel to the leader needs. A host fetches it when it gets no session in a
-stretched cluster, which is one that spans several sites.
+The roster lists the few hosts that a tunnel to the leader needs. In a cluster with several sites, a host fetches it
+when it cannot open its session, the long-lived connection to the leader.
 
 The join port is reached outside the tunnel. So a host can reconnect after the voters were replaced while it was away,
 and a removed host, which no tunnel accepts any more, learns of its removal.

@@ -1,8 +1,8 @@
 """Serves the join port, which admits hosts and issues client certificates. Other voters relay to the leader.
 
-Each connection carries one exchange over TLS 1.3 with this node's certificate: greeting, request, reply
-(proto/host.proto). A relayed exchange is encrypted from the host to the leader; the relaying voter only adds the
-client's address.
+Each connection carries one conversation over TLS 1.3 with this node's certificate: greeting, request, reply
+(proto/host.proto). A relayed conversation is encrypted from the host to the leader; the relaying voter only prepends a
+JoinOrigin message with the client's address.
 """
 
 from __future__ import annotations
@@ -45,16 +45,20 @@ class LeaderEndpoint:
     node_id: str
     address: str
     join_port: int
-    reads_origins: bool = False  # an older build would take a JoinOrigin for broken TLS
+    reads_origins: bool = False  # whether it understands JoinOrigin; an older build would take it for broken TLS
 
 
 class JoinServer:
     """Serves the join port of a voter.
 
-    `leader` returns the current leader, or None; `register(request, peer address)` is called only while this node
-    leads. `authorities` returns Cluster.authorities. `renew_without_leader` answers a request without a token
-    while no leader can. `is_genuine` checks a request's proof, and `is_voter` whether an address is a voter's, which
-    may relay for other addresses. Unauthenticated clients that share an address with either do not use up their limits.
+    `leader` returns the current leader, or None. `register(request, peer address)` is called only while this node
+    leads. `authorities` returns the cluster's present and former CAs. `renew_without_leader` renews a host's
+    certificate while there is no leader. `exchanges` maps each kind of credential to the function that trades it for a
+    client certificate.
+
+    `is_genuine` says whether a request has a valid token or key, and `is_voter` whether an address is a voter's, which
+    may relay for other addresses. They keep unauthenticated clients from using up the limits of a legitimate host or
+    voter at the same address.
     """
 
     def __init__(
@@ -118,7 +122,7 @@ class JoinServer:
                 with scope:
                     await self._serve(Incoming(stream), connection)
             except NoFrame:
-                pass  # a host that looks for its cluster has read the greeting
+                pass  # a host that is searching for its cluster reads only the greeting
             except (FrameError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError) as error:
                 address = connection.address
                 self._log(address, "the connection of %s to the join port failed: %s", address, _cause(error))
@@ -181,7 +185,7 @@ class JoinServer:
                 await relay(stream, upstream, self._limits.relay_bytes_max, self._limits.relay_ms_max)
 
     async def _answer(self, stream: Incoming, address: str, problem: str) -> None:
-        """Runs the exchange. A `problem` is sent as the error, unless `renew_without_leader` can answer."""
+        """Runs the conversation. A `problem` is sent as the error, unless `renew_without_leader` can answer."""
         tls_stream = trio.SSLStream(stream, self._tls.join_server_context(), server_side=True)
         with trio.move_on_after(self._limits.exchange_ms_max / 1000) as scope:
             await send_frame(tls_stream, self._greeting())

@@ -1,7 +1,8 @@
 """Keeps a copy of a voter, such as a cloned disk, out of its cluster.
 
 The leader refuses a copy of a worker (daemon/leader/copies.py). A copy of a voter would vote, and a copy of the only
-voter would lead. So a voter that starts at a new address first looks for its own key at the old one.
+voter would lead. So a voter that starts at a new address first checks whether a machine with its key still answers at
+the old address.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Runs maintenance programs on this host, verifies its health, and reports which updates it needs."""
+"""Runs maintenance programs on this host, verifies its health, and reports which updates it needs.
+
+A program is what a maintenance run executes on a host: a command, a script, a patch, an upgrade or a reboot.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +64,7 @@ class MaintenanceAgent:
         self._check_requested = Signal()
 
     async def run(self) -> None:
-        """Keeps the host's conditions current, until cancelled."""
+        """Keeps the host's reports of pending updates and of a needed reboot current, until cancelled."""
         due_s = 0.0
         while True:
             check_requested = self._check_requested.next
@@ -106,7 +109,10 @@ class MaintenanceAgent:
         return maintenance.ReadMaintenanceLogReply(data=data)
 
     async def verify(self) -> maintenance.VerifyHostReply:
-        """Returns the host's state. The updates come from `run`, because apt may take longer than the leader waits."""
+        """Returns the host's state.
+
+        The pending updates are the last result of the `run` method, because apt may take longer than the leader waits.
+        """
         problems = await self._problems()
         needs = await self._reboot_needs()
         is_current = await self._packages_stamp() == self._checked_stamp

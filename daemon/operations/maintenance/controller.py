@@ -1,4 +1,7 @@
-"""Drives maintenance on the leader: polls the hosts that are in progress, plans, and commits."""
+"""Drives maintenance on the leader: polls the hosts that are in progress, plans, and commits.
+
+A run is one maintenance of a set of hosts. A window is a period in which a schedule may start or continue a run.
+"""
 
 from __future__ import annotations
 
@@ -39,14 +42,14 @@ def voter_health(status: RaftStatus) -> VoterHealth:
     """Returns the voters and their health, as the leader sees them."""
     leader_id = status.leader_id or ""
     voters = frozenset(status.voters)
-    following = {
+    healthy_followers = {
         peer.node_id
         for peer in status.peers
         if peer.connected
         and 0 <= peer.last_heard_ms <= VOTER_SILENT_MS_MAX
         and 0 <= peer.lag_entries <= VOTER_LAG_ENTRIES_MAX
     }
-    return VoterHealth(leader_id, voters, voters & {leader_id, *following})
+    return VoterHealth(leader_id, voters, voters & {leader_id, *healthy_followers})
 
 
 class MaintenanceController:
@@ -82,7 +85,9 @@ class MaintenanceController:
         await context.leading().writer.commit(
             lambda draft: plan_runs(draft, voter_health(context.member.status()), answers)
         )
-        is_urgent = any(step_of(host) != CONFIRM for _, host in active_hosts)  # no task waits for a confirmation
+        is_urgent = any(
+            step_of(host) != CONFIRM for _, host in active_hosts
+        )  # no task is waiting during the step CONFIRM
         return BUSY_POLL_S if is_urgent else WAITING_POLL_S
 
     async def _ask(self, run: Maintenance, host: MaintenanceHost) -> steps.Answer:
@@ -95,7 +100,7 @@ class MaintenanceController:
         if step in (RECHECK, VERIFY, CONFIRM):
             answer = await context.forward_to(host.node_id, "VerifyHost", VerifyHostRequest(), timeout=ANSWER_S_MAX)
         elif step in (ACTION, REBOOT, CHECK):
-            store = await context.current_store()  # a leader that was replaced may not know of an abort
+            store = await context.current_store()  # fails on a deposed leader, which may have missed an abort
             request = self._program(run, host)
             request.status_only = not may_start_program(store, run, host, voter_health(context.member.status()))
             answer = await context.forward_to(host.node_id, "RunProgram", request, timeout=ANSWER_S_MAX)

@@ -1,7 +1,7 @@
 """Predicts what a maintenance drain would do to the tasks of a host, and what would block it. Pure.
 
-Safety does not depend on it: the drain itself respects budgets, and stops no movable task before its replacement is
-ready.
+Safety does not depend on the forecast: the drain itself respects disruption budgets, and stops no movable task before
+its replacement is ready.
 """
 
 from __future__ import annotations
@@ -33,10 +33,12 @@ from spec.tenants import drain_wait_ms
 
 
 class Fate(enum.Enum):
+    """Says what a drain does to one task."""
+
     MOVES = enum.auto()  # its replacement is ready first
     RESTARTS = enum.auto()  # it stops, and then starts elsewhere
     WAITS = enum.auto()  # it stops until its host is back
-    STUCK = enum.auto()  # it could move, and fits nowhere
+    STUCK = enum.auto()  # it would have to move, but no other host can take it
 
 
 @dataclass
@@ -65,7 +67,8 @@ class Forecaster:
     def of(self, node: objects.Node, allow_downtime: bool, temporary: bool = True) -> Forecast:
         """Forecasts the drain of one host.
 
-        `temporary` means that the host is expected back, as in maintenance, so that tasks wait for all its data.
+        `temporary` means that the host is expected back, as in maintenance. Tasks with any data on the host then wait
+        for its return.
         """
         forecast = Forecast()
         fates = forecast.fates
@@ -100,6 +103,7 @@ class Forecaster:
         return forecast
 
     def _missing_member(self, service: objects.Service, node: objects.Node) -> str:
+        """Returns why a stateful service without a disruption budget cannot spare another task, or ""."""
         if not service.spec.HasField("stateful") or has_budget(service.spec):
             return ""
         draining_ids = {
@@ -158,7 +162,10 @@ class Forecaster:
         return self._place(task)
 
     def _serves_for_failing_version(self, task: objects.Task) -> bool:
-        """Returns whether the task serves in place of a newer version that fails. Only that one could replace it."""
+        """Returns whether the task keeps serving because a newer version of its service fails.
+
+        Such a task cannot move, since its replacement would have the failing version.
+        """
         in_slot = (other for other in self._tasks.by("service", task.service_id) if other.slot == task.slot)
         newer = (other for other in in_slot if other.generation > task.generation and wanted(other))
         return any(not serving(other) and (other.attempt or ended(other) or not other.image_digest) for other in newer)
@@ -231,4 +238,5 @@ def _is_restarting_elsewhere(store: Store, task: objects.Task, node: objects.Nod
 
 
 def _owners_first(task: objects.Task) -> tuple[bool, str, str]:
+    """Sorts tasks before those that share their namespaces."""
     return bool(task.shares_with), task.app, task.meta.name

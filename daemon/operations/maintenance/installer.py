@@ -1,7 +1,7 @@
 """Installs the updates of this host with apt, while its tasks keep running. This is the action of `--patch`.
 
-It is a program of its own, started by supervisor.py. Its output goes to the log of the run. Its exit status is 0,
-SOURCE_IS_DOWN or a `Failure`. It needs no third-party library, and imports everything first, since an update may
+It is a program of its own, started by supervisor.py. Its output goes to the log of the maintenance run. Its exit status
+is 0, SOURCE_IS_DOWN or a `Failure`. It needs no third-party library, and imports everything first, since an update may
 replace Python.
 """
 
@@ -156,7 +156,10 @@ def _keep_fairway() -> list[str]:
 
 
 def _remove_old_kernels(packages: PackageManager) -> None:
-    """Makes room in /boot. apt counts the running kernel, the newest one and any installed by name as needed."""
+    """Makes room in /boot by removing the kernels that apt considers unneeded.
+
+    apt keeps the running kernel, the newest one, and any that was installed by name.
+    """
     try:
         unneeded = _KERNEL_PACKAGE.findall(query_packages("apt-get", "--simulate", "autoremove"))
     except subprocess.SubprocessError:
@@ -166,7 +169,7 @@ def _remove_old_kernels(packages: PackageManager) -> None:
 
 
 def _restart_services() -> bool:
-    """Restarts the harmless services that use replaced libraries, and returns whether all of them have started."""
+    """Restarts those RESTARTABLE_SERVICES that use replaced libraries, and returns whether all have started."""
     if not Path("/run/systemd/system").is_dir():
         return True
     results = [_run("systemctl", "daemon-reexec")] if replaced_libraries(Path("/proc/1")) else []

@@ -1,4 +1,7 @@
-"""Judges the outcome of a patch: the host's kernel, its security updates, and the apps that run there. Pure."""
+"""Judges the outcome of a patch: the host's kernel, its security updates, and the apps that run there. Pure.
+
+A patch is a maintenance run that installs the operating system's updates.
+"""
 
 from __future__ import annotations
 
@@ -14,8 +17,10 @@ from raft.store import Store
 from spec.formatting import names_text, plural
 
 PACKAGES_SHOWN_MAX = 8
-RECOVERED_MS_MIN = 60_000  # before a patch, a failed task's successor counts as healthy only after this time
-_FAILING = (objects.HEALTH_UNHEALTHY, objects.HEALTH_NOT_READY)  # such a task may get traffic for want of a better one
+# When counting healthy tasks before a patch, the replacement of a failed task counts only after this time.
+RECOVERED_MS_MIN = 60_000
+# A task in these states may still get traffic, if its service has no healthy task.
+_FAILING = (objects.HEALTH_UNHEALTHY, objects.HEALTH_NOT_READY)
 
 
 def healthy_counts(store: Store, node_id: str, now_unix_ms: int) -> list[HealthyCount]:
@@ -42,7 +47,7 @@ def healthy_counts(store: Store, node_id: str, now_unix_ms: int) -> list[Healthy
 
 
 def worse_service(store: Store, nodes: Mapping[str, objects.Node], before: Iterable[HealthyCount]) -> str:
-    """Describes a service that has fewer healthy tasks than before, and wants more. Returns "" if there is none."""
+    """Describes a service that has fewer healthy tasks than before and than it should have, or returns ""."""
     for entry in before:
         service = store.get(objects.Service, entry.service_id)
         if service is None or service.removing or service.stopped:

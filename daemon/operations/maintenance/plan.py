@@ -2,6 +2,9 @@
 
 Hosts that are in maintenance together are in one zone, and at most one of them votes. There are no more of them than
 any of their runs allows.
+
+Each host goes through a series of steps, beginning with PREFLIGHT, in which it waits until the cluster can spare it.
+Some steps run a program on the host, such as the operator's command or a reboot.
 """
 
 from __future__ import annotations
@@ -101,29 +104,34 @@ def _start_next(
     active_ids = {host.node_id for _, host in active}
     zones = {nodes[node_id].meta.labels.get(ZONE_LABEL) for node_id in active_ids}
 
-    def may_join(host: MaintenanceHost) -> bool:
+    def may_run_concurrently(host: MaintenanceHost) -> bool:
         if host.node_id in active_ids or host.node_id == consensus.leader_id:
             return False
         if host.node_id in consensus.voters and not consensus.voters.isdisjoint(active_ids):
             return False
         return zones == {nodes[host.node_id].meta.labels.get(ZONE_LABEL)}
 
-    # The next host's forecast must see the drains of the hosts before it.
+    # The next host starts only once the others are draining, so that the forecast of its own drain accounts for them.
     has_room = all(
         len(active) < min(_concurrency(run), _concurrency(other_run)) and step_of(host) >= DRAIN
         for other_run, host in active
     )
-    eligible = [host for host in waiting if not active or may_join(host)] if has_room else []
+    eligible = [host for host in waiting if not active or may_run_concurrently(host)] if has_room else []
     if not eligible:
         other_run_names = sorted({other_run.meta.name for other_run, _ in active} - {run.meta.name})
         return f"waits for {names_text(other_run_names, 'runs')}" if other_run_names else ""
-    # Cut-off hosts go last, and retries first. Hosts with primaries go late, so that each role moves only once, to a
-    # host that is done.
-    cut_off = disconnected_hosts(draft.store)
+    # Hosts at a disconnected site go last, and hosts that are being retried go first. Hosts with primary tasks go late,
+    # so that each primary moves only once, to a host that is already done.
+    disconnected_ids = disconnected_hosts(draft.store)
     primaries = primaries_by_host(draft.store)
 
     def priority(host: MaintenanceHost) -> tuple[bool, bool, int, bool]:
-        return host.node_id in cut_off, not host.steps, primaries[host.node_id], host.node_id == consensus.leader_id
+        return (
+            host.node_id in disconnected_ids,
+            not host.steps,
+            primaries[host.node_id],
+            host.node_id == consensus.leader_id,
+        )
 
     host = min(eligible, key=priority)
     del host.steps[:]
@@ -136,7 +144,10 @@ def _start_next(
 
 
 def _finish(draft: Draft, run: Maintenance) -> None:
-    """Ends the run and requests one rebalancing, because each drain has filled the host that came back before it."""
+    """Ends the run and requests one rebalancing.
+
+    Tasks are spread unevenly by then, because each drain has moved them to the host that was emptied before.
+    """
     done, skipped = (len(hosts_in(run, state)) for state in (MaintenanceHost.STATE_DONE, MaintenanceHost.STATE_SKIPPED))
     end_run(draft, run, Maintenance.STATE_DONE, f"{done} done" + (f", {skipped} skipped" if skipped else ""))
     if any(_was_drained(run, host) for host in run.hosts):

@@ -1,4 +1,8 @@
-"""Runs maintenance programs on a host: starts their supervisors, and reads what they record. Blocking."""
+"""Runs maintenance programs on a host: starts their supervisors, and reads what they record. Blocking.
+
+A program is a command, script, patch or reboot. Its supervisor (supervisor.py) is a detached process that reads its
+settings from a JSON file, runs it, and records its start and end in files whose common path is called the record.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ from daemon.operations.maintenance.supervisor import ENDED, LOCK, OUTPUT, STARTE
 from proto.maintenance_pb2 import ProgramStatus, RunProgramRequest
 from proto.process import durable
 
-RUNS_KEPT_MAX = 100  # more than the cluster remembers
+RUNS_KEPT_MAX = 100  # runs whose records stay on disk; more than the cluster's store keeps
 START_S_MAX = 8.0
 STOP_GRACE_S = 30.0  # from SIGTERM to SIGKILL
 READ_BYTES_MAX = 256 << 10
@@ -31,11 +35,11 @@ INSTALLER = (sys.executable, "-IBS", "-c", _LAUNCH, str(Path(installer.__file__)
 
 
 class Programs:
-    """Keeps program records on disk. Scripts, which may hold secrets, stay in memory under `run_folder` as they run."""
+    """Keeps program records on disk. Scripts may hold secrets, so they exist only in `run_folder`, a tmpfs."""
 
     def __init__(self, state_folder: Path, run_folder: Path) -> None:
         self._records = state_folder / "maintenance"
-        self._orders = run_folder / "maintenance"
+        self._settings_folder = run_folder / "maintenance"
         self._starting = threading.Lock()
 
     def run(self, request: RunProgramRequest, host_name: str) -> ProgramStatus:
@@ -71,35 +75,35 @@ class Programs:
         started = self._records.glob(f"*/*{STARTED}")
         if any(self._status(path).state == ProgramStatus.STATE_RUNNING for path in started):
             raise Refused("a program of an earlier run is still running", Kind.NOT_POSSIBLE)
-        for folder in (self._records, record.parent, self._orders):
+        for folder in (self._records, record.parent, self._settings_folder):
             folder.mkdir(mode=0o700, exist_ok=True)
         for old_folder in sorted(self._records.iterdir(), key=lambda path: path.stat().st_mtime)[:-RUNS_KEPT_MAX]:
             if old_folder != record.parent:
                 shutil.rmtree(old_folder)
         name = f"{request.run_id}-{request.number}"
-        order_file = self._orders / f"{name}.json"
-        script = self._orders / name
-        order = {
+        settings_file = self._settings_folder / f"{name}.json"
+        script = self._settings_folder / name
+        settings = {
             "record": str(record),
             "boot": self._boot_id(),
             "argv": _argv(request, script),
             "timeout_s": request.timeout_ms / 1000,
             "grace_s": STOP_GRACE_S,
-            "remove": [str(order_file), str(script)],
+            "remove": [str(settings_file), str(script)],
             "environment": {
                 "PATH": os.environ.get("PATH", os.defpath),
                 "HOME": "/root",
                 "LANG": "C.UTF-8",
                 "DEBIAN_FRONTEND": "noninteractive",
-                "NEEDRESTART_SUSPEND": "1",  # it would restart services, this program's unit among them
+                "NEEDRESTART_SUSPEND": "1",  # needrestart would restart services, including this program's unit
                 "FAIRWAY_HOST": host_name,
                 "FAIRWAY_RUN": request.run_name,
             },
         }
-        durable.write(order_file, json.dumps(order).encode(), 0o600)
-        self._supervise(name, order_file, record)
+        durable.write(settings_file, json.dumps(settings).encode(), 0o600)
+        self._supervise(name, settings_file, record)
 
-    def _supervise(self, name: str, order_file: Path, record: Path) -> None:
+    def _supervise(self, name: str, settings_file: Path, record: Path) -> None:
         """Launches the supervisor, and returns when it has recorded the start."""
         until_s = time.monotonic() + START_S_MAX
         # Package managers need system calls that fairwayd's unit denies.
@@ -108,7 +112,7 @@ class Programs:
             sys.executable,
             "-I",
             supervisor.__file__,
-            str(order_file),
+            str(settings_file),
         ]
         subprocess.run(argv, stdin=subprocess.DEVNULL, check=True, timeout=START_S_MAX)
         while not record.with_suffix(STARTED).exists():
@@ -145,7 +149,7 @@ def _argv(request: RunProgramRequest, script: Path) -> list[str]:
             return list(INSTALLER)
         case "reboot":
             return ["reboot"]
-        case "script":  # /run is often mounted noexec, so its first line is read here
+        case "script":  # /run is often mounted noexec, so the script's #! line is interpreted here
             durable.write(script, request.script, 0o600)
             first_line = request.script.partition(b"\n")[0].decode(errors="replace")
             interpreter = first_line[2:].strip().split(maxsplit=1) if first_line.startswith("#!") else []

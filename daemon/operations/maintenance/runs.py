@@ -1,4 +1,7 @@
-"""Creates maintenance runs, and applies operators' commands to them. Pure."""
+"""Creates maintenance runs, and applies operators' commands to them. Pure.
+
+A run is open until it has ended, and a host is open (OPEN) until it is done or skipped.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ def open_runs(store: Store) -> list[Maintenance]:
 
 
 def selected_nodes(store: Store, spec: MaintenanceSpec) -> list[objects.Node]:
-    """Returns the spec's nodes, by name. Raises Refused if `hosts` matches none."""
+    """Returns the nodes that the spec selects, sorted by name. Raises Refused if a selector matches none."""
     nodes = sorted(store.table(objects.Node), key=lambda node: node.meta.name)
     if spec.hosts:
         by_name = {node.meta.name: node for node in nodes}
@@ -41,7 +44,7 @@ def selected_nodes(store: Store, spec: MaintenanceSpec) -> list[objects.Node]:
 
 
 def chosen_nodes(store: Store, spec: MaintenanceSpec) -> list[objects.Node]:
-    """Returns the spec's nodes that have the required condition, by name. Raises Refused."""
+    """Returns the selected nodes that meet the spec's condition, such as needing a reboot. Raises Refused."""
     required_kinds = {_CONDITIONS[spec.only_if]} if spec.only_if else set()
     if spec.reboot_if_needed and not action_text(spec):
         required_kinds.add(REBOOT_NEEDED)
@@ -99,7 +102,7 @@ def create_run(
 
 
 def _supersede(draft: Draft, earlier: Maintenance, later: Maintenance) -> None:
-    """Takes the hosts of an upgrade out of an earlier one, which would install its own package over the new one."""
+    """Skips the hosts of an earlier upgrade run that a later one covers, lest the older package replace the newer."""
     if later.number <= earlier.number or not (earlier.spec.HasField("package") and later.spec.HasField("package")):
         return
     run = draft.edit(earlier)
@@ -172,7 +175,7 @@ def steer(draft: Draft, request: SteerMaintenanceRequest, actor: str) -> Mainten
             run.state = Maintenance.STATE_RUNNING
             run.message = ""
             run.paused_by_operator = False
-            for later in draft.store.table(Maintenance):  # a host may have been in progress when that one began
+            for later in draft.store.table(Maintenance):  # covers hosts that were busy when the later run began
                 _supersede(draft, stored, later)
         case SteerMaintenanceRequest.VERB_SKIP:
             _skip(draft, run, request.host, actor)

@@ -15,7 +15,7 @@ from spec.formatting import names_text
 class Obstacle:
     """Describes what blocks a host's maintenance.
 
-    `words` is the message for the operator, and `permanent` means that waiting does not help.
+    `message` is for the operator, and `permanent` means that waiting does not help.
     """
 
     words: str
@@ -24,7 +24,7 @@ class Obstacle:
 
 @dataclass(frozen=True)
 class VoterHealth:
-    """Lists voters by node id. `healthy` has the leader and the voters that it hears from and that have its log."""
+    """Lists voters by node id. `healthy` has the leader and the connected voters whose log is up to date."""
 
     leader_id: str
     voters: frozenset[str]
@@ -45,14 +45,14 @@ def host_obstacles(
     """Yields the reasons why the node cannot be spared.
 
     `in_maintenance` has the ids of other hosts that may go down at any moment. `cut_off` has the ids of unreachable
-    hosts, which block only their own turn.
+    hosts, which block their own maintenance but not that of other hosts.
     """
     unready = sorted(
         other.meta.name
         for other in nodes.values()
         if other.meta.id not in in_maintenance
         and (other.meta.id not in cut_off or other.meta.id == node.meta.id)
-        # Maintenance may be what installs what its host lacks.
+        # Missing kernel features do not block this node itself, since its maintenance may install them.
         and (other.state != objects.NODE_STATE_READY or (other != node and other.description.missing_features))
     )
     if unready:

@@ -1,4 +1,7 @@
-"""Plans maintenance schedules: each window starts a run, or continues the previous window's unfinished run. Pure."""
+"""Plans maintenance schedules: each window starts a run, or continues the previous window's unfinished run. Pure.
+
+A window is a recurring period in which the schedule may take hosts out of service.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ from spec.rehearsal import HELD_BACK
 
 SCHEDULES_MAX = 50
 
-CopyScript = Callable[[MaintenanceSchedule, Maintenance], None]  # reseals the schedule's script for the run
+CopyScript = Callable[[MaintenanceSchedule, Maintenance], None]  # re-encrypts the schedule's script for the run
 
 
 def set_schedule(draft: Draft, schedule: MaintenanceSchedule) -> None:
@@ -31,7 +34,8 @@ def set_schedule(draft: Draft, schedule: MaintenanceSchedule) -> None:
     elif len(table) >= SCHEDULES_MAX:
         raise Refused(f"there are {SCHEDULES_MAX} schedules already", Kind.EXHAUSTED)
     chosen_nodes(draft.store, schedule.spec)  # a mistyped name is refused now, not at night
-    start, end = _coming_window(schedule, draft.now_unix_ms)  # skip an open window: no reboot at once
+    # A window that is already open is skipped, so that setting a schedule never reboots a host at once.
+    start, end = _coming_window(schedule, draft.now_unix_ms)
     if not end:
         raise Refused("the blackout dates leave no window")
     schedule.next_start_unix_ms = start
@@ -57,7 +61,7 @@ def remove_schedule(draft: Draft, name: str) -> None:
     draft.delete(schedule)
     if (stored := _open_run(draft.store, schedule)) is not None:
         run = draft.edit(stored)
-        run.window_end_unix_ms = 0  # no window follows, and an operator may still retry a host that failed
+        run.window_end_unix_ms = 0  # no further window will open, so let an operator retry a failed host at any time
         for host in hosts_in(run, MaintenanceHost.STATE_WAITING, MaintenanceHost.STATE_RUNNING):
             if host.state == MaintenanceHost.STATE_WAITING or step_of(host) == maintenance.MAINTENANCE_STEP_PREFLIGHT:
                 end_host(draft, run, host, MaintenanceHost.STATE_SKIPPED, "its schedule was changed or removed")

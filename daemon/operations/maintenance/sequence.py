@@ -10,17 +10,17 @@ from proto.maintenance_pb2 import MaintenanceHost, MaintenanceSpec
 from spec.maintenance.runs import action_text, drains_only_for_reboot, may_reboot, step_of
 
 Step: TypeAlias = maintenance.MaintenanceStep.ValueType
-PREFLIGHT = maintenance.MAINTENANCE_STEP_PREFLIGHT
+PREFLIGHT = maintenance.MAINTENANCE_STEP_PREFLIGHT  # wait until the cluster can spare the host
 CORDON = maintenance.MAINTENANCE_STEP_CORDON
 DRAIN = maintenance.MAINTENANCE_STEP_DRAIN
-HAND_OVER = maintenance.MAINTENANCE_STEP_HAND_OVER
-ACTION = maintenance.MAINTENANCE_STEP_ACTION
-RECHECK = maintenance.MAINTENANCE_STEP_RECHECK
+HAND_OVER = maintenance.MAINTENANCE_STEP_HAND_OVER  # transfer the leadership to another host
+ACTION = maintenance.MAINTENANCE_STEP_ACTION  # run the command, script, patch or upgrade
+RECHECK = maintenance.MAINTENANCE_STEP_RECHECK  # check that a reboot is needed and still safe
 REBOOT = maintenance.MAINTENANCE_STEP_REBOOT
-VERIFY = maintenance.MAINTENANCE_STEP_VERIFY
-CHECK = maintenance.MAINTENANCE_STEP_CHECK
+VERIFY = maintenance.MAINTENANCE_STEP_VERIFY  # wait until the host works again
+CHECK = maintenance.MAINTENANCE_STEP_CHECK  # run the operator's check command
 UNCORDON = maintenance.MAINTENANCE_STEP_UNCORDON
-CONFIRM = maintenance.MAINTENANCE_STEP_CONFIRM
+CONFIRM = maintenance.MAINTENANCE_STEP_CONFIRM  # check that a patch is in effect and the apps are healthy
 
 _DRAIN_FIRST = (PREFLIGHT, CORDON, DRAIN, HAND_OVER, ACTION, RECHECK, REBOOT, VERIFY, CHECK, UNCORDON)
 _ACTION_FIRST = (PREFLIGHT, ACTION, RECHECK, CORDON, DRAIN, HAND_OVER, REBOOT, VERIFY, CHECK, UNCORDON, CONFIRM)
@@ -49,6 +49,7 @@ def needs(spec: MaintenanceSpec, host: MaintenanceHost, step: Step) -> bool:
     }
     if drains_only_for_reboot(spec):
         needed |= dict.fromkeys((CORDON, DRAIN, HAND_OVER), needs_reboot)
+        # `slots` has the slots that an earlier attempt drained, whose tasks must become ready again.
         needed[UNCORDON] = has_taken(host, CORDON) or bool(host.slots)
     else:
         needed |= {DRAIN: (needs_action or needs_reboot) and not spec.no_drain, HAND_OVER: needs_action or needs_reboot}
@@ -56,7 +57,7 @@ def needs(spec: MaintenanceSpec, host: MaintenanceHost, step: Step) -> bool:
 
 
 def stays_schedulable(spec: MaintenanceSpec) -> bool:
-    """Returns whether the step `cordon` leaves the host open. An upgrade must not keep failed tasks from restarting.
+    """Returns whether the step CORDON leaves the host uncordoned, so that failed tasks can restart during an upgrade.
 
     The step is still recorded, since a leader before 0.19.0 counts the deadline from it.
     """
@@ -77,7 +78,7 @@ def spec_for_cluster(spec: MaintenanceSpec, host_count: int) -> MaintenanceSpec:
     """Returns the options for a run that starts in a cluster of this size.
 
     The only host of a cluster cannot get a new kernel without downtime, so a patch needs no --allow-downtime there.
-    The flag would stay in a schedule when the cluster grows.
+    Requiring the flag would be harmful, since it would stay in a schedule after the cluster has grown.
     """
     if not spec.patch or host_count > 1:
         return spec

@@ -1,4 +1,4 @@
-"""Keeps a cluster with one voter led while that host reboots, by moving its vote to another host."""
+"""Keeps a leader in a cluster with one voter while that host reboots, by moving its vote to another host."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ logger = logging.getLogger(__name__)
 
 
 def must_move_vote(spec: MaintenanceSpec) -> bool:
-    """Returns whether the run may go on with the only voter only after its vote has moved."""
+    """Returns whether the maintenance of the only voter must wait until its vote has moved to another host."""
     return may_reboot(spec) and not spec.allow_downtime
 
 
@@ -44,7 +44,7 @@ def awaits_vote(node: Node, spec: MaintenanceSpec, voters: Collection[str], in_m
 
 
 async def move_vote_before_reboot(context: VoterContext, spec: MaintenanceSpec) -> None:
-    """Tries once to move this host's vote, if it is the only one. The run's next step sees whether that worked."""
+    """Tries once to move this host's vote, if it is the only voter. The maintenance step then checks the result."""
     if may_reboot(spec) and len(context.store.table(Node)) > 1:
         try:
             await context.leading().voters.move_vote()

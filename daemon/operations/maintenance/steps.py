@@ -2,7 +2,8 @@
 
 A step is committed before anything is done for it, and its end is committed with the start of the next one. Any
 leader can continue from there: the orchestrator does the draining, and a host starts each program only once, however
-often it is asked (programs.py).
+often it is asked (programs.py). A program is the run's action (a command, script, patch or upgrade), the reboot, or the
+operator's check. A patch installs the operating system's updates.
 """
 
 from __future__ import annotations
@@ -58,10 +59,14 @@ from spec.tenants import drain_wait_ms
 
 BLOCKED_MS_MAX = 60_000  # how long to wait for an obstacle, which may go away by itself
 VERIFY_MS_MAX = 300_000
-HEALTHY_MS_MIN = 20_000  # after a patch, so that health checks and crashes have time to show
-UPDATES_WAIT_MS_MAX = 10_000  # short wait for the update check: it only warns, and tasks may wait for the host
+HEALTHY_MS_MIN = 20_000  # how long apps must stay healthy after a patch, so that failures have time to show
+# The wait for the list of pending updates. It is short, since the list only yields a warning, and tasks may be waiting
+# for the host.
+UPDATES_WAIT_MS_MAX = 10_000
 STOP_MS_MAX = 45_000  # time after the deadline for a host to stop its program
-IMAGE_WAIT_MS_MAX = 30_000  # a host with a full disk fetches an image only when it has a task for it
+# The wait for other hosts to prefetch the images of the drained tasks. It is limited, since a host with a full disk
+# fetches an image only once it has a task that needs it.
+IMAGE_WAIT_MS_MAX = 30_000
 MESSAGE_CHARACTERS_MAX = 600
 
 Answer = ProgramStatus | VerifyHostReply | str  # a string says why the host did not answer
@@ -81,11 +86,15 @@ def deadline_unix_ms(run: Maintenance, host: MaintenanceHost) -> int:
 
 
 def program_number(host: MaintenanceHost) -> int:
-    """Returns the number of the step's program. It stays the same, even across attempts, until its end is recorded."""
+    """Returns the number that identifies the step's program.
+
+    The number stays the same, even across attempts, until the program's end is recorded.
+    """
     return host.programs_ended * 1_000 + step_of(host)
 
 
 def in_canary(run: Maintenance) -> bool:
+    """Returns whether the run is still at its first hosts, which go one at a time to reveal a harmful action."""
     return len(hosts_in(run, MaintenanceHost.STATE_DONE)) < (run.spec.canary if run.spec.HasField("canary") else 1)
 
 
@@ -93,8 +102,8 @@ def in_canary(run: Maintenance) -> bool:
 class HostStepper:
     """Advances a host that is in progress, changing `run` and `host` in place.
 
-    `others` has the ids of the other hosts that are past their preflight. `answer` is the host's reply to this step's
-    request.
+    `others` has the ids of the other hosts in maintenance that are past their preflight, the first step, which waits
+    until the cluster can spare a host. `answer` is the host's reply to this step's request.
     """
 
     draft: Draft
@@ -202,7 +211,7 @@ class HostStepper:
         host = self.host
         now = self.draft.now_unix_ms
         worst = max(obstacles, key=lambda obstacle: obstacle.permanent, default=None)
-        if worst is None or (self.others and waits_for_others):  # the other hosts' return may remove it
+        if worst is None or (self.others and waits_for_others):  # the obstacle may go when the others return
             host.blocked_since_unix_ms = 0
             return Outcome(worst.words) if worst is not None else None
         host.blocked_since_unix_ms = host.blocked_since_unix_ms or now
@@ -289,16 +298,16 @@ class HostStepper:
         return Outcome(f"it exited with status {status.exit_code}", failed=True) if status.exit_code else None
 
     def recheck(self) -> Outcome | None:
-        is_in_service = drains_only_for_reboot(self.run.spec)
-        # If the action has broken the host, its tasks may still run, and would not start again after a reboot.
-        if waiting := (self._not_working() if is_in_service else self.hand_over()):
+        is_still_undrained = drains_only_for_reboot(self.run.spec)
+        # Do not reboot a host that the action has broken: its tasks may still be running, but would not start again.
+        if waiting := (self._not_working() if is_still_undrained else self.hand_over()):
             return waiting
         if not isinstance(self.answer, VerifyHostReply):
             return Outcome(str(self.answer))
         if not _calls_for_reboot(self.run.spec, self.answer):
             self.host.completed.append(REBOOT)
             return None
-        return self.preflight() if is_in_service else None
+        return self.preflight() if is_still_undrained else None
 
     def reboot(self) -> Outcome | None:
         status = self.answer
@@ -306,7 +315,8 @@ class HostStepper:
             if status.rebooted:
                 self.host.programs_ended += 1
                 return None
-            if status.state == ProgramStatus.STATE_NOT_STARTED or status.exit_code > 0:  # a shutdown sends signals
+            # A negative exit code is no failure, since the shutdown may kill the reboot command with a signal.
+            if status.state == ProgramStatus.STATE_NOT_STARTED or status.exit_code > 0:
                 return self.program()
             return Outcome("it has not gone down yet")
         return Outcome(str(status) if self.node.state == objects.NODE_STATE_READY else "waiting for it to come back")

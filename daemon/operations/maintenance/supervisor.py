@@ -1,13 +1,13 @@
 """Runs one program of a maintenance run, at most once, and records its output and its end.
 
-`python -I supervisor.py ORDER.json` is a process of its own, which outlives fairwayd. It uses only the standard
-library, since its program may replace Fairway. It stays for as long as anything that the program started is
-running. Files in the run's folder:
+`python -I supervisor.py SETTINGS.json` is a process of its own, which outlives fairwayd. It uses only the standard
+library, since its program may replace Fairway. It stays for as long as anything that the program started is running.
+NUMBER identifies the program within its run. Files in the run's folder:
 
     NUMBER.lock     locked for as long as this process lives
     NUMBER.started  on disk before the program starts; holds the id of the host's boot
-    NUMBER.ended    its exit status
-    output          of all programs of the run
+    NUMBER.ended    the program's exit status
+    output          the output of all programs of the run
 """
 
 from __future__ import annotations
@@ -81,54 +81,58 @@ class Output:
             os.fsync(self._file.fileno())
 
 
-def supervise(order_file: Path) -> None:
-    order = json.loads(order_file.read_text())
-    record = Path(order["record"])
+def supervise(settings_file: Path) -> None:
+    settings = json.loads(settings_file.read_text())
+    record = Path(settings["record"])
     with record.with_suffix(LOCK).open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if record.with_suffix(STARTED).exists():
             return
-        _write(record.with_suffix(STARTED), order["boot"])
+        _write(record.with_suffix(STARTED), settings["boot"])
         with record.with_name(OUTPUT).open("ab", buffering=0) as file:
             output = Output(file)
-            result = _run(order, output)
+            result = _run(settings, output)
             output.finish()
-            for path in order["remove"]:
+            for path in settings["remove"]:
                 Path(path).unlink(missing_ok=True)
             _write(record.with_suffix(ENDED), json.dumps(result))
-            # Background programs would die of SIGPIPE without a reader, and with this process's systemd unit.
+            # Stay while background processes remain. Without a reader they would die of SIGPIPE, and they would be
+            # killed when this process's systemd unit ends.
             while _reap({}):
                 output.pump(BACKGROUND_POLL_S)
             output.drain()
 
 
-def _run(order: dict[str, Any], output: Output) -> dict[str, int]:
-    """Runs the program and waits for it to end; after its deadline, also for all processes that it started."""
+def _run(settings: dict[str, Any], output: Output) -> dict[str, int]:
+    """Runs the program and waits for it to end.
+
+    If it exceeds its timeout, this stops and waits for all processes that it started, too.
+    """
     try:
         if ctypes.CDLL(None, use_errno=True).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0):
             raise OSError(ctypes.get_errno(), "its children cannot be tracked")
         process = subprocess.Popen(
-            order["argv"],
+            settings["argv"],
             stdin=subprocess.DEVNULL,
             stdout=output.writing,
             stderr=subprocess.STDOUT,
-            env=order["environment"],
+            env=settings["environment"],
             cwd="/",
             umask=0o022,
             start_new_session=True,
         )
     except OSError as error:
-        output.keep(f"{order['argv'][0]}: {error.strerror}\n".encode())
+        output.keep(f"{settings['argv'][0]}: {error.strerror}\n".encode())
         return {"exit_code": NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_RUNNABLE, "timed_out": False}
     finally:
         os.close(output.writing)
     exit_codes: dict[int, int | None] = {process.pid: None}
-    signal_at_s = time.monotonic() + order["timeout_s"]
+    signal_at_s = time.monotonic() + settings["timeout_s"]
     timed_out = False
     while _reap(exit_codes) and (timed_out or exit_codes[process.pid] is None):
         if time.monotonic() >= signal_at_s:
             _signal_descendants(signal.SIGKILL if timed_out else signal.SIGTERM)
-            signal_at_s = time.monotonic() + (POLL_INTERVAL_S if timed_out else order["grace_s"])
+            signal_at_s = time.monotonic() + (POLL_INTERVAL_S if timed_out else settings["grace_s"])
             timed_out = True
         output.pump(POLL_INTERVAL_S)
     process.returncode = exit_codes[process.pid] or 0

@@ -1,4 +1,4 @@
-"""Keeps upgrade runs from installing a build that a host already has, or has left behind. Pure."""
+"""Keeps upgrade runs from installing a build that a host already has, or that is older than the host's. Pure."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ from spec.maintenance.upgrades import (
 
 
 def complete_package(package: FairwayPackage, nodes: Iterable[Node]) -> None:
-    """Fills in what a client before 0.19.0 leaves out. Such a client sends an older package only if it was named."""
+    """Fills in the version and the permission to downgrade, which a client before 0.19.0 leaves out.
+
+    Such a client sends an older package only if the operator named it, so the downgrade is intended.
+    """
     if not package.version:
         package.version = version_of(package)
         allow_downgrade(package, nodes)

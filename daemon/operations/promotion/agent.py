@@ -1,4 +1,7 @@
-"""Notices that this worker was promoted, and fetches what it needs to run as a voter."""
+"""Notices that this worker was promoted, and fetches what it needs to run as a voter.
+
+The view is the host's copy of its part of the cluster's state. It is `complete` once a leader has sent it.
+"""
 
 from __future__ import annotations
 
@@ -91,13 +94,14 @@ class PromotionAgent:
             logger.warning("this host %s", message)
 
     def _is_promoted(self) -> bool:
-        """Returns whether a leader says so. A view that was read from disk may be out of date."""
+        """Returns whether a leader has given this host the role voter. A view read from disk may be outdated."""
         node = self._view.node(self._identity.node_id)
         return self._view.complete and node is not None and has_voter_role(node)
 
     async def _prepare(self) -> bytes:
         await self._require_free_ports()
-        # The new certificate has the name that clients verify. The leader also records the key for later rotations.
+        # The new certificate has the server name that API clients verify. While renewing, the leader also records this
+        # host's public key, which later key rotations need.
         if (failure := await self._renewal.renew()) is not None and not self._has_voter_certificate():
             reason = failure.details() if isinstance(failure, grpc.aio.AioRpcError) else str(failure)
             raise Refused(f"its certificate was not renewed: {reason or 'the leader does not answer'}")
@@ -109,7 +113,10 @@ class PromotionAgent:
         return cluster_key
 
     def _has_voter_certificate(self) -> bool:
-        """Returns whether an earlier renewal was enough. One in the same second as the last counts as a failure."""
+        """Returns whether an earlier renewal has already produced a voter's certificate.
+
+        This matters because a second renewal within the same second counts as a failure.
+        """
         node = self._view.node(self._identity.node_id)
         return node is not None and bool(node.public_key) and serves_api(self._identity.certificate)
 

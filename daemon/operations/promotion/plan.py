@@ -1,4 +1,4 @@
-"""Plans the promotion of a worker, and judges how far it is. Pure."""
+"""Plans the promotion of a worker to a voter, and reports its progress. Pure."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from proto.promotion_pb2 import PromoteNodeReply, PromoteNodeRequest
 from raft.store import Store
 from spec.formatting import in_tenant, names_text
 
-CONDITION = "promotion"  # the kind of condition by which a host says why it cannot take its new role
+CONDITION = "promotion"  # the kind of NodeCondition in which a host reports why it cannot take its new role
 
 
 def plan_promote(draft: Draft, request: PromoteNodeRequest) -> None:
@@ -62,7 +62,7 @@ def _check_up(node: objects.Node) -> None:
         state = "is down" if node.state == objects.NODE_STATE_DOWN else "is not ready"
         detail = f" ({node.state_message})" if node.state_message else ""
         raise Refused(f"{name} {state}{detail}; try again when it is ready", Kind.NOT_POSSIBLE)
-    if node.life.upgrading:  # it may still go back to a build that cannot do it
+    if node.life.upgrading:  # the upgrade may still roll back to a build that cannot be promoted
         raise Refused(f"{name} is being upgraded; try again when that is done", Kind.NOT_POSSIBLE)
 
 
@@ -78,11 +78,13 @@ def _check_ports(node: objects.Node) -> None:
 
 def _displaced_services(store: Store, before: objects.Node, after: objects.Node) -> list[str]:
     """Returns the services with tasks that fit the host only in its old role, by their own or their tenant's rules."""
-    pools = {tenant.meta.name: tenant.host_constraints for tenant in store.table(objects.Tenant)}
+    tenant_constraints = {tenant.meta.name: tenant.host_constraints for tenant in store.table(objects.Tenant)}
     names = set()
     for task in store.table(objects.Task).by("node", before.meta.id):
         if alive(task) and not is_job(spec_of(task)):
-            task_constraints = constraints.parse_all([*spec_of(task).constraints, *pools.get(task.meta.tenant, ())])
+            task_constraints = constraints.parse_all(
+                [*spec_of(task).constraints, *tenant_constraints.get(task.meta.tenant, ())]
+            )
             if constraints.first_refusal(task_constraints, after) and not constraints.first_refusal(
                 task_constraints, before
             ):
@@ -100,8 +102,8 @@ def progress(
 ) -> PromoteNodeReply:
     """Returns the progress of a promoted host.
 
-    `answer` is its own Raft status, or None if it gave none. `step` is the change of voters that is due. Raises Refused
-    for a worker, or a host that is down.
+    `answer` is the host's own Raft status, or None if it gave none. `step` is the next change to the set of voters, if
+    any. `is_behind` means that its Raft log lags. Raises Refused for a worker, or a host that is down.
     """
     if not has_voter_role(node):
         raise Refused(f"{node.meta.name} is a worker", Kind.NOT_POSSIBLE)
@@ -113,7 +115,7 @@ def progress(
     reply = PromoteNodeReply(node=node, voter_count=len(voters), waiting_for=_host_pending(node, answer, is_behind))
     reply.node.ClearField("wrapped_cluster_key")
     has_vote = node.meta.id in voters
-    if not reply.waiting_for and not (has_vote and len(voters) % 2):  # an even number is only a step on the way
+    if not reply.waiting_for and not (has_vote and len(voters) % 2):  # an even number of voters is temporary
         reply.waiting_for = f"the voters are changing: {step.message}" if step is not None else ""
     if not reply.waiting_for and has_vote != node.voter:
         reply.waiting_for = "the voters are changing"

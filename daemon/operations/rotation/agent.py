@@ -1,4 +1,7 @@
-"""Keeps this host's CAs, certificate and cluster key in step with the cluster during a rotation."""
+"""Keeps this host's CAs, certificate and cluster key in step with the cluster during a rotation.
+
+A rotation replaces the cluster's CA, its key, or both. The view is the host's copy of its part of the cluster's state.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,10 @@ DRAIN_S = 5.0  # time for open calls to finish after their CA is dropped
 
 
 class RotationAgent:
-    """Applies rotations. `reconnect` redials Raft peers; `mesh_follows` says if the proxy uses a cluster's CAs."""
+    """Applies rotations on this host.
+
+    `reconnect` redials the Raft peers. `mesh_follows` says whether the proxy already uses the given cluster's CAs.
+    """
 
     def __init__(
         self,
@@ -76,7 +82,7 @@ class RotationAgent:
             if self._problem or self._version() != self._seen_version:
                 self._seen_version = self._version()
                 previous_problem = self._problem
-                self._problem = await self._follow()
+                self._problem = await self._apply_view()
                 if self._problem not in ("", previous_problem):
                     logger.warning("this host %s", self._problem)
                 backoff.record(succeeded=not previous_problem)
@@ -86,7 +92,10 @@ class RotationAgent:
                 await self._wake.wait()
 
     async def follow_key(self, store: Store) -> None:
-        """Follows the key in the voter's own store, which the key must open and which may lag behind the view."""
+        """Keeps the cluster key in step with the voter's own store, until cancelled.
+
+        It does not use the view, because the key must decrypt the secrets in the store, which may lag behind the view.
+        """
         applied_wrapped_key = b""
         while True:
             self._key_step = next((_step(cluster.rotation) for cluster in store.table(objects.Cluster)), None)
@@ -111,7 +120,8 @@ class RotationAgent:
         previous_authorities = self._identity.authorities
         if ca_pem == identity.ca_pem == self._saved_ca_pem:
             return
-        self._problem = ""  # or a retry would follow the view from before catching up
+        # If this host has just caught up on a missed rotation, a pending retry would apply its outdated view again.
+        self._problem = ""
         try:
             identity.trust(ca_pem)
             self._saved_ca_pem = ca_pem
@@ -133,7 +143,7 @@ class RotationAgent:
             self._identity.use_cluster_key(cluster_key)
             self._saved_key = cluster_key
 
-    async def _follow(self) -> str:
+    async def _apply_view(self) -> str:
         """Applies the cluster's CAs and renews the certificate if needed. Returns an error message, or ""."""
         cluster = self.view.cluster
         # A view that was read from disk may be older than the identity.
@@ -153,7 +163,7 @@ class RotationAgent:
         return self._identity.issuer_of(self._identity.certificate) != load_certificate(cluster.ca_certificate_pem)
 
     def _is_incomplete(self, cluster: objects.Cluster) -> bool:
-        """Returns whether a renewal would add what an older build left out."""
+        """Returns whether a renewal would add a certificate name or a public key that an older build left out."""
         lacks_name = cluster.feature_level >= MONITORING_LEVEL and not has_metrics_name(self._identity.certificate)
         return lacks_name or self._is_key_unknown(cluster)
 

@@ -1,6 +1,7 @@
 """Brings back a host that missed a CA rotation and is refused by all others.
 
-The host learns the new CA at a voter's join port, and gets a certificate there by proving that it holds its key.
+The host learns the new CA at a voter's join port, and gets a certificate there by proving that it holds its key. A
+session is the host's long-lived connection to the leader.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ class CatchUp:
     def __init__(
         self,
         identity: Identity,
-        follower: RotationAgent,
+        rotation_agent: RotationAgent,
         peers: Peers,
         sockets: Sockets,
         usual_port: int,
@@ -49,7 +50,7 @@ class CatchUp:
         removed: Callable[[], None],
     ) -> None:
         self._identity = identity
-        self._follower = follower
+        self._rotation_agent = rotation_agent
         self._peers = peers
         self._sockets = sockets
         self._usual_port = usual_port
@@ -57,7 +58,10 @@ class CatchUp:
         self._removed = removed
 
     async def run(self) -> None:
-        """Asks the voters whenever the host stays without a session, since gRPC does not say why a handshake failed."""
+        """Asks the voters whenever the host stays without a session.
+
+        A replaced CA is only one possible cause, but gRPC does not say why a handshake failed.
+        """
         backoff = Backoff(WAIT_S_MIN, WAIT_S_MAX)
         while True:
             await trio.sleep(backoff.delay)
@@ -72,11 +76,12 @@ class CatchUp:
                     nursery.start_soon(self._ask, node, nursery.cancel_scope)
 
     def _voters(self) -> list[KnownNode]:
-        from_view = (known_node(node) for node in self._follower.view.nodes if node.role == NODE_ROLE_VOTER)
+        from_view = (known_node(node) for node in self._rotation_agent.view.nodes if node.role == NODE_ROLE_VOTER)
         nodes_by_id = {node.node_id: node for node in (*self._identity.membership.nodes, *from_view)}
         nodes_by_id.pop(self._identity.node_id, None)
         shuffled = random.sample(list(nodes_by_id.values()), len(nodes_by_id))
-        voting_ids = {node.meta.id for node in self._follower.view.nodes if node.voter}  # the others may be behind too
+        # Hosts with a vote come first, since learners may have missed the rotation too.
+        voting_ids = {node.meta.id for node in self._rotation_agent.view.nodes if node.voter}
         return sorted(shuffled, key=lambda node: node.node_id not in voting_ids)[:ASKED_AT_ONCE_MAX]
 
     async def _ask(self, node: KnownNode, all_requests: trio.CancelScope) -> None:
@@ -92,8 +97,9 @@ class CatchUp:
                     *endpoint, trusted, request, clock.unix_ms(), self._sockets, self._is_behind
                 )
             if reply.certificate_pem and not all_requests.cancel_called:
-                # Calls that began here under the old CA get no time to finish: they could now be forwarded.
-                self._follower.trust(bundle_of(greeting), 0)
+                # Incoming calls that were authenticated under the old CA are closed at once. Otherwise this host
+                # could now forward them with its new certificate.
+                self._rotation_agent.trust(bundle_of(greeting), 0)
                 identity.renew(reply.certificate_pem, clock.unix_ms())
                 self._peers.renew()
                 logger.warning("the cluster's CA was replaced while this host was away; it has a new certificate")
@@ -108,7 +114,7 @@ class CatchUp:
             logger.warning("the new certificate from %s cannot be used: %s", node.name, error)
 
     def _is_behind(self, greeting: JoinGreeting) -> bool:
-        """Returns whether this host has missed a rotation; False if it is the voter that is behind."""
+        """Returns whether this host has missed a rotation; False if the answering voter has missed one instead."""
         identity = self._identity
         all_cas = all_fingerprints(greeting)
         trusted = fingerprints(bundle_of(greeting))

@@ -1,4 +1,7 @@
-"""Drives a rotation on the leader: polls each host's progress, and starts the next phase when all are ready."""
+"""Drives a rotation of the cluster's CA or key, on the leader.
+
+It polls each host's progress, and starts the next phase when all hosts are ready.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,8 @@ from spec.formatting import names_text
 
 logger = logging.getLogger(__name__)
 
-# After the last host is ready: proxies read their keys every two seconds, and calls that began earlier can end.
+# The pause after the last host is ready. It lets proxies, which read their keys every two seconds, pick up the new
+# ones, and lets earlier calls finish.
 SETTLE_S = 3.0
 CALL_S_MAX = 2.0
 ASKED_AT_ONCE_MAX = 32

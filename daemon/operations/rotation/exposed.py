@@ -1,4 +1,4 @@
-"""Lists what a thief of a voter's pre-rotation state could read or create, and the remedies. Pure."""
+"""Lists what a thief could read or create with a voter's state from before a key rotation, and the remedies. Pure."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from spec.app import DEFAULT_TENANT
 
 NAMES_MAX = 1_000  # names listed per kind
 
-# By the table of each kind with secret fields: what they hold, and the remedy.
+# For each store table whose objects have encrypted fields: what those fields hold, and the remedy.
 SEALED = {
     "task_files": ("secrets", "change each value where it is used, then `fairway secret rotate NAME FILE`"),
     "registries": ("registry logins", "change the password at the registry, then `fairway registry login`"),

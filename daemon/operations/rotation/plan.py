@@ -1,4 +1,9 @@
-"""Plans the start of a rotation and its phase changes."""
+"""Plans the start of a rotation, which replaces the cluster's CA, its key, or both, and its phase changes.
+
+In phase TRUST, hosts accept the new CA and key while the old ones are still used. In RENEW, the new ones are used,
+certificates are renewed and secrets are encrypted again. In DROP, hosts forget the old ones. During a rotation,
+`cluster_key` is both keys concatenated, and the first one encrypts. To wrap a key is to encrypt it for one voter.
+"""
 
 from __future__ import annotations
 
@@ -86,7 +91,8 @@ def plan_start(draft: Draft, identity: Identity, request: StartRotationRequest, 
         draft.update(cluster)
         draft.require_feature_level(ACCESS_LEVEL)
     reply = StartRotationReply(rotation=rotation, was_running=was_running)
-    # Only for the key that began the rotation: whoever has the old CA's key can pass for any operator.
+    # Only the operator key that began the rotation gets a certificate from the new CA, because whoever has the old CA's
+    # private key can pose as any operator.
     if operator_key is not None and rotation.ca and key_sha256 == rotation.operator_key_sha256:
         authority = open_newest_authority(cluster, cluster_key)
         reply.operator_certificate_pem = authority.sign_operator(
@@ -185,8 +191,11 @@ def _operator_key(request: StartRotationRequest) -> PublicKey | None:
 
 
 def _plan_operators(draft: Draft, rotation: Rotation, starter: str) -> None:
-    """Records which operator keys may get a certificate from the new CA. Operators' contexts are made on voters, so
-    after a theft only the new key of the operator who started the rotation counts."""
+    """Records which operator keys may get a certificate from the new CA.
+
+    Operators' keys are generated on voters. So after a voter was stolen, only the new key of the operator who started
+    the rotation is accepted.
+    """
     key_sha256 = rotation.operator_key_sha256
     if key_sha256 and not (rotation.stolen and draft.store.table(Account).unique("name", starter)):
         plan_admin(draft, RecordAdminRequest(name=starter, public_key_sha256=key_sha256))

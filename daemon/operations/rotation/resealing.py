@@ -1,4 +1,8 @@
-"""Seals the secret fields of all stored objects (raft/schema.py) under a new cluster key."""
+"""Seals the secret fields of all stored objects (raft/schema.py) under a new cluster key.
+
+To seal is to encrypt with authentication, bound to a context string that names the object and field. During a rotation,
+`cluster_key` holds two keys, of which the first is the new one.
+"""
 
 from __future__ import annotations
 
@@ -21,12 +25,13 @@ from raft.transaction import PLAN_BYTES_MAX, TransactionBuilder
 
 OBJECTS_AT_ONCE_MAX = 200
 SEALED_KINDS = tuple(kind for kind in KINDS if kind.secret)
-# The CA's key is sealed by the very plan that stores it.
+# The tables whose objects an API call seals before it commits. The Cluster is not among them: its CA key is sealed
+# within the plan that stores it, so its seal cannot be outdated.
 _SEALED_BY_CALLS = frozenset(kind.table for kind in SEALED_KINDS if kind.message is not objects.Cluster)
 
 
 def context_of(cluster_id: str, stored: Any, name: str) -> str:
-    """Returns the context under which a field is sealed. Three kinds predate `field_context`."""
+    """Returns the context under which a field is sealed. Three kinds of objects predate `field_context`."""
     if isinstance(stored, objects.Cluster):
         return ca_context(cluster_id)
     if isinstance(stored, objects.TaskFile):
@@ -49,7 +54,7 @@ def plan_resealing(draft: Draft, cluster_key: bytes) -> None:
 
 
 def check_seals(identity: Identity, store: Store, builder: TransactionBuilder) -> None:
-    """Raises Refused for a change that a slow call sealed under a key that has been dropped since."""
+    """Raises Refused if a slow API call has sealed a change under a cluster key that has been dropped since."""
     if not any(cluster.rotation.key_replaced_unix_ms for cluster in store.table(objects.Cluster)):
         return
     written = [change.after for change in builder.changes(store.get, _SEALED_BY_CALLS) if change.after is not None]

@@ -18,13 +18,18 @@ from proto.formats.authorities import bundle_of, issuer_among
 from proto.process import clock
 from proto.rules.metadata import CA_REPLACED
 
-CERTIFICATE_BYTES_MAX = 2 << 10  # twice the size of ours; `issuer_among` caches thousands, and anyone can send one
+# Twice the size of Fairway's certificates. The limit bounds memory use: anyone can send a certificate, and
+# `issuer_among` caches thousands.
+CERTIFICATE_BYTES_MAX = 2 << 10
 
 
 async def trade_certificate(
     voter: VoterContext, revocations: RevocationCache, request: ExchangeRequest, _address: str
 ) -> ExchangeReply:
-    """Issues the new certificate, on the leader. The old one may be forged, so only the key counts. Raises Refused."""
+    """Issues the new certificate, on the leader. Raises Refused.
+
+    The old certificate may be forged with the old CA's key, so the client's key must be one that the account lists.
+    """
     key = requested_key(request)
     store = await voter.current_store()
     now_unix_ms = clock.unix_ms()

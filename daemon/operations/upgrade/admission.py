@@ -1,6 +1,6 @@
 """Decides whether the cluster accepts a package for an upgrade. Pure.
 
-The signature vouches for the digest, and each host compares the file with the digest before it unpacks anything.
+The signature covers the package's digest, and each host compares the file with the digest before it unpacks anything.
 """
 
 from __future__ import annotations

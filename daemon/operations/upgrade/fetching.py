@@ -42,8 +42,12 @@ class PackageFetcher:
         self._send_request, self._requests = trio.open_memory_channel[FairwayPackage](0)
 
     def command(self, package: FairwayPackage) -> str:
-        """Returns the shell command that upgrades this host and removes the file. Raises Refused until fetched."""
-        # A leader before 0.19.0 does not check this. Without a version, the package may be a downgrade by its client.
+        """Returns the shell command that upgrades this host and removes the file.
+
+        Raises Refused until the package has been fetched.
+        """
+        # A leader before 0.19.0 does not check for downgrades. A package without a version comes from an older client,
+        # and may be an intended downgrade, so it is not checked.
         version = self._system.fairway_version()
         if package.version and is_outdated(package, version):
             return shlex.join(["echo", f"this host keeps Fairway {version}, which is newer than {package.version}"])
@@ -54,7 +58,7 @@ class PackageFetcher:
         program = str(Path(sys.executable).with_name("fairway-upgrade-host"))
         file = str(self._file)
         upgrade = shlex.join([program, file, f"--sha256={package.sha256}"])
-        # At a deadline, the trap makes the shell wait until the upgrade has rolled back.
+        # When the maintenance deadline brings SIGTERM, the trap makes the shell wait until the upgrade has rolled back.
         return f"trap : TERM; {upgrade}; status=$?; rm -f {shlex.quote(file)}; exit $status"
 
     async def run(self) -> None:

@@ -1,4 +1,7 @@
-"""Checks a package (packaging/deb.py) and puts its build beside the others. Everything here raises NotUpgraded."""
+"""Checks a package (packaging/deb.py) and puts its build beside the others. Everything here raises NotUpgraded.
+
+A build is the folder with one version of Fairway and its dependencies. A host keeps several in its versions folder.
+"""
 
 from __future__ import annotations
 
@@ -23,8 +26,8 @@ DPKG_JOURNAL = Path("/var/lib/dpkg/updates")
 COMMAND_S_MAX = 300.0
 BUILD_S_MAX = 1500.0
 CHECK_S_MAX = 60.0
-WHEEL_BYTES_MAX = 256 << 20  # unpacked
-SPARE_BYTES_MIN = 256 << 20  # the Raft log is often on the same disk
+WHEEL_BYTES_MAX = 256 << 20  # size when unpacked
+SPARE_BYTES_MIN = 256 << 20  # space to leave free, since the Raft log is often on the same disk
 STDERR_LINES_MAX = 3
 _NAME = re.compile(r"[0-9][0-9A-Za-z.+~-]{0,63}")
 
@@ -136,7 +139,7 @@ def _install_build(unpacked: Path, versions: Versions) -> Build:
     """Moves the build into the versions folder. A name identifies the content, so an existing build is kept."""
     build = read_build(unpacked, versions)
     if not build.folder.exists():
-        # Other users than root cannot save bytecode, and each of their commands would start slowly.
+        # Compile now: users other than root cannot save bytecode, so each of their commands would start slowly.
         compile_command = (unpacked / "bin/python", "-I", "-m", "compileall", "-qq", unpacked / "lib/shared")
         run("the build's Python files do not compile", "nice", *compile_command)
         run("the build cannot be written", "sync", "--file-system", unpacked)
@@ -167,7 +170,10 @@ def _dpkg_field(name: str) -> str:
 
 
 def register(package: Path) -> None:
-    """Has apt install the package whose build runs already: that brings its unit, manual and version number."""
+    """Has apt install the package whose build is already running.
+
+    That updates the systemd unit, the manual, and the version that dpkg records.
+    """
     os.environ |= {"DEBIAN_FRONTEND": "noninteractive", "NEEDRESTART_SUSPEND": "1"}
     with tempfile.TemporaryDirectory() as folder:
         deb_file = Path(folder, "fairway.deb")  # apt needs the .deb extension

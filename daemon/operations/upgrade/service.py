@@ -1,4 +1,7 @@
-"""Inspects and restarts fairwayd for an upgrade. Whatever runs packaging/start.sh starts it again when it exits."""
+"""Inspects and restarts fairwayd for an upgrade.
+
+A restart only stops the daemon. The service manager that runs packaging/start.sh, usually systemd, starts it again.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +63,7 @@ def restart(process: Process, stop_s_max: float) -> None:
             if process.alive():
                 signal.pidfd_send_signal(handle.fileno(), number)
                 select.select([handle], [], [], seconds_max)
-    if booted_with_systemd():  # systemd does not restart it after one particular exit status
+    if booted_with_systemd():  # systemd does not restart a daemon that has exited because of invalid settings
         run("fairwayd cannot be started", "systemctl", "start", "--no-block", "fairwayd.service")
 
 

@@ -14,9 +14,9 @@ from proto.control_pb2 import LocalStatusReply
 
 HEALTHY_S_MAX = 30.0  # from the end of one daemon until the next is healthy
 STEADY_S = 5.0  # how long it must stay healthy
-SETTLE_S_MAX = 10.0  # wait for the old daemon to be healthy; it may just be finding a new leader
+SETTLE_S_MAX = 10.0  # how long to wait for the old daemon to be healthy; it may just be finding a new leader
 STOP_S_MAX = 20.0
-FAILED_STOP_S_MAX = 3.0
+FAILED_STOP_S_MAX = 3.0  # time to stop for a daemon that has failed or runs the wrong build
 POLL_INTERVAL_S = 0.2
 ENDING_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
@@ -34,7 +34,7 @@ def print_line(line: str) -> None:
 def switch(versions: Versions, build: package.Build, running: service.Process) -> None:
     """Restarts fairwayd with the build.
 
-    On failure, raises NotUpgraded if the old build still or again runs, and otherwise RollbackFailed.
+    On failure, raises NotUpgraded if the old build was never stopped or runs again, and otherwise RollbackFailed.
     """
     socket = service.socket_of(running)
     package.check(build, running.arguments)
@@ -84,7 +84,7 @@ def _start(
     while (process := service.last_started()) is None or process == last or process.build != build:
         if time.monotonic() > deadline_s:
             raise NotUpgraded(f"nothing started fairwayd within {HEALTHY_S_MAX:g} s")
-        if process is not None and process != last:  # it began just before the link changed
+        if process is not None and process != last:  # it started just before the new build was selected
             service.restart(last := process, FAILED_STOP_S_MAX)
         time.sleep(POLL_INTERVAL_S)
     unhealthy_s = time.monotonic()

@@ -1,7 +1,8 @@
 """Manages the builds of Fairway on this host, and the link that selects which one runs.
 
-packaging/start.sh starts `current`, or `trial` while an upgrade holds the lock. So whatever ends an upgrade before
-its last step, a power cut included, leaves a host that starts its previous build.
+packaging/start.sh starts the build that the symlink `current` points to, or that of the symlink `trial` while an
+upgrade holds the lock. So whatever ends an upgrade before its last step, a power cut included, leaves a host that
+starts its previous build.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ _LOCK_POLL_S = 0.02
 
 
 def version_of(build: Path) -> str:
-    """Returns the version in the name of a build's folder, or "" for the folder of install.sh."""
+    """Returns the version in the name of a build's folder, or "" for the folder that install.sh creates."""
     return build.name.rpartition("-")[0]
 
 
@@ -95,6 +96,6 @@ class Versions:
         """Removes all builds except these and the current one."""
         for entry in list(self.folder.iterdir()):
             if entry.is_dir() and not entry.is_symlink() and entry.resolve() not in (*builds, self.current()):
-                # Half a build must not have the name of a whole one.
+                # Rename first, so that an interrupted removal leaves no partial build under a valid name.
                 hidden = entry if entry.name.startswith(".") else entry.rename(self.folder / f".{time.time_ns()}")
                 shutil.rmtree(hidden, ignore_errors=True)

@@ -23,7 +23,7 @@ from raft.member import Member
 async def backup_pieces(
     member: Member, identity: Identity, archives: FileArchives, seal: BackupSeal, key: bytes, now_unix_ms: int
 ) -> AsyncGenerator[bytes, None]:
-    """Yields a backup of `member.store` as it is now; `key` seals the cluster key. Raises Refused.
+    """Yields a backup of `member.store` as it is now, in chunks. `key` encrypts the cluster key. Raises Refused.
 
     The chunks are made in another thread, because compression would block the daemon.
     """
@@ -40,7 +40,8 @@ async def backup_pieces(
         node_id=identity.node_id,
         seal=sealed(seal, key, cluster_key_for(member.store, identity), cluster.meta.id, authenticates=True),
     )
-    # The first piece lists the store, so it must be made in this thread. Later ones only read immutable objects.
+    # Producing the first chunk lists the store's objects, so it must happen in this thread. Later chunks only read
+    # those objects, which are immutable.
     project_files = referenced_project_files(member.store)
     paths = dict[str, Path]()
     files = functools.partial(pieces_of, paths) if project_files else None

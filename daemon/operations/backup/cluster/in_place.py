@@ -1,4 +1,7 @@
-"""Lets a host of the backup's cluster keep its name, labels and permissions, though a restore creates a new node."""
+"""Lets a host keep its name, labels and permissions when it restores a backup of its own cluster.
+
+A restore creates a new node for the host, so these are copied from the backup's node of the same name.
+"""
 
 from __future__ import annotations
 

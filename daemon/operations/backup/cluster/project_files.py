@@ -1,4 +1,7 @@
-"""Includes project files in backups: the state holds only their digests, and a disaster may leave no other copy."""
+"""Includes project files in backups: the state holds only their digests, and a disaster may leave no other copy.
+
+Project files are the files beside a Compose file that its services mount. They are stored as container images.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,7 @@ def referenced_project_files(store: Store) -> dict[str, str]:
 
 
 class FileArchives:
-    """Exports and imports this host's project files as archives."""
+    """Exports and imports the project files on this host as image archives."""
 
     def __init__(self, agent: ImageAgent, images: ImageStore, folder: Path) -> None:
         self._agent = agent

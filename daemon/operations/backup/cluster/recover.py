@@ -33,14 +33,15 @@ class Survivor:
     """Holds what is needed to continue as the only voter once the Raft member has stopped."""
 
     folder: Path
-    me: Peer
+    me: Peer  # this host as a Raft peer
     kept: Path  # the folder that gets a copy of the old state
     now_unix_ms: int
 
     def become_sole_voter(self, last_index: int) -> None:
-        """Copies the old state, then makes this member the only voter. `last_index` is that of the confirmed plan.
+        """Copies the old state, then makes this member the only voter.
 
-        Raises Refused if the log has grown since the plan was made; also MemberFault, OSError.
+        `last_index` is the last log index in the plan that the operator confirmed. Raises Refused if the log has grown
+        since then. Also raises MemberFault and OSError.
         """
         stored = read_member(self.folder)
         if last_index not in (0, stored.last_index):
@@ -77,7 +78,7 @@ async def plan_recovery(context: VoterContext, view: HostView) -> control.Disast
     leader_silence_ms = int((clock.monotonic_s() - status.last_leader_heard) * 1000) if status.last_leader_heard else -1
     if status.damaged and [peer.node_id for peer in stored.membership] == [local_id]:
         return _sole_voter_plan(stored, status.error)
-    # A voter with a new log is up, but no part of any majority.
+    # A voter that has lost its Raft log and started an empty one is up, but does not count towards a majority.
     answers = {node_id: answer for node_id, answer in answers.items() if not _has_new_log(node_id, answer)}
     plan = recover_plan(stored, local_id, answers, leader_silence_ms)
     names = {node.meta.id: node.meta.name for node in stored.store.table(objects.Node)}
@@ -90,7 +91,7 @@ def _has_new_log(node_id: str, answer: host.RaftMember) -> bool:
 
 
 def _sole_voter_plan(stored: StoredMember, damage: str) -> control.DisasterPlan:
-    """Returns the plan for a sole voter that has lost its last writes (raft/progress_mark.py)."""
+    """Returns the plan for a cluster's only voter whose disk has lost the last writes to the Raft log."""
     return control.DisasterPlan(
         revision=stored.store.revision,
         last_index=stored.last_index,

@@ -102,13 +102,18 @@ def _add_rehearsal(plan: control.DisasterPlan, others: list[str]) -> None:
 
 
 def as_restored(volume: objects.Volume, now_unix_ms: int, node_id: str) -> objects.Volume:
-    """Returns a backup's volume, assigned to `node_id` and marked for a search: its data may have moved or changed."""
+    """Returns a backup's volume as the restored cluster stores it, assigned to `node_id`.
+
+    The volume is marked so that the hosts search their disks for its data, which may have moved or changed since the
+    backup.
+    """
     after = deepcopy(volume)
-    after.ClearField("restore")  # repeating it would discard all that was written since
+    after.ClearField("restore")  # repeating that restore would discard all data written since
     after.ClearField("refill")
     if volume.removing and volume.HasField("trash") and not in_trash(volume):
         after.trash.cause = Trashed.CAUSE_UNUSED
-    if in_trash(volume) and not volume.removing:  # it may have been restored and used since, so it no longer expires
+    # The entry may have been taken out of the trash and used since the backup, so it no longer expires.
+    if in_trash(volume) and not volume.removing:
         after.kept_until_unix_ms = NEVER_UNIX_MS
         if not is_listed(volume):
             after.trash.cause = Trashed.CAUSE_UNUSED
@@ -128,17 +133,21 @@ def as_restored(volume: objects.Volume, now_unix_ms: int, node_id: str) -> objec
 
 
 def _is_searched(volume: objects.Volume) -> bool:
-    """Returns False for an entry of the trash that its host has yet to open, because no search would find that."""
+    """Returns whether the hosts must search their disks for the volume's data.
+
+    They need not for a trash entry that its host has not opened yet, because no search would find it.
+    """
     if in_trash(volume):
         return not volume.HasField("claim") or volume.claim.state == Claim.STATE_ACTIVE
     return is_named(volume)
 
 
 def with_new_series(subject: Subject, from_target: bool, new_id: Callable[[], str]) -> Subject:
-    """Returns a restored volume or target with a new snapshot series, so that retention spares earlier snapshots.
+    """Returns a restored volume or target with a new series, so that retention spares its earlier backups.
 
-    The cluster that made them may still exist, as in a drill. After a restore from a target, no volume starts empty
-    unless an operator asks for that.
+    A series is the set of backups to which one retention policy applies. The cluster that made the earlier backups may
+    still exist, as when the restore is only a test. After a restore from a backup target, volumes are `guarded`: none
+    starts empty unless an operator asks for that.
     """
     after = deepcopy(subject)
     if from_target or policy_of(subject) is not None or status_of(subject).ByteSize():
@@ -148,9 +157,10 @@ def with_new_series(subject: Subject, from_target: bool, new_id: Callable[[], st
         status.due_unix_ms = 0
         status.owed_since_unix_ms = 0
         status.retention_due = False
-        if isinstance(after, BackupTarget):  # the operator has chosen this state
+        # `ahead` notes a backup that is newer than the present data. By restoring, the operator has chosen this state.
+        if isinstance(after, BackupTarget):
             status.ClearField("ahead")
-        if status.run.drill_of:  # its end removes the scratch volume
+        if status.run.drill_of:  # a drill is cancelled instead, since ending it removes its scratch volume
             status.run.cancelled = True
         else:
             status.ClearField("run")
@@ -235,7 +245,7 @@ def _require_disaster(
 def require_best_survivor(
     stored: StoredMember, answers: Mapping[str, host.RaftMember], names: Mapping[str, str]
 ) -> None:
-    """Raises Refused where another survivor that answers has applied more than this host has in its log."""
+    """Raises Refused if another surviving voter has applied more changes than this host has in its log."""
     for node_id, answer in answers.items():
         if answer.applied_revision > stored.store.revision:
             raise Refused(

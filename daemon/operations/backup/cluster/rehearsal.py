@@ -1,6 +1,7 @@
 """Plans the changes to a restored cluster when a rehearsal begins or ends. Pure.
 
-Each loop that acts outside the cluster checks `is_rehearsal`. This module changes only what a backup carries over.
+Each loop that acts outside the cluster checks `is_rehearsal`. This module changes only the stored objects
+that come from the backup.
 """
 
 from __future__ import annotations
@@ -22,11 +23,16 @@ HISTORIES_MAX = 64
 
 
 def begin_history(draft: Draft, rehearsal: bool) -> None:
-    """Starts a new history on every restore. A plain restore keeps the feature level, so that old hosts can rejoin."""
+    """Starts a new history on every restore, and makes the cluster a rehearsal if asked to.
+
+    A history is an id that tells this cluster's backups from those of the original and of other restores. A restore
+    that is no rehearsal keeps the cluster's feature level, so that hosts with older builds can rejoin.
+    """
     cluster = draft.edit(cluster_of(draft.store))
     cluster.histories[:] = [*cluster.histories, draft.new_id()][-HISTORIES_MAX:]
     if rehearsal:
-        cluster.feature_level = max(cluster.feature_level, RECOVERY_LEVEL)  # an older build would hold nothing back
+        # Keeps out older builds, which do not know rehearsals and would act outside the cluster.
+        cluster.feature_level = max(cluster.feature_level, RECOVERY_LEVEL)
         _stop_runs(draft)
         _end_claims(draft)
     if rehearsal or cluster.rehearsal:

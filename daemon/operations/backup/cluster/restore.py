@@ -121,6 +121,7 @@ def prepare_restore(
     node.site_key = public_site_key(key)
     _inherit_site(store, node, request.public_address or config.host.public_address, request.rehearsal)
     volume_node_ids = {volume.meta.id: volume.node_id for volume in store.table(objects.Volume)}
+    # The stored backup targets from which this state is being restored.
     sources = [target.meta.id for target in store.table(BackupTarget) if series_of(target) == origin.series]
     _resume_backups(store, request.HasField("source"), now_unix_ms)
     replaced = _replace_nodes(store, node, now_unix_ms)
@@ -133,7 +134,8 @@ def prepare_restore(
     plan = restore_plan(
         store, header, node, replaced, request.HasField("source"), request.rehearsal, request.at_unix_ms
     )
-    if request.rehearsal:  # the other nodes belong to the original cluster, and the leader would connect to them
+    # In a rehearsal, the other nodes belong to the original cluster, and the leader must not connect to them.
+    if request.rehearsal:
         _remove_nodes(store, list(store.table(objects.Node)), now_unix_ms)
     draft = Draft(store, now_unix_ms, new_id)
     begin_history(draft, request.rehearsal)
@@ -157,8 +159,8 @@ def prepare_restore(
 def _inherit_site(store: Store, node: objects.Node, public_address: str, rehearsal: bool) -> None:
     """Sets the host's public address and zone.
 
-    In a stretched cluster, the host inherits the zone of the backup's node with the same name. If it has that node's
-    private address, it also inherits the public one, unless the original cluster still needs that.
+    In a cluster with several sites, the host inherits the zone of the backup's node with the same name. If it has that
+    node's private address, it also inherits the public one, except in a rehearsal: the original cluster still needs it.
     """
     rules.set_public_address(node, public_address)
     if not is_stretched(cluster_of(store)):
@@ -179,10 +181,10 @@ def _replace_nodes(store: Store, node: objects.Node, now_unix_ms: int) -> list[o
         for other in store.table(objects.Node)
         if other.meta.name == node.meta.name or other in at_address or other.meta.id == node.meta.id
     ]
-    if replaced:  # the volumes of a global service are named after the ordinal
+    if replaced:  # keep the host's number (ordinal), after which global services' volumes are named
         node.network.ordinal = min(replaced, key=lambda other: other.meta.name != node.meta.name).network.ordinal
     _remove_nodes(store, replaced, now_unix_ms)
-    for other in list(store.table(objects.Node)):  # only this host votes; no other has reported yet
+    for other in list(store.table(objects.Node)):  # at first, only this host has a vote
         changed = deepcopy(other)
         changed.voter = False
         _apply(store, TransactionBuilder().update(changed), now_unix_ms)
@@ -201,7 +203,7 @@ def _resume_backups(store: Store, from_target: bool, now_unix_ms: int) -> None:
 
 
 def _rewrap_cluster_key(store: Store, cluster_key: bytes, now_unix_ms: int) -> None:
-    """Wraps the backup's cluster key for each voter, which may hold a later key that cannot open this state."""
+    """Encrypts the backup's cluster key for each voter, which may hold a newer key that cannot decrypt this state."""
     for node in [deepcopy(node) for node in store.table(objects.Node) if node.public_key]:
         node.wrapped_cluster_key = wrap(cluster_key, node)
         _apply(store, TransactionBuilder().update(node), now_unix_ms)

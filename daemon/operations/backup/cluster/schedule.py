@@ -30,7 +30,7 @@ from raft.member import Member
 logger = logging.getLogger(__name__)
 
 RETRY_S = 60.0
-POLL_INTERVAL_S_MAX = 600.0  # the clock or the folder may change
+POLL_INTERVAL_S_MAX = 600.0  # longest sleep, since the clock or the folder's content may change meanwhile
 STALLED_S = 3600.0
 PASSPHRASE_FILE_BYTES_MAX = 65_536
 
@@ -81,7 +81,7 @@ class ScheduledBackups:
         """Writes a backup if one is due, removes old ones, and returns the seconds until the next poll."""
         if not self._member.status().quorum:
             return 1.0
-        if not is_real(self._member.store):  # the folder may be the original's
+        if not is_real(self._member.store):  # a rehearsal must not write to the original cluster's folder
             return RETRY_S if is_rehearsal(self._member.store) else 1.0
         name = self._identity.membership.cluster_name
         file_names = await trio.to_thread.run_sync(self._list_backups)

@@ -1,4 +1,8 @@
-"""Reads and sets the sealed passwords and keys of a backup target."""
+"""Reads and sets the sealed passwords and keys of a backup target.
+
+A target has two passwords: the operator's, which also decrypts backups of the cluster's state, and one for the hosts,
+which opens only the repository.
+"""
 
 from __future__ import annotations
 
@@ -11,13 +15,14 @@ from spec.volumes.backups import location_of
 
 
 class Origin(NamedTuple):
-    """Identifies the repository that a state is restored from."""
+    """Identifies the repository from which the cluster's state is restored."""
 
-    series: str = ""  # the series of the restored snapshot, which identifies the backup target
-    hosts: BackupAccess | None = None  # the hosts' credentials for the given password; may be newer than the state
+    series: str = ""  # the id that all state backups at one target share, which identifies that target
+    # The hosts' credentials, derived from the password given for the restore. They may be newer than the state.
+    hosts: BackupAccess | None = None
 
 
-FILE_ORIGIN = Origin()
+FILE_ORIGIN = Origin()  # for a restore from a file
 
 
 def operator_access(identity: Identity, target: BackupTarget) -> BackupAccess:
@@ -26,7 +31,7 @@ def operator_access(identity: Identity, target: BackupTarget) -> BackupAccess:
 
 
 def host_access(identity: Identity, target: BackupTarget) -> BackupAccess:
-    """Returns the credentials that a host gets for a run. Raises Refused."""
+    """Returns the credentials that a host gets for a backup or restore. Raises Refused."""
     access = operator_access(identity, target)
     access.password = unseal_field(identity, target, "sealed_host_password").decode()
     access.key_id = target.host_key_id

@@ -1,4 +1,9 @@
-"""Backs up and restores this host's volumes. A run survives leader changes; its secrets are dropped when it ends."""
+"""Backs up and restores this host's volumes.
+
+A run is one backup or restore, and a job is the leader's request for it, with the target's secrets. A run survives
+leader changes, and its secrets are dropped when it ends. The view is the host's copy of its part of the cluster's
+state.
+"""
 
 from __future__ import annotations
 
@@ -47,13 +52,17 @@ class _Run:
 
 
 async def _check_reachable(repository: Repository, access: BackupAccess) -> None:
-    """Checks that the repository is reachable (a folder without its password). Raises ResticFailure, OSError."""
+    """Checks that the repository is reachable. A folder needs no password for that. Raises ResticFailure, OSError."""
     await (repository.check_folder() if is_folder(access.repository) else repository.identify())
 
 
 @dataclass
 class BackupAgent:
-    """Runs the backup jobs that the leader sends. `running` returns the tasks whose containers are running."""
+    """Runs the backup jobs that the leader sends.
+
+    `running` returns the tasks whose containers are running, and `settled` whether that list is complete after the
+    daemon's start.
+    """
 
     host: VolumeHost
     hooks: Hooks
@@ -73,6 +82,7 @@ class BackupAgent:
         if job.ended_task_id:
             return messages.BackupJobState(log_line=await self.hooks.cause_in_log(job.ended_task_id))
         if (run := self._runs.get(job.run.id)) is None:
+            # This host accepted the run earlier, but has no record of it.
             if job.run.node_id:
                 return messages.BackupJobState(result=BackupResult(error=INTERRUPTED))
             for old_id in [key for key, run in self._runs.items() if run.ended.is_set()][:-RESULTS_MAX]:
@@ -95,7 +105,10 @@ class BackupAgent:
         return messages.CheckBackupTargetReply()
 
     def changed(self) -> None:
-        """Cancels the runs that the new view rules out. A backup must not delay a move, for which tasks are stopped."""
+        """Cancels the runs that the new view rules out.
+
+        A backup must not delay the move of a volume, since the volume's tasks are stopped for the move.
+        """
         for run in self._runs.values():
             if not run.ended.is_set():
                 volume = self.host.view.volume(run.job.volume_id)
@@ -103,7 +116,7 @@ class BackupAgent:
                     run.stop_reason = "the volume is being moved, converted or removed"
                     run.scope.cancel()
                 elif run.is_in_view and (volume or Volume()).backup_status.run.id != run.job.run.id:
-                    run.scope.cancel()  # the leader has given it up: a restore must not replace data after that
+                    run.scope.cancel()  # the leader has abandoned the run, so a restore must not replace data any more
 
     async def run(self) -> None:
         """Executes queued runs until cancelled."""
@@ -136,7 +149,7 @@ class BackupAgent:
             run.ended.set()
 
     async def _volume(self, job: BackupJob) -> Volume:
-        """Returns the volume once this host's view has the run, and thus all that was committed with it."""
+        """Returns the volume once this host's view has the run, and thus all changes that were committed with it."""
         with trio.move_on_after(VIEW_LAG_S_MAX * 6):
             while True:
                 volume = self.host.view.volume(job.volume_id)

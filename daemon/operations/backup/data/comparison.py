@@ -1,4 +1,9 @@
-"""Compares the backups at each target with what the cluster remembers, on the leader (daemon/state/backup_age.py)."""
+"""Compares the backups at each target with what the cluster remembers, on the leader.
+
+Each backup carries a stamp, a number that the cluster raises and stores beforehand. A backup with a higher stamp than
+the stored one shows that the cluster has lost changes (daemon/state/backup_age.py). A subject is what is backed up: a
+volume, or a target, which stands for the cluster's state.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +27,7 @@ from proto.rules.levels import TRASH_LEVEL
 from raft.cluster_level import feature_level_of
 from storage.restic.process import ResticFailure
 
-RETRY_S = 60.0  # between attempts at the start of a term; the next backup compares in any case
+RETRY_S = 60.0  # between attempts at the start of a leader's term; each backup also starts a comparison
 TRIES_MAX = 10
 
 

@@ -1,4 +1,4 @@
-"""Limits how many backups, or restores, a host runs at once. No target or tenant can take all slots."""
+"""Limits how many backups, or restores, a host runs at once, so that no target or tenant can starve the others."""
 
 from __future__ import annotations
 

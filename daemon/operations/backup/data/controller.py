@@ -1,6 +1,7 @@
 """Starts scheduled backups on the leader, and follows every run to its end.
 
-Runs are stored, so the next leader continues them. Hosts get the secrets of a target only with a run.
+A run is one backup or restore. Its subject is a volume, or a backup target, which stands for the cluster's state. Runs
+are stored, so the next leader continues them. Hosts get the secrets of a target only with a run.
 """
 
 from __future__ import annotations
@@ -45,9 +46,9 @@ from storage.restic.process import ResticFailure
 POLL_S = 30.0
 CALL_S_MAX = 10.0
 RETRY_S = 1.0
-PLACEMENT_S_MAX = 600.0  # wait for a task that loads a dump to get a host
-RELEASE_S_MAX = 60.0  # wait for the tasks of a service that was scaled down to stop
-SILENCE_S_MAX = 300.0  # wait for a host that does not answer but is not known to be down
+PLACEMENT_S_MAX = 600.0  # how long to wait until the task that is to load a dump has a host
+RELEASE_S_MAX = 60.0  # how long to wait until the tasks of a scaled-down service have stopped
+SILENCE_S_MAX = 300.0  # how long to wait for a host that does not answer but is not known to be down
 
 
 class BackupController:
@@ -150,7 +151,10 @@ class BackupController:
         return "waits for another backup of its tenant" * tenant_limits.waits_for_turn(self._voter.store, subject)
 
     async def _check_quota(self, volume: Volume, progress: BackupProgress) -> None:
-        """Raises Refused if the tenant has no room. A damaged repository cannot be measured, and needs new backups."""
+        """Raises Refused if the tenant has used up its quota for backups.
+
+        The check is skipped for a damaged repository, which cannot be measured and needs new backups.
+        """
         store = self._voter.store
         run = volume.backup_status.run
         tenant = tenant_of(volume)
@@ -172,7 +176,7 @@ class BackupController:
             raise
 
     async def _write_state(self, target: BackupTarget, progress: BackupProgress) -> BackupResult:
-        """Backs up the state with the operator's password, so that it fails whenever a recovery would."""
+        """Backs up the cluster's state. It uses the operator's password, so that it fails whenever a recovery would."""
         access = operator_access(self._voter.identity, target)
         repository = self._open(access)
         labels = labels_of(self._voter.store, target)
@@ -209,11 +213,12 @@ class BackupController:
             if drills.is_abandoned(voter.store, volume):
                 return BackupResult(error=CANCELLED, postponed=True)
             job = self._job(volume)
+            # A staged restore starts the service on the restored data. If that task ends, the restore has failed.
             ended_task = ended_staged_task(voter.store, volume)
             try:
                 state: BackupJobState = await voter.forward_to(node.meta.id, "RunBackupJob", job, timeout=CALL_S_MAX)
                 if state.HasField("result") or state.progress.short_of_space:
-                    ended_task = None  # the host knows better how the restore ends
+                    ended_task = None  # the host has a result or will retry with more space, so it decides
                 if ended_task is None and not state.HasField("result"):
                     await self._answer_host(volume, node.meta.id, state.progress)
             except (Refused, grpc.aio.AioRpcError):
@@ -232,7 +237,7 @@ class BackupController:
                 return state.result
 
     async def _answer_host(self, volume: Volume, node_id: str, progress: BackupProgress) -> None:
-        """Records that the host has accepted the run, and does what it asks for."""
+        """Records that the host has accepted the run, and restarts tasks or grows the volume on the host's request."""
         volume_id = volume.meta.id
         run = volume.backup_status.run
         if not run.node_id or progress.restarts > run.restarts:
@@ -241,7 +246,10 @@ class BackupController:
             await self._commit(lambda draft: plan_growth(draft, volume_id, run.id, progress.growth))
 
     async def _format_log(self, volume: Volume, task: Task) -> str:
-        """Returns a hint about the task's log. A drill's log is removed with it, so its host is asked for the cause."""
+        """Returns a hint about the task's log.
+
+        The log of a drill's task is removed when the drill ends, so the host is asked for the line with the cause.
+        """
         if not drills.is_drill(volume):
             return f"; see `fairway logs {task.app}/{task.service}`"
         job = self._job(volume)

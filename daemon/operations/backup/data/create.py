@@ -1,4 +1,8 @@
-"""Makes one backup of a volume of this host: its files, its dump, or both. Raises StorageFailure and OSError."""
+"""Makes one backup of a volume of this host: its files, its dump, or both. Raises StorageFailure and OSError.
+
+A dump is the output of a service's `dump` hook, such as pg_dump. `labels` describes the backup, and becomes its restic
+tags. If `labels.link` is set, the volume's other files are backed up beside the dump.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +39,7 @@ from storage.trees import is_empty
 
 POLL_S = 0.5
 START_S_MAX = 600.0  # how long a scheduled dump waits for its service
-SNAPSHOT_ID = f"{COPY_PREFIX}+backup"  # always the same, since restic finds the previous backup by its path
+SNAPSHOT_ID = f"{COPY_PREFIX}+backup"  # constant, since restic finds the previous backup by the snapshot's path
 
 
 @dataclass(frozen=True)
@@ -60,7 +64,7 @@ class BackupMaker:
         return result
 
     async def _dump(self, context: BackupContext, problems: list[str]) -> BackupResult:
-        """Backs up the dump and then the files, so that they include everything that the dump refers to."""
+        """Backs up the dump and then the files, so that the files include everything that the dump refers to."""
         if context.job.awaits_service:
             await self._wait_for_start(context)
         job = context.job
@@ -99,7 +103,10 @@ class BackupMaker:
         return result
 
     async def _wait_for_start(self, context: BackupContext) -> None:
-        """Waits until a task that dumps has started, as after a reboot. If none does, the dump says what is wrong."""
+        """Waits until a task with a dump hook has started, as after a reboot.
+
+        If none starts in time, it returns anyway, and the dump then fails with a useful message.
+        """
         enter_phase(context.progress, "waits until the service has started")
         with trio.move_on_after(START_S_MAX), contextlib.suppress(StorageFailure):
             while True:
@@ -155,20 +162,23 @@ class BackupMaker:
 
     @contextlib.asynccontextmanager
     async def _snapshot(self, volume: Volume) -> AsyncIterator[Path]:
-        """Yields a temporary snapshot of a volume opened by `_files`. One left by a crash is deleted as unused."""
-        role = self.host.roles[volume.meta.id]
+        """Yields a temporary snapshot of a volume opened by `_files`.
+
+        If a crash leaves the snapshot behind, it is later deleted as unused.
+        """
+        hosted_volume = self.host.roles[volume.meta.id]
         snapshot = VolumeSnapshot(id=SNAPSHOT_ID)
-        role.pinned.add(SNAPSHOT_ID)
+        hosted_volume.pinned.add(SNAPSHOT_ID)
         try:
-            async with role.lock:
-                await role.driver.delete_snapshot(snapshot)
-                await role.driver.mark(SNAPSHOT_ID)
-            yield role.driver.data_at(SNAPSHOT_ID)
+            async with hosted_volume.lock:
+                await hosted_volume.driver.delete_snapshot(snapshot)
+                await hosted_volume.driver.mark(SNAPSHOT_ID)
+            yield hosted_volume.driver.data_at(SNAPSHOT_ID)
         finally:
-            role.pinned.discard(SNAPSHOT_ID)
+            hosted_volume.pinned.discard(SNAPSHOT_ID)
             with trio.move_on_after(VIEW_LAG_S_MAX, shield=True), contextlib.suppress(StorageFailure, OSError):
-                async with role.lock:
-                    await role.driver.delete_snapshot(snapshot)
+                async with hosted_volume.lock:
+                    await hosted_volume.driver.delete_snapshot(snapshot)
 
 
 def _has_snapshots(volume: Volume) -> bool:
@@ -201,7 +211,10 @@ def _check_size(context: BackupContext, size_bytes: int) -> None:
 
 
 async def _read_back(context: BackupContext, result: BackupResult) -> None:
-    """Reads the backup back, since restic does not rewrite data that it believes it has. Changes `result` in place."""
+    """Checks that the new backup can be read in full, and records a failure in `result`.
+
+    restic does not upload data that it believes the repository has, even if that data is damaged.
+    """
     enter_phase(context.progress, "reading the backup back")
     try:
         for snapshot_id in filter(None, (result.snapshot.id, result.snapshot.files_id)):

@@ -1,6 +1,7 @@
 """Plans drills, which test a backup by restoring it. Pure.
 
-A drill is a staged restore (see restore.py) into a scratch volume, for an isolated one-off copy of the service.
+A drill restores into a scratch volume. It is "staged" if it also starts an isolated one-off copy of the service on the
+restored data. A recipe is a built-in set of backup hooks for a well-known server, such as PostgreSQL.
 """
 
 from __future__ import annotations
@@ -37,7 +38,9 @@ from spec.volumes.storage import DEFAULT_POOL, IMAGE, full_name
 
 DRILLS_MAX = 2  # concurrent drills started by schedules
 ROOM_FACTOR = 2  # a drill that nobody requested takes at most half of its pool's free space
-MEMORY_FACTOR = 32  # times a dump's size: keys are larger in memory, and the host then holds them three times
+# An in-memory database needs this many times its dump's size: its keys are larger in memory than in the dump, and
+# during a drill the host holds them three times.
+MEMORY_FACTOR = 32
 _NAME_CHARACTERS = 8  # characters of the run's id that go into the name of the scratch volume
 _HOST_ACCESS_FIELDS = (
     *("host_network", "network_of", "sharing", "host_processes", "host_ipc", "host_cgroups", "privileged"),
@@ -50,7 +53,7 @@ def is_drill(volume: Volume) -> bool:
 
 
 def is_abandoned(store: Store, scratch: Volume) -> bool:
-    """Returns whether this is a drill whose test instance was removed, as with its app."""
+    """Returns whether this is a drill whose copy of the service was removed, for example together with its app."""
     needs_service = is_drill(scratch) and scratch.backup_status.run.staged
     return needs_service and all(service.removing for service, _ in hooks_of(store, scratch))
 
@@ -81,7 +84,8 @@ def plan_schedules(draft: Draft) -> None:
         free_slots == DRILLS_MAX
         and (awaiting_volume := next(iter(volumes.where(_awaits_first_drill)), None)) is not None
     ):
-        draft.edit(awaiting_volume).backup_status.first_drill_due = False  # without room, the next backup asks again
+        # If there is no room for the drill now, the next backup sets this flag again.
+        draft.edit(awaiting_volume).backup_status.first_drill_due = False
         draft.isolate(awaiting_volume.meta.id, _plan_first_drill, draft, awaiting_volume)
         return
     for volume in sorted(volumes.where(_has_schedule), key=lambda volume: volume.backup_status.drill_due_unix_ms):
@@ -106,7 +110,7 @@ def _plan_first_drill(draft: Draft, volume: Volume) -> None:
 def _admit_drill(draft: Draft, volume: Volume, with_service: bool = True) -> None:
     """Plans a drill if it is allowed, or raises Refused.
 
-    A drill gets nothing that its service lacks, so only the tenant's limits apply.
+    A drill gets no permission that its service lacks, so only the tenant's limits are checked.
     """
     cause = Cause("drill-backup", tenant_of(volume), volume.app)
     admit(draft, cause, partial(plan_drill, volume=volume, with_service=with_service))
@@ -196,7 +200,10 @@ def plan_drill(draft: Draft, volume: Volume, with_service: bool = True) -> Backu
 
 
 def _service_of(draft: Draft, volume: Volume) -> Service | None:
-    """Returns the service to drill: one that loads the dump, else one with other hooks, else preferably a writer."""
+    """Returns the service to start in a drill.
+
+    It prefers one that loads the dump, then one with other backup hooks, then one that writes to the volume.
+    """
     hooks_by_service = {service.meta.id: hooks for service, hooks in hooks_of(draft.store, volume)}
 
     def rank(service: Service) -> tuple[bool, bool, bool, str]:

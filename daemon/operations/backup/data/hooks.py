@@ -1,4 +1,8 @@
-"""Runs a service's backup hooks in its tasks. Methods raise StorageFailure."""
+"""Runs a service's backup hooks in its tasks. Methods raise StorageFailure.
+
+The hooks `before` and `after` run around a backup, `dump` prints the backup, `load` reads it back in, and `ready` and
+`check` test restored data. A recipe is a built-in set of hooks for a well-known server, such as PostgreSQL.
+"""
 
 from __future__ import annotations
 
@@ -59,14 +63,14 @@ class Hooks:
     async def _around_one(self, task_id: str, hooks: BackupHooks, problems: list[str]) -> AsyncIterator[None]:
         """Runs one task's hooks around the block.
 
-        Volumes take turns, or one's `after` would undo another's `before`.
+        Backups of the task's volumes take turns, or the `after` hook of one would undo the `before` hook of another.
         """
         while task_id in self._busy:
             await self._busy[task_id].wait()
         done = self._busy[task_id] = trio.Event()
 
         async def finish() -> None:
-            """Runs `after`, even if the run is cancelled. If the daemon stops first, the next one runs it."""
+            """Runs `after`, even if the run is cancelled. If the daemon stops, the next daemon runs it."""
             try:
                 if hooks.HasField("after") and (problem := await self._run_after_hook(task_id, hooks.after)):
                     problems.append(problem)
@@ -97,7 +101,10 @@ class Hooks:
         return problem
 
     async def begin(self, nursery: trio.Nursery, settled: Callable[[], bool]) -> None:
-        """Runs the `after` commands that an earlier daemon left pending, once it is `settled` which tasks run."""
+        """Runs the `after` hooks that an earlier daemon left pending.
+
+        It first waits until `settled` reports that this daemon knows which tasks are running.
+        """
         self._nursery = nursery
         for path in sorted(self._folder.glob("*")):
             while not settled():  # noqa: ASYNC110 only after an interrupted backup
@@ -130,7 +137,7 @@ class Hooks:
         return ""
 
     async def dump(self, task_id: str, hooks: BackupHooks, write: Write) -> None:
-        """Streams the dump command's output to `write`, whose time does not count against the timeout."""
+        """Streams the dump command's output to `write`. Time spent in `write` does not count against the timeout."""
         silence_s = hooks.timeout_ms / 1000 or DUMP_SILENCE_S_MAX
 
         async def timed_write(data: bytes) -> None:
@@ -221,7 +228,8 @@ class Hooks:
                 exit_code = await session.wait()
             except Exception as error:  # re-raised below: the nursery would wrap it in an ExceptionGroup
                 failure = error
-            if exit_code != 0 or sending:  # otherwise it may have read everything; `feed` will show that
+            # After a clean exit with no write pending, `feed` may finish, which shows whether all input was read.
+            if exit_code != 0 or sending:
                 nursery.cancel_scope.cancel()
         if failure is not None:
             raise failure
@@ -238,7 +246,10 @@ def _time(seconds: float) -> str:
 
 
 def _cause(output: bytes) -> str:
-    """Returns the first line that mentions an error, or else the last. Database clients print the statement last."""
+    """Returns the first line that mentions an error, or else the last line.
+
+    The last line alone would not do, since database clients print the failed statement after the error.
+    """
     lines = [line.strip() for line in output.decode(errors="replace").strip().split("\n")]
     line = next(filter(_ERROR.search, lines), lines[-1])
     return "".join(character for character in line[:CAUSE_CHARACTERS_MAX] if character.isprintable())

@@ -1,4 +1,8 @@
-"""Builds the job that the leader sends to a host, and plans the task restarts that it needs. Pure; raises Refused."""
+"""Builds the job that the leader sends to a host for a backup or restore. Pure; raises Refused.
+
+It also plans the task restarts that the job needs. A recipe is a built-in set of backup hooks for a well-known server.
+A staged restore starts the service on the restored data before that replaces the old data.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +33,8 @@ from storage.mount_plan import clean_subpath
 
 TIMEOUT_MS_MIN = 600_000  # shortest timeout of a command that sets none
 TIMEOUT_FACTOR = 3  # the default timeout is this many times the duration of the last backup
-LOAD_BYTES_PER_MS = 1000  # assumed rate for a load's timeout; it may build indexes without reading
+# The assumed speed of loading a dump. The timeout covers the whole load, which may build indexes without reading input.
+LOAD_BYTES_PER_MS = 1000
 
 
 def mounts_of(store: Store, service: Service, volume: Volume) -> list[Mount]:
@@ -53,7 +58,8 @@ def hooks_of(store: Store, volume: Volume) -> Iterator[tuple[Service, BackupHook
         if service.spec.HasField("backup") and matching:
             mount = min(matching, key=lambda mount: len(mount.subpath))
             hooks = with_commands(service.spec.backup, service.spec.container, mount.target)
-            for index in range(len(service.spec.backup.exclude), len(hooks.exclude)):  # it dumps only what it sees
+            # The recipe's exclusions apply only within the mounted subpath, since the dump covers nothing outside it.
+            for index in range(len(service.spec.backup.exclude), len(hooks.exclude)):
                 hooks.exclude[index] = posixpath.normpath(posixpath.join(mount.subpath, hooks.exclude[index]))
             if hooks.recipe:
                 hooks.load.environment[SUBPATH] = posixpath.normpath(mount.subpath)
@@ -63,8 +69,8 @@ def hooks_of(store: Store, volume: Volume) -> Iterator[tuple[Service, BackupHook
 def _copies_at_rest(store: Store, service: Service, volume: Volume) -> bool:
     """Returns whether to copy a stopped service's files instead of dumping.
 
-    The service may have been stopped because its files are damaged, so a schedule does this only after an operator has
-    done so.
+    The service may have been stopped because its files are damaged. So a scheduled backup copies them only if the last
+    good backup, which an operator first had to request, was such a copy too.
     """
     status = volume.backup_status
     is_requested = not status.run.scheduled or status.good.snapshot.kind == STOPPED
@@ -73,12 +79,14 @@ def _copies_at_rest(store: Store, service: Service, volume: Volume) -> bool:
 
 
 def labels_of(store: Store, subject: Subject) -> BackupSnapshot:
+    """Returns the metadata of the next backup of a volume or, for a target, of the cluster's state."""
     cluster = own_cluster(store)
     status = status_of(subject)
     labels = BackupSnapshot(cluster_id=cluster.meta.id, cluster_name=cluster.meta.name, series=series_of(subject))
     labels.history = history_of(cluster)
     labels.manual = not status.run.scheduled
     labels.stamp_unix_ms = status.stamp_unix_ms
+    # `ahead` is a backup that is newer than the present data, which means that the data has gone back in time.
     labels.behind = status.HasField("ahead")
     return labels
 
@@ -127,7 +135,7 @@ def _tasks_of(draft: Draft, volume: Volume) -> list[Task]:
 
 
 def restart_users(draft: Draft, volume: Volume, reason: str) -> None:
-    """Restarts the volume's tasks, even if their service has given up or is backing off: the data may be the cause."""
+    """Restarts the volume's tasks, even those that are out of restarts or in backoff: bad data may have caused that."""
     for task in _tasks_of(draft, volume):
         if alive(task) or not is_job(spec_of(task)):
             stop_and_replace(draft, task, reason)

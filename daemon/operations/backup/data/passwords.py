@@ -1,4 +1,8 @@
-"""Changes the password of a target. The old one works until a state that the new one opens has been backed up."""
+"""Changes the password of a backup target.
+
+The old password stays valid until the cluster's state has been backed up under the new one. A key is restic's record of
+one password in a repository.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,7 @@ async def add_keys(
     new_operator.password = password
     targets.checked_access(new_operator)
     old_ids = {await open_repository(hosts).key_id()}
-    with contextlib.suppress(ResticFailure):  # it may have been changed with restic
+    with contextlib.suppress(ResticFailure):  # the old password may have been changed directly with restic
         old_ids.add(await open_repository(operator).key_id())
     try:
         await open_repository(new_operator).identify()
@@ -45,7 +49,10 @@ async def add_keys(
 
 
 def plan_change(draft: Draft, identity: Identity, name: str, keys: Keys) -> None:
-    """Stores the new keys and schedules state backups, which carry the password to other targets. Raises Refused."""
+    """Stores the new keys. Raises Refused.
+
+    It also schedules backups of the cluster's state at all targets, so that each has a state with the new password.
+    """
     target = draft.edit(find_target(draft.store, name))
     set_access(identity, target, keys.own, keys.hosts)
     target.old_key_ids[:] = sorted({*target.old_key_ids, *keys.ids})

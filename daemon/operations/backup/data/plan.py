@@ -1,4 +1,9 @@
-"""Decides when backups start, and records their results. Pure."""
+"""Decides when backups start, and records their results. Pure.
+
+A run is one backup or restore. Its subject is a volume, or a backup target, which stands for the cluster's state. A
+backup is "owed" from its scheduled time until one succeeds. `status.good` is the last successful backup. `status.ahead`
+is a backup that is newer than the present data, which means that the data has gone back in time.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +50,7 @@ RUNS_MAX = 256  # concurrent runs started by schedules
 RUNS_OF_SHARE_MAX = 32  # concurrent scheduled runs per tenant and target
 RETRY_MS_MIN = 120_000
 RETRY_MS_MAX = 3_600_000
-STATE_AGE_MS_MAX = 600_000  # after a volume's backup, the state is backed up too if its last backup is older
+STATE_AGE_MS_MAX = 600_000  # after a volume's backup, the state is backed up too if its last backup is older than this
 INCOMPLETE_MAX = 100
 CHANGING = "is being moved, converted or restored"
 STATE_POLICY = BackupPolicy(cron="0 4 * * *", keep=BackupRetention(last=3, daily=7, weekly=4))
@@ -116,13 +121,14 @@ def _tenant_and_target(subject: Subject) -> tuple[str, str]:
 
 
 def _plan_schedule(draft: Draft, subject: Subject, has_room: bool) -> bool:
-    """Plans a subject that is due, or has no time yet. Returns whether a run begins."""
+    """Plans a subject that is due, or whose next time is not computed yet. Returns whether a run begins."""
     status = status_of(subject)
     policy = policy_of(subject)
     assert policy is not None
     if not status.due_unix_ms or (isinstance(subject, Volume) and why_no_data(subject)):
         status_of(draft.edit(subject)).due_unix_ms = _next_due_unix_ms(subject, draft.now_unix_ms)
         return False
+    # In a service with a primary, only the primary's volume is dumped, and that dump covers the standbys.
     dump_source = dumped_volume(draft.store, subject) if isinstance(subject, Volume) else subject
     if isinstance(subject, Volume) and isinstance(dump_source, Volume) and dump_source.meta.id != subject.meta.id:
         if not is_running(subject):
@@ -143,7 +149,7 @@ def _plan_schedule(draft: Draft, subject: Subject, has_room: bool) -> bool:
 
 
 def _mark_up_to_date(status: BackupStatus, due_unix_ms: int) -> None:
-    """Records in place that no backup is owed before that time."""
+    """Records in place that no backup is owed before `due_unix_ms`."""
     status.failure = ""
     status.failures = 0
     status.owed_since_unix_ms = 0
@@ -202,7 +208,7 @@ def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -
         remember(status, [*([] if is_first_backup else status.known), result.snapshot], policy)
         status.good.CopyFrom(result)
         if isinstance(subject, BackupTarget) and run.started_unix_ms < status.due_unix_ms <= draft.now_unix_ms:
-            next_due_unix_ms = status.due_unix_ms  # for a change that this state may lack
+            next_due_unix_ms = status.due_unix_ms  # stay due: the state changed after this backup began
         _mark_up_to_date(status, next_due_unix_ms)
         status.retention_due = status.retention_due or (policy is not None and policy.HasField("keep"))
         if isinstance(subject, Volume):
@@ -230,11 +236,14 @@ def _end_restore(draft: Draft, volume: Volume, run: BackupRun) -> None:
 
 
 def _compare_size(volume: Volume, run: BackupRun) -> None:
-    """Compares a new backup with the last one of full size. Changes both arguments in place."""
+    """Marks a new backup as `shrunk` if it is much smaller than the last one that was not.
+
+    Changes both arguments in place.
+    """
     status = volume.backup_status
     snapshot = run.result.snapshot
     baseline = deepcopy(status.before_shrinking if status.HasField("before_shrinking") else status.good.snapshot)
-    if not status.HasField("before_shrinking"):  # earlier versions did not note the size in the snapshot
+    if not status.HasField("before_shrinking"):  # older builds did not record the size in the snapshot
         baseline.bytes = status.good.bytes
         baseline.files = status.good.files
     snapshot.shrunk = not run.accept_size and baseline.target == snapshot.target and has_shrunk(snapshot, baseline)
@@ -247,7 +256,8 @@ def _compare_size(volume: Volume, run: BackupRun) -> None:
 def _schedule_state_backup(draft: Draft, name: str, is_first_backup: bool) -> None:
     """Schedules a state backup, since data is of little use without the app, secrets and images of its time.
 
-    After a volume's first backup to a target, every stored state must know where to find it.
+    After a volume's first backup to a target, the state is backed up at every target, so that each of those state
+    backups says where the volume's backups are.
     """
     for target in draft.store.table(BackupTarget).where(is_scheduled):
         is_old = draft.now_unix_ms - target.status.good.snapshot.unix_ms > STATE_AGE_MS_MAX
@@ -290,7 +300,7 @@ def plan_backup(draft: Draft, request: BackUpVolumeRequest) -> StartedBackups:
             require(draft, volume, DriverCapability.FILES, "be backed up")
             run = _begin(draft, volume, find_target(draft.store, target, tenant_of(volume)).meta.name)
         else:
-            draft.edit(volume).backup_status.run.scheduled = False  # so that retention spares it
+            draft.edit(volume).backup_status.run.scheduled = False  # retention spares manual backups
         if request.accept_size:
             draft.edit(volume).backup_status.run.accept_size = True
         if request.accept_older and not request.cancel:
@@ -331,6 +341,8 @@ def plan_cluster_backup(draft: Draft, request: BackUpClusterRequest) -> StartedB
 
 
 def _accept_older(draft: Draft, stored: Subject) -> None:
-    if is_running(stored) and status_of(stored).HasField("ahead"):  # that backup would still be marked as behind
+    """Records that the operator accepts the present data, although a backup has newer data."""
+    # The backup that is under way would still be marked as outdated.
+    if is_running(stored) and status_of(stored).HasField("ahead"):
         raise Refused("a backup is under way; try again when it has ended", Kind.NOT_POSSIBLE)
     accept_present(draft, draft.edit(stored))

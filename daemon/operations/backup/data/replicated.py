@@ -1,6 +1,7 @@
 """Decides which volume of a service with a primary gets the dump. Pure.
 
-All its tasks have the same data, so only the primary dumps them. The dump is a backup of the primary's volume.
+All tasks of such a service have the same data, so only the primary dumps it. The dump is recorded as a backup of the
+primary's volume. The other tasks are standbys.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ def dumped_volume(store: Store, volume: Volume) -> Volume | None:
 
 
 def without_standbys(store: Store, volumes: Sequence[Volume]) -> list[Volume]:
-    """Returns those of a volume's slots that are backed up themselves. Raises Refused if none is."""
+    """Returns those of the per-slot `volumes` that are backed up themselves. Raises Refused if none is."""
     if backed_up := [volume for volume in volumes if dumped_volume(store, volume) == volume]:
         return backed_up
     primary_volume = dumped_volume(store, volumes[0])
@@ -46,7 +47,7 @@ def without_standbys(store: Store, volumes: Sequence[Volume]) -> list[Volume]:
 
 
 def check_alone(store: Store, volume: Volume) -> None:
-    """Raises Refused if a dump would be loaded into one of several members, which would come back as their standby."""
+    """Raises Refused if a dump would be loaded into one of several tasks, which would then rejoin as a standby."""
     if (service := _replicating_service(store, volume)) is not None and service.spec.replicas > 1:
         raise Refused(
             f"service {service.app}/{service.meta.name} has several members, and one alone cannot load a dump. Get it "
@@ -56,7 +57,10 @@ def check_alone(store: Store, volume: Volume) -> None:
 
 
 def pass_on_debt(draft: Draft, standby: Volume, primary: Volume) -> None:
-    """Makes the primary's volume due if the standby's still owes a dump, as after a failover during one."""
+    """Makes the primary's backup due if a scheduled dump of the standby's volume has not been made.
+
+    That happens when the primary changes during a dump.
+    """
     owed_since_unix_ms = standby.backup_status.owed_since_unix_ms
     status = primary.backup_status
     if owed_since_unix_ms > max(status.good.snapshot.unix_ms, status.run.started_unix_ms):

@@ -3,6 +3,9 @@
 A staged restore builds the new data beside the old ones, and lets the service's own tasks start on them while they get
 no traffic: once to load the dump, and once more to show that the result works. Only then do the two folders change
 places, under the running task. The leader replaces the tasks whenever the host asks for it, and after any failure.
+
+The `gate` gives those tasks the new folder, as described by a Stage, and keeps them from becoming ready: `gate.held`
+has the tasks that would otherwise be ready. A recipe is a built-in set of backup hooks for a well-known server.
 """
 
 from __future__ import annotations
@@ -38,9 +41,9 @@ from storage.restic.process import ResticFailure, Write
 from storage.trees import is_empty
 
 POLL_S = 0.25
-SETTLE_S = 3.0  # a service without a health check is ready at once
+SETTLE_S = 3.0  # how long a started service is watched, since one without a health check is ready at once
 UNCHECKED_DRILL_S = 60.0  # how long a drill watches a service that has no check at all
-TASK_S_MAX = 600.0  # wait for a task to become ready, or to stop
+TASK_S_MAX = 600.0  # how long to wait for a task to become ready, or to stop
 
 
 @dataclass(frozen=True)
@@ -145,7 +148,7 @@ class Restorer:
     async def _check_data_inside(self, context: BackupContext, path: Path) -> None:
         """Raises StorageFailure if the volume is empty while the loading task has data in an anonymous volume.
 
-        The load would go into the anonymous volume, and only the named volume's data are set aside.
+        The load would overwrite the anonymous volume, whose old data, unlike the named volume's, are not kept.
         """
         run = context.job.run
         task_ids = {task_id for task_id, hooks in context.hooked() if hooks.HasField("load")}
@@ -170,7 +173,7 @@ class Restorer:
             yield stage
         except Exception:
             with contextlib.suppress(StorageFailure):
-                await self._stop(context, stage)  # or it would write to the folder while that is removed
+                await self._stop(context, stage)  # or the service would write to the folder during its removal
             raise
         finally:
             del self.gate.stages[volume_id]
@@ -283,12 +286,12 @@ async def _download_dump(context: BackupContext, new_folder: Path) -> Path:
 async def _unpack_file_dump(context: BackupContext, new_folder: Path) -> bool:
     """Unpacks a dump that consists of files, and returns whether it is one.
 
-    Such a service keeps its own database: if it started without that, it might fail, or delete the files that no row
-    refers to.
+    Such a dump holds the service's embedded database. If the service started without the database, it might fail, or
+    delete the files that no row refers to.
     """
     hooks = next((hook for _, hook in sorted(context.job.hooks.items()) if hook.HasField("load")), BackupHooks())
     names = RECIPES[hooks.recipe].file_names if hooks.recipe in RECIPES else ()
-    if not names or SUBPATH not in hooks.load.environment:  # an older leader does not say where they belong
+    if not names or SUBPATH not in hooks.load.environment:  # an older leader does not say where the files go
         return False
     dump = await _download_dump(context, new_folder)
     subpath = hooks.load.environment[SUBPATH]

@@ -1,4 +1,11 @@
-"""Chooses the snapshot, the destination volume and the host for a restore. Pure; raises Refused."""
+"""Chooses the snapshot, the destination volume and the host for a restore. Pure; raises Refused.
+
+Here a snapshot is a backup in a restic repository. It is `foreign` if it is from another history, that is, from another
+cluster or another restore of this one. It is `behind` if it was made after the data had gone back in time. A series is
+the set of backups that one volume has made. A staged restore starts the service on the restored data before that
+replaces the old data. A recipe is a built-in set of backup hooks for a well-known server. A volume has `search` set
+while the hosts look for its data on their disks.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +60,7 @@ class RestoreChoice:
     volume: Volume
     snapshot: BackupSnapshot
     skipped_count: int = 0  # newer backups that are damaged
-    earlier: BackupSnapshot | None = None  # the last backup of an earlier volume of this name; it may be meant
+    earlier: BackupSnapshot | None = None  # the last backup of an earlier volume of this name, which the user may want
     lost: BackupSnapshot | None = None  # a newer backup that the cluster made but the repository does not list
     behind: BackupSnapshot | None = None  # the last newer backup that was made after the data went back in time
 
@@ -64,7 +71,7 @@ def choose(
     """Returns the snapshot to restore.
 
     `snapshots` are those with the volume's name, oldest first. The default is the newest that the volume itself has
-    made and that is neither known to be damaged nor behind an earlier one.
+    made and that is neither known to be damaged nor `behind`.
     """
     name = full_name(volume)
     if request.snapshot:
@@ -141,7 +148,8 @@ def restore_choice(
 
 def lacks_data(volume: Volume) -> bool:
     status = volume.backup_status
-    is_searched_for = volume.HasField("search") and bool(volume.node_id)  # a restore also searches volumes without data
+    # After `cluster restore`, even volumes that never had a host, and so no data, have `search` set.
+    is_searched_for = volume.HasField("search") and bool(volume.node_id)
     return not (volume.removing or in_trash(volume)) and (status.awaited or status.loading or is_searched_for)
 
 
@@ -211,7 +219,10 @@ def _scale_advice(service: Service, volume: Volume) -> str:
 
 
 def _check_loader(draft: Draft, volume: Volume) -> None:
-    """Raises Refused if the loading service has too few tasks for this volume. One scaled to 0 may yet start."""
+    """Raises Refused if the service that loads the dump has no task for this volume's slot.
+
+    A service that is scaled to 0 is accepted, since it may still be started.
+    """
     for service, hooks in hooks_of(draft.store, volume):
         runs = service.spec.replicas and not service.stopped and not is_global(service.spec)
         if hooks.HasField("load") and runs and is_scaled_away(draft.store, service, volume):
@@ -280,7 +291,7 @@ def _begin(
     name = full_name(volume)
     status = volume.backup_status
     if _waits_for_service(draft.store, volume):
-        status.ClearField("run")  # its host gives it up, and the schedule still owes it
+        status.ClearField("run")  # the host abandons that backup, which stays due
     _check_restorable(volume, request.replace, nodes)
     require(draft, volume, DriverCapability.FILES, "be restored")
     if is_template(draft, volume):
@@ -358,7 +369,7 @@ def _checked_path(draft: Draft, snapshot: BackupSnapshot, request: RestoreVolume
 def _is_staged(
     draft: Draft, snapshot: BackupSnapshot, request: RestoreVolumeRequest, is_empty: bool, has_recipe: bool
 ) -> bool:
-    """Returns whether to stage the restore. A dump without the volume's other files must not replace them."""
+    """Returns whether to stage the restore. A dump that lacks the volume's other files must not replace the volume."""
     if request.in_place and has_recipe:
         raise Refused("a recipe loads its dump into a new database, so --in-place does not apply")
     is_complete = is_empty or bool(snapshot.files_id)
@@ -371,7 +382,7 @@ def _is_staged(
 
 
 def _host_for(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Node:
-    """Returns a host that can run its tasks: the one with their other volumes, else the one with the fewest."""
+    """Returns a host for the volume: the one with its tasks' other volumes, or else a fitting one with the fewest."""
     users = [*users_of(draft, volume)]
     for _, other_volumes in users:
         for other in other_volumes:

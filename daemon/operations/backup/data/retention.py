@@ -1,4 +1,8 @@
-"""Removes the snapshots that are no longer to be kept. Only the leader does, so hosts never prune at once."""
+"""Removes the snapshots that are no longer to be kept. Only the leader does, so hosts never prune at once.
+
+Here a snapshot is a backup in a restic repository. A subject is what is backed up: a volume, or a target, which stands
+for the cluster's state. A series is the set of snapshots that one subject has made.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,7 @@ def _is_due(subject: Subject) -> bool:
 
 
 def due_at(store: Store, target: BackupTarget) -> list[Subject]:
-    """Returns the volumes, and the target itself, that have new snapshots at the target or a new `keep`."""
+    """Returns the volumes, and the target itself, that have new snapshots at the target or a new retention policy."""
 
     def target_of(volume: Volume) -> str:
         return volume.backup.target or volume.backup_status.last.target
@@ -75,7 +79,10 @@ async def forget(
 
 
 def _cleanup(subject: Subject, cluster_snapshots: Sequence[BackupSnapshot], now_unix_ms: int) -> Cleanup:
-    """Selects the expired snapshots, or none while the last good backup is missing, has shrunk or is behind."""
+    """Selects the expired snapshots.
+
+    It selects none while the last good backup is missing or has shrunk, or if the data has gone back in time.
+    """
     status = status_of(subject)
     policy = policy_of(subject)
     series = [backup for backup in cluster_snapshots if backup.series == series_of(subject)]
@@ -91,7 +98,10 @@ def _cleanup(subject: Subject, cluster_snapshots: Sequence[BackupSnapshot], now_
 
 
 def _unused_images(remaining: Sequence[BackupSnapshot]) -> list[str]:
-    """Returns the ids of unused image snapshots, except those newer than every state: a new state may need them."""
+    """Returns the ids of the image snapshots that no backup of the cluster's state uses.
+
+    Images that are newer than every such backup are left out, since one that is being written may need them.
+    """
     states = [backup for backup in remaining if backup.kind == STATE]
     used = {digest for state in states for digest in state.images}
     newest_state_unix_ms = max((state.unix_ms for state in states), default=0)

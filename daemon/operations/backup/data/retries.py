@@ -1,4 +1,4 @@
-"""Tries again while a repository is locked, and turns the failure of a run into its result."""
+"""Retries a backup or restore while its repository is locked, and turns its exceptions into a result."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from storage.restic.repository import Progress, Repository
 
 logger = logging.getLogger(__name__)
 
-LOCK_S_MAX = 2400.0  # restic finds a lock stale after 30 minutes
+LOCK_S_MAX = 2400.0  # restic treats a lock as stale after 30 minutes
 PAUSE_S_MIN = 2.0
 PAUSE_S_MAX = 60.0
 CANCELLED = "it was cancelled"

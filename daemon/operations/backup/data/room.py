@@ -1,4 +1,7 @@
-"""Makes room for a restore on the host of its volume, and tries again with more if that was not enough."""
+"""Makes room for a restore on the host of its volume, and tries again with more if that was not enough.
+
+A staged restore starts the service on the restored data, beside the old data. A load feeds a dump to the service.
+"""
 
 from __future__ import annotations
 
@@ -31,10 +34,10 @@ from storage.trees import is_empty
 
 POLL_S = 0.1
 GROW_S_MAX = 1800.0  # ext4 is checked before it grows offline
-OFFLINE_TRIES_MAX = 30  # a transfer to a copy may still have the volume open
+OFFLINE_TRIES_MAX = 30  # attempts to grow offline; a transfer to a copy may still have the volume open
 OFFLINE_PAUSE_S = 2.0
 RETRIES_MAX = 2
-# Space counts as short below the smaller of these two limits. A server removes the file that did not fit, so the disk
+# Space counts as short below the smaller of these two limits. A database deletes the file that did not fit, so the disk
 # may never be seen completely full.
 SHORT_SHARE = 0.125
 SHORT_BYTES_MAX = 128 << 20
@@ -63,7 +66,10 @@ class RoomMaker:
     meter: DiskMeter
 
     async def run(self, context: BackupContext, attempt: Attempt, stop: Stop) -> BackupResult:
-        """Runs a restore once it has room. `stop` stops the volume's tasks. Raises what both do, and StorageFailure."""
+        """Runs a restore once it has room. `stop` stops the volume's tasks.
+
+        Raises StorageFailure, and whatever `attempt` and `stop` raise.
+        """
         run = context.job.run
         retries = 0
         async with self.serving.files(context.volume.meta.id) as path:
@@ -88,13 +94,16 @@ class RoomMaker:
                     raise StorageFailure(f"it ran out of space: {obstacle} ({error})") from None
 
     async def _estimate(self, context: BackupContext, path: Path) -> Need:
-        """Estimates the need. Only a restore that would stop a service is refused on an estimate."""
+        """Estimates the free space that the restore needs.
+
+        Only a restore that would stop a service gets a minimum, and can thus be refused because of an estimate.
+        """
         run = context.job.run
         if run.load and run.staged and not context.volume.backup_status.loading:
             return need_of_dump(run.restore, 0 if run.restore.disk_bytes else await used_bytes(self.meter, path))
         if run.path or not run.replace or await trio.to_thread.run_sync(is_empty, path):
             return Need()
-        return Need(0, min(run.restore.bytes, context.volume.size_bytes))  # files with holes seem larger than they are
+        return Need(0, min(run.restore.bytes, context.volume.size_bytes))  # sparse files seem larger than they are
 
     async def _provide(self, context: BackupContext, need: Need, stop: Stop) -> str:
         """Grows the volume if it has less free space than is wanted, or else evicts entries of the trash.
@@ -104,7 +113,7 @@ class RoomMaker:
         free_bytes = await self._free_bytes(context)
         volume = self._volume(context)
         obstacle = f"only {bytes_text(free_bytes)} are free: {what_is_full(volume)}"
-        if need.wanted_bytes:  # or the old data would be evicted as soon as they are in the trash
+        if need.wanted_bytes:  # add spare space, or the old data would be evicted as soon as they are in the trash
             spare_bytes = VOLUME_FREE_SHARE_MIN * (volume.size_bytes + max(need.wanted_bytes - free_bytes, 0))
             need = need._replace(wanted_bytes=need.wanted_bytes + int(spare_bytes))
         if free_bytes < need.wanted_bytes and _may_grow(context):
@@ -139,19 +148,22 @@ class RoomMaker:
     async def _try_growth(self, context: BackupContext) -> str:
         """Has this host try once more to give the volume its new size. Returns why that has failed, or ""."""
         size_bytes = self._volume(context).storage.size_bytes
-        if (role := self.host.roles.get(context.volume.meta.id)) is None:
+        if (hosted_volume := self.host.roles.get(context.volume.meta.id)) is None:
             return "the volume has left this host"
         key = f"{GROW}{size_bytes}"
-        role.report.failed.pop(key, None)
-        role.changed.set()
+        hosted_volume.report.failed.pop(key, None)
+        hosted_volume.changed.set()
         while self._volume(context).size_bytes < size_bytes:
-            if key in role.report.failed:
-                return f"the volume cannot grow: {role.report.failed[key]}"
+            if key in hosted_volume.report.failed:
+                return f"the volume cannot grow: {hosted_volume.report.failed[key]}"
             await trio.sleep(POLL_S)
         return ""
 
     async def _load_watching_space(self, context: BackupContext, path: Path, attempt: Attempt) -> BackupResult:
-        """Notes whether space runs short during a load, because each server has its own way to fail then."""
+        """Runs the attempt, and notes whether space runs short during a load.
+
+        The load's error does not show that reliably, since each database fails differently on a full disk.
+        """
 
         async def watch() -> None:
             while context.job.run.load and not context.progress.short_of_space:
@@ -176,12 +188,15 @@ class RoomMaker:
 
     async def _usage(self, context: BackupContext, path: Path) -> DiskUsage:
         """Measures the volume's own file system, or else that of its pool."""
-        role = (
+        hosted_volume = (
             self.host.roles.get(context.volume.meta.id)
             if DriverCapability.GROW in capabilities(context.volume.storage)
             else None
         )
-        if role is not None and (status := await trio.to_thread.run_sync(role.driver.space)) is not None:
+        if (
+            hosted_volume is not None
+            and (status := await trio.to_thread.run_sync(hosted_volume.driver.space)) is not None
+        ):
             return DiskUsage.of(status)
         return await trio.to_thread.run_sync(self.meter.usage, path)
 
@@ -190,7 +205,11 @@ class RoomMaker:
 
 
 def _may_grow(context: BackupContext) -> bool:
-    """Returns False for drivers whose space costs memory or money, and for a load in place, which cannot start over."""
+    """Returns whether the volume may be grown for the restore.
+
+    It may not if its driver's space costs memory or money, or if the dump is loaded over the present data, since that
+    load cannot start over.
+    """
     run = context.job.run
     return context.job.may_grow and context.volume.storage.driver == IMAGE and (run.staged or not run.load)
 

@@ -13,10 +13,10 @@ from daemon.state.usage import disk_refusal
 from proto.data_backups_pb2 import BackupSnapshot, RestoreGrowth
 from proto.objects_pb2 import Volume
 
-LOG_BYTES_MAX = 1024 * MIB  # a load writes its data to a log too; this is PostgreSQL's default max_wal_size
+LOG_BYTES_MAX = 1024 * MIB  # loading a dump also fills the write-ahead log; PostgreSQL's default max_wal_size
 SPARE_BYTES = 32 * MIB
-EMPTY_SERVER_BYTES_MAX = 256 * MIB
-# Tables and indexes are at most this many times as large as their dump. Anything more was logs, caches or bloat.
+EMPTY_SERVER_BYTES_MAX = 256 * MIB  # size of a database server's files without any data
+# Tables and indexes are at most this many times as large as their dump. Any further disk use is logs, caches or bloat.
 EXPANSION_MAX = 8
 STEP_BYTES = 16 * MIB
 OVERHEAD_PERCENT = 10  # the file system's own overhead
@@ -32,7 +32,7 @@ class Need(NamedTuple):
 def need_of_dump(snapshot: BackupSnapshot, present_bytes: int = 0) -> Need:
     """Estimates the space for loading a dump.
 
-    `present_bytes` is used if the backup does not record its size on disk.
+    `present_bytes` is the volume's current use, which stands in if the backup does not record the data's size on disk.
     """
     least_bytes = snapshot.disk_bytes or present_bytes
     if snapshot.bytes:

@@ -1,7 +1,8 @@
 """Writes and reads the cluster's state in a repository: one snapshot of a backup file, and one per loaded image.
 
-The file is encrypted again with the operator's password: hosts can read the repository, and must not get the
-cluster's key.
+Here a snapshot is a backup in a restic repository, and a loaded image is one from `fairway image load`. The backup
+file is also encrypted with the operator's password, because hosts can read the repository but must not get the
+cluster key.
 """
 
 from __future__ import annotations
@@ -161,12 +162,17 @@ class StoredState:
             detail = " from that time or before" if request.at_unix_ms else "; `fairway cluster backup` puts it there"
             raise Refused(f"the repository has no state of a cluster{detail}", Kind.NOT_FOUND)
         require_one_history(states)
-        if states[-1].behind and not request.at_unix_ms and (ahead := [state for state in states if not state.behind]):
+        # A state is `behind` if it was backed up after the cluster had gone back in time.
+        if (
+            states[-1].behind
+            and not request.at_unix_ms
+            and (up_to_date_states := [state for state in states if not state.behind])
+        ):
             self.warnings.append(
                 "Check that your latest changes are there: later states were passed over, because the cluster had "
                 f"gone back in time. `--at {_format_time(states[-1].unix_ms)}` takes the last of them."
             )
-            states = ahead
+            states = up_to_date_states
         if unreadable := await self._repository.unreadable_snapshots():
             self.warnings.append(f"Check that your latest changes are there: {describe_unreadable(unreadable)}.")
         stored = {snapshot.images[0]: snapshot.id for snapshot in snapshots if snapshot.kind == IMAGE}

@@ -1,7 +1,7 @@
 """Decides, on the leader, which operations may use a target at the same time.
 
 restic needs exclusive access to remove data or keys, or to repair a repository. Backups and restores share it, and a
-verification reads alongside them.
+verification reads alongside them. A run is one backup or restore.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class TargetLocks:
         return name in self._reserved
 
     def holds_back(self, run: BackupRun) -> bool:
-        """Returns whether the run must wait. One that a host accepted from an earlier leader continues."""
+        """Returns whether the run must wait. A run that a host accepted from an earlier leader never waits."""
         suspected = run.target in self.suspected and not run.HasField("restore")
         return not run.node_id and (suspected or run.target in self._exclusive)
 

@@ -1,4 +1,7 @@
-"""Maintains backup targets on the leader: verifies them, applies retention, frees space and removes old keys."""
+"""Maintains backup targets on the leader: verifies them, applies retention, frees space and removes old keys.
+
+A run is one backup or restore. Pack files are the files in which restic stores data.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +51,7 @@ class TargetMaintenance:
         self._locks = locks
         self._commit = commit
         self._paused_until_s: dict[str, float] = {}  # clean-ups pause until then after one has failed
-        self._packs: dict[str, set[str]] = {}  # pack files when the repository was last known to be complete
+        self._packs: dict[str, set[str]] = {}  # the pack files at the time of the last successful check
         self._checking = defaultdict[str, trio.Lock](trio.Lock)
         self._written: set[str] = set()  # targets that were written to since their last verification began
 
@@ -79,7 +82,10 @@ class TargetMaintenance:
                 nursery.start_soon(self._run_job, partial(self._clean_up, cleanup), target, True)
 
     def _due_cleanup(self, target: BackupTarget) -> _Job | None:
-        """Returns the due clean-up. A damaged repository keeps all backups: an old one may be the last intact."""
+        """Returns the clean-up that is due, if any.
+
+        No backup is removed from a damaged repository, since an old backup may be the last intact one.
+        """
         if trio.current_time() < self._paused_until_s.get(target.meta.name, 0):
             return None
         if passwords.has_old_keys(target):
@@ -88,7 +94,7 @@ class TargetMaintenance:
         return self._retain if due and not target.verification.damaged else None
 
     async def _run_job(self, job: _Job, target: BackupTarget, exclusive: bool) -> None:
-        with contextlib.suppress(Refused):  # it is still due at the next poll
+        with contextlib.suppress(Refused):  # the job stays due, and is tried again at the next poll
             async with self._locks.reserved(target.meta.name, exclusive, wait_s_max=0):
                 await job(target)
 
@@ -96,9 +102,10 @@ class TargetMaintenance:
         return self._open(host_access(self._voter.identity, target))
 
     async def check_backup(self, name: str, result: BackupResult) -> None:
-        """Checks the repository after a backup, which may rely on files whose loss restic does not notice.
+        """Checks the repository after a backup, which may rely on pack files whose loss restic does not notice.
 
-        Changes `result` in place. Files also disappear when somebody else prunes; the check tells the two cases apart.
+        Changes `result` in place. If known pack files are missing, `restic check` tells a loss from somebody else's
+        prune.
         """
         target = find_target(self._voter.store, name)
         repository = self._repository(target)
@@ -141,7 +148,7 @@ class TargetMaintenance:
         try:
             operator = operator_access(self._voter.identity, target)
             hosts = self._repository(target)
-            await self._locks.backups_ended(name, WAIT_S_MAX)  # so that they are verified too
+            await self._locks.backups_ended(name, WAIT_S_MAX)  # so that running backups are verified too
             self._written.discard(name)
             verifier = Verifier(
                 self._voter.store, target, self._open(operator), hosts, operator.password, stop_backups, send
@@ -186,7 +193,7 @@ class TargetMaintenance:
             await retention.forget(repository, cluster_snapshots, removed)
             await self._commit(lambda draft: retention.plan_removed(draft, target.meta.id, subject_id, removed))
             removed_ids = {backup.id[:ID_CHARACTERS] for backup in removed}
-            if {*target.verification.damaged_ids} <= removed_ids:  # restic refuses to prune while damaged ones remain
+            if {*target.verification.damaged_ids} <= removed_ids:  # restic cannot prune with damaged snapshots
                 await self._prune(target)
         return removed
 

@@ -1,4 +1,7 @@
-"""Prepares the repositories of backup targets, and plans changes to stored targets."""
+"""Prepares the repositories of backup targets, and plans changes to stored targets.
+
+A repository has two restic keys: one for the operator's password, and one for a derived password that hosts get.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +52,10 @@ def _host_password(password: str, repository_id: str) -> str:
 
 
 def kept_host_password(identity: Identity, before: BackupTarget | None, access: BackupAccess) -> str:
-    """Returns the hosts' password if location and password are unchanged: a swapped disk's repository may return."""
+    """Returns the hosts' current password if the location and the operator's password are unchanged, or else "".
+
+    If backup disks are swapped, the earlier repository may return, and must still open with that password.
+    """
     if before is None:
         return ""
     operator = operator_access(identity, before)
@@ -125,8 +131,8 @@ def plan_set(
 ) -> BackupTarget:
     """Creates or replaces a target, or raises Refused.
 
-    The state is backed up at once, or a recovery would bring back the old settings. If the repository has changed, the
-    volumes are backed up at once too, and a verification then reports those without a backup.
+    The cluster's state is backed up at once, or a recovery would bring back the old settings. If the repository has
+    changed, the volumes are backed up at once too, and a verification then reports those without a backup.
     """
     if (before := check_request(draft.store, request)) is None:
         target = draft.create(BackupTarget(meta=Meta(id=draft.new_id(), name=request.name, format=1)))

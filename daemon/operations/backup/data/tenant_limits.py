@@ -1,7 +1,8 @@
 """Limits the time and the space that one tenant's backups take at a target. Pure.
 
 restic has no quotas, so the leader measures a tenant's snapshots before each of its backups. What a failed backup has
-sent is in no snapshot, and is counted separately until the next prune.
+sent is in no snapshot, and is counted separately, as `abandoned_bytes`, until the next prune. A subject is what is
+backed up: a volume, or a target, which stands for the cluster's state.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from raft.store import Store
 from spec.formatting import bytes_text, duration_text
 from spec.volumes.storage import full_name
 
-# The longest that an isolated tenant's backup may take if it runs commands, since it holds up the target's retention.
+# The time limit of an isolated tenant's backup that runs hook commands, since it blocks the target's retention.
 COMMANDS_MS_MAX = 86_400_000
 
 
@@ -30,7 +31,10 @@ def is_counted(store: Store, subject: Subject) -> bool:
 
 
 def waits_for_turn(store: Store, subject: Subject) -> bool:
-    """Returns whether a counted backup must wait for another one, so that each is measured before the next begins."""
+    """Returns whether a backup under a quota must wait for another backup of its tenant.
+
+    They run one at a time, so that each is measured before the next begins.
+    """
     if not isinstance(subject, Volume) or subject.backup_status.run.node_id or not is_counted(store, subject):
         return False
     this_run = subject.backup_status.run
@@ -47,7 +51,10 @@ def _same_tenant(volume: Volume, other: Volume) -> bool:
 
 
 def check_duration(store: Store, volume: Volume, now_unix_ms: int) -> None:
-    """Raises Refused for a backup that a tenant's commands have drawn out, whatever their `timeout` or progress."""
+    """Raises Refused if a backup with an isolated tenant's hook commands has exceeded COMMANDS_MS_MAX.
+
+    This applies regardless of the commands' own `timeout`, and of whether they make progress.
+    """
     run = volume.backup_status.run
     if run.HasField("restore") or now_unix_ms - run.started_unix_ms < COMMANDS_MS_MAX:
         return

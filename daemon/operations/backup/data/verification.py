@@ -1,4 +1,4 @@
-"""Finds out whether a recovery from a target would work, and has restic forget what its repository has lost."""
+"""Checks whether a recovery from a backup target would work, and repairs its restic repository after a loss of data."""
 
 from __future__ import annotations
 
@@ -35,9 +35,9 @@ STATE_LABEL = "the cluster's state"
 class Verifier:
     """Runs one verification.
 
-    `operators` and `hosts` are the same repository, opened with each password. Backups continue until a repair calls
-    `stop_backups`. `send` gets each finding of a requested verification; it is None for a scheduled one, which restores
-    no samples.
+    `operators` and `hosts` are the same repository, opened with the operator's and the hosts' password. Backups
+    continue until a repair calls `stop_backups`. `send` gets each finding of a verification that an operator requested.
+    It is None for a scheduled verification, which restores no sample files.
     """
 
     store: Store
@@ -58,7 +58,7 @@ class Verifier:
         """
         volumes = [volume for volume in self.store.table(Volume) if volume.backup.target == self.target.meta.name]
         target = self.store.get(BackupTarget, self.target.meta.id) or self.target
-        snapshots = await self.hosts.snapshots()  # after reading the store, so it has each volume's last backup
+        snapshots = await self.hosts.snapshots()  # listed second, so it has every backup that the store names
         try:
             await self.operators.identify()
         except ResticFailure as error:
@@ -67,6 +67,7 @@ class Verifier:
             await self._fail("password", f"it no longer opens the repository ({error}); {advice}")
         await self._check(all_data)
         backups = [snapshot for snapshot in snapshots if snapshot.kind != IMAGE]
+        # A backup is foreign if another cluster, or another restore of this cluster, has made it.
         mark_foreign(backups, own_cluster(self.store))
         cluster_backups = [backup for backup in backups if not (backup.foreign or backup.incomplete)]
         newest = {in_tenant(backup.volume, backup.tenant) or STATE_LABEL: backup for backup in cluster_backups}
@@ -158,7 +159,8 @@ class Verifier:
     def _advice(self, backups: Sequence[BackupSnapshot], damaged_ids: Sequence[str]) -> str:
         """Returns advice on the damaged `backups` (oldest first) of one volume or of the state.
 
-        A new backup may repair them, so their removal is advised only after one, or if none can be made.
+        A new backup may repair them by storing the lost data again. So their removal is advised only after a new
+        backup, or if none can be made.
         """
         name = self.target.meta.name
         newest = backups[-1]
@@ -193,11 +195,11 @@ class Verifier:
             await self._fail(subject, f"backup {short_id} needs an earlier password; {advice}")
 
     async def _check_last_backup(self, subject: Subject, name: str, snapshots: Sequence[BackupSnapshot]) -> None:
-        """Checks that the last good backup exists. One that is failing or has shrunk has an alert of its own."""
+        """Checks that the last good backup exists. Failing or shrunken backups raise alerts of their own."""
         status = status_of(subject)
         good = status.good.snapshot
         if isinstance(subject, Volume) and not good.id and status.restored.restore.volume == full_name(subject):
-            good = status.restored.restore  # of an earlier volume of this name
+            good = status.restored.restore  # the backup of an earlier volume of this name
         if good.target != self.target.meta.name:
             if isinstance(subject, BackupTarget) or subject.backup.cron:
                 await self._report(name, "it has a schedule, and no backup yet", failed=True)
@@ -229,7 +231,7 @@ async def _restore_sample(repository: Repository, snapshot: BackupSnapshot) -> s
     def consider(path: str, _size_bytes: int) -> None:
         nonlocal count
         count += 1
-        if "\ufffd" not in path:  # restic's JSON has lost the bytes of such a name
+        if "\ufffd" not in path:  # restic's JSON output garbles names that are not valid UTF-8
             sample[:] = sorted([*sample, (secrets.randbits(32), path)])[:SAMPLE_FILES]
 
     async def measure(data: bytes) -> None:

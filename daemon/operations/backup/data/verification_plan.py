@@ -12,7 +12,7 @@ from raft.cluster_level import feature_level_of
 INTERVAL_MS = 86_400_000
 REST_FACTOR = 20  # the next verification waits at least this many times as long as the last one took
 RETRY_MS = 3_600_000
-SOON_MS = 60_000  # after a change that may fix the failures; one recheck then covers several backups
+SOON_MS = 60_000  # delay after a change that may fix the failures, so that one recheck covers several backups
 
 
 def plan_schedules(draft: Draft) -> None:
@@ -33,7 +33,10 @@ def plan_due(draft: Draft, target_id: str, after_ms: int = 0) -> None:
 
 
 def plan_recheck(draft: Draft, target: BackupTarget) -> None:
-    """Schedules an early recheck of failures after a backup or removal. Rereading all data is left to the schedule."""
+    """Schedules an early verification of a target with failures, after a backup or a removal of backups.
+
+    A target with unrepaired corruption is left to the regular schedule, since verifying it reads all data.
+    """
     if target.verification.failures and not target.verification.unrepaired:
         plan_due(draft, target.meta.id, SOON_MS)
 
@@ -48,7 +51,7 @@ def plan_unreachable(draft: Draft, target_id: str, problem: str) -> None:
 
 
 def plan_verified(draft: Draft, target_id: str, findings: BackupVerification, took_ms: int, scheduled: bool) -> None:
-    """Records the findings. Whatever has just lost its last good backup is backed up again at once."""
+    """Records the findings. A volume whose last good backup is newly damaged is backed up again at once."""
     stored = draft.store.get(BackupTarget, target_id)
     if stored is None or feature_level_of(draft.store) < RECOVERY_LEVEL:
         return
@@ -63,6 +66,7 @@ def plan_verified(draft: Draft, target_id: str, findings: BackupVerification, to
     for subject in subjects:
         good = status_of(subject).good.snapshot
         policy = policy_of(subject)
-        lost = good.id.startswith(newly_damaged_ids) or subject is stored  # the state also needs its images
+        # The target stands for the cluster's state. That is backed up after any damage, which may affect its images.
+        lost = good.id.startswith(newly_damaged_ids) or subject is stored
         if lost and policy is not None and policy.cron and policy.target == stored.meta.name:
             status_of(draft.edit(subject)).due_unix_ms = draft.now_unix_ms

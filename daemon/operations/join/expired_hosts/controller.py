@@ -1,4 +1,4 @@
-"""Removes, on the leader, the hosts that have been down for longer than their token allows."""
+"""Removes, on the leader, the hosts that have been down for longer than their join token's `--remove-after` allows."""
 
 from __future__ import annotations
 

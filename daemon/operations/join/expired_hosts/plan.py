@@ -15,6 +15,8 @@ from raft.store import Store
 
 def is_gone(node: objects.Node) -> bool:
     """Returns whether the host's removal timer is running. It is not while the cluster expects the host back."""
+    # The cluster waits for hosts that failed together with many others (`held`), that are not back since the whole
+    # cluster stopped, or that are in maintenance.
     expected = node.held or node.awaited_until_unix_ms or is_temporarily_cordoned(node)
     return bool(node.remove_after_ms) and node.state == objects.NODE_STATE_DOWN and not expected
 
