@@ -1,7 +1,7 @@
 """Derives IP addresses, MAC addresses and interface names. Pure.
 
-IPv6 is derived, never leased: the address of a task, tunnel or VIP is the cluster's /96 and then the 32 bits of its
-IPv4 address. An empty prefix means that there is no IPv6.
+IPv6 addresses are derived, not allocated. That of a task, a VXLAN device or a service's virtual IP (VIP) is the
+cluster's /96 and then the 32 bits of its IPv4 address. An empty prefix means that there is no IPv6.
 """
 
 from __future__ import annotations
@@ -80,10 +80,13 @@ def tunnel_interface(prefix: str) -> str:
 
 
 def site_interface(prefix: str) -> str:
-    """Returns the name of the tunnel between sites. Other firewalls' exceptions for the VXLAN device match it too."""
+    """Returns the name of the tunnel between sites.
+
+    The accept rules that other firewalls get for the VXLAN device match this name too.
+    """
     return f"{prefix}x1"
 
 
 def wireguard_interfaces(prefix: str) -> tuple[str, str]:
-    """Returns the device names for even and odd key epochs."""
+    """Returns the device names for even and odd generations ("epochs") of WireGuard keys."""
     return f"{prefix}w0", f"{prefix}w1"

@@ -20,10 +20,10 @@ log = logging.getLogger(__name__)
 
 CHECK_EVERY_SECONDS = 3.0  # longer if the last check found nothing and the kernel reports changes
 CHECK_CPU_SHARE_MAX = 0.02
-CHECK_AFTER_CHANGE_CPU_SHARE_MAX = 0.05  # exceeded if staying below it would need more than the maximum rest
-CHECK_AFTER_CHANGE_REST_SECONDS = 0.2
+CHECK_AFTER_CHANGE_CPU_SHARE_MAX = 0.05  # may be exceeded, since the pause between checks has an upper limit
+CHECK_AFTER_CHANGE_REST_SECONDS = 0.2  # the shortest pause before a check that a change has triggered
 CHECK_AFTER_CHANGE_REST_SECONDS_MAX = 1.0
-CHECK_AGAIN_SECONDS_FIRST = 0.5  # first delay after a failed check; the usual cause is another change during the repair
+CHECK_AGAIN_SECONDS_FIRST = 0.5  # first delay after a failed check; usually another change disturbed the repair
 CHECK_SECONDS_MAX = 60.0  # the longest time between two checks, however slow they are or often they fail
 HOSTS_PER_IDLE_INTERVAL = 100  # a check lists the routes to all hosts, so larger clusters check less often when idle
 
@@ -60,7 +60,7 @@ class CheckLoop:
             nursery.start_soon(self._listen_to, lambda: TableChanges(table_name(self._prefix)))
 
     async def wait_touched(self) -> None:
-        """Waits until another program changes the network. Returns at once if a change still awaits its check."""
+        """Waits until another program changes the network. Returns at once if a change has not been checked yet."""
         await self._changed_outside.wait()
 
     async def _check_forever(self) -> None:

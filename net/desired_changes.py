@@ -1,4 +1,8 @@
-"""Computes the difference between consecutive desired networks, comparing by identity first. Pure."""
+"""Computes the difference between consecutive desired networks, comparing by identity first. Pure.
+
+A frontend is a service as load balancers and DNS see it, and an endpoint is one of its tasks. An endpoint is
+"suspended" while its host is down.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,8 @@ class Change:
     services: set[str] = field(default_factory=set)  # ids, removed ones included
     # (network ids, address, +1 or -1) for each endpoint that was added or removed
     memberships: list[tuple[tuple[str, ...], str, int]] = field(default_factory=list)
-    withdrawn: list[str] = field(default_factory=list)  # addresses that get no new connections any more
+    # Addresses of running tasks that get no new connections any more.
+    withdrawn: list[str] = field(default_factory=list)
     avoided: bool = False  # some endpoints get no new connections for now, because their host is silent
     gone: list[str] = field(default_factory=list)  # addresses whose task no longer exists
     vanished: list[str] = field(default_factory=list)  # like `gone`, but the address was not withdrawn first

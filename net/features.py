@@ -96,10 +96,12 @@ def _veth() -> None:
 def _nftables() -> None:
     config = NetworkConfig("198.18.0.0/16", "198.19.0.0/16")
     host = Host("probe", "probe", "192.0.2.1", "198.18.0.0/24", "198.18.0.1", GATEWAY_MAC, 1)
-    draws = [Draw("vip", kind, 1) for kind in (RANDOM, TURN, HASH)] + [
+    balancers = [Draw("vip", kind, 1) for kind in (RANDOM, TURN, HASH)] + [
         Draw("published", RANDOM, 1, "198.19.0.1", "tcp")
     ]
-    chains: dict[str, Chain] = {draw.chain: balance_chain(draw, families(config, host)) for draw in draws}
+    chains: dict[str, Chain] = {
+        balancer.chain: balance_chain(balancer, families(config, host)) for balancer in balancers
+    }
     chains.update(fixed_chains(config, host, "fwprobe0", "fwt*", 1))
     nftables = Nftables("fairway_probe")
     try:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 _TAG = 0x9000_0000
 TAG_MASK = 0xF000_0000
-# Set on inbound packets that other firewalls on this host should accept; see net/firewall/vouching.py.
+# Set on inbound packets that other firewalls on this host should accept; see net/firewall/accept_mark.py.
 ACCEPT_MARK = 0x2000_0000
 ACCEPT_MARK_MASK = 0x6000_0000
 _ORDINAL_LOW_MASK = 0x0000_0FFF  # the ordinal's low 12 bits stay where they are

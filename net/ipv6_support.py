@@ -10,7 +10,7 @@ from net.model import DesiredNetwork
 
 IPV6_MTU_BYTES_MIN = 1280  # RFC 8200, section 5; the kernel disables IPv6 on a device with a smaller MTU
 
-MARK = Path("/proc/net/if_inet6")
+MARK = Path("/proc/net/if_inet6")  # exists only if the kernel has IPv6
 _SETTINGS = Path("/proc/sys/net/ipv6/conf")
 
 

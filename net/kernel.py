@@ -1,6 +1,9 @@
 """Manages a host's network state in the kernel through one blocking interface without locks.
 
 `Network` calls it from worker threads, one call at a time.
+
+A "challenge" is a packet that makes the idle end of a deleted connection notice that it has ended. Addresses are
+"withdrawn" if their task still runs but gets no new connections, and "gone" or "vanished" if it no longer exists.
 """
 
 from __future__ import annotations
@@ -95,10 +98,10 @@ class Kernel:
             self._overlay_known = True
         # Clear reused addresses before traffic is sent to them, or the new task's connections would be cut too.
         reused = index.reused(change.gone, change)
-        messages = self._forget(desired, [], [address for address in change.gone if address in reused])
+        messages = self._delete_connections(desired, [], [address for address in change.gone if address in reused])
         if self._apply_ruleset(steps, generation) or publishes_datagrams(steps):
             messages += forget_untranslated(desired)
-        messages += self._forget(
+        messages += self._delete_connections(
             desired, change.withdrawn + change.vanished, [address for address in change.gone if address not in reused]
         )
         if change.demoted:
@@ -119,7 +122,7 @@ class Kernel:
         """Has the kernel validate a table without applying it. Raises KernelError if it would be refused."""
         self._nftables.check(ruleset)
 
-    def _forget(self, desired: DesiredNetwork, withdrawn: list[str], gone: list[str]) -> list[str]:
+    def _delete_connections(self, desired: DesiredNetwork, withdrawn: list[str], gone: list[str]) -> list[str]:
         if not withdrawn and not gone:
             return []
         prefix = self.overlay.ipv6_prefix
@@ -164,7 +167,10 @@ class Kernel:
             log.info("firewall: %s", message)
 
     def look_at_listeners(self) -> bool:
-        """Rescans the host's own listeners and exempts their ports. Returns whether they changed."""
+        """Rescans the host's own listeners, whose ports take precedence over published ones.
+
+        Returns whether they changed.
+        """
         if not self.host_ports.look():
             return False
         generation = self._generation
@@ -188,7 +194,7 @@ class Kernel:
         self._forwarding.restore()
 
     def _apply_overlay(self, desired: DesiredNetwork, *, compare: bool) -> list[str]:
-        """Updates the overlay. Creates new WireGuard devices before it, and removes unused ones after it."""
+        """Updates the overlay. New WireGuard devices are created first, and unused ones are removed last."""
         mtu_bytes = partial(self.overlay.underlay_mtu_bytes, desired)
         differences: list[str] = [*self.wireguard.prepare(desired, mtu_bytes, compare=compare)]
         self.overlay.wireguard = self.wireguard.number(desired.config.encryption.sending)

@@ -4,6 +4,9 @@ Addresses are dotted IPv4, MACs use colons, and pools and blocks are CIDRs. IPv6
 (`net/addresses.py`), although a host's underlay address may be IPv6. The planners assume that an object is unchanged if
 it is the *same* object as last time. So reuse the unchanged parts of a `DesiredNetwork`, and pass the large ones as
 `KeyedCollection`s (net/keyed.py) with the keys below.
+
+A host's "tunnel address" is its address on the overlay, and its underlay address is that on the physical network. A VIP
+is a service's virtual IP address. An encryption "epoch" is one generation of WireGuard keys.
 """
 
 from __future__ import annotations
@@ -84,7 +87,7 @@ class Host:
     in_other_site: bool = False  # relative to the local host
     public_address: str = ""
     serves_routes: bool = False  # it serves the cluster's routes, if there are any
-    open_metrics_port: int = 0  # its TCP metrics port, if its settings open that to tasks
+    open_metrics_port: int = 0  # its TCP metrics port, if its settings let tasks connect to it
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +116,7 @@ class Export:
 
     ports: tuple[int, ...]  # TCP
     regions: tuple[str, ...] = ()  # empty: all
-    failover: bool = False
+    failover: bool = False  # calls go to another region if no task here can take them
     restricted_port: int = 0  # a port that the mesh limits to some callers; other regions need a rule that names them
 
 
@@ -121,8 +124,8 @@ class Export:
 class ImportedPort:
     number: int
     callers: tuple[Selector, ...]  # services of this cluster that the exporting region lets in
-    takes_requests: bool = False
-    takes_streams: bool = True
+    takes_requests: bool = False  # it accepts calls as HTTP requests
+    takes_streams: bool = True  # it accepts calls as plain TCP connections
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +154,7 @@ class Frontend:
     ports: tuple[Port, ...] = ()
     networks: tuple[str, ...] = ()  # ids
     aliases: tuple[tuple[str, str], ...] = ()  # (network id, alias that resolves only within that network)
-    # (network id, an address of either family that leads to its task from that network only)
+    # (network id, an IPv4 or IPv6 address from the Compose file that leads to its task from that network only)
     fixed_addresses: tuple[tuple[str, str], ...] = ()
     balance: Balance = Balance()
     labels: tuple[tuple[str, str], ...] = ()  # policies can select by these
@@ -159,7 +162,8 @@ class Frontend:
     export: Export | None = None
     held: bool = False  # with no backend, drop first packets instead of refusing them, so that clients retry
     follows_primary: bool = False  # it has a primary probe, and the DNS name standby.SERVICE
-    lost_members: tuple[tuple[int, str], ...] = ()  # (slot, address) of lost tasks, which keep their DNS name
+    # (slot, address) of stateful tasks whose host is down; they keep their DNS name.
+    lost_members: tuple[tuple[int, str], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,7 +189,8 @@ class Endpoint:
     stopping: bool = False  # if no task is ready, it receives the traffic of the VIP and published ports
     ipv4_only: bool = False  # none of its ports accepts IPv6
     ipv6_only: bool = False  # one of its ports does not accept IPv4
-    suspended: bool = False  # its host is down: it has no DNS names, and keeps only its connections and permissions
+    # Its host is down: it has no DNS names, but keeps its connections and its place in networks and policies.
+    suspended: bool = False
     relieved: bool = False  # it is suspended, and other tasks can take its clients
     refused: bool = False  # it is suspended, and new connections to its own address fail at once
 
@@ -213,7 +218,7 @@ class LocalTask:
     task_id: str
     address: str
     networks: tuple[str, ...] = ()  # ids
-    dns_servers: tuple[str, ...] = ()  # servers for names outside the cluster; empty: the host's
+    dns_servers: tuple[str, ...] = ()  # for names outside the cluster; empty: the host's name servers
     service_id: str = ""
     links: tuple[tuple[str, str], ...] = ()  # (link alias, the name that it stands for)
     tenant: str = ""
@@ -233,7 +238,8 @@ class Regions:
 
     name: str = ""  # this cluster's region
     imports: tuple[Import, ...] = ()
-    crossings: frozenset[tuple[str, str, int]] = frozenset()  # (local task, VIP, TCP port) redirected to the proxy
+    # (local task, VIP, TCP port) of the calls that go to the proxy, since they may leave the region.
+    crossings: frozenset[tuple[str, str, int]] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)

@@ -62,11 +62,11 @@ _LISTENERS_EVERY_SECONDS = 1.0
 
 
 class Network:
-    """Applies the desired network, serves names, and repairs drift. Create one per process.
+    """Applies the desired network, serves DNS, and repairs drift. Create one per process.
 
     `interface_prefix` is the prefix of our interface names and the suffix of our nftables table's name.
     `upstream_servers` defaults to the servers in the host's /etc/resolv.conf. `ports` are the TCP ports on which
-    fairwayd serves other hosts, and `on_note` answers their datagrams (net/probes/socket.py).
+    fairwayd serves other hosts, and `on_note` answers the short UDP messages of those hosts (net/probes/socket.py).
     """
 
     def __init__(
@@ -89,13 +89,14 @@ class Network:
         self._ports = ports
         self._prefix = interface_prefix
         self._index = DesiredIndex()
-        self._names = Answers()
-        self.ipv6_needs_changed = Signal()  # set when the result of `needs_ipv6` may have changed, or `mend_count` has
+        self._names = Answers()  # answers DNS queries for the cluster's names
+        # Set when the result of `needs_ipv6` may have changed, or `repair_count` has.
+        self.ipv6_needs_changed = Signal()
         self.mend_count = 0  # how many checks recreated task interfaces, which undoes `prefer_ipv6`
         self._upstream = Upstream(self.counters, upstream_servers)
         self.probes = ProbeSocket(self._addresses_of_hosts, on_note=on_note)
         self.silent_hosts = SilentHosts(self._hosts, self._has_endpoints, self.probes.probe, self.counters)
-        self.path_mtu = PathMtu(self._probe_for, self._sizes, self._apply_path_mtus)
+        self.path_mtu = PathMtu(self._probe_with_timeout, self._network_and_mtus, self._apply_path_mtus)
         self._observer = PathObserver(interface_prefix, run_folder, self.counters, self.probe, self._differences)
         self._slow_checks = SlowChecks(
             lambda: self._index.desired, self._record_drift, lambda: self._dns_restart_requested.set()
@@ -104,14 +105,16 @@ class Network:
         self._policy_log = PolicyLog()
         self._kernel: Kernel | None = None
         self._tasks = TaskNetworks(run_folder, interface_prefix)
-        self.inside = InsideTasks()
+        self.inside = InsideTasks()  # gives access to the sockets inside tasks
         self._kernel_lock = trio.Lock()
         self._pending: Change | None = None  # applied to the index, not yet to the kernel
-        self._faults = FirewallFaults()
+        self._faults = FirewallFaults()  # finds and leaves out the objects that the firewall cannot apply
         self._plan_is_invalid = False  # the incremental ruleset plan includes a failed step, and must be rebuilt
-        self._lingering = Lingering()
+        self._lingering = Lingering()  # delays cutting the connections of tasks that have just disappeared
         self._unanswered = UnansweredConnections(lambda: self._index.desired)
+        # Resumes connections that wait for a backend.
         self._held_connections = HeldConnections(lambda: self._index.desired, self._tasks)
+        # Makes the idle ends of deleted connections notice that they have ended.
         self.challenges = Challenges(lambda: self._index.desired)
         self._applied = trio.Event()
         self._check_loop = CheckLoop(
@@ -134,7 +137,7 @@ class Network:
         return self.counters.drift_count
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serves names and keeps the kernel in the applied state, until cancelled."""
+        """Serves DNS and keeps the kernel in the applied state, until cancelled."""
         server = NameServer(self._names, self._upstream, self.counters, PORT_BEHIND_RULES)
         async with trio.open_nursery() as nursery:
             await nursery.start(self._upstream.run)
@@ -342,10 +345,10 @@ class Network:
             return 0
         return self._kernel.overlay.path_mtus.get(node_id) or self._kernel.overlay.mtu_bytes
 
-    async def _probe_for(self, address: str, packet_bytes: int, seconds: float) -> float | None:
+    async def _probe_with_timeout(self, address: str, packet_bytes: int, seconds: float) -> float | None:
         return await self.probes.probe(address, payload_bytes(address, packet_bytes), True, seconds)
 
-    def _sizes(self) -> tuple[DesiredNetwork, int, int] | None:
+    def _network_and_mtus(self) -> tuple[DesiredNetwork, int, int] | None:
         """Returns the desired network with the overlay's and the underlay's MTU, or None if they are not known yet."""
         desired = self._index.desired
         overlay = self._kernel.overlay if self._kernel is not None else None
@@ -417,7 +420,7 @@ class Network:
             raise NetworkError(f"the names cannot be updated: {self._names.failure}")
 
     def _advance(self, desired: DesiredNetwork, retry: bool) -> DesiredNetwork:
-        """Advances the index and the names to the usable part of `desired`, and returns that part."""
+        """Updates the index and DNS to `desired` without its faulty objects, and returns that reduced network."""
         usable = self._faults.usable(desired)
         ipv6_only = self._ipv6_only_frontends()
         change = self._lingering.hold(self._names.advance(self._index, usable, retry), self._index)
@@ -441,7 +444,7 @@ class Network:
         kernel = self._open_kernel()
         change = self._pending
         index = self._index
-        # Memberships are counted, so the plan must get them only once, even if the kernel then refuses.
+        # The plan adds up the changes of network membership, so it must get each only once, even if the kernel refuses.
         self._pending = replace(change, memberships=[])
         try:
             warnings = await trio.to_thread.run_sync(kernel.apply, desired, index, change)
@@ -455,7 +458,7 @@ class Network:
         self.challenges.repeat(kernel.challenged)
         if change.services:
             self._held_connections.services_changed()
-        # After a restart, which changes the settings, any backend may have gone meanwhile.
+        # The first change after a restart has `settings` set, and any backend may have gone while the daemon was down.
         if change.withdrawn or change.avoided or change.vanished or change.settings:
             self._unanswered.backends_removed()
         self.counters.connections_forgotten_count += len(change.withdrawn) + len(change.gone)
@@ -511,6 +514,7 @@ class Network:
         await self.challenges.run()
 
     async def _end_lingering(self) -> None:
+        """Cuts the connections of tasks that have disappeared, once their delay has expired."""
         while True:
             await self._lingering.wait()
             async with self._kernel_lock:

@@ -89,7 +89,8 @@ def affects_own_objects(message: Any, own_devices: OwnDevices) -> bool:
     name = message.get_attr("IFLA_IFNAME") or ""
     if kind == rtnl.RTM_DELLINK:
         return name in own_devices.names or name.startswith(f"{own_devices.prefix}t")
-    # The message names no sender. Our own changes and carrier changes look alike, but never set a link down.
+    # The message names no sender, so it may stem from this process or from a carrier change. Neither of those ever sets
+    # a link down.
     return name in own_devices.names and not message["flags"] & _UP
 
 

@@ -20,8 +20,8 @@ class Selector:
     app: str = ""
     service: str = ""
     labels: tuple[tuple[str, str], ...] = ()
-    # If set, matches only services with an egress rule that names this tenant. It is left out of `repr`, from which the
-    # names of kernel sets are derived.
+    # If set, the selector matches only services with an egress rule that names this tenant. The field is left out of
+    # `repr`, from which the names of kernel sets are derived.
     agrees_with: str = field(default="", repr=False)
 
     def __str__(self) -> str:

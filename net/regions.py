@@ -1,8 +1,10 @@
 """Decides who may call an exported service across regions. Pure.
 
-The exporting region decides: `allowed_callers` returns the callers that its gateways accept and its catalogue lists.
+The exporting region decides: `allowed_callers` returns the callers that it accepts and announces to other regions.
 The caller's region also checks the caller's egress policies, which only it knows (`may_call`). A service of another
 region matches only those peers of a rule that have a `region`, never peers that select local services.
+
+An `Import` is a service of another region, and a `Frontend` a local one.
 """
 
 from __future__ import annotations
@@ -70,10 +72,10 @@ def _egress_selectors(policies: Policies, source: Frontend, region: str) -> Iter
 
 def _enforced_rules(policies: Policies, service: Frontend, direction: str, port: int = 0) -> list[PolicyRule] | None:
     """Returns the rules for a TCP port, or all rules for port 0. Returns None if no policy limits the direction."""
-    deciding = policies.deciding(service, direction)
-    if deciding is None or deciding.counting:
+    applicable = policies.deciding(service, direction)
+    if applicable is None or applicable.counting:
         return None
-    rules = (rule for policy in deciding.policies for rule in policy.rules(direction) or ())
+    rules = (rule for policy in applicable.policies for rule in policy.rules(direction) or ())
     return [
         rule for rule in rules if not port or not rule.ports or any(ports.covers("tcp", port) for ports in rule.ports)
     ]

@@ -29,11 +29,11 @@ from proto.rules.paths import zone_of
 from raft.store import Store
 
 POLL_INTERVAL_S = 10.0
-PASSED_S_MAX = 60.0  # how long a successful round of probes stays valid
+PROBE_RESULT_VALID_S = 60.0  # how long a successful round of probes stays valid
 
 
 def sites_of(store: Store) -> list[list[objects.Node]]:
-    """Returns the groups of several hosts that reach each other directly. Pure."""
+    """Returns the hosts of each site that has more than one. The hosts of a site reach each other directly. Pure."""
     sites: dict[str, list[objects.Node]] = defaultdict(list)
     stretched = is_any_stretched(store)
     for node in sorted(store.table(objects.Node), key=lambda node: node.network.ordinal):
@@ -44,7 +44,7 @@ def sites_of(store: Store) -> list[list[objects.Node]]:
 def sample_paths(sites: Iterable[Sequence[objects.Node]]) -> list[Dial]:
     """Returns a path to each ready host from another host of its site. Pure.
 
-    If there are many, returns an even sample, plus those that were found closed.
+    If there are many, returns an even sample, plus the paths to hosts whose port was found closed.
     """
     groups = ([node for node in site if node.state == objects.NODE_STATE_READY] for site in sites)
     paths = [Dial(ready[index - 1], node) for ready in groups if len(ready) > 1 for index, node in enumerate(ready)]
@@ -56,13 +56,16 @@ def has_closed_port(node: objects.Node) -> bool:
     return node.network.closed_port != 0
 
 
-def plan_step(draft: Draft, probed: int | None, closed_ids: Set[str], acknowledged_revision: int) -> None:
-    """Records the hosts on which the port of epoch `probed` is closed, and takes the next step if there are none."""
+def plan_step(draft: Draft, probed_epoch: int | None, closed_ids: Set[str], acknowledged_revision: int) -> None:
+    """Records the hosts on which the port of `probed_epoch` is closed, and advances the key rotation if there are none.
+
+    `acknowledged_revision` is the store revision that the hosts' networks have applied.
+    """
     cluster = cluster_of(draft.store)
     nodes = draft.store.table(objects.Node)
-    if epoch_to_accept(cluster, draft.now_unix_ms) != probed:
+    if epoch_to_accept(cluster, draft.now_unix_ms) != probed_epoch:
         return
-    port = 0 if probed is None else port_of(cluster, probed)
+    port = 0 if probed_epoch is None else port_of(cluster, probed_epoch)
     for node_id in sorted(closed_ids | {node.meta.id for node in nodes.where(has_closed_port)}):
         node = draft.store.get(objects.Node, node_id)
         closed_port = port if node_id in closed_ids else 0
@@ -117,5 +120,5 @@ class EncryptionController:
                 closed_ids.add(path.target.meta.id)
 
         await ask_each(sample_paths(sites), probe)
-        self._last_success = None if closed_ids else (epoch, trio.current_time() + PASSED_S_MAX)
+        self._last_success = None if closed_ids else (epoch, trio.current_time() + PROBE_RESULT_VALID_S)
         return closed_ids

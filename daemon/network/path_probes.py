@@ -48,30 +48,30 @@ def new_dials(nodes: Iterable[objects.Node], before: objects.Node, after: object
     if after.state != objects.NODE_STATE_READY or not (changes_zone or public_place(after) != public_place(before)):
         return []
     others = [node for node in nodes if node.meta.id != after.meta.id and node.state == objects.NODE_STATE_READY]
-    dials = [Dial(node, after) for node in others]
+    paths = [Dial(node, after) for node in others]
     if changes_zone or not after.public_address:
-        dials += [Dial(after, node) for node in others]
+        paths += [Dial(after, node) for node in others]
     by_zones: dict[tuple[str, str], list[Dial]] = defaultdict(list)
-    for dial in dials:
-        if path_between(dial.source, dial.target, stretched=True) is Path.PUBLIC:
-            by_zones[zone_of(dial.source), zone_of(dial.target)].append(dial)
-    ranked = [(rank, dial) for group in by_zones.values() for rank, dial in enumerate(group)]
-    return [dial for _, dial in sorted(ranked, key=lambda item: item[0])[:PATHS_MAX]]
+    for path in paths:
+        if path_between(path.source, path.target, stretched=True) is Path.PUBLIC:
+            by_zones[zone_of(path.source), zone_of(path.target)].append(path)
+    ranked = [(rank, path) for group in by_zones.values() for rank, path in enumerate(group)]
+    return [path for _, path in sorted(ranked, key=lambda item: item[0])[:PATHS_MAX]]
 
 
-async def blocked_paths(peers: Peers, dials: Sequence[Dial]) -> list[str]:
+async def blocked_paths(peers: Peers, paths: Sequence[Dial]) -> list[str]:
     """Returns a message for each public address that probes did not reach.
 
     Hosts that cannot be asked to probe, or whose version is too old, are ignored.
     """
     by_target: dict[str, list[Dial]] = defaultdict(list)
-    for dial in dials:
-        by_target[dial.target.meta.id].append(dial)
+    for path in paths:
+        by_target[path.target.meta.id].append(path)
     problems = []
 
     async def probe(group: list[Dial]) -> None:
         target = group[0].target
-        sources = [dial.source for dial in group]
+        sources = [path.source for path in group]
         port = target.public_port or SITE_PORT
         if names := (await probe_port(peers, target, sources, target.public_address, port, SITE_PORT)).lost:
             problems.append(
@@ -106,12 +106,13 @@ async def probe_port(
                 request = AwaitProbesRequest(probes=probes, ipv6=":" in target.address, port=own_port)
                 await_call: Any = stub.AwaitProbes(request, timeout=ANSWER_S_MAX)
                 arrived = probes.keys() & set((await call(await_call)).probes)
-                waited_s = trio.current_time()
+                wait_ended_s = trio.current_time()
                 missing = probes.keys() - arrived
         except grpc.aio.AioRpcError:
             arrived = set()
             missing = set()
         if not missing:
             nursery.cancel_scope.cancel()
-    overlapping = (probe for probe in missing & sent_s.keys() if abs(sent_s[probe] - waited_s) < PROBING_S / 2)
-    return ProbeResults(*(sorted(probes[probe].meta.name for probe in group) for group in (arrived, overlapping)))
+    # A probe counts as lost only if it was sent while the target was waiting.
+    lost_probes = (probe for probe in missing & sent_s.keys() if abs(sent_s[probe] - wait_ended_s) < PROBING_S / 2)
+    return ProbeResults(*(sorted(probes[probe].meta.name for probe in group) for group in (arrived, lost_probes)))

@@ -1,4 +1,8 @@
-"""Declares the loops and handlers of routes, addresses, policies, sites and regions."""
+"""Declares the loops and handlers of routes, addresses, policies, sites and regions.
+
+Each function yields the `Feature`s of one area. `parts` holds the daemon's components. A feature's `followers` are
+called when the host's copy of the cluster's state changes, and an error in one of its `vital_loops` ends the daemon.
+"""
 
 from __future__ import annotations
 
@@ -28,12 +32,12 @@ from daemon.state.site_rules import is_any_stretched
 
 def regions(parts: Parts) -> Iterator[Feature]:
     if (voter_parts := parts.voter_parts) is not None:
-        exchange = voter_parts.regions
+        controller = voter_parts.regions
         yield Feature(
-            background_loops={"connections to regions": exchange.links.run},
-            leader_loops=lambda term: [exchange.loop(), GatewayProber(term.writer, parts.machine.sockets).loop()],
-            control_handlers=[ControlRegions(exchange)],
-            interceptors=[partial(crossing_regions, exchange.links)],
+            background_loops={"connections to regions": controller.links.run},
+            leader_loops=lambda term: [controller.loop(), GatewayProber(term.writer, parts.machine.sockets).loop()],
+            control_handlers=[ControlRegions(controller)],
+            interceptors=[partial(crossing_regions, controller.links)],
         )
 
 
@@ -63,7 +67,8 @@ def routes(parts: Parts) -> Iterator[Feature]:
         host_handlers=[RoutesApi(parts.voter, proxy.traffic)],
     )
     if (voter := parts.voter) is not None:
-        certificates = CertificateController(voter)  # the tenants' hourly limits outlast a term
+        # Shared by all terms, so that a new term does not reset the tenants' hourly order limits.
+        certificates = CertificateController(voter)
         yield Feature(leader_loops=lambda _: certificates.loops(), control_handlers=[ControlRoutes()])
         yield Feature(leader_loops=lambda _: [KeySetController(voter).loop()])
         page = WebPageAgent(voter, parts.reports, parts.config.proxy.page_user_id, parts.machine.serve_page)

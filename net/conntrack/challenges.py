@@ -1,11 +1,12 @@
 """Prompts idle TCP endpoints to send a packet, so that they learn whether their connection still exists.
 
-Deleting a connection's entry is enough for an end that sends: the firewall or another task answers its next packet
-with a reset. An end that only reads sends nothing. So it gets a challenge: a SYN from its peer's address. It must
-answer with an ACK (RFC 5961, 4.2), and that is the next packet. This works without knowing any sequence number, and
-does no harm to a connection that is intact.
+Deleting a connection's conntrack entry is enough for an end that sends: the firewall or another task answers its next
+packet with a reset. An end that only reads sends nothing. So it gets a challenge: a SYN from its peer's address. It
+must answer with an ACK (RFC 5961, 4.2), and that is the next packet. This works without knowing any sequence number,
+and does no harm to a connection that is intact.
 
-The SYN has the ACK flag too. The kernel starts no entry for such a packet, which the ACK would then match.
+The SYN has the ACK flag too. The kernel creates no conntrack entry for such a packet. With an entry, the end's ACK
+would pass as part of a known connection.
 """
 
 from __future__ import annotations
@@ -31,8 +32,9 @@ from net.netlink.socket import NETLINK_NETFILTER, Netlink
 
 log = logging.getLogger(__name__)
 
-PAUSES_SECONDS = (1.0, 3.0, 9.0)  # the delay before each retry; TCP retransmits none of the three packets
-BATCHES_MAX = 64  # how many batches may wait to be scheduled; further ones are not retried
+# The delay before each retry; TCP retransmits neither the challenge, the ACK nor the reset.
+PAUSES_SECONDS = (1.0, 3.0, 9.0)
+BATCHES_MAX = 64  # how many groups of ends may wait for their retries; further groups get none
 _TCP = struct.Struct(">HHIIBBHHH")  # ports, sequence numbers, length, flags, window, checksum, urgent pointer
 _SYN_ACK = 0x12
 _HOP_LIMIT = 64
@@ -52,7 +54,7 @@ def client_of(entry: Entry) -> ConnectionEnd:
 
 
 def server_of(entry: Entry) -> ConnectionEnd:
-    """Returns the server's end of a connection from another host, whose source is not translated here."""
+    """Returns the server's end of a connection from another host. This host does not translate its source address."""
     return ConnectionEnd(entry.answers, entry.port, entry.source, entry.source_port)
 
 
@@ -61,7 +63,7 @@ class Challenges:
 
     def __init__(self, desired: Callable[[], DesiredNetwork | None]) -> None:
         self._desired = desired
-        self._returned = trio.Event()
+        self._reconnected = trio.Event()
         self._to_repeat, self._batches = trio.open_memory_channel[Collection[ConnectionEnd]](BATCHES_MAX)
 
     def repeat(self, ends: Collection[ConnectionEnd]) -> None:
@@ -71,8 +73,8 @@ class Challenges:
                 self._to_repeat.send_nowait(ends)
 
     def host_returned(self) -> None:
-        """Schedules `challenge_all`: other hosts may have given up connections while this one was away."""
-        self._returned.set()
+        """Schedules `challenge_all`: other hosts may have dropped connections while this host was unreachable."""
+        self._reconnected.set()
 
     async def challenge_all(self) -> None:
         """Challenges this host's end of each connection through the overlay. Raises KernelError."""
@@ -89,14 +91,14 @@ class Challenges:
     async def run(self) -> None:
         """Runs until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._challenge_after_returns)
+            nursery.start_soon(self._challenge_after_reconnects)
             async for ends in self._batches:
                 nursery.start_soon(_repeat, ends)
 
-    async def _challenge_after_returns(self) -> None:
+    async def _challenge_after_reconnects(self) -> None:
         while True:
-            await self._returned.wait()
-            self._returned = trio.Event()
+            await self._reconnected.wait()
+            self._reconnected = trio.Event()
             await self.challenge_all()
             await trio.sleep(PAUSES_SECONDS[0])
 

@@ -1,4 +1,7 @@
-"""Makes the kernel forget connections to tasks that are withdrawn, demoted or gone (conntrack over netlink).
+"""Deletes the conntrack entries of tasks that are withdrawn, gone or no longer a primary.
+
+A withdrawn task still runs, but gets no new connections. A "challenge" is a packet that makes the idle end of a
+connection notice that the connection has ended.
 
 Formats: the kernel's `include/uapi/linux/netfilter/nfnetlink_conntrack.h`. Only kernels from 2024 on can delete by a
 filter. For IPv6 that filter is inverted: it deletes every connection except those to the given address (seen in 6.18,
@@ -139,8 +142,8 @@ class Connections:
         protocols: dict[str, int | None] = {**dict.fromkeys(withdrawn, UDP), **dict.fromkeys(gone)}
         by_filter = [address for address in protocols if ":" not in address]
         listed_anyway = len(by_filter) < len(protocols)
-        saved_entries = len(by_filter) * FILTER_ENTRIES - (0 if listed_anyway else LISTING_ENTRIES)
-        if connection_count()[0] < min(saved_entries, LISTED_ENTRIES_MAX):
+        break_even_count = len(by_filter) * FILTER_ENTRIES - (0 if listed_anyway else LISTING_ENTRIES)
+        if connection_count()[0] < min(break_even_count, LISTED_ENTRIES_MAX):
             by_filter = []
         if self._netlink.execute_all([forget_request(address, protocols[address]) for address in by_filter]):
             by_filter = []

@@ -52,7 +52,7 @@ _IPV4_SOURCES, _IPV6_SOURCES = (
 class Entry:
     """Describes a connection.
 
-    `asked` and `asked_port` are its original destination. `answers` and `port` are its destination after NAT.
+    `original_destination` and `original_port` are what the client addressed. `destination` and `port` apply after NAT.
     """
 
     source: str
@@ -62,7 +62,7 @@ class Entry:
     port: int
     established: bool  # TCP only
     mark: int
-    delete: Request
+    delete: Request  # the request that deletes this entry
     source_port: int = 0
     asked_port: int = 0
 

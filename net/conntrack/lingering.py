@@ -1,7 +1,8 @@
 """Delays cutting the connections to a task whose endpoint has just disappeared.
 
-A lost task may be given up at once, or right after it was withdrawn. Often only its host's daemon is down and the task
-still answers, so an immediate cut would fail every request in flight.
+The leader may remove the endpoint of an unreachable task at once ("vanished"), or right after taking it out of load
+balancing ("withdrawn"). Often only its host's daemon is down and the task still answers, so an immediate cut would fail
+every request in flight.
 """
 
 from __future__ import annotations
@@ -49,7 +50,10 @@ class Lingering:
                 await self._address_added.wait()
 
     def take(self) -> Change:
-        """Returns a change that marks the expired addresses as gone. Apply it before the next change."""
+        """Returns a change that marks the expired addresses as gone.
+
+        The caller must apply it before any other change.
+        """
         now_seconds = self._clock()
         expired = sorted(address for address, due in self._due_seconds.items() if due <= now_seconds)
         for address in expired:

@@ -1,6 +1,6 @@
 """Cuts established connections that a policy change has forbidden.
 
-The chains check only new connections, so existing ones are evaluated here with `net/firewall/policy.py`.
+The nftables chains check only new connections, so existing ones are evaluated here with `net/firewall/policy.py`.
 """
 
 from __future__ import annotations
@@ -53,10 +53,10 @@ class Parties:
         if source is None or target is None or TASK not in (source.kind, target.kind):
             return False
         if target.kind == HOST and entry.port in (MESH_OUT_PORT, CROSSING_PORT):
-            return False  # the proxy checks each request
+            return False  # these are the proxy's ports, and the proxy checks each request
         to_vip = self._is_in_pool(entry.asked, self._vips)
         redirected = entry.asked != entry.answers and not to_vip
-        # Outside traffic was admitted as published or trusted, here or on the host where it entered.
+        # Outside traffic was admitted for a published port or a trusted source, here or on the host where it entered.
         published = redirected or source.kind == OUTSIDE
         protocol = _NAMES.get(entry.protocol, "other")
         ipv6 = ":" in entry.source
@@ -65,8 +65,8 @@ class Parties:
     def _party(self, address: str) -> Party | None:
         """Returns the owner of an address, or None for a task that is no longer known.
 
-        A host with a partial view forgets a task together with the policy that admitted it. It therefore treats an
-        unknown task as one that no network or rule names.
+        A `partial` host knows only the tasks that it needs, so it forgets a task once no policy admits that task. It
+        therefore treats an unknown task as one that no network or rule names.
         """
         ipv4 = ipv4_of(self._prefix, address) if ":" in address else address
         if ipv4 in self._tasks:

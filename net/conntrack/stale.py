@@ -81,7 +81,10 @@ def answering_addresses(messages: Iterable[Reply]) -> set[str]:
 
 
 def accountable(entries: Iterable[Entry], desired: DesiredNetwork) -> set[str]:
-    """Works like `answering_addresses` for a host with a partial view, which knows only its tasks and backends."""
+    """Returns the destinations that a host can check if it knows only some of the cluster's tasks (`partial`).
+
+    These are the addresses of its own tasks, and of the backends to which it has balanced connections.
+    """
     block = ipaddress.IPv4Network(desired.local.block)
 
     def is_local(address: str) -> bool:
@@ -93,7 +96,7 @@ def accountable(entries: Iterable[Entry], desired: DesiredNetwork) -> set[str]:
 
 
 def unowned_addresses(addresses: Collection[str], desired: DesiredNetwork) -> set[str]:
-    """Returns the addresses that are in a host's block but belong to no task or host, in their IPv4 form."""
+    """Returns the addresses that are in a host's address block but belong to no task or host, in their IPv4 form."""
     owned = {endpoint.address for endpoint in desired.endpoints}
     owned.update(task.address for task in desired.tasks)
     owned.update(host.tunnel_address for host in (desired.local, *desired.hosts))

@@ -1,11 +1,12 @@
 """Deletes unanswered connections to tasks that are no longer backends.
 
 The kernel picks a backend at a connection's first packet. If that task's host is dead, the entry stays for two minutes
-(`nf_conntrack_tcp_timeout_syn_sent`). It sends the client's repeated SYNs the same way, and also any new connection
-from the same port, although the rules no longer name the task. Without the entry, the next SYN is balanced again.
+(`nf_conntrack_tcp_timeout_syn_sent`). The entry sends the client's repeated SYNs to that task too, and also any new
+connection from the same port, although the rules no longer name the task. Without the entry, the next SYN is balanced
+again.
 
-A withdrawn task that is alive must keep its connections, including one whose handshake is under way. So an entry is
-deleted only if two listings, `ANSWER_SECONDS` apart, both show it unanswered.
+A task that is "withdrawn" from load balancing but alive must keep its connections, including one whose handshake is
+under way. So an entry is deleted only if two listings, `ANSWER_SECONDS` apart, both show it unanswered.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from net.netlink.socket import NETLINK_NETFILTER, Netlink
 
 log = logging.getLogger(__name__)
 
-ANSWER_SECONDS = 0.25  # a withdrawal waits for at most two of these, and TCP repeats a SYN after one second
+ANSWER_SECONDS = 0.25  # an entry is deleted within twice this time, and TCP repeats a SYN after one second
 ENTRIES_MAX = 50_000  # per listing; further entries are left to expire
 
 
@@ -66,9 +67,9 @@ class UnansweredConnections:
 
 
 def to_former_backends(entries: Collection[Entry], desired: DesiredNetwork) -> set[Entry]:
-    """Returns the entries that lead to a task's address without a ready endpoint, or to an avoided one. Pure.
+    """Returns the entries that lead to a task's address without a ready endpoint, or to a task on a silent host. Pure.
 
-    UDP is left out: it needs no answer, and it moves as soon as its endpoint is withdrawn (connections.py).
+    UDP is left out: it needs no answer, and connections.py deletes its entries as soon as their task is withdrawn.
     """
     ready = {endpoint.address for endpoint in desired.endpoints if endpoint.ready and not endpoint.avoided}
     pool = ipaddress.IPv4Network(desired.config.host_pool)

@@ -21,7 +21,7 @@ from net.probes.observer import connection_count
 
 ENTRIES_MAX = 50_000  # a larger table would take too long to scan; its entries are left to expire
 _TCP = PROTOCOLS["tcp"]
-_PORT_SETS = ("published", "straight")
+_PORT_SETS = ("published", "straight")  # name prefixes of the nftables sets of balanced and host-mode published ports
 _PROTOCOL_OFFSET = -8  # the protocol's position in a key of these sets
 
 
@@ -35,9 +35,9 @@ def forget_untranslated(desired: DesiredNetwork) -> list[str]:
 def missed_rules_predicate(desired: DesiredNetwork) -> Callable[[Entry], bool]:
     """Returns a predicate for connections that missed our rules.
 
-    It matches untranslated connections to a VIP or published port, and outside connections to a task that lack the mark
-    of the host where they entered. Established TCP connections never match, so a program on the host keeps its clients
-    when its port is published later.
+    It matches untranslated connections to a VIP or published port, and outside connections to a task that lack the
+    connection mark which identifies the host where they entered the cluster. Established TCP connections never match,
+    so a program on the host keeps its clients when its port is published later.
     """
     config = desired.config
     prefix = desired.config.ipv6_prefix
@@ -71,11 +71,11 @@ def missed_rules_predicate(desired: DesiredNetwork) -> Callable[[Entry], bool]:
     return missed_rules
 
 
-def publishes_datagrams(steps: RulesetChange) -> bool:
-    """Returns whether `steps` publish a new non-TCP port. Refused TCP clients open a new connection anyway."""
+def publishes_datagrams(change: RulesetChange) -> bool:
+    """Returns whether `change` publishes a new non-TCP port. Refused TCP clients open a new connection anyway."""
     return any(
-        key[_PROTOCOL_OFFSET] != _TCP and key not in steps.removed_elements.get(name, {})
-        for name, elements in steps.new_elements.items()
+        key[_PROTOCOL_OFFSET] != _TCP and key not in change.removed_elements.get(name, {})
+        for name, elements in change.new_elements.items()
         if name.startswith(_PORT_SETS) and "targets" not in name
         for key in elements
     )

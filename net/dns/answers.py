@@ -1,4 +1,8 @@
-"""Builds the packets that answer a client's query, and caches them ready to be sent."""
+"""Builds the packets that answer a client's query, and caches them ready to be sent.
+
+A "destination" is what a name resolves to: a service's virtual address, or a task. A "fault" is an object whose names
+could not be computed.
+"""
 
 from __future__ import annotations
 
@@ -26,8 +30,8 @@ NEGATIVE_TTL_SECONDS = 1  # a missing service may be deployed at any moment
 ADDRESSES_PER_ANSWER_MAX = 16
 SERVICES_PER_ANSWER_MAX = 64
 ORDERS_MAX = 16  # the number of cached orderings of an answer with several addresses
-READY_BYTES_MAX = 8 << 20
-READY_QUERY_BYTES_MAX = 300
+CACHE_BYTES_MAX = 8 << 20
+CACHED_QUERY_BYTES_MAX = 300
 _ENTRY_BYTES = 250  # memory overhead of a cache entry, in addition to its packets
 
 _ADDRESS_KINDS = (message.TYPE_A, message.TYPE_AAAA)
@@ -44,8 +48,8 @@ class ForwardedQuery:
     """Describes a query to forward to upstream servers."""
 
     query: Query
-    servers: tuple[str, ...]  # empty: the host's
-    ours_if_unanswered: bool
+    servers: tuple[str, ...]  # empty: the host's name servers
+    ours_if_unanswered: bool  # answer NXDOMAIN if no upstream server answers, since the name is below a cluster name
     if_missing: bytes = b""  # the answer to send instead of an upstream NXDOMAIN
     isolated_tenant: str = ""  # the client's tenant, if it is isolated; all its tasks share one limit
 
@@ -69,7 +73,7 @@ class Answers:
     """Answers queries for the cluster's names. Thread-safe."""
 
     def __init__(self, seed: int | None = None) -> None:
-        self.ready = AnswerCache()
+        self.ready = AnswerCache()  # the cached answers, ready to be sent
         self.failure = ""  # why the names are out of date, unless a single object is at fault
         self._names = NameIndex()
         self._lookups = Lookups()
@@ -117,14 +121,16 @@ class Answers:
     def ready_for(self, address: str) -> tuple[AnswerCache, dict[bytes, Packets] | None]:
         """Returns the cache and this client's part of it. The part is None for an unknown client."""
         with self._lock:
-            ready = self.ready
+            cache = self.ready
             try:
                 client = self._names.asker(address)
-            except Exception:  # raising would end the server thread; `answer` raises it for this client alone
-                return ready, None
-            return ready, ready.of_asker.setdefault(client, {}) if isinstance(client, DnsClient) else None
+            # Raising here would end the server thread; `answer` raises the error again, for this client only.
+            except Exception:
+                return cache, None
+            return cache, cache.of_asker.setdefault(client, {}) if isinstance(client, DnsClient) else None
 
     def reach_of(self, service_id: str) -> frozenset[str]:
+        """Returns the ids of the services that policies let this service reach."""
         with self._lock:
             return self._names.reach_of(service_id)
 
@@ -139,7 +145,7 @@ class Answers:
             return (message.write_response(query, code, authoritative=False)[2:],)
         with self._lock:
             client = self._names.asker(address)
-            cacheable = not tcp and len(data) <= READY_QUERY_BYTES_MAX
+            cacheable = not tcp and len(data) <= CACHED_QUERY_BYTES_MAX
             if isinstance(client, DnsClient) and client.runs_nginx and not tcp and query.kind in _ADDRESS_KINDS:
                 client = replace(client, has_ipv4=self._lookups.follows_ipv4(query, address, port, time.monotonic()))
                 cacheable = False  # do not cache: `follows_ipv4` must see each of these queries
@@ -163,25 +169,25 @@ class Answers:
             return packets
 
     def _cache_answer(self, client: DnsClient, key: bytes, packets: Packets) -> None:
-        ready = self.ready
-        ready.of_asker.setdefault(client, {})[key] = packets
-        ready.size_bytes += len(key) + sum(map(len, packets)) + _ENTRY_BYTES
-        if ready.size_bytes > READY_BYTES_MAX:
+        cache = self.ready
+        cache.of_asker.setdefault(client, {})[key] = packets
+        cache.size_bytes += len(key) + sum(map(len, packets)) + _ENTRY_BYTES
+        if cache.size_bytes > CACHE_BYTES_MAX:
             self.ready = AnswerCache()
 
     def _packets(self, query: Query, resolution: Resolution, bytes_max: int) -> Packets:
         if resolution.services and query.kind in (message.TYPE_SRV, message.TYPE_ANY):
             return (self._srv_response(query, resolution, bytes_max)[2:],)
-        places = resolution.places
-        if len(places) > 1:
-            order_count = min(len(places), ORDERS_MAX)
-            first_places = self._random.sample(places, order_count)
-            orderings = (self._shuffle_rest(place, places) for place in first_places)
+        destinations = resolution.places
+        if len(destinations) > 1:
+            order_count = min(len(destinations), ORDERS_MAX)
+            first_destinations = self._random.sample(destinations, order_count)
+            orderings = (self._shuffle_rest(destination, destinations) for destination in first_destinations)
             return tuple(_address_response(query, resolution, order, bytes_max)[2:] for order in orderings)
-        return (_address_response(query, resolution, places, bytes_max)[2:],)
+        return (_address_response(query, resolution, destinations, bytes_max)[2:],)
 
-    def _shuffle_rest(self, first: Place, places: Sequence[Place]) -> list[Place]:
-        others = [place for place in places if place is not first]
+    def _shuffle_rest(self, first: Place, destinations: Sequence[Place]) -> list[Place]:
+        others = [destination for destination in destinations if destination is not first]
         return [first, *self._random.sample(others, len(others))]
 
     def _srv_response(self, query: Query, resolution: Resolution, bytes_max: int) -> bytes:
@@ -190,11 +196,11 @@ class Answers:
         self._random.shuffle(targets)
         answers = []
         additional = []
-        for place, port in targets[:SERVICES_PER_ANSWER_MAX]:
-            ttl_seconds = TASK_TTL_SECONDS if place.task else SERVICE_TTL_SECONDS
-            answers.append(message.service_record(place.name, port, ttl_seconds))
-            owner = message.write_name(place.name)
-            addresses = filter(None, (place.address, place.address_ipv6))
+        for destination, port in targets[:SERVICES_PER_ANSWER_MAX]:
+            ttl_seconds = TASK_TTL_SECONDS if destination.task else SERVICE_TTL_SECONDS
+            answers.append(message.service_record(destination.name, port, ttl_seconds))
+            owner = message.write_name(destination.name)
+            addresses = filter(None, (destination.address, destination.address_ipv6))
             additional += [message.address_record(address, ttl_seconds, owner) for address in addresses]
         for extra_records in (additional, []):
             response = message.write_response(query, message.NO_ERROR, answers, additional=extra_records)
@@ -203,14 +209,18 @@ class Answers:
         return message.truncated(query, response, bytes_max)
 
 
-def _address_response(query: Query, resolution: Resolution, places: Sequence[Place], bytes_max: int) -> bytes:
+def _address_response(query: Query, resolution: Resolution, destinations: Sequence[Place], bytes_max: int) -> bytes:
     """Builds a response with as many addresses as fit, instead of an empty truncated one."""
-    ttl_seconds = TASK_TTL_SECONDS if any(place.task for place in places) else SERVICE_TTL_SECONDS
+    ttl_seconds = TASK_TTL_SECONDS if any(destination.task for destination in destinations) else SERVICE_TTL_SECONDS
     records: list[Record] = []
     if query.kind in (message.TYPE_A, message.TYPE_ANY):
-        records += [message.address_record(place.address, ttl_seconds) for place in places]
+        records += [message.address_record(destination.address, ttl_seconds) for destination in destinations]
     if query.kind == message.TYPE_AAAA:
-        records += [message.address_record(place.address_ipv6, ttl_seconds) for place in places if place.address_ipv6]
+        records += [
+            message.address_record(destination.address_ipv6, ttl_seconds)
+            for destination in destinations
+            if destination.address_ipv6
+        ]
     if query.kind in (message.TYPE_PTR, message.TYPE_ANY) and resolution.pointer:
         records.append(Record(message.TYPE_PTR, message.write_name(resolution.pointer), TASK_TTL_SECONDS))
     if query.kind == message.TYPE_SOA and resolution.zone and query.name == resolution.zone:

@@ -50,7 +50,10 @@ class ResponseCache:
             return entry.response, int(now - entry.since)
 
     def stale(self, key: Key, now: float, *, without_asking: bool = False) -> Response | None:
-        """Returns a possibly expired response. With `without_asking`, only if a refresh has just failed."""
+        """Returns a possibly expired response.
+
+        With `after_failure`, it returns one only if a refresh has just failed.
+        """
         with self._lock:
             entry = self._entries.get(key)
             if entry is None:

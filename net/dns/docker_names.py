@@ -22,7 +22,10 @@ class NameTarget(NamedTuple):
 
 
 class DockerNames:
-    """Indexes names per service. Names with a slot are parsed instead of stored, since each task has several."""
+    """Indexes names per service.
+
+    Names that contain a slot number are parsed instead of stored, since each task has several of them.
+    """
 
     def __init__(self) -> None:
         self._by_name: dict[str, list[NameTarget]] = defaultdict(list)
@@ -66,6 +69,7 @@ class DockerNames:
         return [_task_target(task)] if is_complete or name == task.task_id[:SHORT_ID_CHARACTERS] else []
 
     def learn(self, frontend: Frontend, endpoints: Collection[Endpoint]) -> None:
+        """Indexes the names of a service (`frontend`) and of its tasks (`endpoints`)."""
         app = frontend.app.lower()
         service = frontend.service.lower()
         service_target = NameTarget(frontend.service_id, frozenset(frontend.networks))

@@ -31,7 +31,7 @@ from proto.process import ticker
 log = logging.getLogger(__name__)
 
 QUESTIONS_MAX = 256  # upstream queries in flight at a time
-QUESTIONS_PER_ASKER_MAX = 64
+QUESTIONS_PER_ASKER_MAX = 64  # the same limit for each client or isolated tenant
 WAITING_MAX = 1024  # clients that wait for an upstream response
 WAITING_PER_TENANT_MAX = 256  # applies to isolated tenants
 ATTEMPTS_MAX = 3
@@ -42,7 +42,7 @@ _RESOLV_CONF_CHECK_SECONDS = 2.0
 
 
 @dataclass
-class _Question:
+class _PendingQuery:
     """Tracks one upstream query in flight."""
 
     done: trio.Event = field(default_factory=trio.Event)
@@ -52,7 +52,7 @@ class _Question:
 class Upstream:
     """Forwards queries to `servers`, or by default to those currently in `/etc/resolv.conf`.
 
-    `ask` requires that `run` is running. `kept` is thread-safe. `clock` returns seconds.
+    `ask` requires that `run` is running. `cached_answer` is thread-safe. `clock` returns seconds.
     """
 
     def __init__(
@@ -70,7 +70,7 @@ class Upstream:
         self._clock = clock
         self._cache = ResponseCache()
         self._health = ServerHealth()
-        self._questions: dict[Key, _Question] = {}
+        self._pending_queries: dict[Key, _PendingQuery] = {}
         self._in_flight_by_client: Counter[str] = Counter()
         self._waiting: Counter[str] = Counter()  # waiting clients per isolated tenant; "" counts all others
         self._nursery: trio.Nursery | None = None
@@ -94,7 +94,7 @@ class Upstream:
             self._nursery = nursery
             task_status.started()
             try:
-                await self._follow_host()
+                await self._watch_resolv_conf()
             finally:
                 self._nursery = None
 
@@ -109,46 +109,49 @@ class Upstream:
         return self._failure(request) if self._cache.has_failed(key, now) else None
 
     async def ask(self, request: ForwardedQuery, client: str) -> bytes:
-        """Returns the response for the client. On failure that is SERVFAIL, or NXDOMAIN if `ours_if_unanswered`."""
+        """Returns the response for the client.
+
+        On failure that is SERVFAIL, or NXDOMAIN for a name below one of the cluster's names.
+        """
         if (cached := self.kept(request)) is not None:
             return cached
         key = self._key(request)
         self._in_use = True
         tenant = request.isolated_tenant
-        question = self._questions.get(key) or self._begin(key, tenant or client)
+        pending = self._pending_queries.get(key) or self._begin(key, tenant or client)
         overloaded = self._waiting.total() >= WAITING_MAX or (
             tenant and self._waiting[tenant] >= WAITING_PER_TENANT_MAX
         )
-        if question is None or overloaded:
+        if pending is None or overloaded:
             self._counters.dns_refused_count += 1
             stale = self._cache.stale(key, self._clock())
             return self._failure(request) if stale is None else self._stale_answer(request, stale)
         self._waiting[tenant] += 1
         try:
             with trio.move_on_after(STALE_AFTER_SECONDS):
-                await question.done.wait()
-            if question.response is None or not _is_useful(question.response):
+                await pending.done.wait()
+            if pending.response is None or not _is_useful(pending.response):
                 if (stale := self._cache.stale(key, self._clock())) is not None:
                     return self._stale_answer(request, stale)
-                await question.done.wait()
+                await pending.done.wait()
         finally:
             self._waiting -= Counter([tenant])
-        if question.response is None or not _is_useful(question.response):
+        if pending.response is None or not _is_useful(pending.response):
             return self._failure(request)
-        return _fallback_answer(request, question.response) or responses.write_answer(request.query, question.response)
+        return _fallback_answer(request, pending.response) or responses.write_answer(request.query, pending.response)
 
-    def _begin(self, key: Key, client: str) -> _Question | None:
+    def _begin(self, key: Key, client: str) -> _PendingQuery | None:
         """Starts an upstream query. Returns None if a limit is reached or `run` is not running."""
-        if len(self._questions) >= QUESTIONS_MAX or self._in_flight_by_client[client] >= QUESTIONS_PER_ASKER_MAX:
+        if len(self._pending_queries) >= QUESTIONS_MAX or self._in_flight_by_client[client] >= QUESTIONS_PER_ASKER_MAX:
             return None
         if self._nursery is None:
             return None
-        question = self._questions[key] = _Question()
+        pending = self._pending_queries[key] = _PendingQuery()
         self._in_flight_by_client[client] += 1
-        self._nursery.start_soon(self._resolve, key, question, client)
-        return question
+        self._nursery.start_soon(self._resolve, key, pending, client)
+        return pending
 
-    async def _resolve(self, key: Key, question: _Question, client: str) -> None:
+    async def _resolve(self, key: Key, pending: _PendingQuery, client: str) -> None:
         try:
             response = await self._ask_servers(key)
             if response is not None and _is_useful(response):
@@ -156,12 +159,12 @@ class Upstream:
             else:
                 self._counters.dns_failure_count += 1
                 self._cache.note_failure(key, self._clock())
-            question.response = response
+            pending.response = response
         except Exception:
             log.exception("ask other name servers")
         finally:
-            question.done.set()
-            del self._questions[key]
+            pending.done.set()
+            del self._pending_queries[key]
             self._in_flight_by_client[client] -= 1
             if not self._in_flight_by_client[client]:
                 del self._in_flight_by_client[client]
@@ -204,7 +207,7 @@ class Upstream:
                 self._health.was_silent(server, self._clock())
         return best
 
-    async def _follow_host(self) -> None:
+    async def _watch_resolv_conf(self) -> None:
         while not self._has_fixed_servers:
             await ticker.sleep(_RESOLV_CONF_CHECK_SECONDS if self._in_use else ticker.IDLE_INTERVAL_S)
             self._in_use = False
@@ -230,7 +233,10 @@ class Upstream:
 
 
 def _fallback_answer(request: ForwardedQuery, response: Response) -> bytes:
-    """Returns the cluster's fallback answer if the response is NXDOMAIN. Returns b"" if none applies."""
+    """Returns the cluster's own answer for the name, if it has one and the upstream response is NXDOMAIN.
+
+    Otherwise returns b"".
+    """
     return request.if_missing if response.code == message.NAME_ERROR else b""
 
 

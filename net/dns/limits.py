@@ -39,7 +39,7 @@ class Limits:
         self._cpu_seconds_left = UNCACHED_CPU_SECONDS_MAX
 
     def turn(self, now: float) -> None:
-        """Refills the budgets for the elapsed time. Call it once per batch."""
+        """Refills the budgets for the elapsed time. Call it once per batch of queries."""
         windows = int((now - self._window_start) / WINDOW_SECONDS)
         if windows < 1:
             return

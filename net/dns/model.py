@@ -22,7 +22,7 @@ class DnsClient:
 
     networks: frozenset[str] | None  # network ids; None for a host, which sees all networks
     apps: tuple[str, ...] = ()
-    servers: tuple[str, ...] = ()  # its upstream servers; empty: the host's
+    servers: tuple[str, ...] = ()  # its upstream name servers; empty: those of the host
     closed: bool = False  # it is only in internal networks, so its queries must not leave the cluster either
     reach: frozenset[str] = frozenset()  # ids of services outside its networks that policies let it reach
     tenant: str = ""  # its tenant in lower case; set only if `reach` is not empty

@@ -3,13 +3,16 @@
 The client's own app has these names: SERVICE, an alias, SLOT.SERVICE and SERVICE.SLOT (one task), tasks.SERVICE (all
 ready tasks), and standby.SERVICE (all but the primary, if there is one). Each takes the prefix _PORT._PROTOCOL for SRV.
 Names in another app end in .APP, and those of another tenant in .APP.TENANT. All also exist below the cluster's domain.
-The names of docker_names.py are tried next, and those of regions.py last.
+Docker's names for services and tasks (docker_names.py) are tried next, and those of other regions (regions.py) last.
 
 A client sees the services that share a network with it, and those that policies let it reach on some port. Aliases are
 visible only in their network. Hosts see everything, but isolated tenants only below the cluster's domain.
 
-A name without records, such as an app's, is FOUND without places, since NXDOMAIN would also deny every name below it
-(RFC 8020).
+A name without records, such as an app's, is FOUND without destinations, since NXDOMAIN would also deny every name below
+it (RFC 8020).
+
+A frontend is a service as DNS sees it, and an endpoint is one of its tasks. A destination is what a name resolves to: a
+service's virtual IP (VIP), or a task. A "fixed address" is one that the Compose file assigns to a service.
 """
 
 from __future__ import annotations
@@ -37,14 +40,17 @@ from proto.rules.primary import STANDBY
 PLANNER = "DNS"
 _HOST_KINDS = frozenset({TYPE_A, TYPE_AAAA, TYPE_SRV, TYPE_ANY, 64, 65})  # 64, 65: SVCB, HTTPS
 # Maps a label that may precede a service's name to a filter for its tasks.
-_GROUPS: dict[str, Callable[[Endpoint], bool]] = {
+_TASK_GROUPS: dict[str, Callable[[Endpoint], bool]] = {
     "tasks": lambda endpoint: endpoint.ready or endpoint.standby,
     STANDBY: lambda endpoint: endpoint.standby,
 }
 
 
 def _has_group(frontend: Frontend, group: str) -> bool:
-    """Returns whether the service has the group. Without a primary, standby.NAME may be a service of app NAME."""
+    """Returns whether GROUP.SERVICE exists.
+
+    If the service has no primary, standby.NAME may instead mean a service of app NAME.
+    """
     return group != STANDBY or frontend.follows_primary
 
 
@@ -119,7 +125,7 @@ class NameIndex:
             return Outcome.UNKNOWN_ASKER if in_cluster else Outcome.REFUSED
         network_infos = [info for network_id in networks if (info := self._index.networks.get(network_id)) is not None]
         apps = {network.app.lower() for network in network_infos}
-        closed = bool(network_infos) and all(network.internal for network in network_infos)
+        internal_only = bool(network_infos) and all(network.internal for network in network_infos)
         service_id = (task.service_id if task else "") or (endpoint.service_id if endpoint else "")
         isolated_tenant = next((network.tenant for network in network_infos if network.tenant in self._isolated), "")
         reach = self._reach.of(service_id)
@@ -129,13 +135,18 @@ class NameIndex:
         frontend = self._index.frontends.get(service_id)
         if frontend is None:
             return DnsClient(
-                frozenset(networks), tuple(sorted(apps)), servers, closed, links=links, isolated_tenant=isolated_tenant
+                frozenset(networks),
+                tuple(sorted(apps)),
+                servers,
+                internal_only,
+                links=links,
+                isolated_tenant=isolated_tenant,
             )
         tenant = frontend.tenant.lower() if reach else ""
-        unasked = self._reach.unasked(service_id)
+        unrequested = self._reach.unasked(service_id)
         own_app = (frontend.app.lower(),)
         client = DnsClient(
-            frozenset(networks), own_app, servers, closed, reach, tenant, links, unasked, isolated_tenant
+            frozenset(networks), own_app, servers, internal_only, reach, tenant, links, unrequested, isolated_tenant
         )
         if endpoint is not None and endpoint.runs_nginx:
             client = replace(client, runs_nginx=True)
@@ -167,7 +178,8 @@ class NameIndex:
         endpoint = self._by_address.get(ipv4)
         service_id = endpoint.service_id if endpoint else self._by_vip.get(ipv4, "")
         if service_id not in self._tenant_of:
-            # In a partial view, an unknown address may be that of an isolated tenant's task.
+            # If this host knows only some tasks (`_partial`), an unknown address may be that of an isolated tenant's
+            # task.
             return not (isolated_tenant or endpoint or self._is_host(ipv4) or self._partial)
         tenant = self._tenant_of[service_id]
         return service_id in reach or isolated_tenant == (tenant if tenant in self._isolated else "")
@@ -205,25 +217,26 @@ class NameIndex:
             return Resolution(Outcome.UNKNOWN_ASKER if may_be_cluster_name else Outcome.FOREIGN)
         if in_domain and not relative:
             return Resolution(Outcome.FOUND, zone=zone)
-        linked = linked_name(relative, client)
-        resolution = self._find(linked, client, zone)
+        link_target = linked_name(relative, client)
+        resolution = self._find(link_target, client, zone)
         if (
             resolution is not None
             and client.unasked
-            and not (in_domain or is_single_label or client.closed or linked != relative)
+            and not (in_domain or is_single_label or client.closed or link_target != relative)
         ):
-            # Otherwise app `com` with service `example` and an ingress rule could hijack example.com in other apps.
-            consented = self._find(linked, replace(client, reach=client.reach - client.unasked), zone)
-            if consented is None:
+            # Services that admit the client although it has not asked for them yield to public names. Otherwise app
+            # `com` with service `example` and an ingress rule could hijack example.com in other apps.
+            requested_resolution = self._find(link_target, replace(client, reach=client.reach - client.unasked), zone)
+            if requested_resolution is None:
                 return Resolution(
                     Outcome.FOREIGN, ours_if_unanswered=True, otherwise=None if self._strict else resolution
                 )
-            return consented
+            return requested_resolution
         if resolution is not None:
             return resolution
-        if (imported := self._resolve_imported(linked, client, zone)) is not None:
+        if (imported := self._resolve_imported(link_target, client, zone)) is not None:
             resolution, named_by_policy = imported
-            if named_by_policy or in_domain or linked != relative:
+            if named_by_policy or in_domain or link_target != relative:
                 return resolution
             return Resolution(Outcome.FOREIGN, ours_if_unanswered=True, otherwise=None if self._strict else resolution)
         if in_domain or is_single_label:
@@ -277,8 +290,8 @@ class NameIndex:
         hidden = last in client.apart and not zone  # otherwise tenant `shop` could hijack www.example.shop on hosts
         if head and not hidden and (resolution := self._find_in_app(head, f"{app}.{last}", client, zone)) is not None:
             return resolution
-        if (places := self._find_docker_name(name, client)) is not None:
-            return Resolution(Outcome.FOUND, tuple(places), zone=zone)
+        if (destinations := self._find_docker_name(name, client)) is not None:
+            return Resolution(Outcome.FOUND, tuple(destinations), zone=zone)
         if last == self._regions.own and (exported := self._resolve_exported(name.rpartition(".")[0], client, zone)):
             return Resolution(Outcome.FOUND, tuple(exported[0]), zone=zone)
         if not head and self._has_names_below(name, client):
@@ -292,7 +305,7 @@ class NameIndex:
             return []
         services = exported_services(self._visible(app, service, client), service)
         return [
-            (self._ready_places if frontend.export and frontend.export.failover else self._service_places)(
+            (self._ready_destinations if frontend.export and frontend.export.failover else self._service_destinations)(
                 frontend, client
             )
             for frontend in services
@@ -304,8 +317,8 @@ class NameIndex:
         match = self._regions.find(name, source, self._reach.policies, self._index.networks) if source else None
         if match is None:
             return None
-        place = Place(f"{full_name(match[0])}.{self._domain}".lower(), match[0].vip, "", False)
-        return Resolution(Outcome.FOUND, (place,), zone=zone), match[1]
+        destination = Place(f"{full_name(match[0])}.{self._domain}".lower(), match[0].vip, "", False)
+        return Resolution(Outcome.FOUND, (destination,), zone=zone), match[1]
 
     def _find_docker_name(self, name: str, client: DnsClient) -> list[Place] | None:
         """Resolves NAME in any of the client's networks, or NAME.NETWORK in that one. Returns None if unknown."""
@@ -318,40 +331,42 @@ class NameIndex:
             *((name.removesuffix(suffix), network_ids) for suffix, network_ids in suffixes if name.endswith(suffix)),
         ]
         for candidate, networks in candidates:
-            if (places := self._docker_places(candidate, networks, client)) is not None:
-                return places
+            if (destinations := self._docker_destinations(candidate, networks, client)) is not None:
+                return destinations
         return None
 
-    def _docker_places(self, name: str, networks: frozenset[str], client: DnsClient) -> list[Place] | None:
+    def _docker_destinations(self, name: str, networks: frozenset[str], client: DnsClient) -> list[Place] | None:
         direct = self._docker.find(name, networks)
         group, _, rest = name.partition(".")
         targets = direct or [
             target
-            for target in (self._docker.find(rest, networks) if group in _GROUPS else ())
+            for target in (self._docker.find(rest, networks) if group in _TASK_GROUPS else ())
             if _has_group(self._index.frontends[target.service_id], group)
         ]
-        places: list[Place] = []
+        destinations: list[Place] = []
         for target in targets:
             frontend = self._index.frontends[target.service_id]
             if target.task_id:
-                places.append(self._endpoint_place(self._index.endpoints[target.task_id], frontend, client))
+                destinations.append(self._endpoint_destination(self._index.endpoints[target.task_id], frontend, client))
             elif target.slot:
-                places += self._slot_places(frontend, target.slot, client)
+                destinations += self._slot_destinations(frontend, target.slot, client)
             else:
-                places += (
-                    self._service_places(frontend, client) if direct else self._group_places(frontend, group, client)
+                destinations += (
+                    self._service_destinations(frontend, client)
+                    if direct
+                    else self._group_destinations(frontend, group, client)
                 )
-        exists = bool(places) or any(not target.slot for target in targets)
-        return list(dict.fromkeys(places)) if exists else None
+        exists = bool(destinations) or any(not target.slot for target in targets)
+        return list(dict.fromkeys(destinations)) if exists else None
 
     def _find_in_app(self, name: str, app: str, client: DnsClient, zone: str) -> Resolution | None:
         """Resolves a name in `app`, which may have the form APP.TENANT."""
-        places = self._places(name, app, client)
-        if places is not None:
-            return Resolution(Outcome.FOUND, tuple(places), zone=zone)
+        destinations = self._destinations(name, app, client)
+        if destinations is not None:
+            return Resolution(Outcome.FOUND, tuple(destinations), zone=zone)
         first, _, rest = name.partition(".")
         if first[:1] == "_":
-            return self._find_service(first, rest, app, client, zone)
+            return self._find_srv(first, rest, app, client, zone)
         if name.isdecimal() and any(self._visibility_in_app(app, client)):
             return Resolution(Outcome.FOUND, zone=zone)  # SERVICE.SLOT is below it
         head, _, slot = name.rpartition(".")
@@ -360,41 +375,49 @@ class NameIndex:
             return Resolution(Outcome.MISSING, zone=zone)  # a slot that the service does not have
         return None
 
-    def _find_service(self, first: str, rest: str, app: str, client: DnsClient, zone: str) -> Resolution | None:
+    def _find_srv(self, first: str, rest: str, app: str, client: DnsClient, zone: str) -> Resolution | None:
         """Resolves `_PORT._PROTOCOL.NAME` (RFC 2782); PORT is a port's name or its number in the container."""
         protocol, _, name = rest.partition(".")
         if protocol[:1] != "_":  # _PROTOCOL.NAME has no records, but SRV names exist below it
-            places = self._places(rest, app, client) if rest else None
-            return None if places is None else Resolution(Outcome.FOUND, zone=zone)
-        places = self._places(name, app, client) if name else None
-        if places is None:
+            destinations = self._destinations(rest, app, client) if rest else None
+            return None if destinations is None else Resolution(Outcome.FOUND, zone=zone)
+        destinations = self._destinations(name, app, client) if name else None
+        if destinations is None:
             return None
         records = tuple(
-            (place, port.target)
-            for place in places
-            for port in place.ports
+            (destination, port.target)
+            for destination in destinations
+            for port in destination.ports
             if port.protocol == protocol[1:] and first[1:] in (port.name.lower(), str(port.target))
         )
         # Without a ready task there are no ports to compare, and the name may well exist.
-        return Resolution(Outcome.FOUND if records or not places else Outcome.MISSING, services=records, zone=zone)
+        return Resolution(
+            Outcome.FOUND if records or not destinations else Outcome.MISSING, services=records, zone=zone
+        )
 
-    def _places(self, name: str, app: str, client: DnsClient) -> list[Place] | None:
+    def _destinations(self, name: str, app: str, client: DnsClient) -> list[Place] | None:
         """Returns the VIPs or tasks that a name in an app stands for, or None if there is no such name."""
         if services := self._visible(app, name, client):
-            return [place for frontend in services for place in self._service_places(frontend, client)]
+            return [
+                destination for frontend in services for destination in self._service_destinations(frontend, client)
+            ]
         first, _, rest = name.partition(".")
         if not rest:
             return None
-        if first in _GROUPS and (
+        if first in _TASK_GROUPS and (
             services := [frontend for frontend in self._visible(app, rest, client) if _has_group(frontend, first)]
         ):
-            return [place for frontend in services for place in self._group_places(frontend, first, client)]
+            return [
+                destination
+                for frontend in services
+                for destination in self._group_destinations(frontend, first, client)
+            ]
         head, _, last = name.rpartition(".")
         for service, slot in ((rest, first), (head, last)):
             if slot.isdecimal():
                 for frontend in self._visible(app, service, client):
-                    if places := self._slot_places(frontend, slot, client):
-                        return places
+                    if destinations := self._slot_destinations(frontend, slot, client):
+                        return destinations
         return None
 
     def _visible(self, app: str, name: str, client: DnsClient) -> list[Frontend]:
@@ -428,34 +451,36 @@ class NameIndex:
             return True
         return any(reaches(frontend, frontend.networks, client) for frontend in self._tenants.get(name, {}).values())
 
-    def _service_places(self, frontend: Frontend, client: DnsClient) -> list[Place]:
+    def _service_destinations(self, frontend: Frontend, client: DnsClient) -> list[Place]:
         if not frontend.vip:
-            return self._ready_places(frontend, client)
+            return self._ready_destinations(frontend, client)
         ipv6 = self._ipv6(frontend.vip, frontend.networks, frontend, client)
         return [
             Place(self._qualified_name(frontend.service, frontend, client), frontend.vip, ipv6, False, frontend.ports)
         ]
 
-    def _ready_places(self, frontend: Frontend, client: DnsClient) -> list[Place]:
-        return self._task_places(frontend, attrgetter("ready"), client)
+    def _ready_destinations(self, frontend: Frontend, client: DnsClient) -> list[Place]:
+        return self._task_destinations(frontend, attrgetter("ready"), client)
 
-    def _group_places(self, frontend: Frontend, group: str, client: DnsClient) -> list[Place]:
-        return self._task_places(frontend, _GROUPS[group], client)
+    def _group_destinations(self, frontend: Frontend, group: str, client: DnsClient) -> list[Place]:
+        return self._task_destinations(frontend, _TASK_GROUPS[group], client)
 
-    def _task_places(self, frontend: Frontend, is_chosen: Callable[[Endpoint], bool], client: DnsClient) -> list[Place]:
+    def _task_destinations(
+        self, frontend: Frontend, is_chosen: Callable[[Endpoint], bool], client: DnsClient
+    ) -> list[Place]:
         endpoints = self._index.endpoints_of(frontend.service_id)
         matches = [
             endpoint for endpoint in endpoints if is_chosen(endpoint) and reaches(frontend, endpoint.networks, client)
         ]
         return [
-            self._endpoint_place(endpoint, frontend, client)
+            self._endpoint_destination(endpoint, frontend, client)
             for endpoint in sorted(matches, key=lambda endpoint: endpoint.address)
         ]
 
-    def _slot_places(self, frontend: Frontend, slot: str, client: DnsClient) -> list[Place]:
+    def _slot_destinations(self, frontend: Frontend, slot: str, client: DnsClient) -> list[Place]:
         """Returns the slot's task even if it is not ready. During a replacement, prefers the ready one.
 
-        A member whose host is down keeps its name, since some clients give up on a peer that has none.
+        A stateful task whose host is down keeps its name, since some clients give up on a peer that has none.
         """
         name = f"{frontend.service}.{slot}".lower()
         matches = [
@@ -468,9 +493,9 @@ class NameIndex:
             Endpoint("", name, frontend.service_id, "", address, False, frontend.networks) for address in lost_addresses
         ]
         ready = [endpoint for endpoint in matches if endpoint.ready]
-        return [self._endpoint_place(endpoint, frontend, client) for endpoint in ready or matches]
+        return [self._endpoint_destination(endpoint, frontend, client) for endpoint in ready or matches]
 
-    def _endpoint_place(self, endpoint: Endpoint, frontend: Frontend, client: DnsClient) -> Place:
+    def _endpoint_destination(self, endpoint: Endpoint, frontend: Frontend, client: DnsClient) -> Place:
         ipv6 = self._ipv6(endpoint.address, endpoint.networks, frontend, client)
         name = self._qualified_name(endpoint.task_name, frontend, client)
         return Place(name, endpoint.address, ipv6, True, frontend.ports)
@@ -499,8 +524,8 @@ class NameIndex:
 
     def _qualified_name(self, name: str, frontend: Frontend, client: DnsClient) -> str:
         """Returns the fully qualified name that resolves to the same target for this client."""
-        foreign = client.tenant not in ("", frontend.tenant.lower()) or frontend.tenant in client.apart
-        tenant = f".{frontend.tenant}" if foreign else ""
+        needs_tenant = client.tenant not in ("", frontend.tenant.lower()) or frontend.tenant in client.apart
+        tenant = f".{frontend.tenant}" if needs_tenant else ""
         return f"{name}.{frontend.app}{tenant}.{self._domain}".rstrip(".").lower()
 
     def _forget_names(self, service_id: str) -> None:
@@ -527,7 +552,10 @@ class NameIndex:
             self._by_address.pop(address, None)
 
     def _index_addresses(self, service_id: str) -> None:
-        """Indexes a service's addresses. They identify clients and permitted servers, even if its names fail."""
+        """Indexes a service's addresses.
+
+        They identify clients and permitted name servers, even if its names cannot be indexed.
+        """
         endpoints = self._index.endpoints_of(service_id)
         for endpoint in endpoints:
             self._by_address[endpoint.address] = endpoint

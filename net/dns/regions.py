@@ -2,6 +2,8 @@
 
 A region may have the same name as a top-level domain. So only complete names are answered, and only for clients that
 may call the service.
+
+An `Import` is such a service of another region, as this region sees it.
 """
 
 from __future__ import annotations

@@ -65,7 +65,7 @@ def write_resolv_conf(
     """Returns the resolv.conf for a task of `app`. The cluster's domains come first, since they resolve at once.
 
     `search` replaces the host's domains, and "." omits them. An option overrides the default of the same name.
-    `others_answer` adds the name servers of other hosts as a fallback.
+    `with_fallback` adds the name servers of other hosts as a fallback.
     """
     domains = [f"{app}.{domain}".lower(), domain] if domain else []
     domains += [suffix for suffix in search or host_search if suffix != NO_SEARCH]

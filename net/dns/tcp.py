@@ -10,8 +10,7 @@ import trio
 
 from net.dns.answers import Answers, ForwardedQuery
 from net.dns.forwarder import Upstream
-from net.dns.limits import POINTS_PER_WINDOW, WINDOW_SECONDS
-from net.dns.limits import UNCACHED_POINTS as POINTS_EACH
+from net.dns.limits import POINTS_PER_WINDOW, UNCACHED_POINTS, WINDOW_SECONDS
 from net.model import Counters
 
 log = logging.getLogger(__name__)
@@ -20,7 +19,8 @@ CONNECTIONS_MAX = 256
 CONNECTIONS_PER_ASKER_MAX = 32
 IDLE_SECONDS_MAX = 10.0
 FORWARDED_PER_CONNECTION_MAX = 32
-_QUERIES_PER_PAUSE = POINTS_PER_WINDOW // POINTS_EACH
+# Applies the UDP rate limit for uncached answers to a connection.
+_QUERIES_PER_PAUSE = POINTS_PER_WINDOW // UNCACHED_POINTS
 _CHUNK_BYTES = 16384
 
 

@@ -27,8 +27,8 @@ from net.model import Counters
 
 # recvmmsg(2) and sendmmsg(2), which Python's socket module lacks, transfer many datagrams per system call.
 #
-# A busy server then releases the GIL per batch instead of twice per datagram. Getting it back can take a whole switch
-# interval each time.
+# A busy server then releases the GIL per batch instead of twice per datagram. Getting the GIL back can take a whole
+# `sys.getswitchinterval()` each time.
 
 
 DATAGRAMS_MAX = 32  # bounds how long a batch keeps other threads waiting
@@ -181,12 +181,12 @@ class UdpService:
             def forward(request: ForwardedQuery, sender: tuple[str, int]) -> None:
                 nursery.start_soon(self._forward, request, sender)
 
-            def hand_over(request: ForwardedQuery, sender: tuple[str, int]) -> None:
+            def forward_in_trio(request: ForwardedQuery, sender: tuple[str, int]) -> None:
                 token.run_sync_soon(forward, request, sender)
 
             def work() -> None:
                 try:
-                    self._answer_all(hand_over)
+                    self._answer_all(forward_in_trio)
                 except OSError as error:
                     self._error = error
                 except trio.RunFinishedError:
@@ -204,7 +204,7 @@ class UdpService:
         if self._error is not None:
             raise self._error
 
-    def _answer_all(self, hand_over: Forward) -> None:
+    def _answer_all(self, forward_in_trio: Forward) -> None:
         batch = DatagramBatch(self._socket.fileno())
         limits = self._limits
         answers = self._answers
@@ -216,17 +216,19 @@ class UdpService:
         while count := batch.receive():
             limits.turn(time.monotonic())
             self._counters.dns_query_count += count
-            ready = answers.ready
+            cache = answers.ready
             first_unsent = 0
             for number in range(count):  # a cached answer needs no Python function call
                 client = clients.get(senders[number])
-                if client is None or client.of is not ready:
+                if client is None or client.of is not cache:
                     client = self._refresh_client(senders[number])
                 client.points -= 1
                 offset = number * QUERY_BYTES_MAX + 2  # the offset after the identifier
                 packets = client.packets.get(data[offset : offset + query_lengths[number] - 2])
                 if packets is None or client.points < 0:
-                    packets = self._build_answer(batch.query(number), client, batch.sender_port(number), hand_over)
+                    packets = self._build_answer(
+                        batch.query(number), client, batch.sender_port(number), forward_in_trio
+                    )
                     if packets is None:
                         batch.send(first_unsent, number)
                         first_unsent = number + 1
@@ -246,7 +248,7 @@ class UdpService:
         client.packets = {} if packets is None else packets
         return client
 
-    def _build_answer(self, data: bytes, client: ClientState, port: int, hand_over: Forward) -> Packets | None:
+    def _build_answer(self, data: bytes, client: ClientState, port: int, forward_in_trio: Forward) -> Packets | None:
         """Builds an uncached answer. Returns None if the query is dropped or forwarded."""
         if not self._limits.may_make(client):
             self._counters.dns_refused_count += 1
@@ -259,7 +261,7 @@ class UdpService:
             if (cached := self._upstream.kept(result)) is not None:
                 return (_fit_to_datagram(result, cached)[2:],)
             if self._forward_slots.acquire(blocking=False):
-                hand_over(result, (client.address, port))
+                forward_in_trio(result, (client.address, port))
             else:
                 self._counters.dns_refused_count += 1
         except trio.RunFinishedError:

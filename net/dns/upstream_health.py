@@ -16,7 +16,8 @@ SERVERS_MAX = 1024
 class _Server:
     silences: int = 0  # consecutive timeouts
     avoid_until: float = 0.0
-    repeats_case: bool = True  # echoes the question's letter case; if not, random case is no protection
+    # Echoes the question's letter case; if not, random case gives no protection against forgery.
+    repeats_case: bool = True
 
 
 class ServerHealth:

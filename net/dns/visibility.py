@@ -1,4 +1,7 @@
-"""Decides which services a DNS client sees, and under which names. Pure."""
+"""Decides which services a DNS client sees, and under which names. Pure.
+
+A frontend is a service as DNS sees it. `client.reach` has the ids of the services that policies let the client reach.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,10 @@ from net.model import Frontend
 
 
 def linked_name(name: str, client: DnsClient) -> str:
-    """Resolves a link alias, even if a search domain has appended the app. Returns other names unchanged."""
+    """Resolves an alias from Compose's `links`, even if a search domain has appended the app.
+
+    Returns other names unchanged.
+    """
     for link, service in client.links:
         if name == link or any(name == f"{link}.{app}" for app in client.apps):
             return service

@@ -1,7 +1,10 @@
 """Translates a service's VIP and published ports into nftables set elements. Pure.
 
-A service's backend slots are stored once, keyed by its VIP and the slot number. Its published ports use the VIP's
-slots. A host-mode port maps directly to the task on this host. A "draw" is the kernel's choice of a slot.
+A frontend is a service, and its endpoints are its tasks. Each service has a table of backends, whose positions are
+called slots here; they are unrelated to the slots of tasks. The table is stored once, keyed by the service's virtual IP
+(VIP) and the slot number, and published ports use it too. A host-mode port maps directly to the task on this host,
+through the sets named "straight". A "draw" is the kernel's choice of a slot. An "avoided" endpoint is one whose host
+does not answer.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ from net.nftables.ruleset import Data
 
 
 RANDOM = "random"
-TURN = "turn"
+TURN = "turn"  # round robin
 HASH = "hash"
 _DRAWS = {
     "random": RANDOM,
@@ -137,6 +140,7 @@ class Draw:
         return f"{what}_{packed(self.vip).hex()}"
 
 
+# For a `held` service without backends: drops first packets instead of refusing them, so that clients retry.
 HOLD = Draw("held", RANDOM, 0)
 
 

@@ -4,6 +4,12 @@ A packet passes the chains in this order. `forged` drops spoofed packets. `way_i
 connection entered. `prerouting` or `output` chooses a backend (destination NAT). `limits` and `forward` enforce
 isolation. `postrouting` applies source NAT if the reply could not otherwise return. Each chain first sends IPv6 to a
 chain with the suffix `_ipv6`, which the same functions build.
+
+`stranger` handles sources that share no network with their target. The set `tunnels` has the hosts' overlay addresses,
+and `underlays` their addresses on the physical network. `straight` maps host-mode ports to local tasks. `confined` has
+the tasks that are only in internal networks, and `guarded` those that policies or closed networks protect. A "fixed
+address" is one that the Compose file assigns to a service. A set's "twin" is its IPv6 copy. A suffix `_at` means "at
+one address".
 """
 
 from __future__ import annotations
@@ -113,7 +119,8 @@ FIXED_SETS: dict[str, SetShape] = {
     "confined": ADDRESSES,
     "gone": ADDRESSES,
     "tasks": SetShape(TYPE_ADDRESS, 4, goes_to_chains=True, has_twin=True),
-    # These map to a group number, because the kernel walks every chain behind an element when one is added.
+    # These map a task to the number of its policy group instead of to a chain. Adding an element that names a chain
+    # makes the kernel walk every chain behind it.
     "ingress": SetShape(TYPE_ADDRESS, 4, TYPE_MARK, 4, has_twin=True),
     "ingress_groups": SetShape(TYPE_MARK, 4, goes_to_chains=True),
     "egress": SetShape(TYPE_ADDRESS, 4, TYPE_MARK, 4, has_twin=True),
@@ -153,16 +160,16 @@ def fixed_chains(config: NetworkConfig, local: Host, tunnel: str, veths: str, dn
         "way_out": Chain((_unmark(tunnel),), Hook("filter", POSTROUTING, -150)),
     }
     builders: dict[str, tuple[Hook | None, Callable[[Family], tuple[Rule, ...]]]] = {
-        "stranger": (None, _stranger),
-        "this_host": (None, _this_host),
+        "stranger": (None, _non_member_rules),
+        "this_host": (None, _published_port_rules),
         "refuse_published": (None, _refuse_published),
-        "forged": (Hook("filter", PREROUTING, -300), lambda family: _raw(family, tunnel, veths)),
+        "forged": (Hook("filter", PREROUTING, -300), lambda family: _anti_spoofing_rules(family, tunnel, veths)),
         # Runs after priority -150, where wg-quick copies connection marks to packets, including ours.
-        "way_in": (Hook("filter", PREROUTING, -145), lambda family: _mark(family, tunnel, veths)),
+        "way_in": (Hook("filter", PREROUTING, -145), lambda family: _entry_host_rules(family, tunnel, veths)),
         "prerouting": (Hook("nat", PREROUTING, -100), lambda family: _prerouting(family, veths, dns_peer_count)),
         "output": (Hook("nat", OUTPUT, -100), _output),
         "input": (Hook("filter", INPUT, 0), lambda family: _input(family, veths)),
-        "limits": (Hook("filter", FORWARD, -1), lambda family: _limits(family, veths, config.metadata_service)),
+        "limits": (Hook("filter", FORWARD, -1), lambda family: _egress_rules(family, veths, config.metadata_service)),
         "forward": (Hook("filter", FORWARD, 0), lambda family: _forward(family, tunnel)),
         "admit": (None, _admit),
         "local_output": (Hook("filter", OUTPUT, 0), _local_output),
@@ -209,7 +216,7 @@ def _from_trusted(family: Family, cidr: str) -> bytes:
     return family.from_pool(cidr) + (family.from_pool(family.host_pool, outside=True) if overlaps else b"")
 
 
-def _stranger(family: Family) -> tuple[Rule, ...]:
+def _non_member_rules(family: Family) -> tuple[Rule, ...]:
     accept = nft.verdict(nft.ACCEPT)
     return (
         rule("hosts themselves", family.source_in("tunnels"), accept),
@@ -218,7 +225,7 @@ def _stranger(family: Family) -> tuple[Rule, ...]:
     )
 
 
-def _raw(family: Family, tunnel: str, veths: str) -> tuple[Rule, ...]:
+def _anti_spoofing_rules(family: Family, tunnel: str, veths: str) -> tuple[Rule, ...]:
     drop = nft.verdict(nft.DROP)
     loopback = family.to_pool(family.loopback)
     rules = (
@@ -229,7 +236,7 @@ def _raw(family: Family, tunnel: str, veths: str) -> tuple[Rule, ...]:
             nft.compare(bytes(4)),
             drop,
         ),
-        *_docker_names(family, veths, nft.verdict(nft.ACCEPT)),
+        *_docker_dns_rules(family, veths, nft.verdict(nft.ACCEPT)),
         # Publishing on 127.0.0.1 needs route_localnet on these devices. These rules keep loopback services private.
         rule("tasks do not reach the host's loopback", nft.from_interface(veths), loopback, drop),
         rule("nor do other hosts", nft.from_interface(tunnel), loopback, drop),
@@ -240,7 +247,7 @@ def _raw(family: Family, tunnel: str, veths: str) -> tuple[Rule, ...]:
     return (*rules, rule("the gateway is for tasks and this host", from_other_device, family.to(GATEWAY_ADDRESS), drop))
 
 
-def _mark(family: Family, tunnel: str, veths: str) -> tuple[Rule, ...]:
+def _entry_host_rules(family: Family, tunnel: str, veths: str) -> tuple[Rule, ...]:
     has_host_mark = nft.mask(nft.host_word(TAG_MASK)) + nft.compare(nft.host_word(host_mark(0)))
     from_tasks = nft.from_interface(veths)
     return (
@@ -256,8 +263,8 @@ def _mark(family: Family, tunnel: str, veths: str) -> tuple[Rule, ...]:
             "remember which host a connection from outside came in by",
             nft.from_interface(tunnel),
             family.from_pool(family.host_pool, outside=True),
-            # Mark on every packet: a UDP client keeps its port when it switches to another host, which may pick this
-            # task.
+            # Set the mark on every packet: a UDP client keeps its port when it switches to another host, and that host
+            # may pick the same task.
             nft.connection_has(nft.CT_STATE, nft.STATE_NEW | nft.STATE_ESTABLISHED),
             nft.from_ethernet(),
             nft.ethernet_source(),
@@ -299,15 +306,15 @@ def _balance(family: Family) -> tuple[Rule, ...]:
     )
 
 
-def _this_host(family: Family) -> tuple[Rule, ...]:
+def _published_port_rules(family: Family) -> tuple[Rule, ...]:
     """Returns the rules for published ports. A port of one address takes precedence over one of all addresses."""
     rules = list(_host_ports(family, nft.verdict(nft.ACCEPT)))
     for suffix, where in ((at_suffix(family), "of one address"), ("", "of every address")):
         key = family.only() + port_key(family, at=bool(suffix))
-        straight = nft.lookup(f"straight{suffix or family.suffix}", nft.FIRST, nft.FIRST)
-        straight += family.redirect(family.after_address)
+        to_local_task = nft.lookup(f"straight{suffix or family.suffix}", nft.FIRST, nft.FIRST)
+        to_local_task += family.redirect(family.after_address)
         rules += [
-            rule(f"ports {where} that lead to a task here", key, straight),
+            rule(f"ports {where} that lead to a task here", key, to_local_task),
             rule(f"ports {where}", key, nft.lookup(f"published{suffix}", nft.FIRST, nft.VERDICT)),
         ]
     return tuple(rules)
@@ -342,7 +349,7 @@ def _name_server(family: Family) -> tuple[Rule, ...]:
     return (rule("name server of this host", family.to(GATEWAY_ADDRESS), nft.verdict(nft.ACCEPT)),)
 
 
-def _names_at(family: Family) -> tuple[Rule, ...]:
+def _dns_redirect(family: Family) -> tuple[Rule, ...]:
     if family.is_ipv6:
         return ()
     key = family.only() + port_key(family, at=True)
@@ -350,7 +357,7 @@ def _names_at(family: Family) -> tuple[Rule, ...]:
     return (rule("questions for the name server of this host", key, redirect),)
 
 
-def _docker_names(family: Family, veths: str, action: bytes) -> tuple[Rule, ...]:
+def _docker_dns_rules(family: Family, veths: str, action: bytes) -> tuple[Rule, ...]:
     """Matches only the queries of tasks, since a host in a container has Docker's own name server at that address."""
     if family.is_ipv6:
         return ()
@@ -365,8 +372,8 @@ def _docker_names(family: Family, veths: str, action: bytes) -> tuple[Rule, ...]
 def _prerouting(family: Family, veths: str, dns_peer_count: int) -> tuple[Rule, ...]:
     server = nft.load(pack_address(GATEWAY_ADDRESS)) + nft.load(struct.pack(">H", PORT_BEHIND_RULES), nft.SECOND)
     rules = (
-        *_names_at(family),
-        *_docker_names(family, veths, server + family.redirect(nft.SECOND)),
+        *_dns_redirect(family),
+        *_docker_dns_rules(family, veths, server + family.redirect(nft.SECOND)),
         *_name_server(family),
     )
     if dns_peer_count and not family.is_ipv6:
@@ -399,7 +406,7 @@ def _output(family: Family) -> tuple[Rule, ...]:
         not_localhost,
         nft.verdict(nft.ACCEPT),
     )
-    return (*_names_at(family), *_name_server(family), loopback, *_balance(family))
+    return (*_dns_redirect(family), *_name_server(family), loopback, *_balance(family))
 
 
 def _ports_without_backends(family: Family, condition: bytes) -> tuple[Rule, ...]:
@@ -414,8 +421,8 @@ def _ports_without_backends(family: Family, condition: bytes) -> tuple[Rule, ...
 def _local_output(family: Family) -> tuple[Rule, ...]:
     """Returns the rules that refuse the host's own clients before conntrack records them.
 
-    An entry would outlive the refusal, and keep the next connection from the same port away from a backend that has
-    become ready.
+    A conntrack entry would outlive the refusal, and keep the next connection from the same port away from a backend
+    that has become ready.
     """
     is_local = nft.connection_has(nft.CT_STATE, nft.STATE_NEW) + _IS_TCP + _TO_THIS_HOST
     return (_vip_without_backends(family), _removed_task_rule(family), *_ports_without_backends(family, is_local))
@@ -425,7 +432,8 @@ def _input(family: Family, veths: str) -> tuple[Rule, ...]:
     new = nft.connection_has(nft.CT_STATE, nft.STATE_NEW)
     return (
         *_name_server(family),
-        *_docker_names(family, veths, nft.verdict(nft.DROP)),  # a packet outside of any connection is not redirected
+        # A packet outside of any connection is not redirected.
+        *_docker_dns_rules(family, veths, nft.verdict(nft.DROP)),
         *_ports_without_backends(family, new),
         rule(
             "the proxy applies policies in the mesh",
@@ -476,7 +484,7 @@ def _metadata_service(family: Family, veths: str) -> tuple[Rule, ...]:
     )
 
 
-def _limits(family: Family, veths: str, metadata_service: bool) -> tuple[Rule, ...]:
+def _egress_rules(family: Family, veths: str, metadata_service: bool) -> tuple[Rule, ...]:
     """Returns the egress rules. `forward` runs next, so packets that it refuses anyway are accepted here."""
     accept = nft.verdict(nft.ACCEPT)
     established = nft.connection_has(nft.CT_STATE, nft.STATE_ESTABLISHED | nft.STATE_RELATED)
@@ -497,7 +505,7 @@ def _vip_without_backends(family: Family) -> Rule:
 
 
 def _removed_task_rule(family: Family) -> Rule:
-    """Refuses new connections to removed and suspended tasks.
+    """Refuses new connections to tasks that were removed or whose host is down.
 
     The conntrack entries of removed tasks are deleted (net/conntrack/connections.py), so later packets count as new.
     Nothing else would end direct connections to a task whose host is cut off.
@@ -508,7 +516,7 @@ def _removed_task_rule(family: Family) -> Rule:
 
 def _forward(family: Family, tunnel: str) -> tuple[Rule, ...]:
     accept = nft.verdict(nft.ACCEPT)
-    stranger = nft.verdict(nft.GOTO, f"stranger{family.suffix}")
+    to_non_member_chain = nft.verdict(nft.GOTO, f"stranger{family.suffix}")
     admit = nft.verdict(nft.GOTO, f"admit{family.suffix}")
     not_allowed = nft.verdict(nft.GOTO, "not_allowed")
     invalid = nft.connection_has(nft.CT_STATE, nft.STATE_INVALID) + nft.verdict(nft.DROP)
@@ -540,19 +548,22 @@ def _forward(family: Family, tunnel: str) -> tuple[Rule, ...]:
         *no_peer_dns,
         rule("published ports are open to all that policies let in", to_tasks, to_published_port(family), admit),
         rule("to other hosts: theirs to check", nft.to_interface(tunnel), from_tasks, accept),
-        rule("to other hosts, from outside", nft.to_interface(tunnel), stranger),
+        rule("to other hosts, from outside", nft.to_interface(tunnel), to_non_member_chain),
         rule("from outside, by another host, which let it in", nft.from_interface(tunnel), from_outside, admit),
         *(rule(f"trusted {cidr}", _from_trusted(family, cidr), to_tasks, admit) for cidr in family.trusted),
         rule("from outside", from_outside, to_tasks, not_allowed),
         rule("tasks of this host that policies guard", _ingress_jump(family)),
         rule("tasks of this host", family.only(), family.destination(), tasks),
-        rule("no such task", to_tasks, stranger),
+        rule("no such task", to_tasks, to_non_member_chain),
         rule("tasks of internal networks stay inside", family.source_in("confined"), not_allowed),
     )
 
 
 def _admit(family: Family) -> tuple[Rule, ...]:
-    """Returns the rules for outside and published traffic. They apply on the entry host and on the task's host."""
+    """Returns the rules for outside and published traffic.
+
+    They apply both where the traffic enters the cluster and on the task's host.
+    """
     return (
         rule("tasks that policies guard", _ingress_jump(family)),
         rule("everyone else's tasks", nft.verdict(nft.ACCEPT)),
@@ -560,20 +571,20 @@ def _admit(family: Family) -> tuple[Rule, ...]:
 
 
 def _postrouting(family: Family, tunnel: str) -> tuple[Rule, ...]:
-    as_tunnel = family.as_tunnel()
+    source_nat_to_overlay = family.as_tunnel()
     to_tasks = family.to_pool(family.host_pool)
     not_peer_dns = b""
     if not family.is_ipv6:
         not_peer_dns = family.original_destination() + nft.compare(pack_address(PEER_DNS_ADDRESS), unequal=True)
-    leaving = (
+    leaves_cluster = (
         family.from_pool(family.block)
         + family.to_pool(family.host_pool, outside=True)
         + family.to_pool(family.vip_pool, outside=True)
         + nft.to_interface(tunnel, unequal=True)
     )
     return (
-        rule("a task that reaches itself", family.to_itself(), as_tunnel),
-        rule("from the host's loopback", family.from_pool(family.loopback), to_tasks, as_tunnel),
+        rule("a task that reaches itself", family.to_itself(), source_nat_to_overlay),
+        rule("from the host's loopback", family.from_pool(family.loopback), to_tasks, source_nat_to_overlay),
         rule(
             "tasks that use an address given to a service",
             family.only(),
@@ -588,7 +599,7 @@ def _postrouting(family: Family, tunnel: str) -> tuple[Rule, ...]:
             to_tasks,
             to_published_port(family),
             not_peer_dns,
-            as_tunnel,
+            source_nat_to_overlay,
         ),
         rule(
             "hosts that use a published port of another",
@@ -596,9 +607,14 @@ def _postrouting(family: Family, tunnel: str) -> tuple[Rule, ...]:
             family.only(),
             family.source(),
             nft.lookup(f"underlays{family.suffix}"),
-            as_tunnel,
+            source_nat_to_overlay,
         ),
         # Otherwise packets that other hosts send to that port would count as replies, and go to the task.
-        rule("tasks on their way out, from a port of ours", leaving, from_own_port(), nft.masquerade(random_port=True)),
-        rule("tasks on their way out", leaving, nft.masquerade()),
+        rule(
+            "tasks on their way out, from a port of ours",
+            leaves_cluster,
+            from_own_port(),
+            nft.masquerade(random_port=True),
+        ),
+        rule("tasks on their way out", leaves_cluster, nft.masquerade()),
     )

@@ -1,12 +1,15 @@
-"""Confines a firewall fault to its service, policy or network. Pure, except for the check passed in.
+"""Keeps one service, policy or network that cannot be applied (a "fault") from blocking the whole firewall.
+
+It is pure, except for the `check` function that the caller passes in. Each object (`Owner`) is split into parts, and a
+search chooses those that can be applied.
 
 | part that cannot be applied | what the firewall does |
 | --- | --- |
 | a rule of a policy | it is left out. Rules only allow, so the policy then denies more |
 | a whole policy | a policy without rules takes its place; if even that fails, its services are quarantined |
 | a service's virtual address, published ports or fixed addresses | they lead nowhere |
-| a whole service | it is quarantined: it has no endpoints, and its tasks here are in a closed, internal network |
-| a network | its tasks here are in that network instead |
+| a whole service | it is quarantined: it has no endpoints, and its tasks here are in a network that allows nothing |
+| a network | its tasks here are put in the quarantine network instead |
 
 Nothing keeps its last good version, since that may allow what the new version denies.
 """
@@ -165,7 +168,7 @@ def _fallbacks(owner: Owner) -> Iterator[Owner]:
 
 
 def _policy(policy: Policy, chosen: Chosen) -> Policy | None:
-    """Returns the policy with only its chosen rules, or its replacement without rules, or None."""
+    """Returns the policy with only its chosen rules, or its deny-all replacement, or None if neither was chosen."""
     base = chosen.get(Part(policy.policy_id, POLICY))
     if not isinstance(base, Policy):
         return None
@@ -194,7 +197,11 @@ def _service(service: Frontend, chosen: Chosen) -> Frontend:
 def _reduce_to_chosen(
     desired: DesiredNetwork, owners: Collection[Owner], chosen: Chosen, *, final: bool
 ) -> DesiredNetwork:
-    """Reduces `owners` to their chosen parts. Unless it is `final`, a policy that is missing has not been tried yet."""
+    """Reduces `owners` to their chosen parts.
+
+    With `final`, the services of a policy that was not chosen are quarantined. Otherwise such a policy has just not
+    been tried yet.
+    """
     services = [owner for owner in owners if isinstance(owner, Frontend)]
     policies = {owner.policy_id: _policy(owner, chosen) for owner in owners if isinstance(owner, Policy)}
     failed_networks = [

@@ -1,8 +1,9 @@
-"""Resumes the connections that wait for a service's next task, as soon as that task is available.
+"""Resumes the connections that wait while a service has no backend, as soon as it has one again.
 
 The firewall holds a connection by dropping its SYN. TCP repeats that after a pause of up to four seconds, which would
 add to the outage. So the firewall passes a copy to fairwayd, which sends it again from the task's namespace after the
-next change of a service. A SYN that still has to wait comes back as a new copy. One that is missed is left to TCP.
+next change of a service. If the service still has no backend, the firewall passes a new copy. If a copy is lost, TCP
+retransmits the SYN.
 """
 
 from __future__ import annotations

@@ -12,6 +12,7 @@ from net.tasks.listeners import Listener, listening
 
 _EPHEMERAL_RANGE_FILE = Path("/proc/sys/net/ipv4/ip_local_port_range")
 _WILDCARD_SUFFIXES = {"0.0.0.0": "", "::": "_ipv6"}  # noqa: S104 - compared with, not bound to
+# The nftables sets of published ports: balanced, host-mode ("straight") and without a backend. `_at`: at one address.
 PUBLISHED_SETS = tuple(what + at for what in ("published", "straight", "refused") for at in ("", "_at", "_at_ipv6"))
 KEY_BYTES = 8  # the protocol and port at the end of a key in the sets of published ports
 SETS = ("host_ports", "host_ports_ipv6", "host_ports_at", "host_ports_at_ipv6")
@@ -25,26 +26,26 @@ class HostPorts:
 
     def __init__(self) -> None:
         self.listeners: frozenset[Listener] = frozenset()
-        self._seen: frozenset[Listener] = frozenset()
+        self._last_scan: frozenset[Listener] = frozenset()
 
     @property
     def settled(self) -> bool:
         """Returns whether no socket awaits a second scan."""
-        return self._seen == self.listeners
+        return self._last_scan == self.listeners
 
     def look(self) -> bool:
         """Scans the sockets and returns whether the listeners changed. Keeps the last result if the scan fails."""
         try:
-            seen = frozenset(listening("tcp") | listening("udp"))
+            scanned = frozenset(listening("tcp") | listening("udp"))
         except KernelError:
             return False
         ephemeral_ports = _ephemeral_ports()
         stable = frozenset(
             listener
-            for listener in seen
-            if listener.protocol == "tcp" or listener.port not in ephemeral_ports or listener in self._seen
+            for listener in scanned
+            if listener.protocol == "tcp" or listener.port not in ephemeral_ports or listener in self._last_scan
         )
-        self._seen = seen
+        self._last_scan = scanned
         changed = stable != self.listeners
         self.listeners = stable
         return changed

@@ -1,4 +1,7 @@
-"""Maintains the nftables sets that have elements for every host of the cluster. Pure."""
+"""Maintains the nftables sets that have elements for every host of the cluster. Pure.
+
+A host's ordinal is its unique number in the cluster, and its tunnel address is its address on the overlay.
+"""
 
 from __future__ import annotations
 
@@ -33,8 +36,8 @@ class HostSets:
         self._hosts = ChangeTracker[Host](HOST_KEY)
         self._reference_counts: Counter[_Element] = Counter()
         self._daemon_ports: Counter[int] = Counter()
-        self._peers: list[Host] = []
-        self._floating: Sequence[_Element] = ()
+        self._dns_peers: list[Host] = []
+        self._floating_elements: Sequence[_Element] = ()
 
     def advance(self, desired: DesiredNetwork, steps: Steps, *, rebuild: bool) -> None:
         """Adds the set updates to `steps`. Pass `rebuild` if the settings or the local host have changed."""
@@ -48,16 +51,18 @@ class HostSets:
         ]
         removed_hosts = [before for before, _ in pairs if before]
         added_hosts = [after for _, after in pairs if after] + ([desired.local] if rebuild else [])
-        peers_remain = not rebuild and not any(host in self._peers for host in removed_hosts)
-        self._peers = dns_peers(replace(desired, hosts=[*self._peers, *added_hosts]) if peers_remain else desired)
-        numbered = enumerate(packed(host.tunnel_address) for host in self._peers)
+        peers_remain = not rebuild and not any(host in self._dns_peers for host in removed_hosts)
+        self._dns_peers = dns_peers(
+            replace(desired, hosts=[*self._dns_peers, *added_hosts]) if peers_remain else desired
+        )
+        numbered = enumerate(packed(host.tunnel_address) for host in self._dns_peers)
         steps.fixed_set("dns_peers", {struct.pack("=I", number): address for number, address in numbered})
         count(self._daemon_ports, (port for host in added_hosts for port in host.daemon_ports), 1)
         count(self._daemon_ports, (port for host in removed_hosts for port in host.daemon_ports), -1)
         floating = [_of_family("cluster_ports", key) for key in floating_port_keys(desired, self._daemon_ports)]
-        old = [*self._floating, *(element for host in removed_hosts for element in _elements(desired, host))]
+        old = [*self._floating_elements, *(element for host in removed_hosts for element in _elements(desired, host))]
         new = [*floating, *(element for host in added_hosts for element in _elements(desired, host))]
-        self._floating = floating
+        self._floating_elements = floating
         added = dict(element for element in new if element not in self._reference_counts)
         count(self._reference_counts, new, 1)
         count(self._reference_counts, old, -1)
@@ -88,7 +93,7 @@ def _of_family(name: str, key: bytes) -> _Element:
 def dns_peers(desired: DesiredNetwork) -> list[Host]:
     """Returns the hosts whose name servers back up this one's: the next ones in the ring of ordinals.
 
-    It prefers hosts that know all endpoints, since others would answer only for names outside the cluster.
+    It prefers hosts that know all tasks, since `partial` hosts would answer only for names outside the cluster.
     """
     local = desired.local
     others = [host for host in desired.hosts if host.node_id != local.node_id]

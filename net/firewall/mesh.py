@@ -1,6 +1,8 @@
 """Builds the rules that redirect mesh calls to the host's proxy and block other access to members. Pure.
 
-A host that has no part in the mesh has none of these chains.
+A host whose proxy is not involved in the mesh has none of these chains.
+
+A member is a task of a service in the mesh. The set `tunnels` has the hosts' overlay addresses.
 """
 
 from __future__ import annotations

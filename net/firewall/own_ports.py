@@ -1,4 +1,6 @@
-"""Builds the chains that keep tasks away from the tunnel and from the ports of fairwayd, on every host. Pure.
+"""Builds the chains that keep tasks away from the overlay's UDP ports and from the ports of fairwayd, on every host.
+
+Pure.
 
 A task's packet leaves its host with the host's address as its source, and other hosts trust that address. Only the
 task's own host can tell the two apart, so it does most of the checks. They apply to every packet after destination NAT:
@@ -22,7 +24,7 @@ from net.nftables.steps import Steps
 from net.overlay.wireguard_plan import inner_address
 from proto.rules.paths import SITE_PORT
 
-_BEFORE_VOUCHING = BEFORE_FILTERS - 10
+_BEFORE_ACCEPT_MARK = BEFORE_FILTERS - 10
 _BEFORE_POLICIES = -3
 _AFTER_SOURCE_NAT = 110
 
@@ -33,13 +35,19 @@ _REPLIES = rule("replies", nft.is_reply(), _ACCEPT)
 
 
 def advance_own_ports(desired: DesiredNetwork, daemon_ports: Sequence[int], steps: Steps) -> None:
-    """Updates the set of this host's ports. The cluster may not know the local TCP `daemon_ports` yet."""
+    """Updates the set of this host's ports.
+
+    `daemon_ports` are fairwayd's TCP ports here, which the cluster's state may not list yet.
+    """
     ports = (*daemon_ports, *desired.local.daemon_ports)
     steps.fixed_set(OWN_PORTS, dict.fromkeys(_port_keys(desired.config, ports)))
 
 
 def floating_port_keys(desired: DesiredNetwork, daemon_ports: Iterable[int]) -> list[bytes]:
-    """Returns the `cluster_ports` keys of floating addresses. Any host may hold one, so pass all hosts' ports."""
+    """Returns the `cluster_ports` keys of floating addresses.
+
+    Any host may hold such an address, so `daemon_ports` must have the ports of all hosts.
+    """
     ports = _port_keys(desired.config, daemon_ports)
     return [packed(address) + port for address in desired.floating_addresses for port in ports]
 
@@ -73,7 +81,7 @@ def addresses_of(config: NetworkConfig, host: Host) -> list[str]:
 def own_port_chains(config: NetworkConfig, families: Sequence[Family], tunnel: str, veths: str) -> dict[str, Chain]:
     """Builds the chains. `tunnel` is the name of the VXLAN device, `veths` the pattern of the tasks' interfaces."""
     return {
-        "own_ports_input": Chain(tuple(_input(families, tunnel, veths)), Hook("filter", INPUT, _BEFORE_VOUCHING)),
+        "own_ports_input": Chain(tuple(_input(families, tunnel, veths)), Hook("filter", INPUT, _BEFORE_ACCEPT_MARK)),
         "own_ports_forward": Chain(tuple(_forward(config, families, veths)), Hook("filter", FORWARD, _BEFORE_POLICIES)),
         "own_ports_source": Chain(tuple(map(_source, families)), Hook("filter", POSTROUTING, _AFTER_SOURCE_NAT)),
     }
@@ -112,7 +120,7 @@ def _forward(config: NetworkConfig, families: Sequence[Family], veths: str) -> I
 
 
 def _source(family: Family) -> Rule:
-    """Drops task packets that leave from one of our ports. The random port from `postrouting` may be one."""
+    """Drops task packets that leave from one of our ports. Masquerading may have picked such a port at random."""
     return rule(
         "tasks do not send from a port of their host",
         nft.connection_has(nft.CT_STATUS, nft.STATUS_SNAT),

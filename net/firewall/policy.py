@@ -8,6 +8,9 @@ network that is not closed, and outside clients reach published ports. Rules tha
 between apps, and between tenants if the target's policy names the other tenant. If either tenant is isolated, an egress
 rule of the source must name the target's tenant too. Rules with CIDRs, and rules without peers, admit only what the
 default exposes.
+
+A closed network is one whose members reach each other only where a policy allows it. A service "consents" (or "agrees")
+to connections with another tenant if one of its egress rules names that tenant. A `Frontend` is a service.
 """
 
 from __future__ import annotations
@@ -52,7 +55,7 @@ class ApplicablePolicies:
     """Holds the policies that decide on one direction of a service."""
 
     policies: tuple[Policy, ...]  # the enforcing policies, or if there are none, the dry-run ones
-    counting: bool  # they are dry-run policies
+    counting: bool  # they only count packets, and neither allow nor deny
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +103,10 @@ class Policies:
         return ApplicablePolicies(enforcing or tuple(policies), counting=not enforcing)
 
     def with_consent(self, policy: Policy) -> Policy:
-        """Returns the policy as enforced: across an isolated tenant's boundary it admits only peers that consent."""
+        """Returns the policy as it is enforced.
+
+        If either of two tenants is isolated, the policy admits only those services of the other tenant that consent.
+        """
         tenant = policy.selects.tenant
 
         def enforced(peer: Peer) -> Peer:
@@ -209,13 +215,13 @@ class PolicyEvaluator:
         self, applicable: ApplicablePolicies, direction: str, connection: Connection
     ) -> tuple[Policy, PolicyRule, int] | None:
         """Returns the first allowing rule, with its policy and 1-based number. Prefers rules with peers."""
-        other = connection.source if direction == INGRESS else connection.target
+        other_end = connection.source if direction == INGRESS else connection.target
         without_peers = None
         for policy in applicable.policies:
             for number, rule in enumerate(policy.rules(direction) or (), start=1):
                 if rule.ports and not any(port.covers(connection.protocol, connection.port) for port in rule.ports):
                     continue
-                if any(_peer_matches(peer, other, self._policies) for peer in rule.peers):
+                if any(_peer_matches(peer, other_end, self._policies) for peer in rule.peers):
                     return policy, rule, number
                 if not rule.peers and without_peers is None:
                     without_peers = (policy, rule, number)
@@ -252,12 +258,16 @@ def is_to_itself(connection: Connection) -> bool:
     )
 
 
-def _peer_matches(peer: Peer, other: Party, policies: Policies) -> bool:
+def _peer_matches(peer: Peer, other_end: Party, policies: Policies) -> bool:
     if peer.services is not None:
-        return other.kind == TASK and other.service is not None and policies.finds(peer.services, other.service)
-    if other.kind == TASK or peer.remote is not None or not is_in_cidr(other.address, peer.cidr):
+        return (
+            other_end.kind == TASK
+            and other_end.service is not None
+            and policies.finds(peer.services, other_end.service)
+        )
+    if other_end.kind == TASK or peer.remote is not None or not is_in_cidr(other_end.address, peer.cidr):
         return False
-    return not any(is_in_cidr(other.address, cidr) for cidr in peer.excepted)
+    return not any(is_in_cidr(other_end.address, cidr) for cidr in peer.excepted)
 
 
 def is_in_cidr(address: str, cidr: str) -> bool:

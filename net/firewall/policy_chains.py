@@ -3,10 +3,11 @@
 A group consists of the policies for one direction of a task and, for ingress, the task's networks. Each policy rule has
 a chain, to which the group's chain jumps for each port.
 
-A connection's first packet passes `limits`, which leads to the egress chain of the source's group. It then passes
-`forward`, which leads to the ingress chain of the target's group. That happens on the target's host and, for published
-ports, also on the entry host. Egress has its own hook so that accepted packets continue to `forward`. This also makes
-updates faster, since the kernel walks every path through a hook's chains when they change.
+A connection's first packet passes the base chain `limits`, which leads to the egress chain of the source's group. It
+then passes `forward`, which leads to the ingress chain of the target's group. That happens on the target's host and,
+for published ports, also on the host where the connection enters the cluster. Egress has its own hook so that accepted
+packets continue to `forward`. This also makes updates faster, since the kernel walks every path through a hook's chains
+when they change.
 
 Chains are first built as abstract `Line`s, which tests can interpret, and then as nftables rules.
 """
@@ -68,8 +69,8 @@ class Line:
 class Membership:
     """Describes a network of a task."""
 
-    ordinal: int
-    closed: bool
+    ordinal: int  # the network's unique number
+    closed: bool  # members reach each other only where a policy allows it
     ipv6_disabled: bool
 
 
@@ -131,25 +132,25 @@ def _ingress_lines(group: Group, ipv6: bool) -> Lines:
         *(_member(network) for network in members if not network.closed),
     ]
     name = group.chain
-    counting = group.deciding.counting
+    dry_run = group.deciding.counting
     lines: list[Line] = [
         Line("hosts themselves", ACCEPT, other=HOST),
         Line("a task reaches itself", ACCEPT, other=ITSELF),
     ]
     chains: Lines = {name: lines}
-    if counting:
-        # The default still applies. Of the traffic that it allows, count what no rule allows.
+    if dry_run:
+        # Dry-run policies change nothing. Count the traffic that is allowed without policies but matches no rule.
         lines += [
             Line(comment, GOTO, f"{name}_count", other=line.other, name=line.name) for comment, line in default_lines
         ]
-        lines.append(Line("anyone else", GOTO, "stranger"))
+        lines.append(Line("anyone else", GOTO, "stranger"))  # the chain for sources outside the task's networks
         lines = chains[f"{name}_count"] = []
-    anyone = f"{name}_anyone"
-    lines += _rules(group, chains, anyone)
+    any_peer_chain = f"{name}_anyone"
+    lines += _rules(group, chains, any_peer_chain)
     lines += _final_lines(group)
-    if any(line.chain == anyone for line in lines):
+    if any(line.chain == any_peer_chain for line in lines):
         everyone = default_lines[:2] + [_member(network) for network in members]
-        chains[anyone] = [Line(comment, ACCEPT, other=line.other, name=line.name) for comment, line in everyone]
+        chains[any_peer_chain] = [Line(comment, ACCEPT, other=line.other, name=line.name) for comment, line in everyone]
     return chains
 
 
@@ -169,8 +170,11 @@ def _egress_lines(group: Group) -> Lines:
     return chains
 
 
-def _rules(group: Group, chains: Lines, anyone: str) -> Iterator[Line]:
-    """Yields the group's lines for each rule. Rules without peers jump to `anyone`, or accept if it is empty."""
+def _rules(group: Group, chains: Lines, any_peer_chain: str) -> Iterator[Line]:
+    """Yields the group's lines for each rule.
+
+    Rules without peers jump to `any_peer_chain`, or accept if it is empty.
+    """
     for policy in group.deciding.policies:
         for number, rule in enumerate(policy.rules(group.direction) or (), start=1):
             comment = f"rule {number} of {policy.name}"
@@ -178,8 +182,8 @@ def _rules(group: Group, chains: Lines, anyone: str) -> Iterator[Line]:
                 name = f"policy_{policy.policy_id}_{group.direction}_{number}"
                 chains[name] = [_peer_line(peer) for peer in rule.peers if peer.remote is None]
                 verdict = (JUMP, name)
-            elif anyone:
-                verdict = (JUMP, anyone)
+            elif any_peer_chain:
+                verdict = (JUMP, any_peer_chain)
             else:
                 verdict = (ACCEPT, "")
             for port in rule.ports or (None,):

@@ -1,4 +1,4 @@
-"""Computes which services policies let a service reach, and so resolve, outside its networks. Pure.
+"""Computes which services policies let a service reach, and so look up in DNS, outside its networks. Pure.
 
 This equals the verdict of `policy.PolicyEvaluator` over all protocols and ports; a test compares the two. Results are
 cached per service, since computing one scans all policies.
@@ -22,25 +22,25 @@ class PolicyReach:
     """Tracks which services can reach each other as the desired network changes."""
 
     def __init__(self, boundary: FaultBoundary = NO_BOUNDARY) -> None:
-        self._boundary = boundary
+        self._boundary = boundary  # catches and records the error of a single policy
         self._policies = Policies(())
-        self._admitting: tuple[Policy, ...] = ()  # standalone policies that may admit other services
+        self._admitting_policies: tuple[Policy, ...] = ()  # standalone policies that may admit other services
         self._admitting_by_service: dict[str, Policy] = {}  # such policies that belong to a service, by its id
         self._services: dict[str, Frontend] = {}
         # Tenant -> app -> service id -> service.
         self._by_app: dict[str, dict[str, dict[str, Frontend]]] = defaultdict(lambda: defaultdict(dict))
         self._reachable: dict[str, frozenset[str]] = {}  # service id -> ids of the services that it can reach
-        self._unasked: dict[str, frozenset[str]] = {}
+        self._unrequested: dict[str, frozenset[str]] = {}
 
     def advance(self, desired: DesiredNetwork, index: DesiredIndex, change: Change) -> None:
         """Applies `change`. `index` must already be updated to `desired`."""
         if change.policies:
             self._policies = Policies(desired.policies, desired.isolated_tenants)
-            self._admitting = tuple(
+            self._admitting_policies = tuple(
                 policy for policy in desired.policies if self._boundary.run(policy.policy_id, _can_admit, policy)
             )
             self._reachable = {}
-            self._unasked = {}
+            self._unrequested = {}
         for service_id in change.services:
             before = self._services.get(service_id)
             after = index.frontends.get(service_id)
@@ -50,7 +50,7 @@ class PolicyReach:
             if unchanged and service_id not in self._boundary.faults:
                 continue
             self._reachable = {}
-            self._unasked = {}
+            self._unrequested = {}
             if before is not None:
                 self._forget(before)
             if after is not None:
@@ -77,7 +77,7 @@ class PolicyReach:
 
     def of(self, service_id: str) -> frozenset[str]:
         """Returns the ids of the services that admit this one by name on some port, even without a shared network."""
-        if not self._admitting and not self._admitting_by_service:
+        if not self._admitting_policies and not self._admitting_by_service:
             return frozenset()
         service_ids = self._reachable.get(service_id)
         if service_ids is None:
@@ -87,11 +87,11 @@ class PolicyReach:
         return service_ids
 
     def unasked(self, service_id: str) -> frozenset[str]:
-        """Returns the services from `of` whose app is not named by any egress rule of this service."""
+        """Returns the ids of the reachable services whose app is not named by any egress rule of this service."""
         reached = self.of(service_id)
         if not reached:
             return reached
-        service_ids = self._unasked.get(service_id)
+        service_ids = self._unrequested.get(service_id)
         if service_ids is None:
             egress = self._policies.deciding(self._services[service_id], EGRESS)
             rules = [rule for policy in (egress.policies if egress else ()) for rule in policy.egress or ()]
@@ -99,12 +99,12 @@ class PolicyReach:
             service_ids = frozenset(
                 target_id for target_id in reached if not _selects_service(peers, self._services[target_id])
             )
-            self._unasked[service_id] = service_ids
+            self._unrequested[service_id] = service_ids
         return service_ids
 
     def _reachable_services(self, source: Frontend) -> Iterator[str]:
         egress = self._policies.deciding(source, EGRESS)
-        for policy in self._admitting:
+        for policy in self._admitting_policies:
             if rules := self._ingress_ports(policy, source):
                 for target in self._selected_services(policy.selects):
                     if _share_a_port(rules, _egress_ports(egress, target)):

@@ -1,8 +1,9 @@
 """Maintains the policy groups, chains and set elements in a host's table. Pure.
 
-The maps `ingress` and `egress` map each local task's address to its group number. `ingress` also holds remote tasks
-behind published ports. Each selector that a group on this host uses has a set of its tasks' addresses. Adding or
-removing a task therefore changes only a few elements, however many policies and tasks exist.
+A group is the tasks that have the same policies for one direction, and so share a chain. The maps `ingress` and
+`egress` map each local task's address to its group number. `ingress` also holds remote tasks behind published ports.
+Each selector that a group on this host uses has a set of its tasks' addresses. Adding or removing a task therefore
+changes only a few elements, however many policies and tasks exist.
 """
 
 from __future__ import annotations
@@ -30,7 +31,8 @@ class PolicyElements:
     """Updates the table's policy parts as the desired network changes."""
 
     def __init__(self) -> None:
-        # Whether permissions changed since the last reset. Added or removed tasks and empty networks do not count.
+        # Whether the allowed connections have changed since the caller last cleared this flag. Added or removed tasks
+        # and empty networks do not count.
         self.changed = False
         self.policies = Policies(())
         # A removed service stays here until its last task is gone.
@@ -38,7 +40,7 @@ class PolicyElements:
         self._local_tasks: dict[str, list[LocalTask]] = {}  # service id -> tasks of this host
         self._groups: dict[str, dict[tuple[str, str], Group]] = {}  # service id -> (map, address) -> group
         self._elements: dict[str, _Elements] = {}  # by service id
-        self._uses: Counter[Group] = Counter()  # how many tasks are in each group
+        self._task_counts: Counter[Group] = Counter()  # how many tasks are in each group
         self._numbers: dict[Group, int] = {}  # the number of each group in use
         self._selectors: dict[Selector, str] = {}  # the set name of each selector that the groups in use have
         self._chains: dict[Group, dict[str, Chain]] = {}  # the chains of each group in use
@@ -52,25 +54,28 @@ class PolicyElements:
         families: tuple[Family, ...],
         rebuild: bool,
     ) -> None:
-        """Adds the updates to `steps`. `index` must already be at `desired`. Pass `rebuild` if the families changed."""
-        touched = set(change.services)
+        """Adds the updates to `steps`.
+
+        `index` must already be at `desired`. Pass `rebuild` if the address families have changed.
+        """
+        affected_ids = set(change.services)
         if change.policies:
             self.policies = Policies(desired.policies, desired.isolated_tenants)
         if change.tasks:
             before = self._local_tasks
             self._local_tasks = _by_service(desired.tasks)
             service_ids = before.keys() | self._local_tasks.keys()
-            touched.update(
+            affected_ids.update(
                 service_id for service_id in service_ids if before.get(service_id) != self._local_tasks.get(service_id)
             )
         if change.policies or change.networks or rebuild:
             # Networks matter only to the groups of local tasks.
-            touched.update(self._all_service_ids(index) if change.policies or rebuild else self._local_tasks)
+            affected_ids.update(self._all_service_ids(index) if change.policies or rebuild else self._local_tasks)
             self.changed |= change.policies or rebuild or index.has_members(change.networks)
-        regrouped = [self._regroup(service_id, index) for service_id in touched]
-        groups_changed = rebuild or (any(regrouped) and self._uses.keys() != self._numbers.keys())
+        regrouped = [self._regroup(service_id, index) for service_id in affected_ids]
+        groups_changed = rebuild or (any(regrouped) and self._task_counts.keys() != self._numbers.keys())
         if groups_changed:
-            in_use = self._uses.keys()
+            in_use = self._task_counts.keys()
             self._assign_numbers(in_use)
             policies = {policy.policy_id: policy for group in in_use for policy in group.deciding.policies}
             selector_sets = {
@@ -78,14 +83,14 @@ class PolicyElements:
             }
             if selector_sets != self._selectors:
                 self._selectors = selector_sets
-                touched |= self._all_service_ids(index)
+                affected_ids |= self._all_service_ids(index)
             old_chains = {} if rebuild else self._chains
             self._chains = {group: old_chains.get(group) or nft_chains(group, families) for group in in_use}
-        self._add_steps(touched, index, steps, groups_changed=groups_changed)
+        self._add_steps(affected_ids, index, steps, groups_changed=groups_changed)
 
     @property
     def groups_in_use(self) -> Collection[Group]:
-        return self._uses.keys()
+        return self._task_counts.keys()
 
     def _assign_numbers(self, groups: Collection[Group]) -> None:
         """Gives new groups the lowest free numbers. A group keeps its number while it is in use."""
@@ -94,11 +99,13 @@ class PolicyElements:
         free = (number for number in itertools.count(1) if number not in taken)
         self._numbers.update(zip((group for group in groups if group not in self._numbers), free, strict=False))
 
-    def _add_steps(self, touched: Iterable[str], index: DesiredIndex, steps: Steps, *, groups_changed: bool) -> None:
-        """Adds the updates for the touched services to `steps`."""
+    def _add_steps(
+        self, affected_ids: Iterable[str], index: DesiredIndex, steps: Steps, *, groups_changed: bool
+    ) -> None:
+        """Adds the updates for the affected services to `steps`."""
         removed: _Elements = {}
         added: _Elements = {}
-        for service_id in touched:
+        for service_id in affected_ids:
             before = self._elements.pop(service_id, {})
             after = dict(self._elements_of(service_id, index))
             if after:
@@ -121,7 +128,7 @@ class PolicyElements:
         for name, chain in chains.items():
             steps.chain(name, chain)
         steps.elements(removed, added)
-        counters = {counter_name(policy.policy_id) for group in self._uses for policy in group.deciding.policies}
+        counters = {counter_name(policy.policy_id) for group in self._task_counts for policy in group.deciding.policies}
         steps.keep_policy_parts(chains.keys(), set(self._selectors.values()), counters)
 
     def _all_service_ids(self, index: DesiredIndex) -> set[str]:
@@ -142,11 +149,11 @@ class PolicyElements:
             self._groups[service_id] = groups
         if groups == old_groups:
             return False
-        self._uses.subtract(old_groups.values())
-        self._uses.update(groups.values())
+        self._task_counts.subtract(old_groups.values())
+        self._task_counts.update(groups.values())
         for group in old_groups.values():
-            if not self._uses[group]:
-                del self._uses[group]
+            if not self._task_counts[group]:
+                del self._task_counts[group]
         return True
 
     def _groups_of(self, service_id: str, index: DesiredIndex) -> Iterator[tuple[tuple[str, str], Group]]:

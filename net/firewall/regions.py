@@ -1,7 +1,8 @@
 """Builds the rules that redirect calls to the host's proxy if they may go to another region. Pure.
 
 Such a call is a "crossing": a (local task, VIP, TCP port) in `Regions.crossings`. A host without crossings has none of
-these chains. A call that is not redirected reaches a VIP without backends, or the service's local tasks.
+these chains. A call that is not redirected stays in this region: it reaches the service's tasks here, or is refused if
+there are none.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The plan keeps an index of what it was last given, so one changed endpoint among 50,000 costs the
 elements of its service, not a rebuild.
+
+A frontend is a service, and its endpoints are its tasks. A "draw" is a chain that picks a service's backend. A "fixed
+address" is one that the Compose file assigns to a service. An ordinal is the unique number of a network.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ from net.addresses import GATEWAY_ADDRESS
 from net.desired_changes import Change, DesiredIndex
 from net.dns_ports import DNS_PORT, PORT_BEHIND_RULES
 from net.firewall import sites, tunnel_senders
-from net.firewall import vouching as vouch_plan
+from net.firewall import vouching as input_marking
 from net.firewall.balancing import HOLD, Draw, ServiceElements, ServiceRules, packed, port_key_bytes, service_rules
 from net.firewall.chains import (
     FIXED_SETS,
@@ -68,16 +71,16 @@ class RulesetPlan:
         self._services: dict[str, ServiceRules] = {}
         self._location = ("", "")  # this host's node id and zone
         self._families: tuple[Family, ...] = ()
-        self._gone: dict[bytes, None] = {}  # addresses of removed tasks, oldest first
+        self._removed_addresses: dict[bytes, None] = {}  # addresses of removed tasks, oldest first
         self._members: dict[str, Counter[bytes]] = defaultdict(Counter)  # network id -> addresses of its endpoints
         # Network id -> addresses of local tasks, for the networks that have a set.
-        self._local: dict[str, set[str]] = {}
+        self._local_members: dict[str, set[str]] = {}
         self._with_fixed_addresses: set[str] = set()  # ids of services with fixed addresses
         self._hosts = HostSets()
         self._tenants = TenantLimits()
-        self._peer_count = 0  # the number of fallback name servers in the current chains
+        self._dns_peer_count = 0  # the number of fallback name servers in the current chains
         self.policies = PolicyElements()
-        self.listeners: frozenset[Listener] = frozenset()  # of the host itself
+        self.listeners: frozenset[Listener] = frozenset()  # the listening sockets of the host's own programs
 
     def advance(self, desired: DesiredNetwork, index: DesiredIndex, change: Change) -> RulesetChange:
         """Applies `change` and returns the table's difference. `index` must already be updated to `desired`."""
@@ -90,13 +93,13 @@ class RulesetPlan:
         if change.hosts or change.settings:
             self._hosts.advance(desired, steps, rebuild=change.settings)
         self._advance_members(index, change, steps, rebuild)
-        self._advance_fixed(index, change, steps)
-        self._advance_gone(index, change, steps)
+        self._advance_fixed_addresses(index, change, steps)
+        self._advance_removed_tasks(index, change, steps)
         self.policies.advance(desired, index, change, steps, self._families, rebuild)
-        if change.settings or self._peer_count != len(self.ruleset.elements["dns_peers"]):
-            self._peer_count = len(self.ruleset.elements["dns_peers"])
-            fixed = fixed_chains(desired.config, desired.local, self._tunnel, self._veths, self._peer_count)
-            fixed[vouch_plan.CHAIN] = vouch_plan.vouch(all_families, self._tunnel, self._veths, self._wireguard)
+        if change.settings or self._dns_peer_count != len(self.ruleset.elements["dns_peers"]):
+            self._dns_peer_count = len(self.ruleset.elements["dns_peers"])
+            fixed = fixed_chains(desired.config, desired.local, self._tunnel, self._veths, self._dns_peer_count)
+            fixed[input_marking.CHAIN] = input_marking.vouch(all_families, self._tunnel, self._veths, self._wireguard)
             fixed |= own_port_chains(desired.config, all_families, self._tunnel, self._veths)
             fixed |= sampling_chains(self._tunnel) if self._can_log else {}
             advance_own_ports(desired, self._ports, steps)
@@ -165,8 +168,12 @@ class RulesetPlan:
         # Shared chains are never removed: there are few, and they depend on nothing.
         steps.remove_chains({draw.chain for draw in old_draws if draw.vip} - {draw.chain for draw in draws})
 
-    def _advance_fixed(self, index: DesiredIndex, change: Change, steps: Steps) -> None:
-        """Updates the fixed addresses. Without a task, one maps to the VIP, so traffic is refused and never leaks."""
+    def _advance_fixed_addresses(self, index: DesiredIndex, change: Change, steps: Steps) -> None:
+        """Updates the fixed addresses.
+
+        If a service has no task, its address maps to its VIP, so that traffic is refused instead of leaving the
+        cluster.
+        """
         changed_with_fixed = {
             service_id
             for service_id in change.services
@@ -202,12 +209,12 @@ class RulesetPlan:
             steps.whole_set(name, set_elements, FIXED_SETS[name])
             steps.whole_set(users, dict.fromkeys(set_elements), FIXED_SETS[users])
 
-    def _advance_gone(self, index: DesiredIndex, change: Change, steps: Steps) -> None:
+    def _advance_removed_tasks(self, index: DesiredIndex, change: Change, steps: Steps) -> None:
         """Updates the set of removed tasks' addresses, which stay in it until they are reused.
 
         Only the latest are kept, since clients do not wait forever.
         """
-        gone = dict(self._gone)
+        gone = dict(self._removed_addresses)
         gone.update((packed(address), None) for address in change.gone if address not in index.addresses)
         for _, address, step in change.memberships:
             if step > 0:
@@ -219,8 +226,8 @@ class RulesetPlan:
             gone.pop(packed(address), None)
         for key in list(gone)[: max(len(gone) - GONE_MAX, 0)]:
             del gone[key]
-        if gone != self._gone:
-            self._gone = gone
+        if gone != self._removed_addresses:
+            self._removed_addresses = gone
             steps.whole_set("gone", dict(gone), FIXED_SETS["gone"])
 
     def _advance_members(self, index: DesiredIndex, change: Change, steps: Steps, rebuild: bool) -> None:
@@ -233,16 +240,16 @@ class RulesetPlan:
                     del self._members[network_id]
         if change.tasks or change.networks or rebuild:
             self._advance_tasks(index, steps)
-        before = self._local
-        self._local = {
+        before = self._local_members
+        self._local_members = {
             key: task_addresses for key, task_addresses in index.local_networks.items() if key in index.networks
         }
         rebuilt = {
             network_id
-            for network_id in self._local
+            for network_id in self._local_members
             if rebuild or network_id in change.networks or network_id not in before
         }
-        for network_id, addresses in self._local.items():
+        for network_id, addresses in self._local_members.items():
             if network_id in rebuilt:
                 elements: dict[bytes, Data] = dict.fromkeys(
                     [*self._members.get(network_id, ()), *map(packed, addresses)]
@@ -251,17 +258,17 @@ class RulesetPlan:
             elif addresses is not before[network_id]:
                 changed_members.update((network_id, address) for address in addresses ^ before[network_id])
         for network_id, address in changed_members:
-            if network_id in self._local and network_id not in rebuilt:
+            if network_id in self._local_members and network_id not in rebuilt:
                 name = f"net_{index.networks[network_id].ordinal}"
                 key = packed(address)
-                is_member = address in self._local[network_id] or key in self._members.get(network_id, ())
+                is_member = address in self._local_members[network_id] or key in self._members.get(network_id, ())
                 if is_member != (key in self.ruleset.elements[name]):
                     element = {(name, key): None}
                     steps.elements({} if is_member else element, element if is_member else {})
 
     def _advance_tasks(self, index: DesiredIndex, steps: Steps) -> None:
         hairpins: dict[bytes, Data] = {}
-        confined: dict[bytes, Data] = {}
+        internal_only: dict[bytes, Data] = {}
         tasks: dict[bytes, Data] = {}
         groups: set[str] = set()
         for task in index.tasks.values():
@@ -281,8 +288,8 @@ class RulesetPlan:
             hairpins[key + key] = None
             tasks[key] = name
             if networks and all(network.internal for network in networks):
-                confined[key] = None
-        for set_name, elements in (("hairpins", hairpins), ("confined", confined), ("tasks", tasks)):
+                internal_only[key] = None
+        for set_name, elements in (("hairpins", hairpins), ("confined", internal_only), ("tasks", tasks)):
             steps.whole_set(set_name, elements, FIXED_SETS[set_name])
         network_sets = {
             f"net_{index.networks[network_id].ordinal}"

@@ -13,6 +13,7 @@ from net.nftables import expressions as nft
 from net.nftables.ruleset import OUTPUT, POSTROUTING, Chain, Hook
 
 LOG_GROUP = 7448  # the NFLOG group
+# The warning for a kernel that cannot sample.
 WITHOUT_SAMPLES = "only the leader takes the tasks of a lost host out of load balancing"
 SAMPLES_PER_SECOND_MAX = 100  # per chain
 SAMPLES_BURST_MAX = 20  # per chain

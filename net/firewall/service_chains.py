@@ -1,4 +1,7 @@
-"""Builds the chains that pick a service's backend, and those that admit a network's members. Pure."""
+"""Builds the chains that pick a service's backend, and those that admit a network's members. Pure.
+
+A service's slots are the positions in its table of backends, and a `Draw` describes how one of them is picked.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,11 @@ SYNS_PER_SECOND_MAX = 1000
 
 
 def hold_chain(veths: str, can_log: bool) -> Chain:
-    """Drops first packets, and passes those of tasks to net/firewall/held_connections.py."""
+    """Returns the chain for a service that is waiting for a backend.
+
+    It drops the first packets of connections, so that clients retry. It also logs the SYNs of tasks, which
+    net/firewall/held_connections.py sends again later.
+    """
     established = rule("former connections go on to be refused", nft.tcp_begins(no=True), nft.verdict(nft.ACCEPT))
     copy = rule(
         "fairwayd sends it again",
@@ -76,9 +83,10 @@ def _load_slot_number(draw: Draw, family: Family, register: int) -> bytes:
 
 
 def group_chains(name: str, families: tuple[Family, ...], open_to: dict[int, tuple[int, ...]]) -> dict[str, Chain]:
-    """Returns chains that accept sources sharing a network with the destination, and send the rest to `stranger`.
+    """Returns chains that accept sources sharing a network with the destination, and pass on the rest.
 
-    `open_to` maps a family's number to the ordinals of the networks whose members reach each other over it.
+    Other sources go to the chain `stranger`, which accepts only hosts and trusted ranges. `open_to` maps each address
+    family to the unique numbers (ordinals) of the networks whose members reach each other over that family.
     """
     chains = {}
     for family in families:

@@ -1,6 +1,7 @@
 """Builds the chains that confine the site tunnel's addresses to the tunnel, and keep tasks out of it. Pure.
 
-Hosts trust these addresses like each other's private ones. WireGuard lets a peer send only from its own.
+Hosts trust the addresses inside the tunnel between sites as they trust each other's private addresses. WireGuard lets
+each peer send only from its own address.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ _DROP = nft.verdict(nft.DROP)
 
 
 def site_chains(local: Host, families: Sequence[Family], device: str) -> dict[str, Chain]:
-    """Returns the chains for a stretched cluster. `device` is the name of the tunnel."""
+    """Returns the chains for a cluster with several sites. `device` is the name of the tunnel."""
     family = underlay_families(families)[":" in local.address]
     pool = site_pool(local.address)
     from_tunnel = nft.from_interface(device)

@@ -1,8 +1,8 @@
 """Blocks the tasks of isolated tenants from reaching other programs on any host, in a strict cluster. Pure.
 
 Only a task's own host can tell its packets from the host's (own_ports.py), so all rules apply there, after destination
-NAT. The set lists the tasks that are exempt, so a task that the host does not know yet is restricted too. Other
-clusters have none of these chains and sets.
+NAT. An nftables set lists the tasks that are exempt, so a task that the host does not know yet is restricted too.
+Clusters that are not strict have none of these chains and sets.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class TenantLimits:
         rebuild = change.settings or not was_active
         if rebuild:
             self._published = {}
-        ports_changed = self._follow_ports(index, index.frontends if rebuild else change.services)
+        ports_changed = self._update_ports(index, index.frontends if rebuild else change.services)
         if rebuild or change.tasks or change.policies:
             exempt = (task.address for task in desired.tasks if task.tenant not in desired.isolated_tenants)
             steps.whole_set(_EXEMPT, dict.fromkeys(map(packed, exempt)), ADDRESSES)
@@ -68,14 +68,14 @@ class TenantLimits:
             ports = [port for service_ports in self._published.values() for port in service_ports]
             keys = (port_key_bytes(port.protocol, port.published) for port in ports if not port.address)
             steps.whole_set(_PUBLISHED, dict.fromkeys(keys), FIXED_SETS["host_ports"])
-            _set_by_family(steps, _OPEN_AT, "cluster_ports", _open_at(desired, ports))
+            _set_by_family(steps, _OPEN_AT, "cluster_ports", _keys_open_at_addresses(desired, ports))
         if rebuild:
             input_rules = (*_unrestricted_rules(families, veths), *_input(families))
             forward_rules = (*_unrestricted_rules(families, veths), *_forward(families))
             steps.chain(CHAINS[0], Chain(input_rules, Hook("filter", INPUT, _BEFORE_POLICIES)))
             steps.chain(CHAINS[1], Chain(forward_rules, Hook("filter", FORWARD, _BEFORE_POLICIES)))
 
-    def _follow_ports(self, index: DesiredIndex, service_ids: Iterable[str]) -> bool:
+    def _update_ports(self, index: DesiredIndex, service_ids: Iterable[str]) -> bool:
         """Records the services' published ports, and returns whether they have changed."""
         changed = False
         for service_id in service_ids:
@@ -87,7 +87,7 @@ class TenantLimits:
         return changed
 
 
-def _open_at(desired: DesiredNetwork, published: Iterable[Port]) -> Iterator[bytes]:
+def _keys_open_at_addresses(desired: DesiredNetwork, published: Iterable[Port]) -> Iterator[bytes]:
     """Yields the keys of the ports that are open only at specific addresses: for services, routes and metrics."""
     yield from (
         packed(port.address) + port_key_bytes(port.protocol, port.published) for port in published if port.address
@@ -118,7 +118,10 @@ def _unrestricted_rules(families: Sequence[Family], veths: str) -> Iterator[Rule
 
 
 def _input(families: Sequence[Family]) -> Iterator[Rule]:
-    """Yields the input rules. A published port has been redirected by now, unless a program of this host has it."""
+    """Yields the input rules.
+
+    A published port has been redirected by now, unless a program of this host listens on it.
+    """
     ipv4 = families[0]
     to_tunnel_address = ipv4.only() + ipv4.destination() + nft.compare(ipv4.tunnel_address)
     for address in (ipv4.to(GATEWAY_ADDRESS), to_tunnel_address):

@@ -1,7 +1,7 @@
 """Builds the chain that marks the inbound packets that other programs' firewalls should accept. Pure.
 
-They get one rule each that accepts this mark (net/neighbours/firewalls_plan.py), instead of a rule for each host and
-port.
+Each of those firewalls gets one rule that accepts this mark (net/neighbours/firewalls_plan.py), instead of a rule for
+each host and port.
 """
 
 from __future__ import annotations

@@ -39,7 +39,7 @@ from net.nftables.ruleset import INPUT
 from net.nftables.table import table_name
 from net.outside_changes_plan import rule_comment_prefix
 
-OURS_PREFIX = "fairway_"
+OURS_PREFIX = "fairway_"  # the name prefix of our own tables
 _SUBSYSTEM = NFNL_SUBSYS_NFTABLES << 8
 _HEADER = struct.Struct(">BBH")
 _DROP = 0
@@ -88,9 +88,9 @@ class OtherFirewalls:
     def in_the_way(self) -> list[str]:
         """Describes the chains that lack our rules and so drop Fairway's traffic, except those in locked tables."""
         chains = self._observe()
-        owned = self._owned_tables()
+        locked_tables = self._owned_tables()
         blocking = {insertion.chain for insertion in plan(chains, self._prefix)[0]}
-        return [chain_text(chain) for chain in chains if chain.key in blocking and chain.key[:2] not in owned]
+        return [chain_text(chain) for chain in chains if chain.key in blocking and chain.key[:2] not in locked_tables]
 
     def closed_inputs(self) -> list[str]:
         """Describes the input chains that drop connections by default."""

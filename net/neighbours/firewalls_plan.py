@@ -25,7 +25,7 @@ _UFW = {INPUT: ("ufw-after-input", "ufw6-after-input"), FORWARD: ("ufw-after-for
 @dataclass(frozen=True)
 class OtherRule:
     handle: int
-    opening: int = -1  # its index in `openings`; -1: not our rule
+    opening: int = -1  # its index among our accept rules; -1: not our rule
     final: bool = False  # drops or rejects unconditionally
 
 
@@ -48,13 +48,13 @@ class RuleInsertion:
 
 
 def openings(prefix: str) -> dict[int, tuple[bytes, ...]]:
-    """Returns our accept rules by hook. The input rule accepts what the `vouch` chain has marked."""
+    """Returns our accept rules by hook. The input rule accepts the packets that our own table has given ACCEPT_MARK."""
     accept = nft.verdict(nft.ACCEPT)
     has_accept_mark = (
         nft.meta(nft.META_MARK) + nft.mask(nft.host_word(ACCEPT_MARK_MASK)) + nft.compare(nft.host_word(ACCEPT_MARK))
     )
     return {
-        # The bare prefix would match too much: Proxmox has fwbr*, fwln* and fwpr*.
+        # The prefix alone ("fw") would match other programs' interfaces: Proxmox has fwbr*, fwln* and fwpr*.
         FORWARD: tuple(
             match_interface(name) + accept
             for name in (f"{prefix}t*", f"{prefix}x*")

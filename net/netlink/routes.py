@@ -62,7 +62,7 @@ class Route(NamedTuple):
     device: int
     source: str
     mtu_bytes: int = 0  # 0: the device's
-    segment_bytes: int = 0  # the advertised TCP MSS; 0: derived from the MTU. It is not read back
+    segment_bytes: int = 0  # the advertised TCP MSS; 0: derived from the MTU; `read_route` ignores it
 
     @property
     def key(self) -> tuple[int, str]:

@@ -1,4 +1,4 @@
-"""Encodes VXLAN requests and decodes whole links with pyroute2. A check needs only a few such messages."""
+"""Encodes VXLAN requests and decodes whole links with pyroute2. It is slow, but only a few such messages are needed."""
 
 from __future__ import annotations
 

@@ -42,7 +42,8 @@ class Family:
     def only(self) -> bytes:
         """Matches packets of this family.
 
-        Rules include it even where it is redundant, because `nft` then shows `ip saddr` instead of raw header bytes.
+        Rules include this match even where it is redundant, because `nft` then shows `ip saddr` instead of raw header
+        bytes.
         """
         return nft.meta(nft.META_NFPROTO) + nft.compare(bytes([self.number]))
 

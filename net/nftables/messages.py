@@ -48,7 +48,10 @@ def new_owned_table(table: str) -> Request:
 
 
 def new_plain_chain(table: str, name: str) -> Request:
-    """Builds a request for a chain without a hook. These are common, since services and networks have their own."""
+    """Builds a request for a chain without a hook.
+
+    There are many, since services and networks have their own chains.
+    """
     return _request(
         nft.NFT_MSG_NEWCHAIN, NLM_F_CREATE, string(1, table) + string(3, name), f"make nftables chain {name}"
     )
@@ -161,7 +164,7 @@ def read_set(reply: Reply, table: str) -> tuple[str, SetShape] | None:
 
 
 def read_rule(reply: Reply, table: str) -> tuple[str, str] | None:
-    """Returns the chain and the tagged comment ("" without one) of a rule."""
+    """Returns a rule's chain and its comment, which ends with the rule's digest, or is "" if it has none."""
     fields = attribute_map(reply.body, 4)
     if reply.body[0] != FAMILY or _string(fields, 1) != table:
         return None

@@ -1,8 +1,8 @@
 """Encodes the user data that `nft` needs to list a set and load it again.
 
-It gives the byte order of numbers, and `typeof` for fields without a named type, such as a random number. Without it,
-marks are listed and reloaded byte-swapped. The constants come from libnftnl's udata.h and from nftables' `enum
-expr_types`, `enum proto_desc_id` and header templates, which are stable.
+The user data gives the byte order of numbers, and `typeof` for fields without a named type, such as a random number.
+Without it, marks are listed and reloaded byte-swapped. The constants come from libnftnl's udata.h and from nftables'
+`enum expr_types`, `enum proto_desc_id` and header templates, which are stable.
 """
 
 from __future__ import annotations

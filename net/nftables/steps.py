@@ -1,4 +1,7 @@
-"""Edits the desired nftables table and records the changes. Pure."""
+"""Edits the desired nftables table and records the changes. Pure.
+
+A set's "twin" is its IPv6 copy. A group chain admits traffic to the tasks that are in the same networks.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Manages the overlay in the kernel: the VXLAN device with its routes, neighbours, FDB entries and rules."""
+"""Manages the overlay in the kernel: the VXLAN device with its routes, neighbours, FDB entries and rules.
+
+A guard route is an `unreachable` route that keeps the cluster's traffic off the default route. Inner routes lead into
+WireGuard. A cluster is "stretched" if it has several sites.
+"""
 
 from __future__ import annotations
 
@@ -116,8 +120,8 @@ class OverlayDevice:
             return [Difference(DEVICE, f"missing device {self.name}")]
         config = desired.config
         local = desired.local
-        shape = (config.vxlan_id, config.vxlan_port, tunnel_source(desired), local.tunnel_mac)
-        differences = tunnel_differences(link, *shape, _settings(), self.mtu_bytes or link.mtu_bytes)
+        identity = (config.vxlan_id, config.vxlan_port, tunnel_source(desired), local.tunnel_mac)
+        differences = tunnel_differences(link, *identity, _settings(), self.mtu_bytes or link.mtu_bytes)
         device_differences = of_kind(DEVICE, (f"device {self.name}: {text}" for group in differences for text in group))
         requests, missing = _steps(
             overlay_of(self._supported_part(desired), link.number, self.wireguard, self.path_mtus), self._observe()
@@ -152,11 +156,11 @@ class OverlayDevice:
         self.ipv6_lacking = no_ipv6_reason
         self.ipv6_prefix = "" if no_ipv6_reason else config.ipv6_prefix
         settings = _settings()
-        shape = (config.vxlan_id, config.vxlan_port, tunnel_source(desired), local.tunnel_mac)
+        identity = (config.vxlan_id, config.vxlan_port, tunnel_source(desired), local.tunnel_mac)
         repairs: list[str] = []
         link = self._find(self.name)
         if link is not None:
-            needs_recreation, _ = tunnel_differences(link, *shape, settings, self.mtu_bytes)
+            needs_recreation, _ = tunnel_differences(link, *identity, settings, self.mtu_bytes)
             if not needs_recreation and not self._change_source(link, desired):
                 needs_recreation = ["it is of another family"]
             if needs_recreation:
@@ -172,8 +176,9 @@ class OverlayDevice:
             link = self._find(self.name)
             if link is None:
                 raise NetworkError(f"VXLAN device {self.name} vanished while it was made: is another daemon here?")
-        _, fixable = tunnel_differences(link, *shape, settings, self.mtu_bytes)
-        # A loose rp_filter is reset without being reported. Without a default route, it drops outside clients' packets.
+        _, fixable = tunnel_differences(link, *identity, settings, self.mtu_bytes)
+        # Loose rp_filter is reset too, but not reported as a repair. On a host without a default route, loose mode
+        # would drop the packets of outside clients.
         if fixable or not settings.items() <= link.settings.items():
             repairs += of_kind(DEVICE, (f"device {self.name}: {message}" for message in fixable))
             if ipv6_support.is_on(link.name):

@@ -95,7 +95,8 @@ class Forwarding:
 def needed_by_others(*, ipv6: bool) -> str:
     """Returns why other programs need forwarding, or "" if they do not.
 
-    Docker and VPNs enable it once and never check again. An interface needs IPv6 forwarding if it has a global address.
+    Docker and VPNs enable forwarding once and never check again. An interface needs IPv6 forwarding if it has a global
+    address.
     """
     with Netlink(NETLINK_ROUTE) as netlink:
         links = filter(None, map(read_link, netlink.dump(list_links())))

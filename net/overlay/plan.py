@@ -1,4 +1,8 @@
-"""Plans the links, routes, neighbours and rules with which a host reaches the others. Pure."""
+"""Plans the links, routes, neighbours and rules with which a host reaches the others. Pure.
+
+A connection that entered the cluster at another host has a mark with that host's unique number (its ordinal). A routing
+rule sends the replies to that host's "return" table. A host's tunnel address is its address on the overlay.
+"""
 
 from __future__ import annotations
 
@@ -31,13 +35,13 @@ from net.overlay.wireguard_plan import remote_address, routes_of
 # The outer IP, UDP and VXLAN headers, and the inner Ethernet header (RFC 7348, section 5).
 TUNNEL_OVERHEAD_BYTES = 50
 TUNNEL_OVERHEAD_IPV6_BYTES = 70
-RETURN_TABLE_FIRST = 0x46570000  # "FW": the table of host N is this plus N
+RETURN_TABLE_FIRST = 0x46570000  # "FW" in ASCII; the return table of the host with ordinal N is this plus N
 PREFERENCE_SKIP = 9000
 PREFERENCE_RETURN = 9001
 PREFERENCE_END = 9002
-# A marked packet is matched against the rules one by one, so all but the first hosts are in groups that it jumps to.
-# The groups come after the rules of the main and default tables, so that no jump takes an unmarked packet past another
-# program's rules.
+# A marked packet is matched against the rules one by one, so the rules of all but the first GROUP_HOSTS hosts are split
+# into groups, and the packet jumps to its group. The groups come after the rules of the main and default tables, so
+# that no jump takes an unmarked packet past another program's rules.
 GROUP_HOSTS = 128
 PREFERENCE_GROUPS = 40_000
 _PREFERENCE_UNKNOWN_HOST = PREFERENCE_GROUPS + 65_536 // GROUP_HOSTS
@@ -126,6 +130,7 @@ def overlay_of_hosts(
 
 
 def last_group(desired: DesiredNetwork) -> int:
+    """Returns the number of the last group of routing rules that the hosts need."""
     return max(map(attrgetter("ordinal"), desired.hosts), default=0) // GROUP_HOSTS
 
 

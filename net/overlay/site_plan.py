@@ -9,7 +9,8 @@ from net.overlay.wireguard_plan import wireguard_bytes
 from proto.rules.paths import SITE_POOL, SITE_POOL_IPV6, site_pool
 
 INTERNET_MTU_BYTES = 1500  # the largest MTU of a path between sites, whatever a host's interface supports
-# Daemons' TCP segments fit a path of 1280 bytes. Their session must work before the path has been measured.
+# Daemons' TCP segments fit a path of 1280 bytes. A host's connection to the leader must work before the path MTU has
+# been measured.
 SEGMENT_BYTES_MAX = 1280 - 80 - 60
 
 _HALVES = {pool: tuple(map(str, ip_network(pool).subnets())) for pool in (SITE_POOL, SITE_POOL_IPV6)}
@@ -25,7 +26,10 @@ def guard_route(address: str) -> Route:
 
 
 def site_routes(address: str, device: int) -> list[Route]:
-    """Routes both halves of the pool into the tunnel, overriding the guard. `address` is this host's inner one."""
+    """Returns routes that lead both halves of the tunnel's address pool into the tunnel, which overrides `guard_route`.
+
+    `address` is this host's address inside the tunnel.
+    """
     halves = _HALVES[site_pool(address)]
     return [Route(TABLE_MAIN, half, ROUTE_UNICAST, "", device, address, 0, SEGMENT_BYTES_MAX) for half in halves]
 

@@ -1,7 +1,7 @@
 """Manages the WireGuard device through which a host reaches other sites, with its routes.
 
-It is a separate layer below the overlay. Consensus and the session need it before the host knows anything else about
-its network, and its key never changes.
+It is a separate layer below the overlay. Raft and the connection to the leader need it before the host knows anything
+else about its network, and its key never changes.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class DesiredTunnel:
     address: str  # this host's address inside the tunnel
     underlay_address: str  # this host's address on its interface
     peers: Collection[SitePeer]  # a `KeyedCollection` by PEER_KEY makes one change among thousands cheap
-    complete: bool = True  # if False, the device keeps unlisted peers, with their sessions and endpoints
+    complete: bool = True  # if False, the device keeps unlisted peers, with their WireGuard sessions and endpoints
 
 
 class SiteTunnel:
@@ -120,7 +120,10 @@ class SiteTunnel:
 
 
 def remove_guard_routes(netlink: Netlink) -> None:
-    """Removes the guard routes. The tunnel and the overlay both add them, so both call this. Raises KernelError."""
+    """Removes the `unreachable` routes that keep traffic for other sites off the default route.
+
+    The tunnel and the overlay both add them, so both call this. Raises KernelError.
+    """
     guards = [routes.delete_route(guard_route(pool)) for pool in (SITE_POOL, SITE_POOL_IPV6)]
     for _, error in netlink.execute_all(guards):
         if error.code not in (errno.ENOENT, errno.ESRCH, errno.EOPNOTSUPP, errno.EAFNOSUPPORT):

@@ -2,6 +2,8 @@
 
 It uses the kernel's WireGuard if available, and otherwise `wireguard-go`. If neither works, `problem` says why and
 nothing is sent to other hosts. There is no fallback to plaintext.
+
+An epoch is one generation of keys for the whole cluster, and has its own device.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ from net.overlay.wireguard_plan import (
 
 log = logging.getLogger(__name__)
 
-GREET_KEEPALIVE_SECONDS = 25
+HANDSHAKE_KEEPALIVE_SECONDS = 25
 
 
 @dataclass
@@ -38,10 +40,10 @@ class _AppliedState:
 
     epoch: int
     public_key: bytes
-    number: int
+    number: int  # the interface index
     implementation: Implementation
-    told: dict[bytes, Peer] = field(default_factory=dict)  # the peers as this process last configured them
-    greeted: list[Peer] = field(default_factory=list)  # peers whose keepalives still have to be turned off
+    configured: dict[bytes, Peer] = field(default_factory=dict)  # the peers as this process last configured them
+    with_keepalive: list[Peer] = field(default_factory=list)  # peers whose keepalives still have to be turned off
     awaited: set[bytes] = field(default_factory=set)  # keys of peers that should start the handshake
 
 
@@ -50,11 +52,11 @@ class WireGuard:
 
     def __init__(self, prefix: str, keys: WireGuardKeys, run_folder: Path) -> None:
         self.problem = ""
-        self.with_endpoints: Container[str] = ()  # node ids of the hosts on which this one knows an endpoint
+        self.with_endpoints: Container[str] = ()  # ids of the hosts that run a task that this host knows
         self._prefix = prefix
         self._keys = keys
         self._links = WireGuardLinks(run_folder)
-        self._known: dict[str, _AppliedState] = {}
+        self._known: dict[str, _AppliedState] = {}  # by device name
         self._leftovers_removed = False
 
     def close(self) -> None:
@@ -129,9 +131,9 @@ class WireGuard:
         if state is None or state.number != link.number:
             implementation.came_up(device.name, device.port)
             state = _AppliedState(device.epoch, self._keys.public(device.epoch), link.number, implementation)
-        elif observed.peers.keys() != state.told.keys():
+        elif observed.peers.keys() != state.configured.keys():
             repairs.append("its peers were changed")
-        state.told = {key: peer for key, peer in state.told.items() if key in observed.peers}
+        state.configured = {key: peer for key, peer in state.configured.items() if key in observed.peers}
         self._disable_keepalives(device.name, state)
         self._remove_unknown_peers(device, state, observed)
         return state, repairs
@@ -140,21 +142,21 @@ class WireGuard:
         """Updates the device's peers, and starts handshakes with new ones by enabling keepalives.
 
         Otherwise the first packets would wait for the handshake. Two simultaneous handshakes cancel each other, and
-        WireGuard retries only after 5 s. So the host with the lower key starts at once, and the other when it begins to
-        send with the new keys.
+        WireGuard retries only after 5 s. So the host with the lower key starts at once. The other host starts when it
+        begins to send with the new keys (`in_use`).
         """
-        change = peer_change(device.peers, state.told, state.told)
+        change = peer_change(device.peers, state.configured, state.configured)
         if change.put or change.removed or (in_use and state.awaited):
             own_key = state.public_key
             new_keys = state.awaited | {peer.public_key for peer in change.put}
             state.awaited = {key for key in new_keys if key < own_key and not in_use}
-            greet_now = new_keys - state.awaited - device.distant
-            if quiet_peers := [peer for peer in change.put if peer.public_key not in greet_now]:
+            handshake_now = new_keys - state.awaited - device.distant
+            if quiet_peers := [peer for peer in change.put if peer.public_key not in handshake_now]:
                 state.implementation.set_peers(device.name, quiet_peers, ())
-            greeted = [peer for key, peer in device.peers.items() if key in greet_now]
-            state.implementation.set_peers(device.name, greeted, change.removed, GREET_KEEPALIVE_SECONDS)
-            state.greeted += greeted
-            state.told = dict(device.peers)
+            handshake_peers = [peer for key, peer in device.peers.items() if key in handshake_now]
+            state.implementation.set_peers(device.name, handshake_peers, change.removed, HANDSHAKE_KEEPALIVE_SECONDS)
+            state.with_keepalive += handshake_peers
+            state.configured = dict(device.peers)
         self._known[device.name] = state
 
     @staticmethod
@@ -163,15 +165,15 @@ class WireGuard:
         unknown_keys = [key for key in observed.peers if key not in device.peers]
         if unknown_keys:
             state.implementation.set_peers(device.name, (), unknown_keys)
-            state.told = {key: peer for key, peer in state.told.items() if key in device.peers}
+            state.configured = {key: peer for key, peer in state.configured.items() if key in device.peers}
 
     @staticmethod
     def _disable_keepalives(name: str, state: _AppliedState) -> None:
         """Disables the keepalives that triggered the first handshakes, so that idle hosts send nothing."""
-        remaining = [peer for peer in state.greeted if peer.public_key in state.told]
+        remaining = [peer for peer in state.with_keepalive if peer.public_key in state.configured]
         if remaining:
             state.implementation.set_peers(name, remaining, ())
-        state.greeted = []
+        state.with_keepalive = []
 
     def _remove(self, name: str) -> None:
         self._known.pop(name, None)

@@ -1,7 +1,7 @@
 """Runs `wireguard-go` on kernels without WireGuard: one process per device, configured over its Unix socket.
 
-Each process has its own session and outlives fairwayd. A file records it for the next fairwayd, and its socket shows
-whether the device is alive.
+Each process runs in its own session (setsid) and outlives fairwayd. A file records its pid for the next fairwayd, and
+its socket shows whether the device is alive.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ KEY_BYTES = 32
 
 
 class WireGuardKeys:
-    """Stores one key file per epoch in a folder."""
+    """Stores one key file in a folder for each epoch, which is one generation of the cluster's keys."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder

@@ -69,13 +69,15 @@ class WireGuardLinks:
         }
         settings = {links.CONF_REVERSE_PATH_FILTER: _reverse_path_filter()}
         present_filter = link.settings.get(links.CONF_REVERSE_PATH_FILTER)
-        down = not link.up or link.mtu_bytes != mtu_bytes
-        if down or present_filter not in (*settings.values(), links.LOOSE_FILTER):
+        needs_link_setup = not link.up or link.mtu_bytes != mtu_bytes
+        if needs_link_setup or present_filter not in (*settings.values(), links.LOOSE_FILTER):
             if ipv6_support.kernel_has_ipv6():
                 self._netlink.execute(links.without_ipv6_address(link.number, link.name))
             self._netlink.execute(links.set_link(link.number, link.name, mtu_bytes=mtu_bytes, settings=settings))
             repairs.append(
-                f"it was not up with an MTU of {mtu_bytes} bytes" if down else f"rp_filter was {present_filter}"
+                f"it was not up with an MTU of {mtu_bytes} bytes"
+                if needs_link_setup
+                else f"rp_filter was {present_filter}"
             )
         if ":" in inner:
             ipv6_support.turn_on(link.name)
@@ -123,6 +125,9 @@ class WireGuardLinks:
 
 
 def _reverse_path_filter() -> int:
-    """Returns the weakest rp_filter (see device.py). During a rotation, replies leave by the other device."""
+    """Returns the weakest rp_filter (see device.py).
+
+    During a key rotation, a reply may leave by another WireGuard device than the request came in by.
+    """
     global_filter = Path("/proc/sys/net/ipv4/conf/all/rp_filter").read_text().strip()
     return 0 if global_filter == "0" else 2

@@ -25,7 +25,7 @@ INNER_HALVES_IPV6 = ("fdfa:6972:7761:7900::/113", "fdfa:6972:7761:7900::8000/113
 # IP, UDP, WireGuard's header and its tag (https://www.wireguard.com/protocol/).
 OVERHEAD_BYTES = 60
 OVERHEAD_IPV6_BYTES = 80
-GREETED_ALL_PEERS_MAX = 32  # with more peers, only those with endpoints get an early handshake, to limit the load
+GREETED_ALL_PEERS_MAX = 32  # with more peers, only those with known tasks get an early handshake, to limit the load
 
 
 class Peer(NamedTuple):
@@ -89,7 +89,11 @@ def _inner_address(ordinal: int, *, ipv6: bool) -> str:
 
 
 def overhead_bytes(desired: DesiredNetwork) -> int:
-    """Returns WireGuard's total overhead per packet. It counts from when encryption is prepared, before its use."""
+    """Returns WireGuard's total overhead per packet.
+
+    It applies as soon as keys exist, even before hosts send with them. The tunnel between sites ("stretched") adds a
+    second layer.
+    """
     layers = bool(desired.config.encryption.epochs) + desired.config.stretched
     return layers * wireguard_bytes(desired.local.address)
 
@@ -110,30 +114,31 @@ def tunnel_source(desired: DesiredNetwork) -> str:
 
 
 def accepts_clear(encryption: Encryption) -> bool:
+    """Returns whether hosts accept unencrypted packets, which count as epoch 0."""
     return 0 in encryption.receiving
 
 
-def devices_of(desired: DesiredNetwork, prefix: str, with_endpoints: Container[str] = ()) -> list[Device]:
-    """Returns a device for each receiving epoch, with the sending one first.
+def devices_of(desired: DesiredNetwork, prefix: str, hosts_with_tasks: Container[str] = ()) -> list[Device]:
+    """Returns a device for each epoch that this host accepts, starting with the epoch that it sends with.
 
-    `with_endpoints` has the node ids of the hosts on which this one knows an endpoint.
+    `hosts_with_tasks` has the node ids of the hosts that run a task that this host knows.
     """
     encryption = desired.config.encryption
     epochs = sorted(encryption.epochs, key=encryption.sending.__ne__)
-    return [_device(desired, epoch, prefix, with_endpoints) for epoch in epochs]
+    return [_device(desired, epoch, prefix, hosts_with_tasks) for epoch in epochs]
 
 
-def _device(desired: DesiredNetwork, epoch: int, prefix: str, with_endpoints: Container[str]) -> Device:
+def _device(desired: DesiredNetwork, epoch: int, prefix: str, hosts_with_tasks: Container[str]) -> Device:
     port = device_port(desired.config.encryption, epoch)
     device = Device(device_name(prefix, epoch), epoch, port, inner_address(desired.local))
-    greets_all = len(desired.hosts) <= GREETED_ALL_PEERS_MAX + 1
+    early_handshake_for_all = len(desired.hosts) <= GREETED_ALL_PEERS_MAX + 1
     for host in desired.hosts:
         if host.node_id == desired.local.node_id:
             continue
         for key_epoch, key in host.keys:
             if key_epoch == epoch:
                 device.peers[key] = Peer(key, host.address, port, inner_address(host))
-                if not greets_all and host.node_id not in with_endpoints:
+                if not early_handshake_for_all and host.node_id not in hosts_with_tasks:
                     device.distant.add(key)
     return device
 

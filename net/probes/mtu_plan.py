@@ -1,8 +1,8 @@
 """Chooses the packet sizes for path MTU discovery, and derives route MTUs from the results. Pure.
 
 Sizes are those of whole IP packets on the underlay. If a path carries small packets but not the overlay's largest, its
-limit is found by repeatedly dividing the range. Until it recovers, it is probed in every round, and searched again
-occasionally in case the limit has grown.
+limit is found by repeatedly dividing the range. Such a path is probed in every round until it recovers, and the search
+is repeated occasionally in case the limit has grown.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Inspects this host's end of a path, with kernel lookups and time-limited probes."""
+"""Inspects this host's end of a path, with kernel lookups and time-limited probes.
+
+The protobuf fields that end in `_right` say whether a kernel entry is correct, and `there` whether an object exists.
+"""
 
 from __future__ import annotations
 
@@ -249,17 +252,19 @@ def _peer(netlink: Netlink, tunnel: str, host: Host, differences: Collection[str
     }
     entries = (routes.read_forwarding(reply) for reply in netlink.dump(routes.list_forwardings(number)))
     host_by_mac = {entry.mac: entry.address for entry in entries if entry is not None and entry.device == number}
-    # The correct values also depend on encryption and families, so reuse the comparison's result.
-    wrong = {
+    # The correct values depend on encryption and the address family, so take the wrong ones from `differences`.
+    wrong_entries = {
         (difference.kind, word)
         for difference in differences
         if isinstance(difference, Difference)
         for word in difference.split()
     }
     observation.neighbour = macs.get(host.tunnel_address, "")
-    observation.neighbour_right = bool(observation.neighbour) and (NEIGHBOUR, host.tunnel_address) not in wrong
+    observation.neighbour_right = bool(observation.neighbour) and (NEIGHBOUR, host.tunnel_address) not in wrong_entries
     observation.forwarding = host_by_mac.get(host.tunnel_mac, "")
-    observation.forwarding_right = bool(observation.forwarding) and (FORWARDING_ENTRY, host.tunnel_mac) not in wrong
+    observation.forwarding_right = (
+        bool(observation.forwarding) and (FORWARDING_ENTRY, host.tunnel_mac) not in wrong_entries
+    )
     decision = look_up(netlink, host.tunnel_address)
     observation.route_right = decision.device == tunnel
     observation.overlay_large.size_bytes = decision.mtu_bytes

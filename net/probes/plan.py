@@ -1,8 +1,9 @@
 """Decides which hosts are probed when, and what the answers mean. Pure.
 
-Every host probes a rotating sample of the others, so that the cost does not grow with the cluster. In the ring of
-ordinals, period P takes the next `count` hosts after those of period P-1. So each host is also probed by `count` others
-per period, and every pair has been probed after (hosts / count) periods. Failing paths are probed in every period.
+Every host probes a rotating sample of the others, so that the cost does not grow with the cluster. The hosts form a
+ring, sorted by their unique numbers (ordinals). Period P takes the next `count` hosts after those of period P-1. So
+each host is also probed by `count` others per period, and every pair has been probed after (hosts / count) periods.
+Failing paths are probed in every period.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ class PathState:
         rounds = 0 if answered[-1] else min(self.lost_rounds + 1, ROUNDS_UNTIL_FAILED)
         failing = rounds >= ROUNDS_UNTIL_FAILED
         outcomes = (*self.outcomes, *(answered[-1:] if self.failing else answered))
-        while failing and outcomes and not outcomes[-1]:  # an outage says nothing about the path once it works again
+        while failing and outcomes and not outcomes[-1]:  # drop the outage, so that it does not count as loss later
             outcomes = outcomes[:-1]
         outcomes = outcomes[-OUTCOMES_KEPT:]
         loss_fraction = outcomes.count(False) / max(len(outcomes), 1)

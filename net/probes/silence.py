@@ -1,8 +1,8 @@
 """Decides which hosts are silent, from their answers to pings, and which endpoints to avoid because of that. Pure.
 
-Three rules limit the harm of a wrong suspicion. A host that has never answered is not suspected, since its firewall may
-drop pings. After a suspicion ends, the host gets a grace period, which is longer each time. And a service always keeps
-a backend.
+A host is "silent", or suspected, if it has stopped answering pings. Three rules limit the harm of a wrong suspicion. A
+host that has never answered is not suspected, since its firewall may drop pings. After a suspicion ends, the host gets
+a grace period, which is longer each time. And a service always keeps a backend.
 """
 
 from __future__ import annotations
@@ -21,20 +21,22 @@ TIMEOUT_ROUND_TRIPS = 3
 FAST_PINGS_MAX = 60
 SLOW_PING_INTERVAL_S = 1.0
 AWAITED_HOSTS_MAX = 256
-SPARED_S_MIN = 1.0
-SPARED_S_MAX = 600.0
-RECURRING_S_MAX = 10.0  # the grace period doubles if another suspicion ends this soon after it
+GRACE_S_MIN = 1.0
+GRACE_S_MAX = 600.0
+RECURRING_S_MAX = 10.0  # the next grace period doubles if a suspicion ends this soon after the last one
 
 
 @dataclass(slots=True)
 class _AwaitedHost:
+    """Tracks a host that has been pinged and has not answered yet."""
+
     since_s: float
     due_s: float  # when the next ping is due
     pings: int = 0
 
 
 class Silence:
-    """Tracks hosts by their tunnel addresses."""
+    """Tracks which hosts are silent, by their addresses on the overlay."""
 
     def __init__(self) -> None:
         self.silent: set[str] = set()
@@ -64,7 +66,7 @@ class Silence:
         """Ends a suspicion. The host is not suspected again until it has answered a ping."""
         if address in self.silent:
             until_s, length_s = self._grace_periods.get(address, (-math.inf, 0.0))
-            length_s = min(2 * length_s, SPARED_S_MAX) if now_s < until_s + RECURRING_S_MAX else SPARED_S_MIN
+            length_s = min(2 * length_s, GRACE_S_MAX) if now_s < until_s + RECURRING_S_MAX else GRACE_S_MIN
             self._grace_periods[address] = now_s + length_s, length_s
         self._awaited.pop(address, None)
         self._round_trip_s.pop(address, None)

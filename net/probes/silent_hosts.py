@@ -53,7 +53,7 @@ class SilentHosts:
             changed()
 
     async def run(self) -> None:
-        """Runs until cancelled. It sleeps while there is no traffic to other hosts, and none is silent."""
+        """Runs until cancelled. It sleeps while there is no traffic to other hosts and no host is silent."""
         with contextlib.ExitStack() as stack:
             try:
                 pings = self._open_pings(stack)
@@ -73,18 +73,19 @@ class SilentHosts:
     def _poll(self, pings: Pings) -> None:
         silence = self._silence
         now_s = trio.current_time()
-        self._follow_hosts()
+        self._update_hosts()
         for address, sent_s in pings.answers():
             silence.answered(address, sent_s, now_s)
         for address in sorted(pings.destinations()):
-            # A host's tunnel address begins its block, and an IPv6 address ends with the IPv4 one.
+            # Find the host that owns the address. Its overlay ("tunnel") address is the first of its address block, and
+            # the last four bytes of a task's IPv6 address are its IPv4 address.
             if position := bisect.bisect_right(self._blocks, pack_address(address)[-4:], key=lambda block: block[0]):
                 silence.used(self._blocks[position - 1][1], now_s)
         for address in silence.step(now_s):
             pings.send(address, now_s)
         self._publish()
 
-    def _follow_hosts(self) -> None:
+    def _update_hosts(self) -> None:
         if (hosts := self._hosts()) is self._last_hosts:
             return
         before = self._by_address

@@ -2,6 +2,8 @@
 
 The responder listens on all addresses, so that both the underlay and the overlay can be probed, and replies from the
 probed address. It answers only the cluster's hosts, at most ANSWERS_PER_SECOND_MAX times a second.
+
+The same socket carries "notes": short messages between daemons, such as heartbeats.
 """
 
 from __future__ import annotations
@@ -30,9 +32,10 @@ log = logging.getLogger(__name__)
 PROBE_SECONDS_MAX = 1.0
 PROBES_OPEN_MAX = 256
 ANSWERS_PER_SECOND_MAX = 2_000
-_WIREGUARD_PORTS = (Encryption().port, Encryption().port + 1)  # the defaults lie in the ephemeral port range
+# WireGuard's default ports are in the ephemeral range, so probes must avoid them.
+_WIREGUARD_PORTS = (Encryption().port, Encryption().port + 1)
 _ADDRESSES_KEPT_MAX = 256
-_NOTE_COST = 0.25  # a note costs this fraction of an answer, since a leader gets one from every host
+_NOTE_COST = 0.25  # a note counts this much towards the rate limit, since the leader gets one from every host
 _DATAGRAMS_PER_WAKE_MAX = 64
 _REQUESTS_PER_WAKE_MAX = 512
 # Waking up costs several times as much as an answer, so at a high rate requests are batched.

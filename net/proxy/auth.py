@@ -1,4 +1,8 @@
-"""Builds the filters that authenticate the requests of a route. Pure."""
+"""Builds the filters that authenticate the requests of a route. Pure.
+
+The "checker" is Fairway's process for the password hashes that Envoy cannot check. Identity headers are those in which
+authentication tells a service who is calling.
+"""
 
 from __future__ import annotations
 
@@ -31,16 +35,17 @@ _ORIGINAL_REQUEST_HEADERS = {
     "x-forwarded-host": "%REQ(:authority)%",
     "x-forwarded-uri": "%REQ(:path)%",
     "x-forwarded-for": syntax.CLIENT_ADDRESS,
-    # These are nginx's names. Services that know both sets prefer them.
+    # These are nginx's names for the same values. Services that know both sets of names prefer these.
     "x-real-ip": syntax.CLIENT_ADDRESS,
     "x-original-method": "%REQ(:method)%",
     "x-original-uri": "%REQ(:path)%",
     "x-original-url": "%REQ(x-forwarded-proto)%://%REQ(:authority)%%REQ(:path)%",
 }
-# Envoy reports its own failure to a gRPC request with status 200, which the filter would treat as approval. So the auth
-# request gets its Content-Type only as it is sent upstream, and never that of gRPC.
+# Envoy reports its own failure to a gRPC request with status 200, which its ext_authz filter would treat as approval.
+# So the auth request gets its Content-Type only as it is sent upstream, and never that of gRPC.
 _CONTENT_TYPE = "x-fairway-content-type"
-# The filter reuses the request's method, accepts only 200, and keeps only the last of a repeated header.
+# Envoy's ext_authz filter reuses the request's method, accepts only status 200, and keeps only the last value of a
+# repeated header. These scripts work around that.
 _USE_GET_SCRIPT = 'headers:replace(":method", "GET")'
 _AUTH_REQUEST_SCRIPT = """\
 function envoy_on_request(it)
@@ -51,7 +56,7 @@ function envoy_on_request(it)
   {more}
 end
 """
-_ANY_2XX = """\
+_ACCEPT_ANY_2XX = """\
 function envoy_on_response(it)
   local headers, repeated = it:headers(), {}
   if headers:get(":status"):sub(1, 1) ~= "2" then return end
@@ -67,7 +72,7 @@ end
 # host names.
 _HOST = r"(?:[\w.-]+|\[[0-9A-Fa-f:.]+\])(?::[0-9]*)?"
 # Envoy matches one spelling of "Bearer", anywhere in the header. A service must not see a token that Envoy skipped.
-_ONE_BEARER = """\
+_NORMALIZE_BEARER = """\
 function envoy_on_request(it)
   local value = it:headers():get("authorization") or ""
   local lower = value:lower()
@@ -78,22 +83,22 @@ function envoy_on_request(it)
   end
 end
 """
-# This public key is a digest, so nobody has its private key.
+# A key set that matches no token: its public key is a hash value, so nobody has the private key.
 _NO_KEYS = '{"keys":[{"kty":"OKP","crv":"Ed25519","x":"47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU"}]}'
 
 
-def authentication(parts: Parts, entry: Entry) -> Iterator[Json]:
+def authentication(builder: Parts, entry: Entry) -> Iterator[Json]:
     """Yields a route's authentication filters. Raises NotAvailable."""
     route = entry.route
-    if entry.label != MESH_LABEL and (identity_headers := parts.vouched.removed_on(entry.service, route)):
+    if entry.label != MESH_LABEL and (identity_headers := builder.vouched.removed_on(entry.service, route)):
         yield _header_removal_filter(identity_headers)
     if route.HasField("basic_auth"):
-        yield _basic(parts, entry.service.tenant, route.basic_auth)
+        yield _basic(builder, entry.service.tenant, route.basic_auth)
     if route.HasField("jwt_auth"):
-        yield from _jwt(parts, entry.service.tenant, route.jwt_auth)
+        yield from _jwt(builder, entry.service.tenant, route.jwt_auth)
     if route.HasField("external_auth"):
         yield _plain_hosts_only()
-        yield _external(parts, entry.service, route.external_auth)
+        yield _external(builder, entry.service, route.external_auth)
 
 
 def _header_removal_filter(names: Sequence[str]) -> Json:
@@ -128,8 +133,8 @@ def _users(tenant: str, content: bytes) -> tuple[str, str]:
     return checker.FILE_PREFIX + hashlib.sha256(f"{tenant} {text}".encode()).hexdigest()[:32], text
 
 
-def _basic(parts: Parts, tenant: str, file: FileMount) -> Json:
-    name, users = _users(tenant, *parts.files(file))
+def _basic(builder: Parts, tenant: str, file: FileMount) -> Json:
+    name, users = _users(tenant, *builder.files(file))
     if not name:
         return http_filter(
             "basic_auth.v3.BasicAuth",
@@ -137,9 +142,9 @@ def _basic(parts: Parts, tenant: str, file: FileMount) -> Json:
             forward_username_header=checker.USER,
             realm=checker.REALM,
         )
-    parts.users[name] = users
+    builder.users[name] = users
     auth_headers = {checker.TENANT: tenant, checker.FILE: name, checker.CLIENT: syntax.CLIENT_ADDRESS}
-    cluster = _checker(parts, f"passwords>{tenant}/{file.name}")
+    cluster = _checker(builder, f"passwords>{tenant}/{file.name}")
     auth_service = syntax.http_service(cluster, 1000 * (checker.WAIT_S_MAX + checker.CHECK_S_MAX), auth_headers)
     response_options = {"allowed_upstream_headers": _names([checker.USER])}
     return http_filter(
@@ -150,15 +155,15 @@ def _basic(parts: Parts, tenant: str, file: FileMount) -> Json:
     )
 
 
-def _checker(parts: Parts, name: str) -> str:
-    socket = {"endpoint": {"address": {"pipe": {"path": str(parts.settings.folder / checker.SOCKET)}}}}
+def _checker(builder: Parts, name: str) -> str:
+    socket = {"endpoint": {"address": {"pipe": {"path": str(builder.settings.folder / checker.SOCKET)}}}}
     options = typed(
         _OPTIONS,
         explicit_http_config={"http_protocol_options": {}},
         common_http_protocol_options={"idle_timeout": "1s"},  # lets a replaced checker exit after this time
     )
     limits = {"max_connections": CHECKER_CONNECTIONS_MAX, "max_pending_requests": CHECKER_WAITING_MAX}
-    parts.clusters[name] = typed(
+    builder.clusters[name] = typed(
         "config.cluster.v3.Cluster",
         name=name,
         connect_timeout=seconds(AUTH_MS_MAX),
@@ -169,8 +174,10 @@ def _checker(parts: Parts, name: str) -> str:
     return name
 
 
-def _external(parts: Parts, service: Frontend, auth: http.ExternalAuth) -> Json:
-    cluster = _auth_cluster(parts, cluster_of(parts, parts.sibling(service, auth.service), auth.port), auth.method)
+def _external(builder: Parts, service: Frontend, auth: http.ExternalAuth) -> Json:
+    cluster = _auth_cluster(
+        builder, cluster_of(builder, builder.sibling(service, auth.service), auth.port), auth.method
+    )
     auth_service = syntax.http_service(
         cluster, AUTH_MS_MAX, _ORIGINAL_REQUEST_HEADERS | {_CONTENT_TYPE: "%REQ(content-type)%"}
     )
@@ -186,23 +193,25 @@ def _external(parts: Parts, service: Frontend, auth: http.ExternalAuth) -> Json:
     )
 
 
-def _auth_cluster(parts: Parts, cluster: str, method: str) -> str:
+def _auth_cluster(builder: Parts, cluster: str, method: str) -> str:
     """Adds a copy of the cluster for auth requests, since routes to the service must get unchanged responses."""
     name = f"{cluster}/auth{method}"
-    base_cluster = parts.clusters[cluster]
+    base_cluster = builder.clusters[cluster]
     request_script = _AUTH_REQUEST_SCRIPT.format(name=_CONTENT_TYPE, more=method and _USE_GET_SCRIPT)
-    script = http_filter("lua.v3.Lua", default_source_code={"inline_string": request_script + _ANY_2XX})
+    script = http_filter("lua.v3.Lua", default_source_code={"inline_string": request_script + _ACCEPT_ANY_2XX})
     filters = [script, http_filter("upstream_codec.v3.UpstreamCodec")]
     options = base_cluster["typed_extension_protocol_options"][f"envoy.{_OPTIONS}"] | {"http_filters": filters}
-    parts.clusters[name] = base_cluster | {
+    builder.clusters[name] = base_cluster | {
         "name": name,
         "typed_extension_protocol_options": {f"envoy.{_OPTIONS}": options},
     }
     return name
 
 
-def _jwt(parts: Parts, tenant: str, auth: http.JwtAuth) -> Iterator[Json]:
-    keys = parts.desired.key_sets.get((tenant, key_set_name(auth))) if auth.url else text_in(*parts.files(auth.keys))
+def _jwt(builder: Parts, tenant: str, auth: http.JwtAuth) -> Iterator[Json]:
+    keys = (
+        builder.desired.key_sets.get((tenant, key_set_name(auth))) if auth.url else text_in(*builder.files(auth.keys))
+    )
     if not keys:  # still plan the route, so that its deploy validates it
         yield http_filter("fault.v3.HTTPFault", abort={"http_status": 503, "percentage": syntax.share(0)})
     provider = truthy_fields(
@@ -213,5 +222,5 @@ def _jwt(parts: Parts, tenant: str, auth: http.JwtAuth) -> Iterator[Json]:
         claim_to_headers=[{"header_name": name, "claim_name": claim} for name, claim in sorted(auth.claims.items())],
     )
     rule = {"match": {"prefix": ""}, "requires": {"provider_name": "route"}}
-    yield syntax.script("bearer", _ONE_BEARER)
+    yield syntax.script("bearer", _NORMALIZE_BEARER)
     yield http_filter("jwt_authn.v3.JwtAuthentication", providers={"route": provider}, rules=[rule])

@@ -1,4 +1,8 @@
-"""Removes the tasks of silent hosts from the proxy's load balancing, where a false suspicion is harmless. Pure."""
+"""Removes the tasks of silent hosts from the proxy's load balancing, where a false suspicion is harmless. Pure.
+
+A host is silent if it has stopped answering pings. An address is "abortable" if pending connection attempts to it may
+be aborted, because the proxy will retry their requests elsewhere.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +39,11 @@ def avoid_silent_hosts(desired: DesiredProxy, silent_node_ids: Collection[str]) 
 
 
 def _avoided_addresses(service: Frontend, endpoints: Sequence[Endpoint], silent_node_ids: Collection[str]) -> set[str]:
-    """Returns the addresses to avoid. Each version of a canary keeps a task, or the other would get all requests."""
+    """Returns the addresses to avoid.
+
+    During a canary rollout, the old and the new revision each keep a task. Otherwise one of them would get all
+    requests.
+    """
     versions = (
         [endpoint for endpoint in endpoints if is_canary(service, endpoint) == is_new] for is_new in (False, True)
     )

@@ -24,12 +24,12 @@ _PARAMETERS = {
 }
 
 
-def transport_to(parts: Parts, target: Frontend, tls: BackendTls, alpn: Sequence[str]) -> Json:
+def transport_to(builder: Parts, target: Frontend, tls: BackendTls, alpn: Sequence[str]) -> Json:
     """Returns the TLS transport socket for connections to `target`. Raises NotAvailable."""
     name = tls.server_name or target.service
     context = truthy_fields(alpn_protocols=list(alpn), tls_params=_PARAMETERS)
     if not tls.unverified:
-        custom_cas = [{"inline_string": authorities_in(pem)} for pem in parts.files(tls.ca)]
+        custom_cas = [{"inline_string": authorities_in(pem)} for pem in builder.files(tls.ca)]
         context["validation_context"] = {
             "trusted_ca": custom_cas[0] if custom_cas else {"filename": certifi.where()},
             "match_typed_subject_alt_names": [{"san_type": "DNS", "matcher": {"exact": name}}],

@@ -82,11 +82,11 @@ end
 """
 
 
-def error_pages(parts: Parts, route: http.Route) -> Json:
+def error_pages(builder: Parts, route: http.Route) -> Json:
     configured_headers = {name.lower() for name in (*route.response_headers.set, *route.response_headers.add)}
     context: Json = {"type": HTML, "remove": [name for name in _BODY_HEADERS if name not in configured_headers]}
     for number, page in reversed(list(enumerate(route.error_pages))):
-        context[f"page {number}"] = text_in(*parts.files(page.page))
+        context[f"page {number}"] = text_in(*builder.files(page.page))
         context |= dict.fromkeys(map(str, page.statuses), f"page {number}")
     return syntax.script("error pages", _ERROR_PAGES, context)
 

@@ -1,12 +1,12 @@
 """Defines the constants that Envoy, the password checker and the daemon share."""
 
 # Headers of Envoy's auth request, in addition to Authorization.
-TENANT = "x-tenant"
-FILE = "x-file"
-CLIENT = "x-client"
+TENANT = "x-tenant"  # the tenant of the route
+FILE = "x-file"  # the name of the users file
+CLIENT = "x-client"  # the client's address
 USER = "x-forwarded-user"  # the response header with the user's name
 REALM = "Login"
-SOCKET = "passwords"  # in the proxy's folder
-FILE_PREFIX = "users-"  # in the proxy's folder
+SOCKET = "passwords"  # the checker's Unix socket in the proxy's folder
+FILE_PREFIX = "users-"  # the name prefix of the users files in the proxy's folder
 WAIT_S_MAX = 10  # the longest wait in the queue
 CHECK_S_MAX = 20  # the longest time for hashing

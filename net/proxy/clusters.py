@@ -1,4 +1,7 @@
-"""Builds Envoy's clusters: a service's tasks, their load balancing, and how they are reached. Pure."""
+"""Builds Envoy's clusters: a service's tasks, their load balancing, and how they are reached. Pure.
+
+"Cluster" here means Envoy's: a group of upstream endpoints. A `Frontend` is a service.
+"""
 
 from __future__ import annotations
 
@@ -31,8 +34,9 @@ TCP_BUFFER_BYTES_MAX = 256 << 10
 # Detects a dead peer, and keeps an idle connection in the tables of NAT gateways. Times are in seconds.
 KEEPALIVE = {"keepalive_time": 60, "keepalive_interval": 15, "keepalive_probes": 8}
 # TCP_LINGER2: no TIME_WAIT after the last answer, or 500 requests a second to one task would use up the ports.
-_FORGET_AT_CLOSE = {"level": 6, "name": 8, "int_value": -1}
-# If other regions can take over, all tasks or gateways may be ejected. Only then are they all tried again.
+_NO_TIME_WAIT = {"level": 6, "name": 8, "int_value": -1}
+# Outlier detection for a service that can fail over to other regions. Envoy may eject all of its tasks or gateways.
+# Panic mode, which tries all of them again, begins only when none is left.
 EJECTION_SETTINGS: Json = {
     "common_lb_config": {"healthy_panic_threshold": {"value": 1}},
     "outlier_detection": {
@@ -53,40 +57,40 @@ HTTP_OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
 
 
 def cluster_of(
-    parts: Parts, target: Frontend, port: int = 0, caller: Frontend | None = None, way: Way | None = None
+    builder: Parts, target: Frontend, port: int = 0, caller: Frontend | None = None, backend: Way | None = None
 ) -> str:
     """Adds the cluster of `target`'s ready tasks, and returns its name. Raises NotAvailable.
 
-    `caller` is None for the ingress. `way` may override the service's protocol.
+    `caller` is None for the ingress. `backend` may override the service's protocol.
     """
     http = target.http
     port = port or target.http.port
     if not port:
-        raise NotAvailable  # a rollback removed the port
+        raise NotAvailable  # a rollback has removed the service's HTTP port
     name = f"{full_name(caller) if caller is not None else INGRESS}>{full_name(target)}/{port}"
-    meshed = port == mesh_port(target)
-    protocol = backend_protocol(http, way)
-    if not meshed and protocol != backend_protocol(http):
+    is_mesh_port = port == mesh_port(target)
+    protocol = backend_protocol(http, backend)
+    if not is_mesh_port and protocol != backend_protocol(http):
         tls = protocol.tls.SerializeToString(deterministic=True) if protocol.tls is not None else b""
         name += f"/h{1 + protocol.http2}-{hashlib.sha256(tls).hexdigest()[:16]}"
 
-    def plan(cluster_parts: Parts) -> Json:
-        secured = meshed or target.service_id == WEB_PAGE  # tokens and cookies cross the network
+    def plan(cluster_builder: Parts) -> Json:
+        uses_mutual_tls = is_mesh_port or target.service_id == WEB_PAGE  # tokens and cookies cross the network
         subsets = {"fallback_policy": "ANY_ENDPOINT", "subset_selectors": [{"keys": [CANARY]}]}
         config = {
             **(
-                _through_mesh(cluster_parts, name, target, caller)
-                if secured
-                else _direct(cluster_parts, name, target, protocol)
+                _through_mesh(cluster_builder, name, target, caller)
+                if uses_mutual_tls
+                else _direct(cluster_builder, name, target, protocol)
             ),
-            **_balanced_cluster(cluster_parts, name, target, MESH_IN_PORT if meshed else port),
+            **_balanced_cluster(cluster_builder, name, target, MESH_IN_PORT if is_mesh_port else port),
             **truthy_fields(lb_subset_config=http.canary_header and subsets),
         }
-        if not secured and not protocol.http2:
-            _add_single_use(cluster_parts, config)
+        if not uses_mutual_tls and not protocol.http2:
+            _add_single_use(cluster_builder, config)
         return config
 
-    parts.shared_cluster(name, plan)
+    builder.shared_cluster(name, plan)
     return name
 
 
@@ -95,33 +99,33 @@ def single_use_name(cluster: str) -> str:
     return f"{cluster}/once"
 
 
-def _add_single_use(parts: Parts, config: Json) -> None:
+def _add_single_use(builder: Parts, config: Json) -> None:
     name = single_use_name(config["name"])
     options = config["typed_extension_protocol_options"][f"envoy.{HTTP_OPTIONS}"]
     single_use = options["common_http_protocol_options"] | {"max_requests_per_connection": 1}
-    parts.clusters[name] = config | {
+    builder.clusters[name] = config | {
         "name": name,
         "typed_extension_protocol_options": {
             f"envoy.{HTTP_OPTIONS}": options | {"common_http_protocol_options": single_use}
         },
-        "upstream_bind_config": {"socket_options": [_FORGET_AT_CLOSE]},
+        "upstream_bind_config": {"socket_options": [_NO_TIME_WAIT]},
     }
 
 
-def tcp_cluster(parts: Parts, name: str, target: Frontend, port: int) -> Json:
+def tcp_cluster(builder: Parts, name: str, target: Frontend, port: int) -> Json:
     return typed(
         "config.cluster.v3.Cluster",
         name=name,
-        connect_timeout=f"{parts.settings.connect_timeout_s}s",
+        connect_timeout=f"{builder.settings.connect_timeout_s}s",
         circuit_breakers=breakers(target.http),
         upstream_connection_options={"tcp_keepalive": KEEPALIVE},
         per_connection_buffer_limit_bytes=TCP_BUFFER_BYTES_MAX,
-        **_balanced_cluster(parts, name, target, port),
+        **_balanced_cluster(builder, name, target, port),
     )
 
 
-def _balanced_cluster(parts: Parts, name: str, target: Frontend, port: int) -> Json:
-    assignment = _assignment(parts, name, target, port)
+def _balanced_cluster(builder: Parts, name: str, target: Frontend, port: int) -> Json:
+    assignment = _assignment(builder, name, target, port)
     outliers = _outliers(target.http)
     config = {"lb_policy": Http.Balance.Name(target.http.balance).removeprefix("BALANCE_")}
     if not target.export.failover:
@@ -137,75 +141,77 @@ def _balanced_cluster(parts: Parts, name: str, target: Frontend, port: int) -> J
     )
 
 
-def _direct(parts: Parts, name: str, target: Frontend, protocol: BackendProtocol) -> Json:
-    config = plain_cluster(parts, name, target.http, http2=protocol.http2)
+def _direct(builder: Parts, name: str, target: Frontend, protocol: BackendProtocol) -> Json:
+    config = plain_cluster(builder, name, target.http, http2=protocol.http2)
     if protocol.tls is not None:
-        config["transport_socket"] = transport_to(parts, target, protocol.tls, ["h2" if protocol.http2 else "http/1.1"])
+        config["transport_socket"] = transport_to(
+            builder, target, protocol.tls, ["h2" if protocol.http2 else "http/1.1"]
+        )
     return config
 
 
-def addressed_task(parts: Parts, target: Frontend, caller: Frontend) -> str:
+def addressed_task(builder: Parts, target: Frontend, caller: Frontend) -> str:
     """Adds the cluster for mesh calls to one task's address. Proxies always reach each other over IPv4."""
     name = f"{full_name(caller)}>{full_name(target)}/task"
     tasks = [
         {
             "endpoint": {"address": socket_address(address, MESH_IN_PORT)},
-            "metadata": {"filter_metadata": {"envoy.lb": {ADDRESS: parts.both_families(address)}}},
+            "metadata": {"filter_metadata": {"envoy.lb": {ADDRESS: builder.both_families(address)}}},
         }
-        for address in sorted(endpoint.address for endpoint in parts.desired.endpoints.get(target.service_id, ()))
+        for address in sorted(endpoint.address for endpoint in builder.desired.endpoints.get(target.service_id, ()))
     ]
-    parts.clusters[name] = _through_mesh(parts, name, target, caller) | {
+    builder.clusters[name] = _through_mesh(builder, name, target, caller) | {
         "load_assignment": {"cluster_name": name, "endpoints": [{"lb_endpoints": tasks}]},
         "lb_subset_config": {"subset_selectors": [{"keys": [ADDRESS]}], "list_as_any": True},
     }
     return name
 
 
-def add_tunnel_cluster(parts: Parts, cluster: str) -> str:
-    """Adds a copy of the cluster for tunnels, and returns its name.
+def add_tunnel_cluster(builder: Parts, cluster: str) -> str:
+    """Adds a copy of the cluster for CONNECT tunnels, and returns its name.
 
     It uses HTTP/2, which supports half-close. Tunnels share no connection, so a stalled one blocks no other.
     """
     name = f"{cluster}/tunnel"
     single_stream = {"http2_protocol_options": {"max_concurrent_streams": 1}}
-    config = parts.clusters[cluster]
+    config = builder.clusters[cluster]
     options = config["typed_extension_protocol_options"][f"envoy.{HTTP_OPTIONS}"] | {
         "explicit_http_config": single_stream
     }
-    parts.clusters[name] = config | {
+    builder.clusters[name] = config | {
         "name": name,
         "typed_extension_protocol_options": {f"envoy.{HTTP_OPTIONS}": options},
     }
     return name
 
 
-def local_task(parts: Parts, target: Frontend) -> str:
+def local_task(builder: Parts, target: Frontend) -> str:
     """Adds the cluster for calls that another proxy has sent to a task of this host."""
     name = f"mesh>{full_name(target)}"
-    parts.clusters[name] = plain_cluster(parts, name, target.http) | {
-        "circuit_breakers": breakers(Http()),  # the callers' proxies have applied those of the service
+    builder.clusters[name] = plain_cluster(builder, name, target.http) | {
+        "circuit_breakers": breakers(Http()),  # the callers' proxies have applied the service's own limits
         "type": "ORIGINAL_DST",
         "lb_policy": "CLUSTER_PROVIDED",
         "original_dst_lb_config": {"upstream_port_override": target.http.port},
     }
     if not target.http.http2:
-        _add_single_use(parts, parts.clusters[name])
+        _add_single_use(builder, builder.clusters[name])
     return name
 
 
-def own_http2(parts: Parts, name: str, endpoints: Sequence[Json]) -> Json:
+def own_http2(builder: Parts, name: str, endpoints: Sequence[Json]) -> Json:
     """Returns an HTTP/2 cluster whose endpoints are listeners of our own proxies."""
-    config = plain_cluster(parts, name, Http(http2=True, connection_idle_ms=MESH_IDLE_MS))
+    config = plain_cluster(builder, name, Http(http2=True, connection_idle_ms=MESH_IDLE_MS))
     return config | {"load_assignment": {"cluster_name": name, "endpoints": endpoints}}
 
 
-def plain_cluster(parts: Parts, name: str, http: Http, idle_ms: int = 0, http2: bool | None = None) -> Json:
+def plain_cluster(builder: Parts, name: str, http: Http, idle_ms: int = 0, http2: bool | None = None) -> Json:
     protocol = "http2_protocol_options" if (http.http2 if http2 is None else http2) else "http_protocol_options"
     options = typed(
         HTTP_OPTIONS,
         explicit_http_config={protocol: TO_SERVERS[protocol]},
         common_http_protocol_options=truthy_fields(
-            **response_limits(parts.settings),
+            **response_limits(builder.settings),
             idle_timeout=seconds(idle_ms or http.connection_idle_ms or IDLE_MS),
             max_requests_per_connection=http.connection_requests_max,
         ),
@@ -213,17 +219,17 @@ def plain_cluster(parts: Parts, name: str, http: Http, idle_ms: int = 0, http2: 
     return typed(
         "config.cluster.v3.Cluster",
         name=name,
-        connect_timeout=f"{parts.settings.connect_timeout_s}s",
+        connect_timeout=f"{builder.settings.connect_timeout_s}s",
         per_connection_buffer_limit_bytes=BUFFER_BYTES_MAX,
         circuit_breakers=breakers(http),
         typed_extension_protocol_options={f"envoy.{HTTP_OPTIONS}": options},
     )
 
 
-def _through_mesh(parts: Parts, name: str, target: Frontend, caller: Frontend | None) -> Json:
-    context = parts.mutual_tls(caller, {"exact": spiffe_id(parts.desired.cluster_id, target)})
+def _through_mesh(builder: Parts, name: str, target: Frontend, caller: Frontend | None) -> Json:
+    context = builder.mutual_tls(caller, {"exact": spiffe_id(builder.desired.cluster_id, target)})
     tls = extension("transport_sockets.tls.v3.UpstreamTlsContext", sni=target.service_id, common_tls_context=context)
-    return plain_cluster(parts, name, target.http, MESH_IDLE_MS) | {"transport_socket": tls}
+    return plain_cluster(builder, name, target.http, MESH_IDLE_MS) | {"transport_socket": tls}
 
 
 def breakers(http: Http) -> Json:
@@ -251,9 +257,9 @@ def _outliers(http: Http) -> Json:
     }
 
 
-def _assignment(parts: Parts, name: str, target: Frontend, port: int) -> Json:
+def _assignment(builder: Parts, name: str, target: Frontend, port: int) -> Json:
     ready = sorted(
-        (endpoint for endpoint in parts.desired.endpoints.get(target.service_id, ()) if endpoint.ready),
+        (endpoint for endpoint in builder.desired.endpoints.get(target.service_id, ()) if endpoint.ready),
         key=lambda endpoint: endpoint.address,
     )
     groups: dict[bool, list[Json]] = {}
@@ -267,11 +273,11 @@ def _assignment(parts: Parts, name: str, target: Frontend, port: int) -> Json:
             endpoint["metadata"] = {
                 "filter_metadata": {"envoy.lb": {CANARY: "always" if is_canary(target, task) else "never"}}
             }
-        groups.setdefault(target.http.zone_first and task.zone != parts.desired.zone, []).append(endpoint)
+        groups.setdefault(target.http.zone_first and task.zone != builder.desired.zone, []).append(endpoint)
     ranked = [
         {"priority": rank, "lb_endpoints": groups[is_remote_zone]} for rank, is_remote_zone in enumerate(sorted(groups))
     ]
-    if not ranked and target.HasField("export"):  # without a group, Envoy would keep its old count of tasks
+    if not ranked and target.HasField("export"):  # without an endpoint group, Envoy would keep its old count of tasks
         ranked = [{"lb_endpoints": []}]
     return {"cluster_name": name, "endpoints": ranked}
 

@@ -2,7 +2,7 @@
 
 Such calls are "crossings" (`Crossing` in model.py), and net/firewall/regions.py redirects them here. As in the mesh,
 the source address identifies the caller. The matcher that selects a filter chain is separate from the chains, so that
-tasks can come and go without closing any.
+tasks can come and go without changing a chain, which would close its connections.
 """
 
 from __future__ import annotations
@@ -26,22 +26,24 @@ from proto.http_pb2 import Route
 CROSSINGS = "crossings"
 
 
-def plan_crossings(parts: Parts) -> tuple[list[Json], list[Json]]:
+def plan_crossings(builder: Parts) -> tuple[list[Json], list[Json]]:
     """Returns the listeners and their route configurations."""
     chains = []
-    hosts = []
+    virtual_hosts = []
     actions: dict[str, dict[str, dict[str, Json]]] = {}  # destination address -> port -> source address -> action
-    for crossing in parts.desired.crossings:
+    for crossing in builder.desired.crossings:
         name = host_name_for(crossing.caller.service_id, crossing.vip, str(crossing.port))
         with contextlib.suppress(NotAvailable):
-            if route := _route(parts, crossing):
-                hosts.append({"domains": [name], "routes": with_streamed(parts, {"match": routes.EVERY_PATH, **route})})
-                chains.append({"name": name, **passing_chain(parts, CROSSINGS, name)})
+            if route := _route(builder, crossing):
+                virtual_hosts.append(
+                    {"domains": [name], "routes": with_streamed(builder, {"match": routes.EVERY_PATH, **route})}
+                )
+                chains.append({"name": name, **passing_chain(builder, CROSSINGS, name)})
             else:
-                chains.append({"name": name, **tcp_proxy_chain(_stream_cluster(parts, crossing), ATTEMPTS_MAX)})
-            for address in parts.both_families(crossing.vip):
+                chains.append({"name": name, **tcp_proxy_chain(_stream_cluster(builder, crossing), ATTEMPTS_MAX)})
+            for address in builder.both_families(crossing.vip):
                 sources = actions.setdefault(address, {}).setdefault(str(crossing.port), {})
-                sources.update(dict.fromkeys(parts.both_families(*crossing.sources), select_chain_action(name)))
+                sources.update(dict.fromkeys(builder.both_families(*crossing.sources), select_chain_action(name)))
     if not chains:
         return [], []
     by_address = {
@@ -55,36 +57,38 @@ def plan_crossings(parts: Parts) -> tuple[list[Json], list[Json]]:
         "filter_chain_matcher": exact_matcher("DestinationIPInput", by_address),
         "tcp_keepalive": KEEPALIVE,
     }
-    addresses = parts.both_families(parts.desired.tunnel_address)
+    addresses = builder.both_families(builder.desired.tunnel_address)
     new_listener = listener(
         CROSSINGS, addresses, CROSSING_PORT, chains, listener_filters=[ORIGINAL_DESTINATION], **extra_fields
     )
-    return [new_listener], [routes.route_configuration(CROSSINGS, hosts, vhost_header=syntax.TARGET)] if hosts else []
+    return [new_listener], [
+        routes.route_configuration(CROSSINGS, virtual_hosts, vhost_header=syntax.TARGET)
+    ] if virtual_hosts else []
 
 
 def _nested_matcher(kind: str, cases: Json) -> Json:
     return {"matcher": exact_matcher(kind, cases)}
 
 
-def _route(parts: Parts, crossing: Crossing) -> Json | None:
+def _route(builder: Parts, crossing: Crossing) -> Json | None:
     """Returns the route without its match, or None if connections are proxied as plain TCP."""
     target = crossing.target
     if not isinstance(target, Remote):
         if takes_streams(target, crossing.port):
             return None
-        return routes.route_handling(parts, Entry(target, Route(), REGIONS_LABEL), crossing.caller)
+        return routes.route_handling(builder, Entry(target, Route(), REGIONS_LABEL), crossing.caller)
     if any(port.takes_streams for port in target.target.ports if port.number == crossing.port):
         return None
-    cluster = remote_cluster(parts, crossing.caller, target, requests=True)
+    cluster = remote_cluster(builder, crossing.caller, target, requests=True)
     return {"route": {"cluster": cluster, "timeout": "0s", "retry_policy": routes.retries_of(Route(), ATTEMPTS_MAX)}}
 
 
-def _stream_cluster(parts: Parts, crossing: Crossing) -> str:
+def _stream_cluster(builder: Parts, crossing: Crossing) -> str:
     caller = crossing.caller
     target = crossing.target
     port = crossing.port
     if isinstance(target, Remote):
-        return remote_cluster(parts, caller, target, requests=False)
+        return remote_cluster(builder, caller, target, requests=False)
     local = f"tcp>{full_name(target)}/{port}"
-    parts.clusters[local] = tcp_cluster(parts, local, target, port)
-    return failing_over(parts, local, target, port, caller, requests=False, name=f"{full_name(caller)}>{local}")
+    builder.clusters[local] = tcp_cluster(builder, local, target, port)
+    return failing_over(builder, local, target, port, caller, requests=False, name=f"{full_name(caller)}>{local}")

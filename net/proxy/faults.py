@@ -1,13 +1,16 @@
-"""Plans the proxy so that a fault stays with its service or certificate. Blocking.
+"""Plans the proxy so that a service or certificate that cannot be applied (a "fault") blocks no others. Blocking.
 
 | part that cannot be applied | what the proxy does |
 | --- | --- |
 | a route | it answers 503, or closes the connection, so that no other route gets its requests |
 | a service's `mesh` | the service stays a member, and nobody may call it |
 | a whole service | both of the above; the firewall still leads its calls to the proxy, which refuses them |
-| an export, calls to a region, a certificate, an experiment | it is left out |
+| an export, calls to a region, a certificate, a fault injection ("experiment") | it is left out |
 
 Nothing keeps its last good version, since that may lack a check that the new version adds.
+
+A search chooses the parts that can be applied. A "closed" route refuses its requests. An "offer" is a port that is
+exported to another region, and a "crossing" a call that may go to one.
 """
 
 from __future__ import annotations
@@ -59,7 +62,10 @@ class ProxyPlanner:
         return self._boundary.faults
 
     def plan(self, desired: DesiredProxy, retry: bool = False) -> Configuration:
-        """Returns the configuration. Validates only after an error, on `retry`, or if a faulty object changed."""
+        """Returns the configuration.
+
+        Envoy validates it only after an error, on `retry`, or if a faulty object has changed.
+        """
         previous_faults = dict(self.faults)
         usable = self._usable(desired)
         if retry or self.faults != previous_faults:

@@ -38,24 +38,24 @@ def per_route(filters: Sequence[Json], **configs: Json) -> Json:
     return {"typed_per_filter_config": {http_filter(CHAIN)["name"]: chain, **configs}}
 
 
-def filters_of(parts: Parts, entry: Entry, targets: Sequence[Frontend], choice: Json | None = None) -> Json:
+def filters_of(builder: Parts, entry: Entry, targets: Sequence[Frontend], task_selector: Json | None = None) -> Json:
     """Returns the route fields for its filters, in the order that requests pass them. Raises NotAvailable.
 
-    `choice` is a filter that picks the task, in place of canaries and sticky cookies.
+    `task_selector` is a filter that picks the task, in place of canaries and sticky cookies.
     """
     route = entry.route
-    parts.files(*files_of_route(route))
+    builder.files(*files_of_route(route))
     filters = [
-        *delay_filters(parts, route),
-        *_response_filters(parts, route),
-        *_guards(parts, entry),
-        *_request_filters(parts, entry, [] if choice else targets),
-        *filter(None, [choice]),
+        *delay_filters(builder, route),
+        *_response_filters(builder, route),
+        *_access_filters(builder, entry),
+        *_request_filters(builder, entry, [] if task_selector else targets),
+        *filter(None, [task_selector]),
     ]
     filters += rewrite_filters(route.rewrite)
     configs = {"envoy.filters.http.cors": _cors(route.cors)} if route.HasField("cors") else {}
     if route.underscore_headers:
-        filters.insert(0, drop_lookalikes(route, parts.vouched.removed_on(entry.service, route)))
+        filters.insert(0, drop_lookalikes(route, builder.vouched.removed_on(entry.service, route)))
         configs |= KEEP_UNDERSCORES
     if route.body_bytes_max:
         backends = zip(targets, route.backends or [route], strict=True)
@@ -78,7 +78,7 @@ def rbac_filter(policies: Sequence[Json]) -> Json:
     )
 
 
-def _response_filters(parts: Parts, route: http.Route) -> Iterator[Json]:
+def _response_filters(builder: Parts, route: http.Route) -> Iterator[Json]:
     if route.access_log:
         yield http_filter(
             "set_metadata.v3.Config", metadata=[{"metadata_namespace": syntax.LOGGED, "value": {"on": True}}]
@@ -91,10 +91,10 @@ def _response_filters(parts: Parts, route: http.Route) -> Iterator[Json]:
                 response_direction_config={"uncompressible_response_codes": [206], "weaken_etag_on_compress": True},
             )
     if route.error_pages:
-        yield error_pages(parts, route)
+        yield error_pages(builder, route)
 
 
-def _guards(parts: Parts, entry: Entry) -> Iterator[Json]:
+def _access_filters(builder: Parts, entry: Entry) -> Iterator[Json]:
     route = entry.route
     if route.allow_from:
         clients = [{"remote_ip": syntax.cidr(cidr)} for cidr in route.allow_from]
@@ -102,9 +102,9 @@ def _guards(parts: Parts, entry: Entry) -> Iterator[Json]:
     if route.HasField("cors"):  # preflight requests carry no credentials
         yield http_filter("cors.v3.Cors")
     if route.HasField("rate_limit"):
-        yield limit_filter(parts, entry)
+        yield limit_filter(builder, entry)
     yield from redirect_filters(route.redirects)  # first, so that nobody is asked for a password over plain HTTP
-    yield from authentication(parts, entry)
+    yield from authentication(builder, entry)
 
 
 def _cors(cors: http.Cors) -> Json:
@@ -123,9 +123,9 @@ def _cors(cors: http.Cors) -> Json:
     return typed(kind, allow_origin_string_match=origins, forward_not_matching_preflights=False, **allowed)
 
 
-def _request_filters(parts: Parts, entry: Entry, targets: Sequence[Frontend]) -> Iterator[Json]:
+def _request_filters(builder: Parts, entry: Entry, targets: Sequence[Frontend]) -> Iterator[Json]:
     route = entry.route
-    for fault in parts.desired.faults:
+    for fault in builder.desired.faults:
         if fault.service_id == entry.service.service_id:
             yield with_headers({syntax.NOW: "%START_TIME(%s%3f)%"})
             yield _fault(fault)
@@ -154,13 +154,13 @@ def _request_filters(parts: Parts, entry: Entry, targets: Sequence[Frontend]) ->
     if route.HasField("transcode"):
         yield http_filter(
             "grpc_json_transcoder.v3.GrpcJsonTranscoder",
-            proto_descriptor_bin=base64.b64encode(parts.files(route.transcode.descriptors)[0]).decode(),
+            proto_descriptor_bin=base64.b64encode(builder.files(route.transcode.descriptors)[0]).decode(),
             services=list(route.transcode.services),
             auto_mapping=True,
             match_incoming_request_route=True,
             convert_grpc_status=True,
-            max_request_body_size=parts.settings.transcode_bytes_max,
-            max_response_body_size=parts.settings.transcode_bytes_max,
+            max_request_body_size=builder.settings.transcode_bytes_max,
+            max_response_body_size=builder.settings.transcode_bytes_max,
         )
 
 

@@ -28,11 +28,12 @@ def _removal_mutation(name: Json) -> Json:
 
 
 def _filter_removing(name: Json) -> Json:
-    # The Referer is restored here too, since a separate filter would slow every request.
+    # This filter also restores the Referer header if Envoy has removed it, since a separate filter would slow every
+    # request.
     return syntax.header_mutation_filter(_removal_mutation(name), RESTORE_REFERER)
 
 
-# CGI and WSGI read X_User as X-User, which a route's authentication may set.
+# CGI and WSGI servers read X_User as X-User, so a client could forge a header that a route's authentication sets.
 DROP_UNDERSCORES = _filter_removing({"contains": "_"}) | {"name": "underscores"}
 KEEP_UNDERSCORES = {DROP_UNDERSCORES["name"]: typed("config.route.v3.FilterConfig", disabled=True)}
 
@@ -59,7 +60,11 @@ def drop_lookalikes(route: Route, identity_headers: Iterable[str]) -> Json:
 
 
 def peers(settings: ProxySettings) -> list[tuple[Json, Json]]:
-    """Returns the filter chain match and the `ingress_chain` options for each kind of peer."""
+    """Returns the filter chain match and the `ingress_chain` options for each kind of downstream peer.
+
+    The kinds are untrusted clients, and trusted proxies if there are any. `early` lists the header changes that apply
+    before routing.
+    """
     remove_source = [{"remove": syntax.SOURCE}]
     direct: Json = {"use_remote_address": True, "skip_xff_append": True}
     untrusted = direct | {

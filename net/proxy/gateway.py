@@ -1,4 +1,7 @@
-"""Builds the GATEWAY_PORT listener for other regions. Calls go only to local tasks, so none can loop. Pure.
+"""Builds the GATEWAY_PORT listener, which accepts calls from other regions ("peers"). Pure.
+
+The calls go only to tasks of this region, so none can loop. An `Offer` is an exported port with the services of one
+peer that may call it.
 
 There is a filter chain for each peer, exported port and kind of caller. It trusts only that peer's CAs, and only for
 that peer's names. When a chain is removed, Envoy closes its connections and no others.
@@ -33,28 +36,33 @@ _FORWARD_CALLER_IDENTITY: Json = {
 }
 
 
-def plan_gateway(parts: Parts) -> tuple[list[Json], list[Json]]:
+def plan_gateway(builder: Parts) -> tuple[list[Json], list[Json]]:
     """Returns the listeners and their route configurations."""
     chains: list[Json] = []
-    hosts: dict[str, Json] = {}
-    for offer in parts.desired.offers:
+    virtual_hosts: dict[str, Json] = {}
+    for offer in builder.desired.offers:
         with contextlib.suppress(NotAvailable):
-            plain_chains = _plain_chains(parts, offer.target, offer.port, hosts)
+            plain_chains = _plain_chains(builder, offer.target, offer.port, virtual_hosts)
             for name, callers in _by_server_name(offer).items():
                 identities = syntax.pattern("|".join(_identities(offer, selector) for selector in callers))
-                context = parts.mutual_tls_across(INGRESS, offer.peer, identities)
+                context = builder.mutual_tls_across(INGRESS, offer.peer, identities)
                 chains += [_with_tls(chain, name, context, alpn) for alpn, chain in plain_chains]
     if not chains:
         return [], []
     extra_fields: Json = {"listener_filters_timeout": HANDSHAKE_TIME_MAX, "tcp_keepalive": KEEPALIVE}
     new_listener = listener(
-        GATEWAY, parts.settings.addresses, GATEWAY_PORT, chains, listener_filters=[TLS_INSPECTOR], **extra_fields
+        GATEWAY, builder.settings.addresses, GATEWAY_PORT, chains, listener_filters=[TLS_INSPECTOR], **extra_fields
     )
-    return [new_listener], [routes.route_configuration(GATEWAY, list(hosts.values()), vhost_header=syntax.TARGET)]
+    return [new_listener], [
+        routes.route_configuration(GATEWAY, list(virtual_hosts.values()), vhost_header=syntax.TARGET)
+    ]
 
 
 def _by_server_name(offer: Offer) -> dict[str, list[Selector]]:
-    """Groups callers by server name. Envoy picks the longest match; only a tenant-wide name can hide a caller."""
+    """Groups the allowed callers by TLS server name.
+
+    Envoy picks the longest matching name. Only a name that covers a whole tenant can hide a caller that way.
+    """
     by_name: dict[str, list[Selector]] = {}
     for selector in offer.callers:
         name_parts = [selector.tenant, *filter(None, [selector.app, selector.service] if selector.app else [])]
@@ -70,32 +78,37 @@ def _identities(offer: Offer, callers: Selector) -> str:
     return f"{re.escape(domain + callers.tenant)}/{'/'.join(name_patterns)}(?:{ROUTES_SUFFIX})?"
 
 
-def _plain_chains(parts: Parts, target: Frontend, port: int, hosts: dict[str, Json]) -> list[tuple[list[str], Json]]:
-    """Returns a port's filter chains without TLS, each with its ALPN protocols. Adds its routes to `hosts`."""
+def _plain_chains(
+    builder: Parts, target: Frontend, port: int, virtual_hosts: dict[str, Json]
+) -> list[tuple[list[str], Json]]:
+    """Returns a port's filter chains without TLS, each with its ALPN protocols. Adds its routes to `virtual_hosts`."""
     host = host_name_for(target.service_id, str(port))
-    streams = takes_streams(target, port)
+    accepts_tcp = takes_streams(target, port)
     chains: list[tuple[list[str], Json]] = []
     if port == target.http.port:
-        handling = routes.route_handling(parts, Entry(target, Route(), REGIONS_LABEL))
-        hosts[host] = {"domains": [host], "routes": with_streamed(parts, {"match": routes.EVERY_PATH, **handling})}
-    if not streams:
-        tasks = cluster_of(parts, target)
+        handling = routes.route_handling(builder, Entry(target, Route(), REGIONS_LABEL))
+        virtual_hosts[host] = {
+            "domains": [host],
+            "routes": with_streamed(builder, {"match": routes.EVERY_PATH, **handling}),
+        }
+    if not accepts_tcp:
+        task_cluster = cluster_of(builder, target)
     elif port == mesh_port(target):
-        tasks = add_tunnel_cluster(parts, cluster_of(parts, target))
-        chains.append(([], tcp_proxy_chain(tasks, ATTEMPTS_MAX, **THROUGH_TUNNEL)))
+        task_cluster = add_tunnel_cluster(builder, cluster_of(builder, target))
+        chains.append(([], tcp_proxy_chain(task_cluster, ATTEMPTS_MAX, **THROUGH_TUNNEL)))
     else:
-        tasks = f"tcp>{full_name(target)}/{port}"
-        parts.clusters[tasks] = tcp_cluster(parts, tasks, target, port)
-        chains.append(([], tcp_proxy_chain(tasks, ATTEMPTS_MAX)))
+        task_cluster = f"tcp>{full_name(target)}/{port}"
+        builder.clusters[task_cluster] = tcp_cluster(builder, task_cluster, target, port)
+        chains.append(([], tcp_proxy_chain(task_cluster, ATTEMPTS_MAX)))
     health = http_filter(
         "health_check.v3.HealthCheck",
         pass_through_mode=False,
         headers=[header_is(":authority", [HEALTH_HOST])],
-        cluster_min_healthy_percentages={tasks: {"value": 1}},
+        cluster_min_healthy_percentages={task_cluster: {"value": 1}},
     )
-    requests = passing_chain(parts, GATEWAY, host, [health], **_FORWARD_CALLER_IDENTITY)
-    requests["filters"][0]["typed_config"]["http2_protocol_options"]["allow_connect"] = True  # upgrades
-    return [*chains, ([HTTP2] if streams else [], requests)]
+    http_filter_chain = passing_chain(builder, GATEWAY, host, [health], **_FORWARD_CALLER_IDENTITY)
+    http_filter_chain["filters"][0]["typed_config"]["http2_protocol_options"]["allow_connect"] = True  # upgrades
+    return [*chains, ([HTTP2] if accepts_tcp else [], http_filter_chain)]
 
 
 def _with_tls(chain: Json, name: str, context: Json, alpn: Sequence[str]) -> Json:

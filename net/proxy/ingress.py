@@ -1,4 +1,8 @@
-"""Builds the listeners on ports 80 and 443, with their certificates and routes. Pure."""
+"""Builds the listeners on ports 80 and 443, with their certificates and routes. Pure.
+
+A "closed" route is one that cannot be applied, and answers 503. Names that are reserved for one owner get an empty
+virtual host, so that another owner's wildcard does not serve them.
+"""
 
 from __future__ import annotations
 
@@ -24,67 +28,69 @@ from spec.http.service import HTTP_PORT, HTTPS_PORT
 ACME_PATH = "/.well-known/acme-challenge/"
 ACME_PROTOCOL = "acme-tls/1"
 Table = Mapping[str, Sequence[Entry]]
-_CLOSED = answer(503, "this route cannot be served\n")
+_UNAVAILABLE = answer(503, "this route cannot be served\n")
 _TO_HTTPS = {"redirect": {"https_redirect": True, "response_code": "PERMANENT_REDIRECT"}}
 
 
-def ingress_routes(parts: Parts, table: Table, planned: PlannedHosts) -> Json:
+def ingress_routes(builder: Parts, table: Table, host_cache: PlannedHosts) -> Json:
     hosts_by_routes: dict[
         tuple[bool, tuple[str, ...]], list[str]
-    ] = {}  # host names with the same routes share their limits
+    ] = {}  # host names with the same routes share their rate limits
     for host, entries in table.items():
         hosts_by_routes.setdefault(
             (bool(certified_as(table, host)), tuple(entry.name for entry in entries)), []
         ).append(host)
-    hosts = []
+    virtual_hosts = []
     for (secure, _), names in hosts_by_routes.items():
         plan = partial(_virtual_host, names=names, entries=table[names[0]], secure=secure)
-        hosts.append(planned.get(parts, (secure, *names), table[names[0]], plan))
-    if withheld := withheld_names(table, parts.desired.domains):
-        hosts.append({"domains": withheld, "routes": []})
+        virtual_hosts.append(host_cache.get(builder, (secure, *names), table[names[0]], plan))
+    if reserved_names := withheld_names(table, builder.desired.domains):
+        virtual_hosts.append({"domains": reserved_names, "routes": []})
     return routes.route_configuration(
         INGRESS,
-        hosts,
+        virtual_hosts,
         ignore_port_in_host_matching=True,
         ignore_path_parameters_in_path_matching=True,
         request_headers_to_add=[*forwarded.CLIENT_HEADERS, routes.RETRY_READS],
     )
 
 
-def _virtual_host(parts: Parts, names: Sequence[str], entries: Sequence[Entry], secure: bool) -> Json:
+def _virtual_host(builder: Parts, names: Sequence[str], entries: Sequence[Entry], secure: bool) -> Json:
     host_routes = [
         {
             "match": {"path": ACME_PATH + certificate.key_authorization.partition(".")[0]},
             **answer(200, certificate.key_authorization),
         }
-        for certificate in filter(None, map(parts.desired.certificates.get, names))
+        for certificate in filter(None, map(builder.desired.certificates.get, names))
         if certificate.key_authorization and certificate.challenge == http.CHALLENGE_KIND_HTTP
     ]
     if tcp := tcp_of(entries):
         host_routes.append(MISDIRECTED)
         if not (entries := entries[1:]):
             host_routes.append({"name": tcp.name, "match": routes.EVERY_PATH, **_TO_HTTPS})
-    host_routes += ambiguous_path_routes(parts, [entry.route for entry in entries])
+    host_routes += ambiguous_path_routes(builder, [entry.route for entry in entries])
     for entry in entries:
         if entry.closed:
-            host_routes.append({"name": entry.name, "match": routes.match(entry.route), **_CLOSED})
+            host_routes.append({"name": entry.name, "match": routes.match(entry.route), **_UNAVAILABLE})
             continue
         if secure and not entry.route.allow_http:
             plain = routes.match(entry.route, header_is("x-forwarded-proto", ["http"]))
             host_routes.append({"name": entry.name, "match": plain, **_TO_HTTPS})
-        host_routes += with_streamed(parts, {"match": routes.match(entry.route), **routes.route_handling(parts, entry)})
+        host_routes += with_streamed(
+            builder, {"match": routes.match(entry.route), **routes.route_handling(builder, entry)}
+        )
     result: Json = {"domains": names, "routes": host_routes}
-    if secure and not parts.settings.proxy_protocol:
+    if secure and not builder.settings.proxy_protocol:
         result["response_headers_to_add"] = [header("alt-svc", f'h3=":{HTTPS_PORT}"; ma=86400')]
     return result
 
 
-def ingress_listeners(parts: Parts, table: Table) -> list[Json]:
-    settings = parts.settings
+def ingress_listeners(builder: Parts, table: Table) -> list[Json]:
+    settings = builder.settings
     peers = forwarded.peers(settings)
-    plain = [ingress_chain(parts, **options) | truthy_fields(filter_chain_match=match) for match, options in peers]
+    plain = [ingress_chain(builder, **options) | truthy_fields(filter_chain_match=match) for match, options in peers]
     over_quic = [
-        ingress_chain(parts, codec_type="HTTP3", **options) | truthy_fields(filter_chain_match=match)
+        ingress_chain(builder, codec_type="HTTP3", **options) | truthy_fields(filter_chain_match=match)
         for match, options in peers
     ]
     secure = []
@@ -92,15 +98,15 @@ def ingress_listeners(parts: Parts, table: Table) -> list[Json]:
     for host, entries in table.items():
         if (tls := tls_of(entries)) is not None:
             with contextlib.suppress(NotAvailable):
-                context = parts.certificate(host, *_certificate(parts, host, tls))
+                context = builder.certificate(host, *_certificate(builder, host, tls))
                 tls_fields = tls_for(host, context | {"alpn_protocols": ["h2", "http/1.1"]})
                 secure += [_merge_chain(chain, tls_fields) for chain in plain]
                 quic += [_merge_chain(chain, _quic_for(host, context)) for chain in over_quic]
     served = {name for chain in secure for name in chain["filter_chain_match"]["server_names"]}
     secure += tcp_chains(
-        parts, table, served, lambda host, tls: parts.certificate(host, *_certificate(parts, host, tls))
+        builder, table, served, lambda host, tls: builder.certificate(host, *_certificate(builder, host, tls))
     )
-    secure += [_challenge(parts, host, pem) for host, pem in sorted(parts.desired.challenges.items())]
+    secure += [_challenge(builder, host, pem) for host, pem in sorted(builder.desired.challenges.items())]
     listener_filters = (
         [extension("filters.listener.proxy_protocol.v3.ProxyProtocol")] if settings.proxy_protocol else []
     )
@@ -111,7 +117,7 @@ def ingress_listeners(parts: Parts, table: Table) -> list[Json]:
     ]
     result = [
         listener("http", settings.addresses, HTTP_PORT, plain, listener_filters=listener_filters),
-        normalizer(parts),
+        normalizer(builder),
     ]
     if secure:
         result.append(
@@ -135,13 +141,13 @@ def _merge_chain(chain: Json, tls_fields: Json) -> Json:
     )
 
 
-def _certificate(parts: Parts, host: str, tls: http.RouteTls) -> list[bytes]:
+def _certificate(builder: Parts, host: str, tls: http.RouteTls) -> list[bytes]:
     if not tls.issuer:
-        return served_pem(*parts.files(tls.certificate, tls.key))
-    issued = parts.desired.certificates.get(host)
-    if issued is None or not issued.chain_pem:
+        return served_pem(*builder.files(tls.certificate, tls.key))
+    certificate = builder.desired.certificates.get(host)
+    if certificate is None or not certificate.chain_pem:
         raise NotAvailable
-    return parts.secrets(SecretName.of_certificate(issued))
+    return builder.secrets(SecretName.of_certificate(certificate))
 
 
 def _quic_for(host: str, context: Json) -> Json:
@@ -153,8 +159,8 @@ def _quic_for(host: str, context: Json) -> Json:
     return {"filter_chain_match": {"server_names": [host]}, "transport_socket": transport}
 
 
-def _challenge(parts: Parts, host: str, pem: bytes) -> Json:
+def _challenge(builder: Parts, host: str, pem: bytes) -> Json:
     """Returns the chain for a TLS-ALPN-01 challenge, which the handshake alone answers (RFC 8737)."""
-    chain = tls_for(host, parts.certificate(pem.decode(), pem) | {"alpn_protocols": [ACME_PROTOCOL]})
+    chain = tls_for(host, builder.certificate(pem.decode(), pem) | {"alpn_protocols": [ACME_PROTOCOL]})
     chain["filter_chain_match"]["application_protocols"] = [ACME_PROTOCOL]
     return chain | {"filters": [extension("filters.network.echo.v3.Echo")]}

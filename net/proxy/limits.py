@@ -23,7 +23,8 @@ COUNT_MS_MAX = 500  # after that, a request passes a cluster-wide limit uncounte
 OWN_COUNT_MS_MAX = 30_000  # for this host's own counter; after that, a request is refused
 HEADER_KIB_MAX = 8192  # Envoy's maximum; the request has already passed its listener's limit
 INTERNAL_LISTENERS = extension("bootstrap.internal_listener.v3.InternalListener")
-# Set if Envoy has internal listeners. A draining 0.5 proxy reads the same files, and must not query them.
+# A runtime flag that is set if Envoy has internal listeners. A draining Envoy from Fairway 0.5 reads the same files but
+# has no such listeners, and must not query them.
 CAN_COUNT = "fairway.can_count"
 _EVERY_PATH = {"prefix": "/"}
 _REFUSAL_HEADERS = {"allowed_client_headers": {"patterns": [{"exact": "content-type"}]}}
@@ -39,22 +40,22 @@ _HEALTH_CHECK = {
     "interval": "1s",
     "interval_jitter_percent": 10,
     "no_traffic_healthy_interval": "2s",
-    "no_traffic_interval": "0.25s",  # the first limit reaches the counters at about the same time
+    "no_traffic_interval": "0.25s",  # the counting hosts start listening at about the time of the first check
     "unhealthy_edge_interval": "0.1s",
     "unhealthy_threshold": 2,
     "healthy_threshold": 1,
 }
 
 
-def limit_filter(parts: Parts, entry: Entry) -> Json:
+def limit_filter(builder: Parts, entry: Entry) -> Json:
     """Returns the filter of a route that has a limit."""
     limit = entry.route.rate_limit
     name = limit.by.partition(":")[2]
     headers = {syntax.LIMIT_KEY: f"%REQ({name}):1024%" if name else syntax.CLIENT_ADDRESS}
     if limit.cluster_wide:
-        counter_service = syntax.http_service(_counters(parts), COUNT_MS_MAX, {syntax.LIMIT: entry.name, **headers})
+        counter_service = syntax.http_service(_counters(builder), COUNT_MS_MAX, {syntax.LIMIT: entry.name, **headers})
     else:
-        counter_service = syntax.http_service(_own_counter(parts, entry), OWN_COUNT_MS_MAX, headers)
+        counter_service = syntax.http_service(_own_counter(builder, entry), OWN_COUNT_MS_MAX, headers)
     return http_filter(
         "ext_authz.v3.ExtAuthz",
         http_service=counter_service | {"path_override": "/", "authorization_response": _REFUSAL_HEADERS},
@@ -66,20 +67,21 @@ def limit_filter(parts: Parts, entry: Entry) -> Json:
     )
 
 
-def counted_for_all(parts: Parts, entries: Iterable[Entry]) -> list[Json]:
+def counted_for_all(builder: Parts, entries: Iterable[Entry]) -> list[Json]:
     """Returns the virtual hosts that count cluster-wide limits. They work without a daemon."""
     hosts = [
-        {"domains": [name], "routes": [{"match": _EVERY_PATH, "route": {"cluster": _own_counter(parts, entry)}}]}
+        {"domains": [name], "routes": [{"match": _EVERY_PATH, "route": {"cluster": _own_counter(builder, entry)}}]}
         for name, entry in {entry.name: entry for entry in entries if entry.route.rate_limit.cluster_wide}.items()
     ]
-    return hosts and [*hosts, {"domains": ["*"], "routes": [_ALLOW_ROUTE]}]  # another host may learn of a limit first
+    # Allow unknown limits, since another host may learn of a new one first.
+    return hosts and [*hosts, {"domains": ["*"], "routes": [_ALLOW_ROUTE]}]
 
 
-def limit_listeners(parts: Parts, entries: Iterable[Entry]) -> list[Json]:
+def limit_listeners(builder: Parts, entries: Iterable[Entry]) -> list[Json]:
     """Returns the listeners for the limits that this host counts. They must exist before a route queries them."""
     limits = {_name_of(entry): entry.route.rate_limit for entry in entries}
-    clients_max = parts.settings.rate_limit_clients_max
-    return [_listener(name, limit, clients_max) for name, limit in limits.items() if name in parts.clusters]
+    clients_max = builder.settings.rate_limit_clients_max
+    return [_listener(name, limit, clients_max) for name, limit in limits.items() if name in builder.clusters]
 
 
 def _name_of(entry: Entry) -> str:
@@ -91,20 +93,20 @@ def _name_of(entry: Entry) -> str:
     return f"limit-{hashlib.sha256(repr(identity).encode()).hexdigest()[:24]}"
 
 
-def _own_counter(parts: Parts, entry: Entry) -> str:
+def _own_counter(builder: Parts, entry: Entry) -> str:
     name = _name_of(entry)
     endpoint = {"endpoint": {"address": {"envoy_internal_address": {"server_listener_name": name}}}}
-    parts.clusters[name] = own_http2(parts, name, [{"lb_endpoints": [endpoint]}])
+    builder.clusters[name] = own_http2(builder, name, [{"lb_endpoints": [endpoint]}])
     return name
 
 
-def _counters(parts: Parts) -> str:
-    """Adds the cluster of counting hosts. Every host uses the first healthy one."""
+def _counters(builder: Parts) -> str:
+    """Adds Envoy's cluster of the hosts that count cluster-wide limits. Every proxy uses the first healthy one."""
     hosts = [
         {"priority": rank, "lb_endpoints": [{"endpoint": {"address": socket_address(address, COUNTER_PORT)}}]}
-        for rank, address in enumerate(parts.desired.counters)
+        for rank, address in enumerate(builder.desired.counters)
     ]
-    parts.clusters[COUNTERS] = own_http2(parts, COUNTERS, hosts) | {
+    builder.clusters[COUNTERS] = own_http2(builder, COUNTERS, hosts) | {
         "health_checks": [_HEALTH_CHECK],
         "close_connections_on_host_health_failure": True,
         "common_lb_config": {"healthy_panic_threshold": {"value": 0}},  # if no counter is healthy, requests do not wait

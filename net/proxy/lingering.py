@@ -40,18 +40,18 @@ end
 """
 
 
-def delay_filters(parts: Parts, route: Route) -> Iterator[Json]:
+def delay_filters(builder: Parts, route: Route) -> Iterator[Json]:
     """Yields the filter that delays refusals, if the route needs it. It must come first."""
     if route.body_bytes_max or any(field.name in _REFUSING for field, _ in route.ListFields()):
-        yield pause_filter(parts)
+        yield pause_filter(builder)
 
 
-def pause_filter(parts: Parts) -> Json:
-    parts.clusters[PAUSE] = syntax.own_cluster(PAUSE, parts.settings.folder / SOCKET)
+def pause_filter(builder: Parts) -> Json:
+    builder.clusters[PAUSE] = syntax.own_cluster(PAUSE, builder.settings.folder / SOCKET)
     return syntax.script(PAUSE, _SCRIPT)
 
 
-def pause_listeners(parts: Parts) -> list[Json]:
+def pause_listeners(builder: Parts) -> list[Json]:
     """Returns the delaying listener if any route uses it. Call this after all routes are planned."""
     wait = http_filter("fault.v3.HTTPFault", delay={"fixed_delay": seconds(PAUSE_MS), "percentage": share(0)})
     manager = extension(
@@ -60,8 +60,8 @@ def pause_listeners(parts: Parts) -> list[Json]:
         route_config={},
         http_filters=[wait, http_filter("router.v3.Router")],
     )
-    address = syntax.pipe(parts.settings.folder / SOCKET)
+    address = syntax.pipe(builder.settings.folder / SOCKET)
     new_listener = typed(
         "config.listener.v3.Listener", name=PAUSE, address=address, filter_chains=[{"filters": [manager]}]
     )
-    return [new_listener] if PAUSE in parts.clusters else []
+    return [new_listener] if PAUSE in builder.clusters else []

@@ -88,18 +88,18 @@ def listener(
 
 
 def http_chain(
-    parts: Parts, table: str, first: Sequence[Json] = (), early: Sequence[Json] = (), **extra_fields: object
+    builder: Parts, table: str, shared_filters: Sequence[Json] = (), early: Sequence[Json] = (), **extra_fields: object
 ) -> Json:
     """Returns a filter chain that serves the routes in the file `table`, with no timeout of its own.
 
-    `first` has filters for all routes. `early` has header changes that apply before a route is chosen.
+    `shared_filters` run first, for all routes. `early` has header changes that apply before a route is chosen.
     """
-    settings = parts.settings
+    settings = builder.settings
     router = http_filter("router.v3.Router", respect_expected_rq_timeout=True)
     fields = {
         "stat_prefix": table,
-        "rds": {"route_config_name": table, "config_source": parts.source(table)},
-        **messages.with_upgrades([*first, http_filter(CHAIN) | {"disabled": True}, LIMITER, router], early),
+        "rds": {"route_config_name": table, "config_source": builder.source(table)},
+        **messages.with_upgrades([*shared_filters, http_filter(CHAIN) | {"disabled": True}, LIMITER, router], early),
         **messages.from_clients(
             settings.mesh_header_bytes_max, settings.http2_streams_max, BUFFER_BYTES_MAX * 4, NEVER
         ),
@@ -114,12 +114,12 @@ def http_chain(
     }
 
 
-def ingress_chain(parts: Parts, **extra_fields: Any) -> Json:
+def ingress_chain(builder: Parts, **extra_fields: Any) -> Json:
     """Returns an HTTP filter chain with the limits for clients from outside."""
-    settings = parts.settings
+    settings = builder.settings
     is_local_reply = _IS_LOCAL_REPLY_TO_DIRECT_CLIENT if extra_fields.get("use_remote_address") else _IS_LOCAL_REPLY
     return http_chain(
-        parts,
+        builder,
         INGRESS,
         [DROP_UNDERSCORES],
         **messages.from_clients(

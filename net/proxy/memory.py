@@ -14,7 +14,7 @@ RELEASE_EVERY = "10s"  # how often up to 100 MiB of free memory is returned to t
 # Fractions of the limit. Above the first, Envoy increasingly sheds load. Above the second, it refuses requests.
 SHEDDING = 0.8
 FULL = 0.95
-SILENCE_WHEN_FULL = "5s"
+SILENCE_WHEN_FULL = "5s"  # the idle timeout of connections and streams when memory is full
 HELD_PER_BYTE = 5  # bytes that Envoy retains per byte of a replaced listener's JSON; measured with 60 host names
 _HEAP = "envoy.resource_monitors.fixed_heap"
 # Otherwise the allocator's caches count too, and a proxy that was full once may refuse requests for good.
@@ -71,13 +71,13 @@ class ListenerBudget:
 
     def __init__(self, memory_bytes_max: int) -> None:
         self._bytes_per_s = memory_bytes_max / 4 / DRAIN_S
-        self._spent_until_s = 0.0
+        self._budget_used_until_s = 0.0
 
     def spend(self, before: Sequence[Json], after: Sequence[Json], now_s: float) -> bool:
         """Charges for a change of listeners. Returns False if the change has to wait."""
         replaced = [listener for listener in before if listener not in after]
-        if replaced and self._spent_until_s > now_s + DRAIN_S:
+        if replaced and self._budget_used_until_s > now_s + DRAIN_S:
             return False
         retained_bytes = HELD_PER_BYTE * sum(len(json.dumps(listener)) for listener in replaced)
-        self._spent_until_s = max(self._spent_until_s, now_s) + retained_bytes / self._bytes_per_s
+        self._budget_used_until_s = max(self._budget_used_until_s, now_s) + retained_bytes / self._bytes_per_s
         return True

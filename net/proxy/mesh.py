@@ -3,6 +3,8 @@
 net/firewall/mesh.py redirects both kinds of call here, and keeps the original destination. A task cannot forge its
 source address, so that identifies the caller. The caller's proxy chooses a task and connects to its address, at
 MESH_IN_PORT.
+
+A member is a service in the mesh.
 """
 
 from __future__ import annotations
@@ -44,37 +46,40 @@ _SAVED_HEADERS = {
 
 
 def calls_of(target: Frontend) -> Entry:
+    """Returns the route that applies to mesh calls to `target`."""
     return Entry(target, target.http.mesh.calls, MESH_LABEL)
 
 
-def plan_mesh(parts: Parts) -> tuple[list[Json], list[Json]]:
+def plan_mesh(builder: Parts) -> tuple[list[Json], list[Json]]:
     """Returns the listeners and their route configurations."""
-    members = [service for service in parts.desired.services if service.http.HasField("mesh")]
-    local = [member for member in members if member.service_id in parts.desired.members]
-    if not local:
+    members = [service for service in builder.desired.services if service.http.HasField("mesh")]
+    local_members = [member for member in members if member.service_id in builder.desired.members]
+    if not local_members:
         return [], []
-    addresses = parts.both_families(parts.desired.tunnel_address)
-    tunnels, choice = outgoing_tunnels(parts, local, members)
+    addresses = builder.both_families(builder.desired.tunnel_address)
+    tunnels, chain_matcher = outgoing_tunnels(builder, local_members, members)
     extra_fields: Json = {
-        "default_filter_chain": passing_chain(parts, OUT),
+        "default_filter_chain": passing_chain(builder, OUT),
         "listener_filters": [ORIGINAL_DESTINATION],
-        **choice,
+        **chain_matcher,
         **_WITH_KEEPALIVE,
     }
     listeners = [listener(OUT, addresses, MESH_OUT_PORT, tunnels, **extra_fields)]
-    outgoing = [host for target in members if mesh_port(target) for host in _outgoing_hosts(parts, local, target)]
+    outgoing = [
+        host for target in members if mesh_port(target) for host in _outgoing_hosts(builder, local_members, target)
+    ]
     tables = [_table(OUT, outgoing)]
     chain = passing_chain(
-        parts, IN, forward_client_cert_details="SANITIZE_SET", set_current_client_cert_details={"uri": True}
+        builder, IN, forward_client_cert_details="SANITIZE_SET", set_current_client_cert_details={"uri": True}
     )
-    any_member = {"prefix": spiffe_id(parts.desired.cluster_id, None).removesuffix(INGRESS)}
+    any_member = {"prefix": spiffe_id(builder.desired.cluster_id, None).removesuffix(INGRESS)}
     chains = []
     incoming = []
-    for target in filter(mesh_port, local):
+    for target in filter(mesh_port, local_members):
         with contextlib.suppress(NotAvailable):
-            context = parts.mutual_tls(target, any_member)
+            context = builder.mutual_tls(target, any_member)
             chains.append(chain | tls_for(target.service_id, context, require_client_certificate=True))
-            incoming.append(_incoming_host(parts, members, target))
+            incoming.append(_incoming_host(builder, members, target))
     if chains:
         listeners.append(
             listener(
@@ -90,15 +95,20 @@ def plan_mesh(parts: Parts) -> tuple[list[Json], list[Json]]:
     return listeners, tables
 
 
-def passing_chain(parts: Parts, table: str, host: str = "", first: Sequence[Json] = (), **extra_fields: object) -> Json:
-    """Returns a chain for calls between services. All use the virtual host `host`, by default the called address."""
+def passing_chain(
+    builder: Parts, table: str, host: str = "", shared_filters: Sequence[Json] = (), **extra_fields: object
+) -> Json:
+    """Returns a chain for calls between services.
+
+    All calls use the virtual host `host`, which defaults to the called address.
+    """
     saved_headers = {
         syntax.EXPECTED_TIMEOUT: f"%REQ({syntax.DEADLINE})%",
         "x-forwarded-proto": f"%REQ({syntax.SCHEME})%",
     }
     restore = syntax.header_mutation_filter(*syntax.header_replacements(saved_headers), RESTORE_REFERER)
     early = syntax.header_replacements(_SAVED_HEADERS | ({syntax.TARGET: host} if host else {}))
-    return http_chain(parts, table, [*first, restore], early, **extra_fields)
+    return http_chain(builder, table, [*shared_filters, restore], early, **extra_fields)
 
 
 def host_name_for(*parts: str) -> str:
@@ -114,50 +124,51 @@ def _table(name: str, hosts: Sequence[Json]) -> Json:
     return routes.route_configuration(name, [host for host in hosts if host["domains"]], vhost_header=syntax.TARGET)
 
 
-def _outgoing_hosts(parts: Parts, local: Sequence[Frontend], target: Frontend) -> list[Json]:
-    balanced = []
-    addressed = []
-    for caller in local:
-        if parts.desired.reaches(caller, target):
-            sources = header_is(syntax.SOURCE, parts.both_families(*parts.desired.members[caller.service_id]))
+def _outgoing_hosts(builder: Parts, local_members: Sequence[Frontend], target: Frontend) -> list[Json]:
+    vip_routes = []
+    task_routes = []
+    for caller in local_members:
+        if builder.desired.reaches(caller, target):
+            sources = header_is(syntax.SOURCE, builder.both_families(*builder.desired.members[caller.service_id]))
             route = {
                 "match": {**routes.EVERY_PATH, "headers": [sources]},
-                **routes.route_handling(parts, calls_of(target), caller),
+                **routes.route_handling(builder, calls_of(target), caller),
             }
-            balanced.append(route)
+            vip_routes.append(route)
             if "route" in route:
-                route = route | {"route": route["route"] | {"cluster": addressed_task(parts, target, caller)}}
-                route |= filters_of(parts, calls_of(target), [target], choosing_tasks(syntax.TARGET, ADDRESS))
-            addressed.append(route)
-    tasks = sorted(endpoint.address for endpoint in parts.desired.endpoints.get(target.service_id, ()))
+                route = route | {"route": route["route"] | {"cluster": addressed_task(builder, target, caller)}}
+                route |= filters_of(builder, calls_of(target), [target], choosing_tasks(syntax.TARGET, ADDRESS))
+            task_routes.append(route)
+    tasks = sorted(endpoint.address for endpoint in builder.desired.endpoints.get(target.service_id, ()))
     return [
-        {"domains": parts.both_families(*filter(None, [target.vip])), "routes": [*balanced, _DENIED]},
-        {"domains": parts.both_families(*tasks) if addressed else [], "routes": [*addressed, _DENIED]},
+        {"domains": builder.both_families(*filter(None, [target.vip])), "routes": [*vip_routes, _DENIED]},
+        {"domains": builder.both_families(*tasks) if task_routes else [], "routes": [*task_routes, _DENIED]},
     ]
 
 
-def _incoming_host(parts: Parts, members: Sequence[Frontend], target: Frontend) -> Json:
+def _incoming_host(builder: Parts, members: Sequence[Frontend], target: Frontend) -> Json:
     """Returns a member's virtual host. It rechecks networks and policies, since the caller's host is not trusted."""
     mesh = target.http.mesh
-    reachable_from = [member for member in members if parts.desired.reaches(member, target)]
+    reachable_from = [member for member in members if builder.desired.reaches(member, target)]
     allowed: list[tuple[MeshRule, Sequence[Frontend | None]]] = [(MeshRule(), reachable_from)]
     if mesh.restricted or mesh.allow:
         allowed = [
             (rule, [member for member in reachable_from if _is_named(rule, member, target)]) for rule in mesh.allow
         ]
-    if _is_routed_to(parts, target) or target.http.port in target.export.ports:  # gateways call as the ingress
+    # Gateways for other regions use the ingress's identity.
+    if _is_routed_to(builder, target) or target.http.port in target.export.ports:
         allowed.append((MeshRule(), [None]))
-    guard = rbac_filter([_policy(parts, rule, callers) for rule, callers in allowed if callers])
+    guard = rbac_filter([_policy(builder, rule, callers) for rule, callers in allowed if callers])
     # The caller's proxy enforces the timeouts.
-    forward = {"cluster": local_task(parts, target), "timeout": "0s", "idle_timeout": "0s"}
+    forward = {"cluster": local_task(builder, target), "timeout": "0s", "idle_timeout": "0s"}
     route = {"match": routes.EVERY_PATH, "route": forward, **per_route([guard])}
     tunnel = route | {"match": {"connect_matcher": {}}, "route": forward | ENDS_TUNNEL}
-    member_routes = with_streamed(parts, route)
+    member_routes = with_streamed(builder, route)
     if not target.http.http2:
-        upload = {"match": routes.EVERY_PATH | {"headers": [MAY_LINGER]}, **per_route([pause_filter(parts), guard])}
-        member_routes = with_streamed(parts, route | upload) + member_routes
+        upload = {"match": routes.EVERY_PATH | {"headers": [MAY_LINGER]}, **per_route([pause_filter(builder), guard])}
+        member_routes = with_streamed(builder, route | upload) + member_routes
     return {
-        "domains": parts.desired.members[target.service_id],
+        "domains": builder.desired.members[target.service_id],
         "routes": [*member_routes, tunnel] if mesh.transparent else member_routes,
     }
 
@@ -171,17 +182,17 @@ def _is_named(rule: MeshRule, caller: Frontend, target: Frontend) -> bool:
     return False
 
 
-def _is_routed_to(parts: Parts, target: Frontend) -> bool:
+def _is_routed_to(builder: Parts, target: Frontend) -> bool:
     return any(
         name == target.service and port in (0, target.http.port)
-        for service in parts.desired.services
+        for service in builder.desired.services
         if (service.tenant, service.app) == (target.tenant, target.app)
         for route in service.http.routes
         for _, name, port in targets_of(route, service.service)
     )
 
 
-def _policy(parts: Parts, rule: MeshRule, callers: Sequence[Frontend | None]) -> Json:
+def _policy(builder: Parts, rule: MeshRule, callers: Sequence[Frontend | None]) -> Json:
     conditions: list[Json] = [{"any": True}]
     if rule.methods:
         conditions.append({"header": header_is(":method", rule.methods)})
@@ -193,7 +204,7 @@ def _policy(parts: Parts, rule: MeshRule, callers: Sequence[Frontend | None]) ->
             {"or_rules": {"rules": path_rules}},
             {"not_rule": {"header": {"name": ":path", "string_match": syntax.pattern(LEAVING)}}},
         ]
-    names = [spiffe_id(parts.desired.cluster_id, caller) for caller in callers]
+    names = [spiffe_id(builder.desired.cluster_id, caller) for caller in callers]
     return {
         "permissions": [{"and_rules": {"rules": conditions}}],
         "principals": [{"authenticated": {"principal_name": {"exact": name}}} for name in names],

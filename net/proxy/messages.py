@@ -18,16 +18,19 @@ TO_SERVERS: Json = {
     "http_protocol_options": _HTTP1 | {"allow_chunked_length": True},
     "http2_protocol_options": _WINDOWS,
 }
-# After these upgrades, further requests would pass unchecked. Clients only offer them, and work without them.
+# After these upgrades, further requests would pass unchecked. They are ignored, since clients only offer them and work
+# without them.
 _IGNORED_UPGRADES = [{"prefix": protocol, "ignore_case": True} for protocol in ("TLS/", "HTTP/", "h2")]
 # Envoy upgrades only to protocols that it is configured for, so every upgrade is renamed to this until its filters are
 # chosen. A chunked body would be lost, so such a request gets a name that Envoy refuses.
 _ANY_PROTOCOL = "any"
+# The NOTE_ mutations save a value in a private header before routing.
 NOTE_UPGRADE = [
     *syntax.header_replacements({syntax.UPGRADE: "%REQ(upgrade)%"}),
     {"append": header("upgrade", f"{_ANY_PROTOCOL}%REQ(transfer-encoding)%", "OVERWRITE_IF_EXISTS")},
 ]
-# Envoy removes a Referer that it finds malformed, as with a fragment or a space, after the early changes.
+# Envoy removes a Referer that it finds malformed, as with a fragment or a space, after the early header mutations have
+# run.
 NOTE_REFERER = syntax.header_replacements({syntax.REFERER: "%REQ(referer)%"})
 # Applied in the first filter.
 RESTORE_REFERER = {"append": header("referer", f"%REQ({syntax.REFERER})%", "ADD_IF_ABSENT")}

@@ -1,4 +1,8 @@
-"""Defines the desired state of a host's proxy as plain values, which the daemon builds and the planners read."""
+"""Defines the desired state of a host's proxy as plain values, which the daemon builds and the planners read.
+
+A `Frontend` is a service. An `Import` is a service that another region (a "peer") exports to this one. A tunnel address
+is a host's address on the overlay.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,8 @@ from proto.objects_pb2 import Endpoint, Frontend
 from spec.app import DEFAULT_TENANT
 
 INGRESS = "ingress"  # identifies the ingress as a caller in the mesh, in place of a service
-# A route that fails over calls under its service's name, with a key that the mesh does not accept.
+# When a route fails over to another region, it calls with a variant of its service's identity. The mesh does not accept
+# that variant.
 ROUTES_OF = "routes/"  # the prefix of the service's id in a SecretName
 ROUTES_SUFFIX = "/routes"  # appended to the service's SPIFFE ID
 
@@ -113,11 +118,12 @@ class DesiredProxy:
     services: Sequence[Frontend]
     secret: Callable[[SecretName], bytes | None]  # None: not available yet
     endpoints: Mapping[str, Sequence[Endpoint]] = field(default_factory=dict)  # by service id
-    abortable: frozenset[str] = frozenset()  # addresses on silent hosts, whose waiting requests would be retried
+    # Tasks on hosts that do not answer; connection attempts to them may be aborted, since their requests are retried.
+    abortable: frozenset[str] = frozenset()
     serves_ingress: bool = True
     certificates: Mapping[str, Certificate] = field(default_factory=dict)  # by host name
     challenges: Mapping[str, bytes] = field(default_factory=dict)  # host name -> certificate and key for TLS-ALPN-01
-    faults: Sequence[Fault] = ()
+    faults: Sequence[Fault] = ()  # fault injections
     cluster_id: str = ""
     ca_pem: str = ""
     zone: str = ""
@@ -127,7 +133,8 @@ class DesiredProxy:
     counters: Sequence[str] = ()
     members: Mapping[str, Sequence[str]] = field(default_factory=dict)  # service id -> its tasks here, if in the mesh
     allowed_calls: frozenset[tuple[str, str]] = frozenset()  # (caller id, target id), as networks and policies allow
-    domains: Mapping[str, tuple[str, str]] = field(default_factory=dict)  # granted domain -> (tenant, app or "")
+    # Domain that is reserved for an owner -> (tenant, app or "").
+    domains: Mapping[str, tuple[str, str]] = field(default_factory=dict)
     key_sets: Mapping[tuple[str, str], str] = field(default_factory=dict)  # tenant and name -> JSON Web Key Set
     fallbacks: Fallbacks = field(default_factory=dict)
     crossings: Sequence[Crossing] = ()

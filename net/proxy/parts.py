@@ -1,4 +1,4 @@
-"""Holds the state that the planners share: services by name, and the clusters and keys used so far. Pure."""
+"""Collects the Envoy clusters, keys and users files that the planners of one configuration add. Pure."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _SECRET = "extensions.transport_sockets.tls.v3.Secret"  # noqa: S105 - a type
 
 
 class NotAvailable(Exception):
-    """Signals that a secret or service is not known here yet. Whatever needs it refuses requests meanwhile."""
+    """Signals that a secret or service is not known here yet. Routes that need it refuse requests meanwhile."""
 
 
 class Piece(NamedTuple):
@@ -47,10 +47,13 @@ class Parts:
         self.vouched = VouchedHeaders(desired.services, desired.closed_routes)
         self._services = {(service.tenant, service.app, service.service): service for service in desired.services}
         self._requested_secrets: dict[SecretName, bytes | None] = {}
-        self._shared: dict[str, Piece] = {}
+        self._shared_clusters: dict[str, Piece] = {}
 
     def apart(self, plan: Callable[[Parts], Json]) -> Piece:
-        """Runs `plan` with empty clusters, keys and users. `take` merges the result."""
+        """Runs `plan` with empty clusters, keys and users, and returns what it adds.
+
+        `merge` adds that to this builder.
+        """
         scratch = copy.copy(self)
         scratch.clusters = {}
         scratch.keys = {}
@@ -61,23 +64,23 @@ class Parts:
         finally:
             self._requested_secrets |= scratch._requested_secrets  # including missing secrets
 
-    def take(self, piece: Piece) -> Json:
-        """Merges a piece's clusters, keys, users and secrets, and returns its result."""
-        self.clusters |= piece.clusters
-        self.keys |= piece.keys
-        self.users |= piece.users
-        self._requested_secrets |= piece.secrets
-        return piece.made
+    def take(self, fragment: Piece) -> Json:
+        """Merges a fragment's clusters, keys, users and secrets, and returns its result."""
+        self.clusters |= fragment.clusters
+        self.keys |= fragment.keys
+        self.users |= fragment.users
+        self._requested_secrets |= fragment.secrets
+        return fragment.made
 
-    def still_holds(self, piece: Piece) -> bool:
-        """Returns whether the piece's secrets are unchanged. Requesting them also keeps them cached."""
-        return all(self.desired.secret(name) == content for name, content in piece.secrets.items())
+    def still_holds(self, fragment: Piece) -> bool:
+        """Returns whether the fragment's secrets are unchanged. Requesting them also keeps them cached."""
+        return all(self.desired.secret(name) == content for name, content in fragment.secrets.items())
 
     def shared_cluster(self, name: str, plan: Callable[[Parts], Json]) -> None:
         """Adds a cluster that many routes may use, planning it only once."""
-        if name not in self._shared:
-            self._shared[name] = self.apart(plan)
-        self.clusters[name] = self.take(self._shared[name])
+        if name not in self._shared_clusters:
+            self._shared_clusters[name] = self.apart(plan)
+        self.clusters[name] = self.take(self._shared_clusters[name])
 
     def sibling(self, service: Frontend, name: str) -> Frontend:
         """Returns the named service of the same app. Raises NotAvailable."""
@@ -102,7 +105,10 @@ class Parts:
         return {"path_config_source": {"path": str(self.settings.folder / f"{name}.json"), **extra_fields}}
 
     def certificate(self, owner: str, *contents: bytes) -> Json:
-        """Adds a certificate, and returns the TLS context fields that refer to it. Renewal does not change them."""
+        """Adds a certificate, and returns the TLS context fields that refer to it.
+
+        A renewal does not change these fields.
+        """
         name = f"key-{hashlib.sha256(owner.encode()).hexdigest()[:24]}"
         if name not in self.keys:
             chain, key = chain_and_key(*contents)
@@ -112,14 +118,20 @@ class Parts:
         return {"tls_certificate_sds_secret_configs": [{"name": name, "sds_config": source}]}
 
     def mutual_tls(self, service: Frontend | None, peer: Json) -> Json:
-        """Returns the mutual TLS context of a service or (None) the ingress. `peer` matches the other SPIFFE ID."""
+        """Returns the mutual TLS context of a service, or of the ingress if `service` is None.
+
+        `peer` matches the SPIFFE ID of the other side.
+        """
         validation = {"trusted_ca": {"inline_string": self.desired.ca_pem}, **_peer_name_match(peer)}
         return self._identity(service.service_id if service is not None else INGRESS) | {
             "validation_context": validation
         }
 
     def mutual_tls_across(self, identity: str, region: PeerRegion, peer: Json) -> Json:
-        """Works like `mutual_tls`, but trusts only the region's CAs. Replacing them does not change the result."""
+        """Works like `mutual_tls`, but trusts only the region's CAs.
+
+        The result stays the same when those CAs are replaced.
+        """
         context = self._identity(identity)
         name = f"ca-{hashlib.sha256(region.cluster_id.encode()).hexdigest()[:24]}"
         self.keys[name] = typed(_SECRET, name=name, validation_context={"trusted_ca": {"inline_string": region.ca_pem}})

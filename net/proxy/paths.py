@@ -1,7 +1,10 @@
 """Normalizes ambiguous paths (spec/http/paths.py), and sends them through the same routes again. Pure.
 
 Envoy normalizes either all paths of a listener or none, so the second pass has a listener of its own. It is a Unix
-socket that only the proxy can open, and SOURCE tells it the client's address.
+socket that only the proxy can open, and the header `syntax.SOURCE` tells it the client's address.
+
+A `Spelling` describes one ambiguous way to write a path, by patterns that it must match (`like`) and must not
+(`unlike`).
 """
 
 from __future__ import annotations
@@ -24,12 +27,12 @@ REQUESTS_MAX = 100_000
 _OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
 
 
-def ambiguous_path_routes(parts: Parts, routes: Sequence[Route]) -> list[Json]:
+def ambiguous_path_routes(builder: Parts, routes: Sequence[Route]) -> list[Json]:
     """Returns the routes that normalize or refuse ambiguous paths. They must precede the host name's `routes`."""
     normalizing = [
         {
             "match": _match(spelling, second_pass=False),
-            "route": {"cluster": _cluster(parts), "timeout": "0s", "idle_timeout": "0s"},
+            "route": {"cluster": _cluster(builder), "timeout": "0s", "idle_timeout": "0s"},
             "request_headers_to_add": [header(syntax.SOURCE, syntax.CLIENT_ADDRESS)],
             # Headers with underscores are kept, since the route of the second pass decides on them.
             **per_route([syntax.header_mutation_filter(messages.RESTORE_REFERER)], **KEEP_UNDERSCORES),
@@ -41,13 +44,13 @@ def ambiguous_path_routes(parts: Parts, routes: Sequence[Route]) -> list[Json]:
     ]
 
 
-def normalizer(parts: Parts) -> Json:
+def normalizer(builder: Parts) -> Json:
     client = extension("http.original_ip_detection.custom_header.v3.CustomHeaderConfig", header_name=syntax.SOURCE)
-    chain = ingress_chain(parts, normalize_path=True, merge_slashes=True, original_ip_detection_extensions=[client])
+    chain = ingress_chain(builder, normalize_path=True, merge_slashes=True, original_ip_detection_extensions=[client])
     return typed(
         "config.listener.v3.Listener",
         name=NORMALIZER,
-        address=syntax.pipe(parts.settings.folder / SOCKET),
+        address=syntax.pipe(builder.settings.folder / SOCKET),
         filter_chains=[chain],
         per_connection_buffer_limit_bytes=BUFFER_BYTES_MAX,
     )
@@ -61,16 +64,16 @@ def _match(spelling: Spelling, second_pass: bool) -> Json:
     return {"prefix": "/", "headers": headers}
 
 
-def _cluster(parts: Parts) -> str:
+def _cluster(builder: Parts) -> str:
     options = typed(
         _OPTIONS,
         use_downstream_protocol_config=messages.TO_SERVERS,
-        common_http_protocol_options=messages.response_limits(parts.settings) | {"idle_timeout": "1s"},
+        common_http_protocol_options=messages.response_limits(builder.settings) | {"idle_timeout": "1s"},
     )
     limits = dict.fromkeys(("max_connections", "max_pending_requests", "max_requests"), REQUESTS_MAX)
-    parts.clusters[NORMALIZER] = syntax.own_cluster(
+    builder.clusters[NORMALIZER] = syntax.own_cluster(
         NORMALIZER,
-        parts.settings.folder / SOCKET,
+        builder.settings.folder / SOCKET,
         circuit_breakers={"thresholds": [limits]},
         per_connection_buffer_limit_bytes=BUFFER_BYTES_MAX,
         typed_extension_protocol_options={f"envoy.{_OPTIONS}": options},

@@ -1,8 +1,8 @@
 """Builds the route filters that redirect and rewrite by regular expression. Pure.
 
 RE2 replaces the matches in a copy of the URL and leaves the result in metadata. A short script then checks it, since
-only the result shows whether a request has led it to another site or out of its folder. URLs have no white space, so
-a replacement marks its parts with it.
+only the result shows whether a crafted request has redirected to another site, or rewritten the path out of its folder.
+URLs contain no white space, so a replacement uses spaces and tabs to mark its parts for the script.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Builds Envoy's clusters for the gateways of other regions, and those that fail over to them. Pure.
 
-A connection's TLS server name encodes who calls which export, so that a gateway can have a filter chain for each caller
-that it admits (gateway.py). The name proves nothing: the chain checks the certificate.
+A gateway is a proxy that accepts calls from other regions. A connection's TLS server name encodes who calls which
+exported service, so that a gateway can have a filter chain for each caller that it admits (gateway.py). The name proves
+nothing: the chain checks the certificate.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ HEALTH_HOST = "health.fairway.invalid"  # the host name of health checks, which 
 GATEWAYS_MAX = 4  # how many of a region's gateways one host uses
 ATTEMPTS_MAX = 6  # for a call that may fail over
 HTTP2 = "h2"
-_WAN_S = 1  # added to the time to connect, which includes the handshake
+_WAN_S = 1  # added to the connect timeout, which includes the TLS handshake
 # An unresponsive region is given up within 6.5 s, and at once if its gateway reports that no task is left.
 _CHECKS = {
     "interval": "2s",
@@ -56,33 +57,34 @@ def server_name(caller_cluster_id: str, target: Frontend | Import, port: int, ca
 
 
 def remote_cluster(
-    parts: Parts, caller: Frontend, remote: Remote, *, requests: bool, routes: bool = False, checked: bool = False
+    builder: Parts, caller: Frontend, remote: Remote, *, requests: bool, routes: bool = False, checked: bool = False
 ) -> str:
     """Adds the cluster for another region's export, and returns its name. Raises NotAvailable.
 
-    `requests` selects HTTP rather than TCP. With `routes`, it calls as `caller`'s routes rather than as its tasks.
+    `requests` selects HTTP rather than TCP. With `routes`, it uses the identity of `caller`'s routes rather than that
+    of its tasks. `checked` enables active health checks.
     """
     peer, target, port = remote
     identity = ROUTES_OF * routes + caller.service_id
     name = f"{ROUTES_OF * routes}{full_name(caller)}>{target.tenant}/{target.app}/{target.service}@{peer.name}/{port}"
     name += "/http" * requests + "/checked" * checked
-    context = parts.mutual_tls_across(identity, peer, {"exact": spiffe_id(peer.cluster_id, None)})
+    context = builder.mutual_tls_across(identity, peer, {"exact": spiffe_id(peer.cluster_id, None)})
     tls = extension(
         "transport_sockets.tls.v3.UpstreamTlsContext",
-        sni=server_name(parts.desired.cluster_id, target, port, (caller.tenant, caller.app, caller.service)),
+        sni=server_name(builder.desired.cluster_id, target, port, (caller.tenant, caller.app, caller.service)),
         common_tls_context=context | ({"alpn_protocols": [HTTP2]} if requests else {}),
         max_session_keys=0,
     )
-    cluster = plain_cluster(parts, name, Http(http2=True), MESH_IDLE_MS)
+    cluster = plain_cluster(builder, name, Http(http2=True), MESH_IDLE_MS)
     if requests:
         options = cluster["typed_extension_protocol_options"][f"envoy.{HTTP_OPTIONS}"]
         options["explicit_http_config"] = {"http2_protocol_options": TO_SERVERS["http2_protocol_options"] | _WITH_PINGS}
     else:
         cluster["close_connections_on_host_health_failure"] = checked  # otherwise clients would wait for minutes
-    gateways = [{"endpoint": {"address": socket_address(*gateway)}} for gateway in _gateways(parts, remote)]
-    parts.clusters[name] = cluster | {
+    gateways = [{"endpoint": {"address": socket_address(*gateway)}} for gateway in _gateways(builder, remote)]
+    builder.clusters[name] = cluster | {
         "transport_socket": tls,
-        "connect_timeout": f"{parts.settings.connect_timeout_s + _WAN_S}s",
+        "connect_timeout": f"{builder.settings.connect_timeout_s + _WAN_S}s",
         "per_connection_buffer_limit_bytes": TCP_BUFFER_BYTES_MAX,
         "upstream_connection_options": {"tcp_keepalive": KEEPALIVE},
         "load_assignment": {"cluster_name": name, "endpoints": [{"lb_endpoints": gateways}], **STRICT_PRIORITY},
@@ -92,9 +94,9 @@ def remote_cluster(
     return name
 
 
-def _gateways(parts: Parts, remote: Remote) -> list[tuple[str, int]]:
+def _gateways(builder: Parts, remote: Remote) -> list[tuple[str, int]]:
     """Picks this host's gateways by rendezvous hashing, so that adding or removing one changes little."""
-    local_address = parts.desired.tunnel_address
+    local_address = builder.desired.tunnel_address
     gateways = {(gateway.address, gateway.port) for gateway in remote.peer.gateways}
     return sorted(
         sorted(gateways, key=lambda gateway: hashlib.sha256(f"{local_address} {gateway}".encode()).digest())[
@@ -103,39 +105,46 @@ def _gateways(parts: Parts, remote: Remote) -> list[tuple[str, int]]:
     )
 
 
-def fails_over(parts: Parts, target: Frontend, port: int, caller: Frontend | None) -> bool:
-    return _key(target, port, caller) in parts.desired.fallbacks
+def fails_over(builder: Parts, target: Frontend, port: int, caller: Frontend | None) -> bool:
+    return _key(target, port, caller) in builder.desired.fallbacks
 
 
 def failing_over(
-    parts: Parts, local: str, target: Frontend, port: int, caller: Frontend | None, *, requests: bool, name: str = ""
+    builder: Parts,
+    local_cluster: str,
+    target: Frontend,
+    port: int,
+    caller: Frontend | None,
+    *,
+    requests: bool,
+    name: str = "",
 ) -> str:
-    """Returns a cluster that uses `local` while any of its tasks answers, and then the nearest healthy region.
+    """Returns a cluster that uses `local_cluster` while any of its tasks answers, and then the nearest healthy region.
 
     `caller` is None for routes.
     """
-    if not fails_over(parts, target, port, caller):
-        return local
-    name = name or f"{local}/failover"
+    if not fails_over(builder, target, port, caller):
+        return local_cluster
+    name = name or f"{local_cluster}/failover"
     remotes = []
-    for remote in parts.desired.fallbacks[_key(target, port, caller)]:
+    for remote in builder.desired.fallbacks[_key(target, port, caller)]:
         imported_port = next(port for port in remote.target.ports if port.number == remote.port)
-        with contextlib.suppress(NotAvailable):  # local calls do not wait for a key
+        with contextlib.suppress(NotAvailable):  # local calls must work even while the key for the region is missing
             if imported_port.takes_requests or not requests:
                 remotes.append(
                     remote_cluster(
-                        parts, caller or target, remote, requests=requests, routes=caller is None, checked=True
+                        builder, caller or target, remote, requests=requests, routes=caller is None, checked=True
                     )
                 )
     if (
         requests
         and target.http.sticky_cookie
-        and any(endpoint.ready for endpoint in parts.desired.endpoints[target.service_id])
+        and any(endpoint.ready for endpoint in builder.desired.endpoints[target.service_id])
     ):
-        return local  # a cookie cannot choose a task through an aggregate
-    _aggregate(parts, name, [local, *remotes], target.http)
-    if single_use_name(local) in parts.clusters:
-        _aggregate(parts, single_use_name(name), [single_use_name(local), *remotes], target.http)
+        return local_cluster  # sticky cookies do not work through an aggregate cluster
+    _aggregate(builder, name, [local_cluster, *remotes], target.http)
+    if single_use_name(local_cluster) in builder.clusters:
+        _aggregate(builder, single_use_name(name), [single_use_name(local_cluster), *remotes], target.http)
     return name
 
 
@@ -143,8 +152,8 @@ def _key(target: Frontend, port: int, caller: Frontend | None) -> tuple[str, str
     return caller.service_id if caller is not None else "", target.service_id, port or target.http.port
 
 
-def _aggregate(parts: Parts, name: str, clusters: Sequence[str], http: Http) -> None:
-    parts.clusters[name] = typed(
+def _aggregate(builder: Parts, name: str, clusters: Sequence[str], http: Http) -> None:
+    builder.clusters[name] = typed(
         "config.cluster.v3.Cluster",
         name=name,
         lb_policy="CLUSTER_PROVIDED",

@@ -24,7 +24,7 @@ LISTENERS = "listeners"
 ADMIN_SOCKET = "sockets/admin"
 HANG_TIME_MAX = "120s"  # if a thread hangs this long, Envoy exits and the daemon restarts it
 LATENCY_BOUNDS_MS = (1, 2, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 30_000, 3_600_000)
-# RE2 takes linear time; the default of 100 refuses a list of a dozen addresses.
+# Large patterns are safe, since RE2 takes linear time. The default size limit of 100 refuses a dozen addresses.
 _FLAGS = {"re2.max_program_size.error_level": 32_768, CAN_COUNT: 100, **memory.RUNTIME}
 RUNTIME = {"layers": [{"name": "fixed", "static_layer": _FLAGS}]}
 
@@ -34,49 +34,56 @@ class Configuration:
     """Holds Envoy's resources. Without listeners, no Envoy is needed."""
 
     listeners: list[Json]
-    tables: list[Json]
+    tables: list[Json]  # route configurations
     clusters: dict[str, Json]
     keys: dict[str, Json]
-    users: dict[str, str]
-    regions: Configuration | None = None  # the second Envoy's resources; see ProxySettings.of_regions
+    users: dict[str, str]  # users files for the password checker, by name
+    regions: Configuration | None = None  # the resources of the second Envoy, which carries calls between regions
 
 
-def plan(desired: DesiredProxy, settings: ProxySettings, planned: PlannedHosts | None = None) -> Configuration:
-    """Returns the configuration. `planned` caches the previous plan, and does not affect the result."""
-    parts = Parts(desired, settings)
+def plan(desired: DesiredProxy, settings: ProxySettings, host_cache: PlannedHosts | None = None) -> Configuration:
+    """Returns the configuration.
+
+    `host_cache` holds the virtual hosts of the previous plan, and does not affect the result.
+    """
+    builder = Parts(desired, settings)
     table = route_table(desired.services, desired.closed_routes)
-    planned = planned or PlannedHosts()
-    planned.begin(parts)
-    listeners, tables = plan_mesh(parts)
+    host_cache = host_cache or PlannedHosts()
+    host_cache.begin(builder)
+    listeners, tables = plan_mesh(builder)
     if table and desired.serves_ingress:
-        listeners += ingress_listeners(parts, table)
-        tables.append(ingress_routes(parts, table, planned))
+        listeners += ingress_listeners(builder, table)
+        tables.append(ingress_routes(builder, table, host_cache))
     entries = [*(entry for host_entries in table.values() for entry in host_entries), *map(calls_of, desired.services)]
     limited = [entry for entry in entries if entry.route.HasField("rate_limit") and not entry.closed]
-    if desired.tunnel_address in desired.counters and (counter_hosts := counted_for_all(parts, limited)):
-        listeners.append(listener(COUNTERS, [desired.tunnel_address], COUNTER_PORT, [http_chain(parts, COUNTERS)]))
+    if desired.tunnel_address in desired.counters and (counter_hosts := counted_for_all(builder, limited)):
+        listeners.append(listener(COUNTERS, [desired.tunnel_address], COUNTER_PORT, [http_chain(builder, COUNTERS)]))
         counter_table = routes.route_configuration(COUNTERS, counter_hosts, vhost_header=syntax.LIMIT)
-        tables.append(counter_table | {"request_headers_to_remove": []})  # a limit reads its key from one of them
-    listeners += pause_listeners(parts)
-    listeners = limit_listeners(parts, limited) + listeners
-    return Configuration(listeners, tables, parts.clusters, parts.keys, parts.users, _of_regions(desired, settings))
+        # Keep the proxy's private headers, since a rate limit reads its key from one.
+        tables.append(counter_table | {"request_headers_to_remove": []})
+    listeners += pause_listeners(builder)
+    listeners = limit_listeners(builder, limited) + listeners
+    return Configuration(
+        listeners, tables, builder.clusters, builder.keys, builder.users, _of_regions(desired, settings)
+    )
 
 
 def _of_regions(desired: DesiredProxy, settings: ProxySettings) -> Configuration | None:
     if not desired.crossings and not desired.offers:
         return None
-    # A gateway calls with the same identity as routes, and must never fail over.
+    # Drop the fallbacks of routes. The gateway, which accepts calls from other regions, uses the same identity as
+    # routes, and must never fail over.
     task_fallbacks = {key: remotes for key, remotes in desired.fallbacks.items() if key[0]}
-    parts = Parts(replace(desired, fallbacks=task_fallbacks), settings.of_regions())
+    builder = Parts(replace(desired, fallbacks=task_fallbacks), settings.of_regions())
     listeners, tables = (
         of_crossings + of_gateway
-        for of_crossings, of_gateway in zip(plan_crossings(parts), plan_gateway(parts), strict=True)
+        for of_crossings, of_gateway in zip(plan_crossings(builder), plan_gateway(builder), strict=True)
     )
-    return Configuration(listeners, tables, parts.clusters, parts.keys, {}) if listeners else None
+    return Configuration(listeners, tables, builder.clusters, builder.keys, {}) if listeners else None
 
 
 def bootstrap(settings: ProxySettings) -> Json:
-    parts = Parts(DesiredProxy((), lambda _: None), settings)
+    builder = Parts(DesiredProxy((), lambda _: None), settings)
     stat_patterns = [{"prefix": "vhost.all.route."}, {"prefix": "server."}, {"suffix": ".version_text"}]
     stat_patterns.append({"prefix": f"{syntax.ANSWERED}."})
     if settings.for_regions:  # a gateway answers health checks from these statistics
@@ -87,7 +94,7 @@ def bootstrap(settings: ProxySettings) -> Json:
             "address": {"pipe": {"path": str(settings.folder / ADMIN_SOCKET), "mode": 0o600}},
             "ignore_global_conn_limit": True,
         },
-        "dynamic_resources": {"cds_config": parts.source(CLUSTERS), "lds_config": parts.source(LISTENERS)},
+        "dynamic_resources": {"cds_config": builder.source(CLUSTERS), "lds_config": builder.source(LISTENERS)},
         "bootstrap_extensions": [INTERNAL_LISTENERS],
         "layered_runtime": RUNTIME,
         "watchdogs": {name: {"kill_timeout": HANG_TIME_MAX} for name in ("main_thread_watchdog", "worker_watchdog")},

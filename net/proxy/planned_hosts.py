@@ -19,7 +19,7 @@ class PlannedHosts:
     """Caches planned virtual hosts.
 
     A virtual host may depend only on its routes, the services and tasks of their apps, secrets, the other fields of
-    DesiredProxy, and the identity headers that other routes set.
+    DesiredProxy, and the headers that the authentication of other routes sets.
     """
 
     def __init__(self) -> None:
@@ -28,12 +28,12 @@ class PlannedHosts:
         self._previous: dict[Hashable, Piece] = {}
         self._current: dict[Hashable, Piece] = {}
 
-    def begin(self, parts: Parts) -> None:
+    def begin(self, builder: Parts) -> None:
         """Starts a new plan, and clears the cache if the shared inputs have changed."""
-        desired = parts.desired
+        desired = builder.desired
         excluded = ("services", "endpoints", "abortable", "secret", "crossings", "offers", "closed_routes")
         shared_inputs = [
-            parts.settings,
+            builder.settings,
             *(getattr(desired, field.name) for field in dataclasses.fields(desired) if field.name not in excluded),
         ]
         self._previous = self._current
@@ -44,18 +44,21 @@ class PlannedHosts:
         apps: dict[tuple[str, str], list[object]] = defaultdict(list)
         for service in desired.services:
             tasks = [endpoint.SerializeToString() for endpoint in desired.endpoints.get(service.service_id, ())]
-            identity_headers = parts.vouched.removed_on(service, Route())
+            identity_headers = builder.vouched.removed_on(service, Route())
             apps[service.tenant, service.app].append((_without_routes(service), tasks, identity_headers))
         self._apps = {app: hashlib.sha256(repr(inputs).encode()).digest() for app, inputs in apps.items()}
 
-    def get(self, parts: Parts, extra_key: Hashable, entries: Sequence[Entry], plan: Callable[[Parts], Json]) -> Json:
-        """Returns the cached or new result of `plan`, which must not be modified. `extra_key` is its other input."""
+    def get(self, builder: Parts, extra_key: Hashable, entries: Sequence[Entry], plan: Callable[[Parts], Json]) -> Json:
+        """Returns the cached or new result of `plan`, which must not be modified.
+
+        `extra_key` stands for the inputs of `plan` other than `entries`.
+        """
         key = extra_key, *map(self._identity, entries)
-        piece = self._previous.get(key)
-        if piece is None or not parts.still_holds(piece):
-            piece = parts.apart(plan)
-        self._current[key] = piece
-        return parts.take(piece)
+        fragment = self._previous.get(key)
+        if fragment is None or not builder.still_holds(fragment):
+            fragment = builder.apart(plan)
+        self._current[key] = fragment
+        return builder.take(fragment)
 
     def _identity(self, entry: Entry) -> Hashable:
         service = entry.service

@@ -35,8 +35,8 @@ THREADS_MAX = 8  # unless the settings ask for more
 ANSWER_BYTES_MAX = 64 << 20
 ACCESS_LOG = "access.log"
 OWN_LOG = "proxy.log"
-# Envoy exits when its parent does, so it starts only after setsid has exited and its pid is recorded. It does not
-# inherit the daemon's protection from the OOM killer, which would then kill tasks instead.
+# Envoy exits when its parent does, so it starts only after setsid has exited and its pid is recorded. It must not
+# inherit the daemon's protection from the OOM killer, or the kernel would kill tasks instead of Envoy.
 _LAUNCH = 'echo 0 >/proc/self/oom_score_adj; echo $$; read go && exec "$@" </dev/null >>"$ACCESS_LOG" 2>>"$OWN_LOG"'
 # Envoy's allocator uses its fast per-core caches only if glibc has not registered rseq(2) first.
 _TUNING = {"GLIBC_TUNABLES": "glibc.pthread.rseq=0"}
@@ -45,9 +45,9 @@ _TUNING = {"GLIBC_TUNABLES": "glibc.pthread.rseq=0"}
 @dataclass
 class _Record:
     processes: list[tuple[int, int]] = field(default_factory=list)  # (id, start time), the newest last
-    epoch: int = -1
+    epoch: int = -1  # Envoy's restart epoch
     base_id: int = field(default_factory=lambda: 1 + secrets.randbelow(100_000_000))
-    started_as: str = ""
+    started_as: str = ""  # the version and settings with which the newest process was started
 
 
 def program_of(configured: str) -> Path:
@@ -153,7 +153,7 @@ class Envoy:
         except (OSError, ValueError, http.client.HTTPException) as error:
             raise NetworkError(f"the proxy does not answer: {error}") from error
 
-    def _start(self, program: Path, threads: int, started_as: str) -> bool:
+    def _start(self, program: Path, threads: int, launch_signature: str) -> bool:
         settings = self._settings
         record = self._record
         link = settings.folder / PROXY_PROGRAM
@@ -168,7 +168,7 @@ class Envoy:
         for path in (sockets, logs["ACCESS_LOG"]):  # Envoy reopens the access log as /dev/stdout
             os.chown(path, settings.user_id, settings.user_id)
         record.epoch = record.epoch + 1
-        record.started_as = started_as
+        record.started_as = launch_signature
         drain_s = REGIONS_DRAIN_S if settings.for_regions else DRAIN_S
         options = {
             "config-path": settings.folder / "bootstrap",
@@ -181,7 +181,8 @@ class Envoy:
             "parent-shutdown-time-s": drain_s + 10,
             "file-flush-interval-msec": 1000,
             "log-level": "warn",
-            # misc warns of allow_custom_methods for each host name; http logs the queries of bodies that are too large.
+            # Envoy's `misc` logger warns of allow_custom_methods for each host name. Its `http` logger prints the query
+            # strings of requests whose body is too large.
             "component-log-level": "misc:error,http:critical",
         }
         command = [

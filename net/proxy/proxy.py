@@ -1,4 +1,4 @@
-"""Applies a configuration by replacing the files that differ, in an order that fails no request. Blocking."""
+"""Applies a configuration to Envoy by replacing the files that differ, in an order that fails no request. Blocking."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ from net.proxy.syntax import Json
 from net.proxy.validation import refusal_of
 from proto.process.fault_boundary import Inconclusive
 
-TAKEN_S_MAX = 5.0
+TAKEN_S_MAX = 5.0  # how long to wait for Envoy to load a file
 POLL_S = 0.005
-OFFER_AGAIN_S = 15.0  # how long until rejected listeners are retried, since their port may be free by then
-# Aborts are paced so that their retries stay within the budget of their clusters.
+RETRY_LISTENERS_S = 15.0  # how long until rejected listeners are retried, since their port may be free by then
+# Connection attempts are aborted gradually, so that the retries stay within the retry budget of Envoy's clusters.
 ABORTS_AT_ONCE_MAX = 8
 BETWEEN_ABORTS_S = 0.02
 
@@ -58,13 +58,13 @@ class Proxy:
         }
         self._budget = ListenerBudget(settings.memory_bytes_max)
         self._written_s: dict[str, float] = {}
-        self._offered_s = time.monotonic()
+        self._listeners_retried_s = time.monotonic()
         self._loaded_clusters: dict[str, Json] = {}
         self._clusters_refused = False
         self.regions = Proxy(settings.of_regions()) if settings.of_regions().folder.exists() else None
 
     def is_missing(self) -> bool:
-        """Returns whether a process that it needs has ended."""
+        """Returns whether Envoy or the password checker is needed but has ended."""
         is_down = bool(self._files) and (not self.envoy.runs() or self.passwords.is_missing())
         return is_down or (self.regions is not None and self.regions.is_missing())
 
@@ -127,18 +127,18 @@ class Proxy:
         tables = [table["name"] for table in configuration.tables]
         self.passwords.offer(configuration.users)
         for name, key in configuration.keys.items():
-            self._put(name, [key])
+            self._write_resources(name, [key])
         # A route must never name a missing cluster, so the old clusters stay until the new routes are loaded.
         before = {cluster["name"]: cluster for cluster in self._files.get(CLUSTERS, {}).get("resources", ())}
         if self._clusters_refused:  # a rejected cluster must not stay in the file
             before = self._loaded_clusters
-        if self._put_clusters(before | configuration.clusters) and self.envoy.runs():
+        if self._write_clusters(before | configuration.clusters) and self.envoy.runs():
             with contextlib.suppress(NetworkError):  # checked again below
                 self._not_taken([CLUSTERS])
         self._add_internal_listeners(configuration.listeners)
         for table in configuration.tables:
-            self._put(table["name"], [table])
-        self._put_listeners(configuration.listeners)
+            self._write_resources(table["name"], [table])
+        self._write_listeners(configuration.listeners)
         self.envoy.ensure()
         refused = self._not_taken([CLUSTERS, LISTENERS, *tables])
         self._clusters_refused = CLUSTERS in refused
@@ -146,7 +146,7 @@ class Proxy:
             self._loaded_clusters = before | configuration.clusters if refused else configuration.clusters
         if refused:
             raise self._not_accepted(refused)
-        self._put_clusters(configuration.clusters)
+        self._write_clusters(configuration.clusters)
         self._remove_files_except({CLUSTERS, LISTENERS, *tables, *configuration.keys})
         self.passwords.keep_only(configuration.users)
 
@@ -167,8 +167,8 @@ class Proxy:
         ]
         if new and self.envoy.runs():
             with contextlib.suppress(NetworkError):  # checked again later
-                self.envoy.ensure()  # an Envoy started by 0.5 does not support them
-                self._put(LISTENERS, new + before)
+                self.envoy.ensure()  # an Envoy started by Fairway 0.5 has no internal listeners
+                self._write_resources(LISTENERS, new + before)
                 self._not_taken([LISTENERS])
 
     def _not_accepted(self, refused: list[str]) -> NotAccepted:
@@ -176,24 +176,25 @@ class Proxy:
         message = f"the proxy has not accepted its configuration ({', '.join(refused)}); {log}"
         if LISTENERS not in refused:
             return NotAccepted(message, message)
-        if time.monotonic() > self._offered_s + OFFER_AGAIN_S:
-            self._offered_s = time.monotonic()
+        if time.monotonic() > self._listeners_retried_s + RETRY_LISTENERS_S:
+            self._listeners_retried_s = time.monotonic()
             write(self._settings, f"{LISTENERS}.json", json.dumps(self._files[LISTENERS]))
         ports = f"{CROSSING_PORT} or {GATEWAY_PORT}" if self._settings.for_regions else "80 or 443"
         return NotAccepted(message, f"the proxy cannot listen; another program may use port {ports}; {log}")
 
-    def _put_listeners(self, listeners: list[Json]) -> None:
+    def _write_listeners(self, listeners: list[Json]) -> None:
         current = self._files.get(LISTENERS, {}).get("resources", ())
-        if not self.envoy.runs() or self._settings.for_regions:  # the regions' Envoy keeps no old listeners
+        # The Envoy for calls between regions keeps no old listeners.
+        if not self.envoy.runs() or self._settings.for_regions:
             self._budget = ListenerBudget(self._settings.memory_bytes_max)
         elif not self._budget.spend(current, listeners, time.monotonic()):
             raise Postponed("host names with TLS change so often that some wait; raise proxy.memory_bytes_max")
-        self._put(LISTENERS, listeners)
+        self._write_resources(LISTENERS, listeners)
 
-    def _put_clusters(self, clusters: dict[str, Json]) -> bool:
-        return self._put(CLUSTERS, [clusters[name] for name in sorted(clusters)])
+    def _write_clusters(self, clusters: dict[str, Json]) -> bool:
+        return self._write_resources(CLUSTERS, [clusters[name] for name in sorted(clusters)])
 
-    def _put(self, name: str, resources: list[Json]) -> bool:
+    def _write_resources(self, name: str, resources: list[Json]) -> bool:
         """Writes a resource file. Returns False if it already had this content."""
         current = self._files.get(name, {})
         if current.get("resources") == resources:
@@ -207,7 +208,10 @@ class Proxy:
         return bool(differs)
 
     def _not_taken(self, names: Iterable[str]) -> list[str]:
-        """Returns the files that Envoy has not loaded. Waits only for new ones, so a rejected one blocks no others."""
+        """Returns the files that Envoy has not loaded.
+
+        It waits only for recently written files, so a rejected file blocks no others.
+        """
         while True:
             loaded_versions = {stat.get("value") for stat in self.envoy.ask(_VERSIONS)["stats"]}
             names = [name for name in names if self._files[name]["version_info"] not in loaded_versions]

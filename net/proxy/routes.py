@@ -68,18 +68,18 @@ def match(route: http.Route, *extra_headers: Json) -> Json:
     return path | truthy_fields(headers=headers, query_parameters=query)
 
 
-def route_handling(parts: Parts, entry: Entry, caller: Frontend | None = None) -> Json:
+def route_handling(builder: Parts, entry: Entry, caller: Frontend | None = None) -> Json:
     """Returns a route without its match. `caller` is None for the ingress."""
     route = entry.route
     caller_name = full_name(caller) if caller is not None else INGRESS
     try:
-        targets = [parts.sibling(entry.service, backend.service) for backend in route.backends] or [entry.service]
-        fields = _changes("request", route.request_headers) | _changes("response", route.response_headers)
-        fields |= filters_of(parts, entry, targets)
+        targets = [builder.sibling(entry.service, backend.service) for backend in route.backends] or [entry.service]
+        fields = _header_changes("request", route.request_headers) | _header_changes("response", route.response_headers)
+        fields |= filters_of(builder, entry, targets)
         if route.HasField("redirect"):
             fields["redirect"] = _redirect(route)
         elif route.respond.HasField("page"):
-            fields |= answer(route.respond.status, text_in(*parts.files(route.respond.page)))
+            fields |= answer(route.respond.status, text_in(*builder.files(route.respond.page)))
             fields["response_headers_to_add"] = [
                 header("content-type", HTML),
                 *fields.get("response_headers_to_add", ()),
@@ -87,14 +87,14 @@ def route_handling(parts: Parts, entry: Entry, caller: Frontend | None = None) -
         elif route.HasField("respond"):
             fields |= answer(route.respond.status, route.respond.text)
         else:
-            fields["route"] = _forward(parts, entry, targets, caller)
-            fields["request_body_buffer_limit"] = parts.settings.retry_body_bytes_max
+            fields["route"] = _forward(builder, entry, targets, caller)
+            fields["request_body_buffer_limit"] = builder.settings.retry_body_bytes_max
     except NotAvailable:
         fields = NOT_READY
     return {"name": entry.name, "stat_prefix": f"{full_name(entry.service)}|{entry.label}|{caller_name}", **fields}
 
 
-def _changes(side: str, changes: http.HeaderChanges) -> Json:
+def _header_changes(side: str, changes: http.HeaderChanges) -> Json:
     added = [
         header(name, syntax.literal(value), action) | {"keep_empty_value": True}
         for pairs, action in ((changes.set, "OVERWRITE_IF_EXISTS_OR_ADD"), (changes.add, "APPEND_IF_EXISTS_OR_ADD"))
@@ -127,27 +127,27 @@ def _redirect(route: http.Route) -> Json:
     return {"response_code": _REDIRECTS[redirect.status or 302], **target, **_new_path(route, redirect)}
 
 
-def _forward(parts: Parts, entry: Entry, targets: Sequence[Frontend], caller: Frontend | None) -> Json:
+def _forward(builder: Parts, entry: Entry, targets: Sequence[Frontend], caller: Frontend | None) -> Json:
     route = entry.route
     weighted = [
         {
-            "name": _cluster(parts, target, None, backend),
+            "name": _cluster(builder, target, None, backend),
             "weight": backend.weight,
-            **_changes("request", backend.request_headers),
+            **_header_changes("request", backend.request_headers),
         }
         for backend, target in zip(route.backends, targets, strict=False)
         if backend.weight
     ]
     mirrors = [
         {
-            "cluster": cluster_of(parts, parts.sibling(entry.service, mirror.service), mirror.port, way=mirror),
+            "cluster": cluster_of(builder, builder.sibling(entry.service, mirror.service), mirror.port, backend=mirror),
             "runtime_fraction": {"default_value": syntax.share(mirror.share_millionths)},
             "disable_shadow_host_suffix_append": True,
         }
         for mirror in route.mirrors
     ]
     return _new_path(route, route.rewrite) | truthy_fields(
-        cluster=not weighted and _cluster(parts, entry.service, caller, route),
+        cluster=not weighted and _cluster(builder, entry.service, caller, route),
         weighted_clusters=truthy_fields(clusters=weighted),
         request_mirror_policies=mirrors,
         host_rewrite_literal=route.rewrite.host,
@@ -158,9 +158,9 @@ def _forward(parts: Parts, entry: Entry, targets: Sequence[Frontend], caller: Fr
     )
 
 
-def _cluster(parts: Parts, target: Frontend, caller: Frontend | None, way: Way) -> str:
+def _cluster(builder: Parts, target: Frontend, caller: Frontend | None, backend: Way) -> str:
     return failing_over(
-        parts, cluster_of(parts, target, way.port, caller, way), target, way.port, caller, requests=True
+        builder, cluster_of(builder, target, backend.port, caller, backend), target, backend.port, caller, requests=True
     )
 
 

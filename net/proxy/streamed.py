@@ -1,8 +1,10 @@
 """Sends each body of unknown length to an HTTP/1 server on a separate connection. Pure.
 
-Once a server has answered in HTTP/1.0 and kept the connection, Envoy sends such bodies on it without chunks. The server
-would read them as requests that no route has checked. A filter cannot tell which connections those are, so each cluster
-of HTTP/1 servers has a copy that uses a connection only once.
+Once a server has answered in HTTP/1.0 and kept the connection, Envoy sends such bodies on it without chunked encoding.
+The server would read them as requests that no route has checked. A filter cannot tell which connections those are, so
+each cluster of HTTP/1 servers has a copy that uses a connection only once.
+
+The proxy's private BODY header holds a number, which equals STREAMED exactly if a body of unknown length follows.
 """
 
 from __future__ import annotations
@@ -16,11 +18,11 @@ from net.proxy.syntax import Json
 _OTHER_VALUES = 1 << 31  # the weight that covers all other values of the BODY header
 
 
-def with_streamed(parts: Parts, route: Json) -> list[Json]:
+def with_streamed(builder: Parts, route: Json) -> list[Json]:
     """Returns the routes that replace `route`, so that bodies of unknown length use single-use connections."""
     if (
         "route" not in route
-        or (single_use_action := _with_single_use_clusters(parts, route["route"])) == route["route"]
+        or (single_use_action := _with_single_use_clusters(builder, route["route"])) == route["route"]
     ):
         return [route]
     if _drops_length(route):
@@ -28,17 +30,17 @@ def with_streamed(parts: Parts, route: Json) -> list[Json]:
     if (
         "cluster" in single_use_action and "request_mirror_policies" not in single_use_action
     ):  # a second route would double the time to load
-        usual = dict(route["route"])
-        choice = _choose_by_body(usual.pop("cluster"), single_use_action["cluster"])
-        return [route | {"route": usual | choice}]
+        pooled = dict(route["route"])
+        choice = _choose_by_body(pooled.pop("cluster"), single_use_action["cluster"])
+        return [route | {"route": pooled | choice}]
     headers = [syntax.header_is(syntax.BODY, [STREAMED]), *route["match"].get("headers", ())]
     return [route | {"match": route["match"] | {"headers": headers}, "route": single_use_action}, route]
 
 
-def _with_single_use_clusters(parts: Parts, action: Json) -> Json:
+def _with_single_use_clusters(builder: Parts, action: Json) -> Json:
     def changed(config: Json, key: str) -> Json:
         single_use = single_use_name(config.get(key, ""))
-        return config | {key: single_use} if single_use in parts.clusters else config
+        return config | {key: single_use} if single_use in builder.clusters else config
 
     return changed(action, "cluster") | syntax.truthy_fields(
         weighted_clusters=syntax.truthy_fields(
@@ -59,10 +61,10 @@ def _drops_length(route: Json) -> bool:
     )
 
 
-def _choose_by_body(usual: str, single_use: str) -> Json:
+def _choose_by_body(pooled: str, single_use: str) -> Json:
     """Chooses between two clusters by using the BODY header as the random number; STREAMED is its lowest value.
 
     A matcher would be clearer, but routes would take 50% longer to load.
     """
-    shares = [{"name": single_use, "weight": int(STREAMED) + 1}, {"name": usual, "weight": _OTHER_VALUES}]
+    shares = [{"name": single_use, "weight": int(STREAMED) + 1}, {"name": pooled, "weight": _OTHER_VALUES}]
     return {"weighted_clusters": {"header_name": syntax.BODY, "clusters": shares}}

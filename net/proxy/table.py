@@ -25,7 +25,7 @@ class Entry:
     service: Frontend
     route: Route
     label: str  # identifies the route within its service
-    closed: bool = False  # see ClosedRoute
+    closed: bool = False  # the route cannot be applied, and refuses its requests
 
     @property
     def name(self) -> str:
@@ -53,7 +53,10 @@ def tls_of(entries: Sequence[Entry]) -> RouteTls | None:
 
 
 def tcp_of(entries: Sequence[Entry]) -> Entry | None:
-    """Returns the TCP route of a host name. It has the HTTPS port; any other routes serve plain HTTP."""
+    """Returns the TCP route of a host name.
+
+    That route takes the HTTPS port, so any other routes of the name serve only plain HTTP.
+    """
     return entries[0] if entries and entries[0].route.HasField("tcp") else None
 
 
@@ -68,7 +71,10 @@ def certified_as(table: Mapping[str, Sequence[Entry]], host: str) -> str:
 
 
 def withheld_names(table: Mapping[str, Sequence[Entry]], domains: Mapping[str, tuple[str, str]]) -> list[str]:
-    """Returns granted names without routes that another owner's wildcard or catch-all route would serve."""
+    """Returns the reserved names that have no route, and that another owner's wildcard or catch-all would serve.
+
+    `domains` maps each reserved domain to its owner's tenant and app.
+    """
     names = []
     for domain, (tenant, app) in sorted(domains.items()):
         for name in (domain, f"*.{domain}"):

@@ -1,7 +1,7 @@
 """Builds TCP routes, which send connections on the HTTPS port to a service by their server name. Pure.
 
 Envoy drains a filter chain that changes. So a chain names its clusters after the host name, and those clusters hold
-everything that can change with the service or with the route's position in the file.
+everything that can change with the service or with the route's position in the Compose file.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ from spec.http.backends import passes_through, tcp_tls
 from spec.http.matching import names_covering
 
 CONNECT_ATTEMPTS_MAX = 3
-# A browser reuses a connection for every name of its certificate. This makes it open another (RFC 9110, 15.5.20).
+# A browser reuses a connection for every name of its certificate. This 421 response makes it open another connection
+# (RFC 9110, 15.5.20).
 MISDIRECTED = {
     "match": {"prefix": "/", "headers": [header_is("x-forwarded-proto", ["https"])]},
     **answer(421, "this host name needs a connection of its own\n"),
@@ -45,21 +46,24 @@ _LOG_FORMAT = {
 _ACCESS_LOG = extension("access_loggers.stream.v3.StdoutAccessLog", log_format={"json_format": _LOG_FORMAT})
 
 
-def tcp_chains(parts: Parts, table: Table, served: Collection[str], certify: Certify) -> list[Json]:
+def tcp_chains(builder: Parts, table: Table, served: Collection[str], certify: Certify) -> list[Json]:
     """Returns the filter chains of TCP routes. `served` has the names that have an HTTPS chain."""
     routed = {host: entry for host, entries in table.items() if (entry := tcp_of(entries)) is not None}
     chains = []
     for host, entry in routed.items():
         try:
-            chains.append(_closing_chain(host) if entry.closed else _chain(parts, host, entry, certify))
+            chains.append(_closing_chain(host) if entry.closed else _chain(builder, host, entry, certify))
         except NotAvailable:
             chains.append(_closing_chain(host))
-    return chains + [_closing_chain(name) for name in _withheld(parts, table, routed, served)] if routed else []
+    return chains + [_closing_chain(name) for name in _names_to_block(builder, table, routed, served)] if routed else []
 
 
-def _withheld(parts: Parts, table: Table, routed: Mapping[str, Entry], served: Collection[str]) -> list[str]:
-    """Returns the names that a TCP route's wildcard must not match, or its service could get their certificates."""
-    owners = {name: {owner} for domain, owner in parts.desired.domains.items() for name in (domain, f"*.{domain}")}
+def _names_to_block(builder: Parts, table: Table, routed: Mapping[str, Entry], served: Collection[str]) -> list[str]:
+    """Returns the names that a TCP route's wildcard must not match.
+
+    Otherwise the route's service could obtain certificates for them.
+    """
+    owners = {name: {owner} for domain, owner in builder.desired.domains.items() for name in (domain, f"*.{domain}")}
     owners |= {
         host: {(entry.service.tenant, entry.service.app) for entry in entries} for host, entries in table.items()
     }
@@ -78,10 +82,11 @@ def _withheld(parts: Parts, table: Table, routed: Mapping[str, Entry], served: C
 
 
 def _closing_chain(name: str) -> Json:
+    """Returns a filter chain without filters, which closes the connections for a server name."""
     return {"filter_chain_match": {"server_names": [name]}}
 
 
-def _chain(parts: Parts, host: str, entry: Entry, certify: Certify) -> Json:
+def _chain(builder: Parts, host: str, entry: Entry, certify: Certify) -> Json:
     route = entry.route
     chain = _closing_chain(host)
     if not passes_through(route):
@@ -92,7 +97,7 @@ def _chain(parts: Parts, host: str, entry: Entry, certify: Certify) -> Json:
     proxy = extension(
         "filters.network.tcp_proxy.v3.TcpProxy",
         stat_prefix="tcp",
-        weighted_clusters={"clusters": _clusters(parts, entry)},
+        weighted_clusters={"clusters": _clusters(builder, entry)},
         idle_timeout=seconds(route.idle_timeout_ms),
         max_connect_attempts=CONNECT_ATTEMPTS_MAX,
         hash_policy=[{"source_ip": {}}],
@@ -106,22 +111,22 @@ def _ranges(allowed: Sequence[str]) -> list[Json]:
     return [syntax.cidr(cidr) for cidr in sorted({str(ipaddress.ip_network(cidr)) for cidr in allowed})]
 
 
-def _clusters(parts: Parts, entry: Entry) -> list[Json]:
+def _clusters(builder: Parts, entry: Entry) -> list[Json]:
     route = entry.route
     weighted = []
     destinations: list[tuple[Frontend, Way, int]] = [
-        (parts.sibling(entry.service, backend.service), backend, backend.weight)
+        (builder.sibling(entry.service, backend.service), backend, backend.weight)
         for backend in route.backends
         if backend.weight
     ]
     for number, (target, backend_spec, weight) in enumerate(destinations or [(entry.service, route, 1)]):
         port = backend_spec.port or target.http.port
         if port in (0, mesh_port(target)):
-            raise NotAvailable  # a rollback changed the port
+            raise NotAvailable  # a rollback has changed the service's port
         tls = tcp_tls(target.http, route, backend_spec)
         transport = extension("transport_sockets.raw_buffer.v3.RawBuffer")
         if tls is not None:
-            transport = transport_to(parts, target, tls, route.tcp.alpn)
+            transport = transport_to(builder, target, tls, route.tcp.alpn)
         if route.tcp.proxy_protocol:
             transport = extension(
                 "transport_sockets.proxy_protocol.v3.ProxyProtocolUpstreamTransport",
@@ -130,10 +135,10 @@ def _clusters(parts: Parts, entry: Entry) -> list[Json]:
             )
         name = f"tcp>{min(route.hosts)}/{number}"
         metadata = {"metadata": {"filter_metadata": {_ROUTE: {"name": entry.name}}}}
-        may_fail_over = tls is None and not route.tcp.proxy_protocol and fails_over(parts, target, port, None)
+        may_fail_over = tls is None and not route.tcp.proxy_protocol and fails_over(builder, target, port, None)
         local = f"{name}/local" if may_fail_over else name
-        parts.clusters[local] = tcp_cluster(parts, local, target, port) | {"transport_socket": transport} | metadata
+        builder.clusters[local] = tcp_cluster(builder, local, target, port) | {"transport_socket": transport} | metadata
         if may_fail_over:
-            parts.clusters[failing_over(parts, local, target, port, None, requests=False, name=name)] |= metadata
+            builder.clusters[failing_over(builder, local, target, port, None, requests=False, name=name)] |= metadata
         weighted.append({"name": name, "weight": weight})
     return weighted

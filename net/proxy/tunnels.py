@@ -1,7 +1,7 @@
-"""Tunnels each connection to a transparent mesh member through a CONNECT between the proxies. Pure.
+"""Carries each TCP connection to a mesh service with `transparent` through a CONNECT between the proxies. Pure.
 
 The matcher that selects a connection's filter chain is separate from the chains, so that tasks can come and go without
-closing any.
+changing a chain, which would close its connections.
 """
 
 from __future__ import annotations
@@ -20,22 +20,24 @@ ENDS_TUNNEL = {"upgrade_configs": [{"upgrade_type": "CONNECT", "connect_config":
 THROUGH_TUNNEL = {"tunneling_config": {"hostname": "task:1"}}
 
 
-def outgoing_tunnels(parts: Parts, local: Sequence[Frontend], members: Sequence[Frontend]) -> tuple[list[Json], Json]:
+def outgoing_tunnels(
+    builder: Parts, local_members: Sequence[Frontend], members: Sequence[Frontend]
+) -> tuple[list[Json], Json]:
     """Returns the filter chains, and the fields of their listener that choose among them."""
     chains: list[Json] = []
     actions: dict[str, dict[str, Json]] = {}  # destination address -> source address -> action
     for target in members:
         if not target.http.mesh.transparent:
             continue
-        for caller in local:
-            if not parts.desired.reaches(caller, target):
+        for caller in local_members:
+            if not builder.desired.reaches(caller, target):
                 continue
-            sources = parts.both_families(*parts.desired.members[caller.service_id])
+            sources = builder.both_families(*builder.desired.members[caller.service_id])
             with contextlib.suppress(NotAvailable):
-                for address, chain in _chains(parts, target, caller).items():
+                for address, chain in _chains(builder, target, caller).items():
                     chains.append(chain)
                     by_source = dict.fromkeys(sources, select_chain_action(chain["name"]))
-                    for destination in parts.both_families(address):
+                    for destination in builder.both_families(address):
                         actions.setdefault(destination, {}).update(by_source)
     by_target = {
         address: {"matcher": exact_matcher("SourceIPInput", by_source)}
@@ -45,14 +47,14 @@ def outgoing_tunnels(parts: Parts, local: Sequence[Frontend], members: Sequence[
     return (chains, {"filter_chain_matcher": exact_matcher("DestinationIPInput", by_target)}) if by_target else ([], {})
 
 
-def _chains(parts: Parts, target: Frontend, caller: Frontend) -> dict[str, Json]:
+def _chains(builder: Parts, target: Frontend, caller: Frontend) -> dict[str, Json]:
     """Returns the tunnel chains by destination address."""
     any_task, one_task = (
-        add_tunnel_cluster(parts, cluster)
-        for cluster in (cluster_of(parts, target, 0, caller), addressed_task(parts, target, caller))
+        add_tunnel_cluster(builder, cluster)
+        for cluster in (cluster_of(builder, target, 0, caller), addressed_task(builder, target, caller))
     )
     chains = {target.vip: _chain(any_task, any_task)} if target.vip else {}
-    for endpoint in parts.desired.endpoints.get(target.service_id, ()):
+    for endpoint in builder.desired.endpoints.get(target.service_id, ()):
         task = {"filter_metadata": {"envoy.lb": {ADDRESS: endpoint.address}}}
         chains[endpoint.address] = _chain(f"{one_task}/{endpoint.address}", one_task, metadata_match=task)
     return chains

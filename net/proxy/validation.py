@@ -55,7 +55,7 @@ def refusal_of(configuration: Configuration, settings: ProxySettings) -> str:
 def static_bootstraps(configuration: Configuration) -> list[Json]:
     """Returns a file for `envoy --mode validate` for each Envoy that the configuration needs.
 
-    Envoy validates only its bootstrap file, so everything that a host gives it in other files is put there. Route
+    Envoy validates only its bootstrap file, so the resources that normally come from other files are put into it. Route
     tables get their own listener, since in the real listeners each would be repeated for every host name.
     """
     others = static_bootstraps(configuration.regions) if configuration.regions is not None else []

@@ -1,6 +1,7 @@
 """Tracks the headers in which a route's authentication tells a service who is calling. Pure.
 
-The service cannot see which route a request took, so clients must not set them on any route to it.
+The service cannot see which route a request took, so clients must not be able to set these identity headers on any
+route to that service.
 """
 
 from __future__ import annotations
@@ -17,7 +18,10 @@ from spec.http.routes import forwards
 
 class VouchedHeaders:
     def __init__(self, services: Iterable[Frontend], closed: Iterable[ClosedRoute] = ()) -> None:
-        """Indexes the headers by service. Closed routes count too, since their services still trust those headers."""
+        """Indexes the headers by service.
+
+        Routes that cannot be applied (`closed`) count too, since their services still trust those headers.
+        """
         self._by_service: dict[tuple[str, str, str], set[str]] = defaultdict(set)
         routes = [(service, route) for service in services for route in service.http.routes]
         for service, route in (*routes, *((closed_route.service, closed_route.route) for closed_route in closed)):
@@ -32,6 +36,7 @@ class VouchedHeaders:
 
 
 def vouched_by(route: Route) -> set[str]:
+    """Returns the identity headers that the route's authentication sets."""
     names = {name.lower() for name in (*route.jwt_auth.claims, *route.external_auth.headers)}
     if route.HasField("basic_auth"):
         names.add(USER)

@@ -21,11 +21,13 @@ def page_frontends(cluster: objects.Cluster | None) -> list[objects.Frontend]:
         return []
     page = cluster.web_page
     route = Route(hosts=[page.host], tls=RouteTls(issuer=page.issuer), allow_from=page.allow_from)
-    route.idle_timeout_ms = DAY_MS  # a followed log may be silent for a long time
+    route.idle_timeout_ms = DAY_MS  # a live log may send nothing for a long time
     route.access_log = True
-    if page.issuer != CLUSTER_ISSUER:  # with HSTS, a browser that lacks the CA would allow no exception
+    # With HSTS, a browser that lacks the CA would not let the user accept the certificate.
+    if page.issuer != CLUSTER_ISSUER:
         route.response_headers.set["strict-transport-security"] = f"max-age={HSTS_S}"
-    http = Http(port=WEB_PAGE_PORT, routes=[route], sticky_cookie="fairway-voter")  # a session is on one voter
+    # A login session exists on only one voter.
+    http = Http(port=WEB_PAGE_PORT, routes=[route], sticky_cookie="fairway-voter")
     return [objects.Frontend(service_id=WEB_PAGE, tenant=DEFAULT_TENANT, app=WEB_PAGE_APP, service="ui", http=http)]
 
 

@@ -26,11 +26,14 @@ class InsideTasks:
         return await connect_within(process_id, address, port)
 
     async def reset_clients(self, process_id: int, spared: Collection[str]) -> int:
-        """Resets the task's client connections (net/tasks/resets.py). Raises NetworkError."""
+        """Resets the connections of the task's clients, except those from `spared` addresses. Raises NetworkError."""
         return await trio.to_thread.run_sync(reset_clients, process_id, spared)
 
     def socket_count(self, process_id: int) -> int | None:
-        """Counts TCP sockets, including listening and outgoing ones (proc_pid_net(5)). Returns None if it is gone."""
+        """Counts TCP sockets, including listening and outgoing ones (proc_pid_net(5)).
+
+        Returns None if the process is gone.
+        """
         count = 0
         for name, prefix in (("sockstat", "TCP:"), ("sockstat6", "TCP6:")):
             try:

@@ -1,4 +1,7 @@
-"""Reads a task's network from the kernel: both ends of its interface, addresses, routes and listeners."""
+"""Reads a task's network from the kernel: both ends of its interface, addresses, routes and listeners.
+
+The fields of `TaskEnd` that end in `_there` say whether an object exists, and those in `_right` whether it is correct.
+"""
 
 from __future__ import annotations
 

@@ -145,13 +145,13 @@ class TaskInterfaces:
         return list(of_kind(INTERFACE, (f"lost interface of task {task.task_id}" for task in lost)))
 
     def _upgrade(self, addresses: dict[str, str]) -> None:
-        """Adds the route to Docker's name server, which the tasks of earlier versions lack."""
+        """Adds the route to Docker's name server address, which tasks started by earlier versions of Fairway lack."""
         for task_id, address in addresses.items():
             try:
                 with within_namespace(self.path(task_id), lambda: Netlink(NETLINK_ROUTE)) as inside:
                     reply = inside.get(links.get_link("eth0"))
                     if reply is not None and (link := links.read_link(reply)).up:
-                        _execute_all(inside, _route_docker_names(link.number, address))
+                        _execute_all(inside, _route_docker_dns(link.number, address))
             except (NetworkError, OSError) as error:
                 log.warning("task %s gets no name server at %s: %s", task_id, DOCKER_DNS_ADDRESS, error)
         self._upgraded = True
@@ -233,7 +233,7 @@ class TaskInterfaces:
             new_address(Address(address, SCOPE_GLOBAL, number)),
             routes.new_neighbour(Neighbour(number, GATEWAY_ADDRESS, GATEWAY_MAC)),
             routes.new_route(Route(TABLE_MAIN, _DEFAULT, ROUTE_UNICAST, GATEWAY_ADDRESS, number, "")),
-            *_route_docker_names(number, address),
+            *_route_docker_dns(number, address),
         ]
         if ipv6_prefix:
             requests += [
@@ -295,8 +295,11 @@ class TaskInterfaces:
                 log.warning("clean up after the failed network of task %s: %s", task_id, error)
 
 
-def _route_docker_names(device: int, address: str) -> list[Request]:
-    """Routes one address of a task's loopback to the host. NAT within the task would track all its connections."""
+def _route_docker_dns(device: int, address: str) -> list[Request]:
+    """Routes Docker's name server address from a task's loopback to the host.
+
+    NAT within the task would also work, but would turn on connection tracking for all of its connections.
+    """
     route = Route(TABLE_LOCAL, f"{DOCKER_DNS_ADDRESS}/32", ROUTE_UNICAST, GATEWAY_ADDRESS, device, address)
     return [links.set_link(device, "eth0", settings={links.CONF_ROUTE_LOCALNET: 1}), routes.new_route(route)]
 

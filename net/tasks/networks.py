@@ -1,7 +1,7 @@
-"""Schedules work on task interfaces: a few at a time, one per task, and none during a check of all.
+"""Schedules work on task interfaces: a few at a time, one per task, and none while all interfaces are being checked.
 
-Creating one takes 3 ms of CPU, so concurrency gains nothing there. Removing one waits 30 ms for the kernel (RCU), which
-should delay neither other removals nor new tasks.
+Creating an interface takes 3 ms of CPU, so concurrency gains nothing there. Removing one waits 30 ms for the kernel
+(RCU), which should delay neither other removals nor new tasks.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Asks the kernel for the listening and connected sockets in a task's namespace, without sending packets.
 
-Formats: sock_diag(7) and the kernel's `include/uapi/linux/inet_diag.h` (struct inet_diag_req_v2, inet_diag_msg).
-Querying only listeners walks a small table. /proc/PID/net/tcp walks the host's whole table, which takes milliseconds
-each time.
+Formats: sock_diag(7) and the kernel's `include/uapi/linux/inet_diag.h` (struct inet_diag_req_v2, inet_diag_msg). A
+query for listeners makes the kernel walk only a small table. /proc/PID/net/tcp walks the host's whole table, which
+takes milliseconds each time.
 """
 
 from __future__ import annotations

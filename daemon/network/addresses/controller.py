@@ -1,4 +1,10 @@
-"""Publishes cluster addresses from the leader, with one worker per address so that a slow hook delays no other."""
+"""Publishes cluster addresses from the leader, with one worker per address so that a slow hook delays no other.
+
+A cluster address is a floating IP address or a DNS name. Its hook is the program that updates it at the provider.
+Regions that share a DNS name and lose contact write TXT records as heartbeats; the status calls these "notes". A region
+is "silent" if it does not answer, "dark" if it writes no heartbeats either, "awaited" while its addresses are unknown,
+and "passive" if it does not manage the name.
+"""
 
 from __future__ import annotations
 
@@ -106,7 +112,7 @@ class _AddressWorker:
         store = self._voter.store
         self._address = address = store.get(ClusterAddress, self._address.meta.id) or self._address
         if is_rehearsal(store):
-            self._status = AddressStatus(held=True)  # publishing is suspended
+            self._status = AddressStatus(held=True)  # a rehearsal cluster publishes nothing
             await self._store_status()
             return float("inf")
         self._status.held = False
@@ -120,7 +126,7 @@ class _AddressWorker:
         return 0.0 if self._regions.awaited else min(self._hook_schedule.due_at_s(targets), self._hosts.wake_at_s)
 
     async def _refresh_floating_ip(self, store: Store) -> list[str]:
-        with trio.move_on_after(PAUSE_S):  # the orchestrator may be about to choose a holder
+        with trio.move_on_after(PAUSE_S):  # the orchestrator may be about to choose the host for this IP address
             while (holder := holder_of(store, self._address.ip)) is None:
                 await store.changed(store.revision)
         self._set_hosts([holder] if holder is not None else [])
@@ -176,7 +182,10 @@ class _AddressWorker:
             status.hook_problem = ""
 
     async def _run_txt_heartbeats(self) -> None:
-        """Exchanges TXT heartbeats while regions are cut off. Never backs off: peers rely on them for liveness."""
+        """Exchanges TXT heartbeats while regions are cut off.
+
+        It never backs off, since other regions would take a pause for a failure.
+        """
         while True:
             while not self._regions.needs_heartbeat:
                 self._heartbeat_needed = trio.Event()

@@ -27,12 +27,13 @@ class HostSelector:
     """Chooses the hosts for one DNS name. Remembers those it removed, so that a flapping host stays out."""
 
     def __init__(self) -> None:
-        self._return_s: dict[str, float | None] = {}  # node id -> when it may be listed again; None: still unhealthy
-        self._dropped: dict[str, tuple[float, float]] = {}  # node id -> (when it was last removed, its hold-down time)
+        self._relist_at_s: dict[str, float | None] = {}  # node id -> when it may be listed again; None: still unhealthy
+        # Node id -> (when it was last removed, its hold-down time).
+        self._last_removals: dict[str, tuple[float, float]] = {}
 
     @property
     def wake_at_s(self) -> float:
-        return min((seconds for seconds in self._return_s.values() if seconds is not None), default=float("inf"))
+        return min((seconds for seconds in self._relist_at_s.values() if seconds is not None), default=float("inf"))
 
     def choose(self, store: Store, address: ClusterAddress, now_s: float) -> dict[str, list[str]]:
         """Returns IP addresses by node id. Prefers voters, which also serve the API, then hosts already listed."""
@@ -42,7 +43,7 @@ class HostSelector:
         self._track_health(store, listed, {node.meta.id for node in up_nodes if not proxy_fails(node)}, now_s)
         # A proxy that reports an error may still serve its last configuration, which is better than nothing.
         tiers: list[Iterable[objects.Node]] = [
-            (node for node in up_nodes if not proxy_fails(node) and node.meta.id not in self._return_s),
+            (node for node in up_nodes if not proxy_fails(node) and node.meta.id not in self._relist_at_s),
             (node for node in up_nodes if not proxy_fails(node)),
             up_nodes,
         ]
@@ -56,32 +57,38 @@ class HostSelector:
             if chosen:
                 break
         for node_id in chosen:
-            self._return_s.pop(node_id, None)
+            self._relist_at_s.pop(node_id, None)
         return chosen
 
     def _track_health(self, store: Store, listed: Collection[str], healthy_ids: Collection[str], now_s: float) -> None:
         for node_id in listed:
-            if node_id not in healthy_ids and node_id not in self._return_s:
-                dropped_s, hold_s = self._dropped.get(node_id, (float("-inf"), 0.0))
-                is_flapping = now_s - dropped_s < hold_s + HOLD_DOWN_S_MAX
-                self._dropped[node_id] = now_s, delay_after(2, hold_s, HOLD_DOWN_S_MAX) if is_flapping else HOLD_DOWN_S
-                self._return_s[node_id] = None
-        for node_id, (_, hold_s) in list(self._dropped.items()):
+            if node_id not in healthy_ids and node_id not in self._relist_at_s:
+                removed_at_s, hold_down_s = self._last_removals.get(node_id, (float("-inf"), 0.0))
+                is_flapping = now_s - removed_at_s < hold_down_s + HOLD_DOWN_S_MAX
+                self._last_removals[node_id] = (
+                    now_s,
+                    delay_after(2, hold_down_s, HOLD_DOWN_S_MAX) if is_flapping else HOLD_DOWN_S,
+                )
+                self._relist_at_s[node_id] = None
+        for node_id, (_, hold_down_s) in list(self._last_removals.items()):
             if node_id not in store.table(objects.Node):
-                del self._dropped[node_id]
-                self._return_s.pop(node_id, None)
-            elif node_id in self._return_s:
-                return_s = (self._return_s[node_id] or now_s + hold_s) if node_id in healthy_ids else None
-                self._return_s[node_id] = return_s
-                if return_s is not None and return_s <= now_s:
-                    del self._return_s[node_id]
+                del self._last_removals[node_id]
+                self._relist_at_s.pop(node_id, None)
+            elif node_id in self._relist_at_s:
+                relist_at_s = (self._relist_at_s[node_id] or now_s + hold_down_s) if node_id in healthy_ids else None
+                self._relist_at_s[node_id] = relist_at_s
+                if relist_at_s is not None and relist_at_s <= now_s:
+                    del self._relist_at_s[node_id]
 
 
 def addresses_of(store: Store, node: objects.Node) -> list[str]:
-    """Returns a node's external addresses, one per family and public if possible. Its label overrides them."""
+    """Returns a node's external addresses, one per family and public if possible.
+
+    The node's ingress address label overrides them.
+    """
     if label := node.meta.labels.get(INGRESS_ADDRESS_LABEL):
         return usable_addresses(label.replace(",", " ").split())[:2]
-    if not (main := address_from(None, node, is_stretched(cluster_of(store)))):
+    if not (main_address := address_from(None, node, is_stretched(cluster_of(store)))):
         return []
     leases = store.table(objects.Lease)
     node_addresses = [
@@ -89,8 +96,8 @@ def addresses_of(store: Store, node: objects.Node) -> list[str]:
     ]
     best: dict[int, str] = {}
     for address in (
-        *(address for address in usable_addresses([main, *node_addresses]) if not is_private(address)),
-        main,
+        *(address for address in usable_addresses([main_address, *node_addresses]) if not is_private(address)),
+        main_address,
     ):
         best.setdefault(ip_address(address).version, address)
     return list(best.values())
@@ -104,7 +111,10 @@ def of_family(addresses: Iterable[str], address: ClusterAddress) -> list[str]:
 
 
 def _takes_traffic(node: objects.Node) -> bool:
-    """Returns whether a node can take traffic. A silent one can: its proxy serves while its daemon restarts."""
+    """Returns whether a node can take traffic.
+
+    One whose daemon is silent can, since its proxy keeps serving while the daemon restarts.
+    """
     up = node.state in (objects.NODE_STATE_READY, objects.NODE_STATE_SILENT) and node.life.stop not in _HOST_STOPS
     available = node.availability != objects.AVAILABILITY_DRAINING and not is_unreachable(node)
     return up and available and serves_ingress(node)

@@ -1,9 +1,9 @@
 """Tracks the addresses that other regions contribute to a shared DNS name. Does no I/O.
 
-Every region writes the whole list, so they must agree on it. While they are connected, their reports ensure that.
-Silence does not distinguish a dead region from a broken link, so the DNS server acts as witness: a region that is cut
-off keeps changing a TXT heartbeat record (its "note") with its addresses. A region whose note stops changing is "dark",
-and only such a region is left out.
+Every region writes the whole list, so they must agree on it. While they are connected, their reports ensure that. A
+region that does not answer may be dead, or only the link to it may be broken, so the DNS server acts as witness: a
+region that is cut off keeps rewriting a TXT heartbeat record, which also lists its addresses. A region whose heartbeat
+stops changing is "dark", and only such a region is left out.
 """
 
 from __future__ import annotations
@@ -16,29 +16,29 @@ from daemon.state.cluster_addresses import usable_addresses
 from proto.regions_pb2 import Region
 
 HEARTBEAT_EVERY_S = 10.0
-ROUNDS_UNTIL_DARK = 2.9  # just under three, so that the third round detects it
+ROUNDS_UNTIL_DARK = 2.9  # just under three, so that the third round of heartbeats finds a region dark
 
 
 def heartbeat_name(dns_name: str, region: str) -> str:
     return f"_fairway-{region}.{dns_name.replace('*', '_any')}."
 
 
-def heartbeat_of(beat: str, addresses: Iterable[str]) -> list[str]:
-    return [f"beat={beat}", *addresses]
+def heartbeat_of(nonce: str, addresses: Iterable[str]) -> list[str]:
+    return [f"beat={nonce}", *addresses]
 
 
 @dataclass
 class _Peer:
     addresses: list[str] | None = None  # None: not known to this leader
-    note: frozenset[str] | None = None  # its last heartbeat; None: not read since it fell silent or since a failure
-    note_since_s: float = 0.0
+    heartbeat: frozenset[str] | None = None  # its last heartbeat; None: not read since the region stopped answering
+    changed_s: float = 0.0  # when its heartbeat last changed
     dark: bool = False
 
 
 class OtherRegions:
     """Tracks one name's peer regions for one leadership term.
 
-    A stored report may be days old, so it counts only once its peer has answered.
+    A stored report may be days old, so it is used only once its region has answered this leader.
     """
 
     def __init__(self, dns_name: str) -> None:
@@ -65,9 +65,9 @@ class OtherRegions:
     def follow(self, regions: Iterable[Region], answered_recently: Callable[[str], bool]) -> None:
         """Updates the peers from the stored regions.
 
-        `answered_recently` takes a region's id, and returns whether it answered this leader recently.
+        `answered_recently` takes a region's id, and returns whether that region answered this leader recently.
         """
-        before = self._peers
+        previous_peers = self._peers
         self._peers = {}
         self.silent = []
         self.passive = []
@@ -76,7 +76,7 @@ class OtherRegions:
             name = region.meta.name
             report = region.report
             if region.state == Region.STATE_SILENT:
-                self._peers[name] = before.get(name, _Peer())
+                self._peers[name] = previous_peers.get(name, _Peer())
                 self.silent.append(name)
                 self.needs_heartbeat = True
             elif region.state == Region.STATE_ANSWERING:
@@ -88,23 +88,23 @@ class OtherRegions:
                 )
                 self._peers[name] = _Peer(addresses if answered_recently(region.meta.id) else None)
                 self.passive += [name] * (reported_addresses is None)
-                self.needs_heartbeat |= report.unheard
+                self.needs_heartbeat |= report.unheard  # the peer gets no answers from this region
 
-    def read(self, name: str, note: Sequence[str], now_s: float, write_s: float = 0.0) -> bool:
-        """Records a peer's note, and returns whether to leave its region out.
+    def read(self, name: str, heartbeat: Sequence[str], now_s: float, write_s: float = 0.0) -> bool:
+        """Records a peer's heartbeat, and returns whether to leave its region out.
 
-        The first note that is read may be old, so it does not prove that the region is alive. `write_s` is how long our
-        own note took to write, since a slow DNS provider slows the peer's rounds too.
+        The first heartbeat that is read may be old, so it does not prove that the region is alive. `write_s` is how
+        long our own heartbeat took to write, since a slow DNS provider slows the peer's rounds too.
         """
         if (peer := self._peers.get(name)) is None or name not in self.silent:
             return False
-        if peer.note != frozenset(note):
-            if peer.note is not None and note:
-                peer.addresses = _valid_addresses(sorted(note))
+        if peer.heartbeat != frozenset(heartbeat):
+            if peer.heartbeat is not None and heartbeat:
+                peer.addresses = _valid_addresses(sorted(heartbeat))
                 peer.dark = False
-            peer.note = frozenset(note)
-            peer.note_since_s = now_s
-        return not peer.dark and now_s - peer.note_since_s >= ROUNDS_UNTIL_DARK * max(HEARTBEAT_EVERY_S, write_s)
+            peer.heartbeat = frozenset(heartbeat)
+            peer.changed_s = now_s
+        return not peer.dark and now_s - peer.changed_s >= ROUNDS_UNTIL_DARK * max(HEARTBEAT_EVERY_S, write_s)
 
     def leave_out(self, name: str) -> None:
         if name in self.silent:
@@ -112,9 +112,9 @@ class OtherRegions:
             self._peers[name].dark = True
 
     def on_hook_failure(self, now_s: float) -> None:
-        """Restarts the peers' timeouts after a DNS failure, which may have kept them from writing their notes too."""
+        """Restarts the peers' timeouts after a DNS failure, which may have blocked their heartbeats too."""
         for peer in self._peers.values():
-            peer.note_since_s = now_s
+            peer.changed_s = now_s
 
 
 def _valid_addresses(texts: Iterable[str]) -> list[str]:

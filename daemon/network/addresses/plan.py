@@ -1,4 +1,4 @@
-"""Decides when the hook of an address runs. Does no I/O."""
+"""Decides when to run the hook that points a floating address or DNS name at its targets. Does no I/O."""
 
 from __future__ import annotations
 
@@ -6,9 +6,10 @@ from collections.abc import Sequence
 
 from proto.process.backoff import Backoff
 
-# Repeat this soon after a change: a request of the previous leader or another region may have overwritten it.
+# Run the hook again this soon after a change: a request of the previous leader or another region may have overwritten
+# the change.
 CONFIRM_S = 30.0
-REPEAT_S = 300.0  # repeat this often, to undo manual changes
+REPEAT_S = 300.0  # run the hook at this interval, to undo manual changes
 RETRY_S_MIN = 2.0
 RETRY_S_MAX = 120.0
 

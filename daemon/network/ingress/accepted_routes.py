@@ -41,7 +41,7 @@ def digests_of(
     contents: Mapping[str, bytes],
     settings: ProxySettings,
 ) -> list[bytes]:
-    """Returns a digest per route of everything that decides its validity.
+    """Returns for each route a digest of everything that decides its validity.
 
     That is the route itself, its files, and `services` without their routes.
     """
@@ -61,10 +61,11 @@ def digests_of(
     digests = []
     for service, route in routes:
         single_route = Http(routes=[route])
-        single_route.routes[0].ClearField("name")  # by default its position, which changes with other routes
+        single_route.routes[0].ClearField("name")  # the default name is the position, which changes with other routes
         digests.append(_digest(shared_digest, service.service.encode(), with_files(single_route)))
     if any(route.underscore_headers for _, route in routes):
-        # Such a route's filter has a pattern for the identity headers of other routes, which can grow too large.
+        # A route that allows underscores in header names has a filter with a pattern. The pattern covers the headers
+        # that other routes' authentication sets, so it can grow too large because of those routes.
         dependent = [index for index, (_, route) in enumerate(routes) if route.underscore_headers or vouched_by(route)]
         combined = _digest(*(digests[index] for index in dependent))
         for index in dependent:

@@ -1,4 +1,8 @@
-"""Keeps this host's proxy in sync with the cluster's state, and reports the revision that it has applied."""
+"""Keeps this host's proxy in sync with the cluster's state, and reports the revision that it has applied.
+
+The "view" is this host's copy of the cluster's state. A "crossing" is a call of a local task that may go to another
+region. A "fault" is an object that the proxy cannot be configured with, and that the planner therefore leaves out.
+"""
 
 from __future__ import annotations
 
@@ -62,13 +66,13 @@ class ProxyAgent:
         self._view = view
         self._reports = reports
         self._secrets = ProxySecretCache(settings, sources, copies)
-        self._desired = ProxyView(view, node_id, self._secrets.get)
+        self._proxy_view = ProxyView(view, node_id, self._secrets.get)
         self._open_proxy = open_proxy
         self._silent_hosts = silent_hosts
         self._proxy: Proxy | None = None
         self._planner = self._new_planner()
         self._retries = RetrySchedule()
-        # A plan that failed through no object's fault, and why.
+        # The last configuration that failed although no object was at fault, and the reason.
         self._last_diagnosis: tuple[Configuration | None, str] | None = None
         self._applied: DesiredProxy | None = None
         self._fetch_at_s = 0.0
@@ -86,7 +90,7 @@ class ProxyAgent:
     def follows(self, cluster: objects.Cluster) -> bool:
         """Returns whether the mesh, if used here, trusts the cluster's CAs and has certificates from the signing CA."""
         if self._applied is None:
-            return self._desired.desired() is None
+            return self._proxy_view.desired() is None
         return (
             self._applied.ca_pem == bundle_of(cluster).decode()
             and self._secrets.signer_pem == cluster.ca_certificate_pem
@@ -115,9 +119,9 @@ class ProxyAgent:
         await trio.to_thread.run_sync(remove_proxy, self._settings)
 
     async def routes_ready(self, task: objects.Task, progress: Callable[[str], None]) -> None:
-        """Returns when the task may start: at once, unless the proxy carries its calls. Raises TaskFailure."""
+        """Waits until the proxy can carry the task's calls, if it has to carry any. Raises TaskFailure."""
         revision = self._view.revision
-        await self._crossings_ready(task, revision)
+        await self._wait_for_crossings(task, revision)
         with trio.move_on_after(ROUTES_WAIT_S_MAX):
             while (service := self._view.frontend(task.service_id)) is not None and service.http.HasField("mesh"):
                 member_addresses = self._applied.members.get(task.service_id, ()) if self._applied is not None else ()
@@ -133,10 +137,10 @@ class ProxyAgent:
             return
         raise TaskFailure(f"its routes in the mesh are not ready: {self.error or 'the proxy is busy'}")
 
-    async def _crossings_ready(self, task: objects.Task, revision: int) -> None:
-        """Waits briefly for a task's cross-region routes. It may never use them, so it starts in any case."""
+    async def _wait_for_crossings(self, task: objects.Task, revision: int) -> None:
+        """Waits briefly for a task's cross-region routes. The task may never use them, so it starts in any case."""
         with trio.move_on_after(CROSSINGS_WAIT_S_MAX):
-            while self._desired.calls_other_regions(task):
+            while self._proxy_view.calls_other_regions(task):
                 planned = any(
                     task.address in crossing.sources for crossing in (self._applied.crossings if self._applied else ())
                 )
@@ -146,7 +150,10 @@ class ProxyAgent:
                     await self._reconciled.next.wait()
 
     async def _wait_for_leader(self) -> None:
-        """Waits for a current view, or for a running proxy to exit: then the saved view is better than none."""
+        """Waits for an up-to-date view.
+
+        It stops waiting if a running proxy exits, since the view saved on disk is then better than no proxy.
+        """
         envoys = Envoy(self._settings), Envoy(self._settings.of_regions())
         were_running = [envoy.runs() for envoy in envoys]
         # A running proxy has a newer configuration than the saved view.
@@ -167,8 +174,8 @@ class ProxyAgent:
         retry = self._retries.take(started_s := trio.current_time())
         try:
             if retry:
-                self._desired.retry()
-            if (desired := self._desired.desired()) is not None:
+                self._proxy_view.retry()
+            if (desired := self._proxy_view.desired()) is not None:
                 desired = avoid_silent_hosts(desired, self._silent_hosts.node_ids)
             if (cluster := self._view.cluster) is not None:
                 self._secrets.signer_pem = cluster.ca_certificate_pem
@@ -189,7 +196,7 @@ class ProxyAgent:
             logger.warning("%s", error or "the proxy works again")
             self.error = error
             self._reports.conditions(PROXY, [objects.NodeCondition(kind=PROXY, message=error)] if error else [])
-        faults = {**self._desired.faults, **self._planner.faults}
+        faults = {**self._proxy_view.faults, **self._planner.faults}
         self._reports.faults(PLANNER, faults)
         self._retries.passed(started_s, trio.current_time(), has_faults=bool(faults))
         # Report the revision even after an error, so that one broken proxy does not delay every task that should stop.
@@ -210,22 +217,23 @@ class ProxyAgent:
             if explanation := await self._diagnose(failure, desired, configuration):
                 raise NetworkError(explanation) from None
             await self._install(await self._planned_with_secrets(desired, False))
-        before = self._applied
+        previous = self._applied
         self._applied = desired
         self._last_diagnosis = None
         if desired is not None and (
-            newly_abortable := desired.abortable - (before.abortable if before else frozenset())
+            newly_abortable := desired.abortable - (previous.abortable if previous else frozenset())
         ):
             await self._abort_connects(newly_abortable)
 
     async def _abort_connects(self, addresses: frozenset[str]) -> None:
-        await trio.sleep(INTERVAL_S_MIN)  # Envoy's workers load a configuration shortly after it is reported as loaded
+        # Envoy reports a configuration as loaded shortly before its worker threads apply it.
+        await trio.sleep(INTERVAL_S_MIN)
         if self._proxy is not None:
             with contextlib.suppress(NetworkError):  # a kernel without SOCK_DESTROY leaves them to their timeout
                 await trio.to_thread.run_sync(self._proxy.abort_connects, addresses)
 
     async def _diagnose(self, failure: NetworkError, desired: DesiredProxy, configuration: Configuration | None) -> str:
-        """Returns what is wrong with this host, or "" if objects are at fault. The planner then leaves them out."""
+        """Returns what is wrong with this host, or "" if objects are at fault, which the planner then leaves out."""
         if self._last_diagnosis is None or self._last_diagnosis[0] != configuration:
             try:
                 if await trio.to_thread.run_sync(self._planner.find_faults, desired):
@@ -238,15 +246,17 @@ class ProxyAgent:
         return self._last_diagnosis[1] or (failure.if_valid if isinstance(failure, NotAccepted) else str(failure))
 
     async def _planned_with_secrets(self, desired: DesiredProxy | None, retry: bool) -> Configuration | None:
-        before = self._secrets.outdated()
+        outdated_before = self._secrets.outdated()
         configuration = await self._plan_configuration(desired, retry)
-        if self._secrets.outdated() and (self._secrets.outdated() != before or trio.current_time() > self._fetch_at_s):
+        if self._secrets.outdated() and (
+            self._secrets.outdated() != outdated_before or trio.current_time() > self._fetch_at_s
+        ):
             while await self._secrets.fetch():  # fetched secrets may reveal that more are needed
                 configuration = await self._plan_configuration(desired, retry)
             self._fetch_backoff.record(succeeded=not self._secrets.outdated())
             self._fetch_at_s = trio.current_time() + self._fetch_backoff.delay
         self._secrets.forget_unneeded()
-        self._secrets.survive_reboot = desired is not None and _serves_kept_tasks(desired)
+        self._secrets.survive_reboot = desired is not None and _has_tasks_kept_on_disconnect(desired)
         return configuration
 
     async def _install(self, configuration: Configuration | None) -> None:
@@ -279,7 +289,8 @@ class ProxyAgent:
         self._secrets.save_copy()
 
 
-def _serves_kept_tasks(desired: DesiredProxy) -> bool:
+def _has_tasks_kept_on_disconnect(desired: DesiredProxy) -> bool:
+    """Returns whether this zone has tasks with `on_disconnect: keep`, which their host restarts without the cluster."""
     return any(
         endpoint.kept and endpoint.zone == desired.zone
         for service_endpoints in desired.endpoints.values()

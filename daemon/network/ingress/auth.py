@@ -27,16 +27,16 @@ CLOSED_TO_TENANTS = "a tenant's routes may not fetch keys from {}, as it is an a
 Key = tuple[str, str]  # (tenant, key set name)
 
 
-def check_auth(store: Store, tenant: str, app: str, https: Mapping[str, Http], content_of: ContentOf) -> None:
+def check_auth(store: Store, tenant: str, app: str, http_by_service: Mapping[str, Http], content_of: ContentOf) -> None:
     """Checks that the routes' authentication is allowed, and raises Refused if not.
 
     Host names in URLs are checked later, when they are resolved.
     """
     store = unfiltered(store)
     names = set()
-    for route in (route for http in https.values() for route in http.routes):
-        if newer := newer_auth(route, content_of):
-            require_level(store, MONITORING_LEVEL, newer)
+    for route in (route for http in http_by_service.values() for route in http.routes):
+        if new_settings := newer_auth(route, content_of):
+            require_level(store, MONITORING_LEVEL, new_settings)
         if route.jwt_auth.url:
             names.add(key_set_name(route.jwt_auth))
             host = urlsplit(route.jwt_auth.url).hostname or ""
@@ -58,7 +58,10 @@ def _fetches_keys(service: objects.Service) -> bool:
 
 
 def wanted_key_sets(store: Store, without: tuple[str, str] | None = None) -> dict[Key, JwtAuth]:
-    """Returns each needed key set with its fastest-refreshing settings, skipping the (tenant, app) in `without`."""
+    """Returns each key set that routes need, with the settings that refresh it most often.
+
+    It skips the routes of the (tenant, app) in `without`.
+    """
     entries = [
         ((tenant_of(service), key_set_name(route.jwt_auth)), route.jwt_auth)
         for service in store.table(objects.Service).where(_fetches_keys)
@@ -79,28 +82,32 @@ def key_set_problem(store: Store, tenant: str, auth: JwtAuth) -> str:
 
 
 def plan_fetched(draft: Draft, key: Key, keys: str | None, problem: str, from_outside: bool = False) -> None:
-    """Stores the result of a fetch. `keys` is None if the fetch failed."""
-    before = draft.store.table(KeySet).unique("name", key)
-    after = KeySet()
-    after.CopyFrom(before or KeySet(meta=objects.Meta(id=draft.new_id(), tenant=key[0], name=key[1], format=1)))
-    after.problem = problem
+    """Stores the result of a fetch.
+
+    `keys` is None if the fetch failed. `from_outside` means that the key server is outside the cluster.
+    """
+    stored = draft.store.table(KeySet).unique("name", key)
+    updated = KeySet()
+    updated.CopyFrom(stored or KeySet(meta=objects.Meta(id=draft.new_id(), tenant=key[0], name=key[1], format=1)))
+    updated.problem = problem
     if keys is not None:
-        after.keys = keys
-        after.failing_since_unix_ms = 0
-        after.from_outside = from_outside
+        updated.keys = keys
+        updated.failing_since_unix_ms = 0
+        updated.from_outside = from_outside
     else:
-        after.failing_since_unix_ms = after.failing_since_unix_ms or draft.now_unix_ms
-        if draft.now_unix_ms >= after.failing_since_unix_ms + STALE_MS_MAX:
-            after.keys = ""
-    if before is None:
+        updated.failing_since_unix_ms = updated.failing_since_unix_ms or draft.now_unix_ms
+        if draft.now_unix_ms >= updated.failing_since_unix_ms + STALE_MS_MAX:
+            updated.keys = ""
+    if stored is None:
         if key in wanted_key_sets(draft.store):
-            draft.create(after)
+            draft.create(updated)
         return
-    if after != before:
-        draft.update(after)
+    if updated != stored:
+        draft.update(updated)
 
 
 def plan_unused(draft: Draft) -> None:
+    """Deletes the key sets that no route uses."""
     needed = wanted_key_sets(draft.store)
     for key_set in [
         key_set for key_set in draft.store.table(KeySet) if (key_set.meta.tenant, key_set.meta.name) not in needed

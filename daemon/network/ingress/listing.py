@@ -1,4 +1,7 @@
-"""Lists routes for `fairway route ls` and `fairway route test`. Pure."""
+"""Lists routes for `fairway route ls` and `fairway route test`. Pure.
+
+The store may be filtered to what the caller may see. Other objects are "hidden", and `unfiltered` includes them.
+"""
 
 from __future__ import annotations
 
@@ -24,9 +27,9 @@ def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
     visible = _table(store)
     table = visible if store is unfiltered(store) else _table(unfiltered(store))
     for host, entries in visible.items():
-        name = certified_as(table, host)
-        http_tls = tls_of(table.get(name, ()))
-        issued = unfiltered(store).table(http.Certificate).unique("name", name or host)
+        certificate_name = certified_as(table, host)
+        http_tls = tls_of(table.get(certificate_name, ()))
+        certificate = unfiltered(store).table(http.Certificate).unique("name", certificate_name or host)
         for entry in entries:
             tls = entry.route.tls if entry.route.HasField("tcp") and entry.route.HasField("tls") else http_tls
             view = http.RouteView(
@@ -40,14 +43,16 @@ def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
                 view.tls = "passthrough"
             if tls is not None:
                 view.tls = tls.issuer or "secret"
-            if tls is not None and not tls.issuer and issued is not None:
-                view.expires_unix_ms = issued.own.not_after_unix_ms
-                view.problem = issued.own.problem or view.problem
+            if tls is not None and not tls.issuer and certificate is not None:
+                view.expires_unix_ms = certificate.own.not_after_unix_ms
+                view.problem = certificate.own.problem or view.problem
             if tls is not None and tls.issuer:
-                issued = issued or http.Certificate()
-                view.expires_unix_ms = issued.not_after_unix_ms
-                view.limited_until_unix_ms = issued.limited_until_unix_ms
-                view.problem = issued.problem or (view.problem if issued.chain_pem else "waits for its certificate")
+                certificate = certificate or http.Certificate()
+                view.expires_unix_ms = certificate.not_after_unix_ms
+                view.limited_until_unix_ms = certificate.limited_until_unix_ms
+                view.problem = certificate.problem or (
+                    view.problem if certificate.chain_pem else "waits for its certificate"
+                )
             view.problem = key_set_problem(store, entry.service.tenant, entry.route.jwt_auth) or view.problem
             views.append(view)
     return views
@@ -71,7 +76,7 @@ def _table(store: Store) -> dict[str, list[Entry]]:
         for service in store.table(objects.Service)
         if as_published(service).spec.http.routes
     )
-    clusters = store.table(objects.Cluster) if store is unfiltered(store) else ()  # the page belongs to no tenant
+    clusters = store.table(objects.Cluster) if store is unfiltered(store) else ()  # the web page belongs to no tenant
     return route_table(
         [*filter(None, routed), *(frontend for cluster in clusters for frontend in page_frontends(cluster))]
     )

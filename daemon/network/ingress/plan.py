@@ -1,4 +1,8 @@
-"""Derives the desired state of a host's proxy from the host's view of the cluster."""
+"""Derives the desired state of a host's proxy from the host's view of the cluster.
+
+The view is the host's copy of the cluster's state. A "crossing" is a call of a local task that may go to another
+region. A fault boundary catches and records the planning error of one object, so that the others are still planned.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ from proto.objects_pb2 import Task
 from proto.process.fault_boundary import RoundFaultBoundary
 from spec.tenants import domain_owners
 
-COUNTERS_MAX = 3  # hosts that keep shared counters, as fallbacks for each other
+COUNTERS_MAX = 3  # hosts that count requests for cluster-wide rate limits; each is a fallback
 
 
 class ProxyView:
@@ -32,23 +36,26 @@ class ProxyView:
         self._secret = secret
         self._http = HttpServices()
         self._calls = RegionCalls(node_id, PLANNER)
-        self._verdicts = Reachability(PLANNER)
+        self._reachability = Reachability(PLANNER)
         self._call_boundary = RoundFaultBoundary(PLANNER)
         self._challenge_boundary = RoundFaultBoundary(PLANNER)
         self._challenge_certificates: dict[tuple[str, str], bytes] = {}
-        self._counters: tuple[int, list[str]] = (-1, [])  # (version of the nodes, addresses of the counting hosts)
+        self._counter_cache: tuple[int, list[str]] = (-1, [])  # (version of the nodes, addresses of the counting hosts)
         self._allowed_cache: tuple[object, frozenset[tuple[str, str]]] = (None, frozenset())
 
     @property
     def faults(self) -> dict[str, str]:
-        """Returns planning errors by id. Unreadable objects are reported by the firewall, which reads them all."""
+        """Returns planning errors by object id.
+
+        It omits objects that cannot be read, since the firewall reads all objects and reports those.
+        """
         return self._calls.boundary.faults | self._call_boundary.faults | self._challenge_boundary.faults
 
     def retry(self) -> None:
         """Makes the next call of `desired` retry what has failed."""
         self._allowed_cache = (None, frozenset())
         self._calls.retry()
-        self._verdicts.retry()
+        self._reachability.retry()
 
     def desired(self) -> DesiredProxy | None:
         """Returns the desired state, or None if no service uses the proxy."""
@@ -69,11 +76,11 @@ class ProxyView:
             if certificate.key_authorization and certificate.challenge == CHALLENGE_KIND_TLS_ALPN
         ]
         self._challenge_certificates = {
-            secret: pem
-            for secret in challenges
+            challenge: pem
+            for challenge in challenges
             if (
-                pem := self._challenge_certificates.get(secret)
-                or self._challenge_boundary.run(certificates[secret[0]].meta.id, challenge_certificate, *secret)
+                pem := self._challenge_certificates.get(challenge)
+                or self._challenge_boundary.run(certificates[challenge[0]].meta.id, challenge_certificate, *challenge)
             )
         }
         self._challenge_boundary.end_round()
@@ -110,24 +117,24 @@ class ProxyView:
         return any(task.address in crossing.sources for crossing in self._calls.crossings)
 
     def _counting_hosts(self) -> list[str]:
-        if self._counters[0] != (version := self._view.version("node")):
+        if self._counter_cache[0] != (version := self._view.version("node")):
             hosts = sorted(
                 (node.network for node in self._view.nodes if node.network.block), key=lambda node: node.ordinal
             )
-            self._counters = version, [host.tunnel_address for host in hosts[:COUNTERS_MAX]]
-        return self._counters[1]
+            self._counter_cache = version, [host.tunnel_address for host in hosts[:COUNTERS_MAX]]
+        return self._counter_cache[1]
 
     def _allowed_calls(self) -> frozenset[tuple[str, str]]:
         """Returns the (caller, target) service pairs that the firewall would allow without the mesh."""
         view = self._view
-        local = set(self._http.members)
-        state = (local, *map(view.version, ("frontend", "policy", "network", "tenant")))
-        if local and state != self._allowed_cache[0]:
-            self._verdicts.follow(view)
+        local_ids = set(self._http.members)
+        cache_key = (local_ids, *map(view.version, ("frontend", "policy", "network", "tenant")))
+        if local_ids and cache_key != self._allowed_cache[0]:
+            self._reachability.follow(view)
             members = {service.service_id: service for service in self._http.services if service.http.HasField("mesh")}
             pairs = {
                 pair
-                for local_id in local
+                for local_id in local_ids
                 for member_id in members
                 for pair in ((local_id, member_id), (member_id, local_id))
             }
@@ -135,11 +142,11 @@ class ProxyView:
                 (caller, target)
                 for caller, target in pairs
                 if self._call_boundary.run(
-                    target, self._verdicts.allows, members[caller], members[target], mesh_port(members[target])
+                    target, self._reachability.allows, members[caller], members[target], mesh_port(members[target])
                 )
             )
-            self._allowed_cache = (state, allowed)
+            self._allowed_cache = (cache_key, allowed)
             self._call_boundary.end_round()
-        elif not local:
+        elif not local_ids:
             self._call_boundary.reset()
         return self._allowed_cache[1]

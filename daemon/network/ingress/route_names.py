@@ -1,4 +1,7 @@
-"""Translates route and service names for one API call. Proxies prefix them with any tenant but `default`. Pure."""
+"""Translates route and service names between the proxies and the caller of the API. Pure.
+
+Proxies prefix the names with their tenant, unless that is `default`. Apps that the caller may not see are "hidden".
+"""
 
 from __future__ import annotations
 
@@ -28,6 +31,7 @@ class RouteNames:
         return name.removeprefix(self._prefix)
 
     def for_hosts(self, request: ReadTrafficRequest) -> ReadTrafficRequest:
+        """Returns the request to send to the hosts, with the proxies' names and limited to the visible apps."""
         prefix = request.prefix and self._prefix + request.prefix
         return ReadTrafficRequest(log_lines=request.log_lines, prefix=prefix, apps=sorted(self._apps or ()))
 

@@ -33,14 +33,17 @@ from spec.http.service import hosts_of
 
 
 def envoy_bootstraps(app: AppSpec, settings: ProxySettings) -> list[Json]:
-    """Returns all that a host would give Envoy for an app, as files for `envoy --mode validate`."""
+    """Returns the whole Envoy configuration for an app, as bootstrap files for `envoy --mode validate`."""
     services = sample_services(app.tenant or DEFAULT_TENANT, app.name, app.services)
     contents = {f"{file.kind}/{file.name}": file.content for file in app.files}
     return static_bootstraps(plan(sample_proxy(services, contents), settings))
 
 
 def sample_services(tenant: str, app: str, specs: Mapping[str, ServiceSpec]) -> list[Frontend]:
-    """Returns frontends for the specs. Names serve as ids, and the id of a file is KIND/NAME."""
+    """Returns the services of the specs as the proxy sees them.
+
+    Names serve as ids, and the id of a file is KIND/NAME.
+    """
     services = []
     for name, spec in sorted(specs.items()):
         services.append(Frontend(service_id=name, service=name, app=app, tenant=tenant, http=spec.http))
@@ -80,7 +83,7 @@ def sample_proxy(services: Sequence[Frontend], contents: Mapping[str, bytes]) ->
         ipv6_prefix=SAMPLE_CONFIG.ipv6_prefix,
         counters=[SAMPLE_HOST.tunnel_address],
         members={member_id: [addresses[member_id]] for member_id in members},
-        # All callers of a service are planned alike, so the number of calls need not be quadratic.
+        # All callers of a service are planned alike, so two callers per service are enough, instead of all pairs.
         allowed_calls=frozenset(pair for member in members for pair in ((member, member), (members[0], member))),
         offers=[Offer(service, port, peer, [Selector(service.tenant)]) for service, port in exported],
         crossings=[

@@ -1,4 +1,7 @@
-"""Fetches the keys and files that this host's proxy needs from voters, and keeps them in memory across restarts."""
+"""Fetches the keys and files that this host's proxy needs from voters, and keeps them in memory across restarts.
+
+An "identity" is a service's mesh certificate with its key.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ FETCH_S_MAX = 2.0
 NAMES_AT_ONCE_MAX = 200
 IDENTITY_RENEWED_AFTER_S = 86_400
 IDENTITIES_KEPT_MAX = 1024
-_COPY = "held"
+_DISK_COPY_NAME = "held"
 Source = Callable[[ReadProxySecretsRequest], Awaitable[ReadProxySecretsReply]]
 
 
@@ -34,8 +37,8 @@ class ProxySecretCache:
         self, settings: ProxySettings, sources: Callable[[], Sequence[Source]], copies: SecretCache | None = None
     ) -> None:
         self.survive_reboot = False  # whether to keep a copy on disk
-        self._copies = copies
-        self._copied: bool | None = None  # whether the copy on disk exists; None: unknown or outdated
+        self._disk_copies = copies
+        self._has_disk_copy: bool | None = None  # whether the copy on disk exists; None: unknown or outdated
         self.needed: set[SecretName] = set()
         self.signer_pem = b""  # the CA that must have issued the identities; empty: unknown
         self._path = settings.folder / "held"
@@ -45,7 +48,7 @@ class ProxySecretCache:
         try:
             data = self._path.read_bytes()
         except FileNotFoundError:
-            data = (copies.read(_COPY) if copies is not None else None) or b""
+            data = (copies.read(_DISK_COPY_NAME) if copies is not None else None) or b""
         self._store(ReadProxySecretsReply.FromString(data))
 
     def get(self, name: SecretName) -> bytes | None:
@@ -94,17 +97,17 @@ class ProxySecretCache:
         if self._unsaved:
             durable.write(self._path, self._serialised(), 0o600)
             self._unsaved = False
-            self._copied = None
+            self._has_disk_copy = None
 
     def save_copy(self) -> None:
         """Writes or removes the copy on disk that survives a reboot. Blocking. Raises OSError."""
-        if self._copies is None or self._copied == self.survive_reboot:
+        if self._disk_copies is None or self._has_disk_copy == self.survive_reboot:
             return
         if self.survive_reboot:
-            self._copies.write(_COPY, self._serialised())
+            self._disk_copies.write(_DISK_COPY_NAME, self._serialised())
         else:
-            self._copies.remove(_COPY)
-        self._copied = self.survive_reboot
+            self._disk_copies.remove(_DISK_COPY_NAME)
+        self._has_disk_copy = self.survive_reboot
 
     def _serialised(self) -> bytes:
         return ReadProxySecretsReply(secrets=self._cached.values()).SerializeToString()
@@ -112,7 +115,7 @@ class ProxySecretCache:
     def _store(self, reply: ReadProxySecretsReply) -> None:
         for secret in reply.secrets:
             if secret.kind == ProxySecret.KIND_IDENTITY and not self._is_from_signer(secret):
-                continue  # sent by a voter that is behind; the cached identity may still work
+                continue  # the voter's state is out of date; the cached identity may still work
             self._cached[secret.kind, secret.id] = secret
             self._unsaved = True
 

@@ -1,4 +1,8 @@
-"""Serves secrets from a voter to a host's proxy: route keys if it serves ingress, and its own tasks' identities."""
+"""Serves secrets from a voter to a host's proxy.
+
+A host gets the mesh certificates ("identities") of its own tasks. If it serves ingress, it also gets the keys and files
+of routes.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,10 @@ REPLY_BYTES_MAX = 1 << 20  # may be exceeded by one secret; the host asks again 
 def secret_sources(
     voter: VoterContext | None, peers: Peers, leader: Callable[[], Leader | None], voters: Callable[[], list[Leader]]
 ) -> list[Source]:
-    """Returns the sources: this host if it votes, the leader (whose store is never behind), and another voter."""
+    """Returns the voters to ask for secrets, in order.
+
+    They are this host if it is a voter, the leader (whose store is always current), and a random voter.
+    """
 
     async def read_locally(context: VoterContext, request: ReadProxySecretsRequest) -> ReadProxySecretsReply:
         return read_secrets(context.store, context.identity, context.identity.node_id, request, clock.unix_ms())
@@ -43,10 +50,10 @@ def secret_sources(
         return await call(peers.host(host.node_id, host.address, host.api_port).ReadProxySecrets(request))  # type: ignore[arg-type]
 
     voter_list = voters()
-    hosts = filter(None, [leader(), *random.sample(voter_list, min(len(voter_list), 1))])
+    remote_voters = filter(None, [leader(), *random.sample(voter_list, min(len(voter_list), 1))])
     return [
         *([partial(read_locally, voter)] if voter is not None else []),
-        *(partial(read_from, host) for host in hosts),
+        *(partial(read_from, host) for host in remote_voters),
     ]
 
 
@@ -57,36 +64,36 @@ def read_secrets(
     node = store.get(objects.Node, node_id)
     if node is None:
         raise Refused("who asks is not a host of this cluster", Kind.DENIED)
-    routed = [service.spec.http for service in routed_services(store) if serves_ingress(node)]
-    files = {file.file_id for http in routed for file in proxy_files(http)}
-    hosts = {host for http in routed for route in http.routes for host in route.hosts}
-    names = _identities(store, identity.cluster_id, node_id)
+    http_specs = [service.spec.http for service in routed_services(store) if serves_ingress(node)]
+    file_ids = {file.file_id for http in http_specs for file in proxy_files(http)}
+    host_names = {host for http in http_specs for route in http.routes for host in route.hosts}
+    spiffe_ids = _identities(store, identity.cluster_id, node_id)
     exported = store.table(objects.Service).where(has_export) if serves_ingress(node) else []
-    if routed or exported:
-        names[INGRESS] = spiffe_id(identity.cluster_id, None)
+    if http_specs or exported:
+        spiffe_ids[INGRESS] = spiffe_id(identity.cluster_id, None)
     for service in exported:
-        if routed and service.spec.export.failover:
-            names[ROUTES_OF + service.meta.id] = _spiffe_id(identity.cluster_id, service) + ROUTES_SUFFIX
+        if http_specs and service.spec.export.failover:
+            spiffe_ids[ROUTES_OF + service.meta.id] = _spiffe_id(identity.cluster_id, service) + ROUTES_SUFFIX
     reply = ReadProxySecretsReply()
     size_bytes = 0
     for wanted_secret in request.secrets[:NAMES_AT_ONCE_MAX]:
         file = store.get(objects.TaskFile, wanted_secret.id)
-        issued = store.get(Certificate, wanted_secret.id)
-        if wanted_secret.kind == ProxySecret.KIND_FILE and file is not None and wanted_secret.id in files:
+        certificate = store.get(Certificate, wanted_secret.id)
+        if wanted_secret.kind == ProxySecret.KIND_FILE and file is not None and wanted_secret.id in file_ids:
             version = ""
             content = content_of(file, identity.cluster_id, identity.cluster_key)
         elif (
             wanted_secret.kind == ProxySecret.KIND_CERTIFICATE
-            and issued is not None
-            and issued.chain_pem
-            and issued.meta.name in hosts
+            and certificate is not None
+            and certificate.chain_pem
+            and certificate.meta.name in host_names
         ):
-            version = SecretName.of_certificate(issued).version
-            content = issued.chain_pem.encode() + unseal_field(identity, issued, "sealed_key")
-        elif wanted_secret.kind == ProxySecret.KIND_IDENTITY and wanted_secret.id in names:
+            version = SecretName.of_certificate(certificate).version
+            content = certificate.chain_pem.encode() + unseal_field(identity, certificate, "sealed_key")
+        elif wanted_secret.kind == ProxySecret.KIND_IDENTITY and wanted_secret.id in spiffe_ids:
             authority = open_authority(cluster_of(store), identity.cluster_key)
             version = str(now_unix_ms)
-            content = workload_identity(authority, names[wanted_secret.id], now_unix_ms)
+            content = workload_identity(authority, spiffe_ids[wanted_secret.id], now_unix_ms)
         else:
             continue
         reply.secrets.add(kind=wanted_secret.kind, id=wanted_secret.id, version=version, content=content)

@@ -1,4 +1,7 @@
-"""Measures request rate, errors and latency of this host's proxy for `fairway stats --http`, metrics and doctor."""
+"""Measures request rate, errors and latency of this host's proxy for `fairway stats --http`, metrics and doctor.
+
+A flow is the requests of one caller to one route of a service.
+"""
 
 from __future__ import annotations
 
@@ -23,11 +26,12 @@ from spec.formatting import bytes_text, names_text
 SAMPLE_INTERVAL_S = 5.0  # Envoy merges its histograms no more often
 WINDOW_S = 60
 LOG_LINES_MAX = 1_000
-FAILING_SHARE = 0.1
+FAILING_SHARE = 0.1  # a route is failing if this fraction of its requests ends with 5xx
 FAILING_PER_SECOND_MIN = 0.3
-LOW_MEMORY_CLEAR_SHARE = 0.7  # fraction of the limit below which the condition clears
+LOW_MEMORY_CLEAR_SHARE = 0.7  # the low-memory condition ends below this fraction of the memory limit
 
-Totals = tuple[dict[Flow, Counts], dict[tuple[str, str], int]]  # the results of `read_counts` and `read_answers`
+# Counts by flow, and counts of the proxy's own responses by route and status.
+Totals = tuple[dict[Flow, Counts], dict[tuple[str, str], int]]
 
 
 class Traffic:

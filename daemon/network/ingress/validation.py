@@ -1,4 +1,7 @@
-"""Rejects apps that hosts could not apply, before they are stored. Runs the planners and has Envoy check the result."""
+"""Rejects apps that hosts could not apply, before they are stored.
+
+It runs the planners and has Envoy check the result.
+"""
 
 from __future__ import annotations
 
@@ -77,7 +80,7 @@ async def check_if_routed(app: control.AppSpec) -> bool:
 async def validate_app(context: VoterContext, app: control.AppSpec, only: Collection[str] = ()) -> list[str] | None:
     """Runs `check_app` and the planners. Returns warnings, or None if there is nothing to validate.
 
-    `only` is as for `plan_deploy`. Raises Refused.
+    `only` limits the deploy to these services and their dependencies. Raises Refused.
     """
     specs = app.services.values()
     serves_http = any(spec.HasField("http") for spec in specs)
@@ -111,10 +114,10 @@ async def validate_version(context: VoterContext, file: objects.TaskFile, conten
     table = context.store.table(objects.Service)
     tenant = file.meta.tenant
     key = (file.kind, file.meta.name)
-    users = (
+    using_services = (
         service for service in table if any((file.kind, file.name) == key for file in proxy_files(service.spec.http))
     )
-    for app in sorted({user.app for user in users if user.meta.tenant == tenant}):
+    for app in sorted({service.app for service in using_services if service.meta.tenant == tenant}):
         specs = {
             service.meta.name: service.spec for service in table.by("app", (tenant, app)) if not is_leaving(service)
         }
@@ -134,10 +137,12 @@ async def _validate(
     """Validates the routes; returns their user-supplied certificates and the content of all files by id."""
     identity = context.identity
     contents = {}
-    https = {name: spec.http for name, spec in specs.items()}
+    http_by_service = {name: spec.http for name, spec in specs.items()}
     if isolated_tenant(context.store, tenant) is not None:
-        with refusals_at(route_path(max(https, key=lambda name: https[name].ByteSize(), default=""))):
-            check_size(context.store, tenant, app, https, new_contents)
+        with refusals_at(
+            route_path(max(http_by_service, key=lambda name: http_by_service[name].ByteSize(), default=""))
+        ):
+            check_size(context.store, tenant, app, http_by_service, new_contents)
     services = sample_services(tenant, app, specs)
     deployed = context.store.table(objects.Service).by("app", (tenant, app))
     files = [file for service in services for file in proxy_files(service.http)]
@@ -146,12 +151,12 @@ async def _validate(
     )
     for file in files:
         key = file.kind, file.name
-        usable = key in deployed_files or newest_of(context.store, tenant, *key)  # the commit refuses any other file
+        usable = key in deployed_files or newest_of(context.store, tenant, *key)  # the deploy refuses other files
         if key in new_contents:
             contents[file.file_id] = new_contents[key]
-        elif usable and (stored := newest_of(unfiltered(context.store), tenant, *key)):  # a view may hide its content
+        elif usable and (stored := newest_of(unfiltered(context.store), tenant, *key)):  # the caller may not read it
             contents[file.file_id] = content_of(stored, identity.cluster_id, identity.cluster_key)
-    check_auth(context.store, tenant, app, https, lambda file: contents.get(file.file_id))
+    check_auth(context.store, tenant, app, http_by_service, lambda file: contents.get(file.file_id))
     user_certificates = [
         deepcopy(route.tls) for service in services for route in service.http.routes if route.tls.certificate.name
     ]
@@ -167,7 +172,9 @@ async def _validate(
     return user_certificates, contents
 
 
-def check_size(store: Store, tenant: str, app: str, https: Mapping[str, Http], new_contents: Contents) -> None:
+def check_size(
+    store: Store, tenant: str, app: str, http_by_service: Mapping[str, Http], new_contents: Contents
+) -> None:
     """Checks the size of a tenant's routes, and raises Refused (EXHAUSTED) if they are too large.
 
     Routes and files count once per host name.
@@ -183,8 +190,8 @@ def check_size(store: Store, tenant: str, app: str, https: Mapping[str, Http], n
     services = (
         service for service in store.table(objects.Service) if service.meta.tenant == tenant and not service.removing
     )
-    all_https = [*https.values(), *(service.spec.http for service in services if service.app != app)]
-    size_bytes = sum(_route_bytes(route, file_bytes) for http in all_https for route in http.routes)
+    all_http_specs = [*http_by_service.values(), *(service.spec.http for service in services if service.app != app)]
+    size_bytes = sum(_route_bytes(route, file_bytes) for http in all_http_specs for route in http.routes)
     if size_bytes > TENANT_BYTES_MAX:
         raise Refused(
             f"the routes of tenant {tenant} would take {bytes_text(size_bytes)} in the proxy, and the limit is "
@@ -224,7 +231,7 @@ def first_problem(
     routes = [route for route, digest in zip(routes, digests, strict=True) if digest not in _accepted]
     whole_services = {service.service: deepcopy(service) for service in services}
 
-    def problem(chosen: list[tuple[objects.Frontend, Route]]) -> str:
+    def problem_with(tested_routes: list[tuple[objects.Frontend, Route]]) -> str:
         findings = Diagnostics()
         for service in services:
             service.http.ClearField("routes")
@@ -232,7 +239,7 @@ def first_problem(
             if service.http.HasField("mesh"):
                 service.http.mesh.CopyFrom(Mesh(restricted=True))
             check_authorities(service.http, lambda file: contents.get(file.file_id), KeyPath(findings))
-        for service, route in chosen:
+        for service, route in tested_routes:
             if route.name == MESH_LABEL:
                 service.export.CopyFrom((whole_service := whole_services[service.service]).export)
                 if whole_service.http.HasField("mesh"):
@@ -241,15 +248,15 @@ def first_problem(
             check_contents(route, lambda file: contents.get(file.file_id), KeyPath(findings))
         return str(findings.problems[0]) if findings.problems else _refusal(sample_proxy(services, contents), settings)
 
-    if not routes or not (message := problem(routes)):
+    if not routes or not (message := problem_with(routes)):
         _accepted.add(digests)
         return None
     while len(routes) > 1:
         half = routes[: len(routes) // 2]
-        routes = half if problem(half) else routes[len(half) :]
+        routes = half if problem_with(half) else routes[len(half) :]
     service, route = routes[0]
     path = paths.get((service.service, route.name), route_path(service.service)[:-1])
-    return Problem(path, f"route {service.app}/{service.service}/{route.name}: {problem(routes) or message}")
+    return Problem(path, f"route {service.app}/{service.service}/{route.name}: {problem_with(routes) or message}")
 
 
 def _refusal(desired: DesiredProxy, settings: ProxySettings) -> str:

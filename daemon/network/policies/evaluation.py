@@ -1,4 +1,8 @@
-"""Answers `fairway network policy test A B PORT`: resolves both endpoints and evaluates the policies. Pure."""
+"""Answers `fairway network policy test A B PORT`: resolves both endpoints and evaluates the policies. Pure.
+
+The store may be filtered to what the caller may see. Other objects are "hidden", and `unfiltered` includes them. A
+`Party` is one end of a connection.
+"""
 
 from __future__ import annotations
 
@@ -71,7 +75,10 @@ def hidden_address(address: str) -> Refused:
 
 
 def _by_published_port(connection: Connection, must_be_published: bool) -> Connection:
-    """Routes the connection through a published port, the only way in from outside. Either port number matches."""
+    """Routes the connection through a published port, the only way in from outside.
+
+    The connection may name the published port or the container's port.
+    """
     service = connection.target.service
     if service is None or not (must_be_published or connection.source.kind == OUTSIDE):
         return connection

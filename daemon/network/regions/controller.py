@@ -1,6 +1,9 @@
 """Exchanges reports between this leader and each peer region, through both outgoing and incoming calls.
 
 Either direction carries both reports, so a peer that was restored or has moved is found again as soon as it calls.
+
+A report describes a region: its voters, gateways and exported services. A ticket is this region's credential for a
+peer. While two regions are being paired, the caller also "offers" the peer a ticket for its own API.
 """
 
 from __future__ import annotations
@@ -38,24 +41,24 @@ from proto.rules.metadata import NOT_PAIRED
 
 logger = logging.getLogger(__name__)
 
-EVERY_S = 2.0
-REFUSED_EVERY_S = 300.0  # rare, since each attempt adds a record to the peer's audit log
+EVERY_S = 2.0  # between exchanges with a peer
+REFUSED_EVERY_S = 300.0  # the interval if the peer refuses this region; each attempt adds to the peer's audit log
 CALL_S_MAX = 3.0
-REPORTS_APART_S_MIN = 1.0  # between reports accepted from a peer's calls; each is a write
-PROBLEMS_APART_S_MIN = 60.0  # between writes of a new error message for the same outage
+REPORT_INTERVAL_S_MIN = 1.0  # between reports accepted from a peer's calls; each is a write
+PROBLEM_INTERVAL_S_MIN = 60.0  # between writes of a new error message for the same outage
 
 
 @dataclass
 class _Peer:
     """Holds the state of a peer that the leader keeps only in memory."""
 
-    heard_s: float | None = None
+    heard_s: float | None = None  # when it last answered
     failing_since_s: float | None = None
-    report_taken_s: float = -math.inf
+    report_taken_s: float = -math.inf  # when a report from one of its calls was last stored
     problem_written_s: float = -math.inf
-    peer_known_sha256: bytes = b""
-    samples_ms: deque[float] = field(default_factory=lambda: deque(maxlen=SAMPLES_MAX))
-    own: tuple[int, RegionReport] | None = None  # (store revision, our report for this peer)
+    peer_known_sha256: bytes = b""  # the digest of the version of our report that it has
+    samples_ms: deque[float] = field(default_factory=lambda: deque(maxlen=SAMPLES_MAX))  # round-trip times
+    cached_report: tuple[int, RegionReport] | None = None  # (store revision, our report for this peer)
 
 
 class RegionController:
@@ -83,10 +86,10 @@ class RegionController:
             region = await self._pair(account_id, request)
         peer = self._peers.setdefault(region.meta.id, _Peer())
         is_new_report = request.HasField("report") and request.report_sha256 != region.report_sha256
-        is_due = trio.current_time() >= peer.report_taken_s + REPORTS_APART_S_MIN
+        is_due = trio.current_time() >= peer.report_taken_s + REPORT_INTERVAL_S_MIN
         if is_new_report and is_due and region.state != Region.STATE_REFUSING:
             peer.report_taken_s = trio.current_time()
-            region = await self._change(region, lambda newest, _now: pairing.with_report(newest, request))
+            region = await self._update(region, lambda newest, _now: pairing.with_report(newest, request))
         report, digest = self._report(region, peer)
         return ExchangeReportsReply(
             report=report if digest != request.known_sha256 else None,
@@ -114,9 +117,9 @@ class RegionController:
 
     def _report(self, region: Region, peer: _Peer) -> tuple[RegionReport, bytes]:
         store = self._voter.store
-        if peer.own is None or peer.own[0] != store.revision:
-            peer.own = store.revision, own_report(store, region.meta.name)
-        report = deepcopy(peer.own[1])
+        if peer.cached_report is None or peer.cached_report[0] != store.revision:
+            peer.cached_report = store.revision, own_report(store, region.meta.name)
+        report = deepcopy(peer.cached_report[1])
         for fill in self.fillers:
             fill(report)
         return report, digest_of(report)
@@ -132,7 +135,11 @@ class RegionController:
 
         try:
             await for_each(
-                store, Region, lambda region: self._follow(region.meta.id), wakes=wakes, on_change=remove_revoked
+                store,
+                Region,
+                lambda region: self._exchange_forever(region.meta.id),
+                wakes=wakes,
+                on_change=remove_revoked,
             )
         finally:
             self._peers.clear()
@@ -142,12 +149,12 @@ class RegionController:
         for region in pairing.revoked_regions(draft.store):
             pairing.plan_remove(draft, region, key)
 
-    async def _follow(self, region_id: str) -> None:
+    async def _exchange_forever(self, region_id: str) -> None:
         store = self._voter.store
         peer = self._peers.setdefault(region_id, _Peer())
         try:
             while (region := store.get(Region, region_id)) is not None:
-                with contextlib.suppress(Refused):  # refused by this cluster's writer; the next round retries
+                with contextlib.suppress(Refused):  # this cluster refused the write; the next round retries
                     region = await self._round(region, peer)
                 await ticker.sleep(REFUSED_EVERY_S if region.state == Region.STATE_REFUSING else EVERY_S)
         finally:
@@ -172,15 +179,15 @@ class RegionController:
                 self._seal(after, RegionTickets(ticket=tickets.ticket, key_pem=tickets.key_pem))
             return after
 
-        return await self._change(region, record_answer)
+        return await self._update(region, record_answer)
 
     async def _note_failure(self, region: Region, peer: _Peer, failure: Refused, failing_s: float) -> Region:
         after = after_failure(region, failure, failing_s, 0)
-        is_recent = trio.current_time() < peer.problem_written_s + PROBLEMS_APART_S_MIN
+        is_recent = trio.current_time() < peer.problem_written_s + PROBLEM_INTERVAL_S_MIN
         if after == region or (after.state == region.state and is_recent):
             return region
         peer.problem_written_s = trio.current_time()
-        return await self._change(region, lambda newest, now: after_failure(newest, failure, failing_s, now))
+        return await self._update(region, lambda newest, now: after_failure(newest, failure, failing_s, now))
 
     async def _ask(self, region: Region, tickets: RegionTickets, peer: _Peer) -> ExchangeReportsReply:
         if (link := self.links.current(region)) is not None:
@@ -215,7 +222,7 @@ class RegionController:
         peer.samples_ms.append((link.answered_s - started_s) * 1000)
         return reply
 
-    async def _change(self, region: Region, change: Callable[[Region, int], Region]) -> Region:
+    async def _update(self, region: Region, change: Callable[[Region, int], Region]) -> Region:
         """Commits the change, unless it is a no-op, and returns the stored region."""
         store = self._voter.store
         region_id = region.meta.id

@@ -1,4 +1,7 @@
-"""Manages this region's tickets and key for a peer, which are sealed under the cluster key."""
+"""Manages this region's credentials for a peer region, which are encrypted with the cluster key.
+
+A ticket is the content of an invitation token: the id and secret of an account in the peer.
+"""
 
 from __future__ import annotations
 
@@ -19,8 +22,8 @@ from proto.regions_pb2 import Region, RegionTickets
 def key_for(identity: Identity, ticket: Ticket) -> bytes:
     """Returns the private key for a ticket in PEM.
 
-    An invitation is bound to the first key that it sees, so the key is derived rather than random. A token can then be
-    retried after a lost reply or a refused name, although nothing was stored.
+    The peer binds an invitation to the first key that is used with it, so the key is derived rather than random. The
+    token can then be used again after a lost reply or a refused region name, although no key was stored.
     """
     context = f"fairway/region-key/{ticket.account_id}".encode()
     seed = hmac.digest(keys_in(required_key(identity.cluster_key))[0], context, hashlib.sha512)

@@ -32,7 +32,7 @@ from proto.rules.roles import Verb
 
 READ_S_MAX = 10.0
 CHANGE_S_MAX = 25.0
-BEHALF_BYTES_MAX = 4 << 10  # gRPC allows 8 KiB of metadata
+ON_BEHALF_BYTES_MAX = 4 << 10  # for the original caller's name and grants; gRPC allows 8 KiB of metadata
 
 _LEADER_METHODS = ("GetContext", "ExchangeReports")  # another region needs no grant to call these
 _UNFORWARDED_METHODS = (*_LEADER_METHODS, "RenewContext", "StartRotation")
@@ -41,7 +41,7 @@ _UNANSWERED = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, g
 
 @contextlib.asynccontextmanager
 async def crossing_regions(links: Links, call: Call, request: Any) -> AsyncIterator[tuple[Call, Any] | None]:
-    """Admits or forwards a cross-region call, for `Feature.interceptors`. Reads are audited too, on both sides."""
+    """Admits or forwards a cross-region call, as an API interceptor. Both regions audit it, even if it only reads."""
     store = call.member.store
     caller = call.caller
     account = store.get(Account, caller.peer.name) if caller.peer is not None and caller.has_account else None
@@ -85,7 +85,7 @@ async def _forward(links: Links, request: Any, call: Call, send: Send | None = N
         raise _unreachable_error(name, region.problem or "the pairing is not finished")
     await call.audit()
     timeout_s = None if method.is_stream else CHANGE_S_MAX if method.rule.mutates else READ_S_MAX
-    for is_last in (False, True):
+    for is_last_attempt in (False, True):
         try:
             link = await links.checked(region, tickets_of(call.identity, region))
         except Refused as refusal:
@@ -98,7 +98,7 @@ async def _forward(links: Links, request: Any, call: Call, send: Send | None = N
         except grpc.aio.AioRpcError as error:
             if code_of(error) == CA_REPLACED or (error.code() in _UNANSWERED and not code_of(error)):
                 links.give_up(link)
-            if code_of(error) == CA_REPLACED and not is_last and not method.descriptor.client_streaming:
+            if code_of(error) == CA_REPLACED and not is_last_attempt and not method.descriptor.client_streaming:
                 continue  # the call was refused before it began, so a retry is safe
             raise _translate_error(name, error, method.rule.mutates) from None
         link.answered_s = trio.current_time()
@@ -107,24 +107,31 @@ async def _forward(links: Links, request: Any, call: Call, send: Send | None = N
 
 
 def _on_behalf(call: Call) -> str:
+    """Encodes the original caller's name and grants for the peer."""
     access = call.access
     behalf = behalf_of(access.rights.actor, access.rights.grants)
-    if behalf.ByteSize() > BEHALF_BYTES_MAX and access.tenant_scoped:
+    if behalf.ByteSize() > ON_BEHALF_BYTES_MAX and access.tenant_scoped:
         behalf = behalf_of(behalf.actor, [grant for grant in access.rights.grants if grant.tenant in ("", call.tenant)])
-    if behalf.ByteSize() > BEHALF_BYTES_MAX:
+    if behalf.ByteSize() > ON_BEHALF_BYTES_MAX:
         raise Refused(f"{behalf.actor} has too many grants to pass on; name one tenant with --tenant", Kind.EXHAUSTED)
     return base64.b64encode(behalf.SerializeToString()).decode()
 
 
 def _remote_tenant(call: Call) -> str:
-    """Returns the tenant to send. Without one, the peer would choose by its grants and might deploy to another."""
+    """Returns the tenant to send.
+
+    Without one, the peer would derive a tenant from the grants, and might deploy to the wrong one.
+    """
     rule = call.method.rule
     is_fixed = rule.scope is Scope.TENANT and (call.access.tenant_scoped or rule.verb not in (Verb.VIEW, Verb.ADMIN))
     return call.tenant if is_fixed else call.caller.tenant
 
 
 def _unreachable_error(name: str, reason: str) -> Refused:
-    """Returns the refusal for an unreachable region. It avoids UNAVAILABLE, which is retried at other local voters."""
+    """Returns the refusal for an unreachable region.
+
+    It avoids UNAVAILABLE, which the client would retry at this region's other voters.
+    """
     return Refused(f"region {name} does not answer: {reason}", Kind.NOT_POSSIBLE, REGION_SILENT)
 
 
@@ -132,8 +139,8 @@ def _translate_error(name: str, error: grpc.aio.AioRpcError, mutates: bool) -> E
     """Translates a peer's error, so that one about this region's credential does not seem to be about the caller's."""
     failure = failure_of(error)
     if error.code() in _UNANSWERED or failure.kind is Kind.DENIED:
-        unknown = "; whether this was done is not known" * (mutates and not failure.code)
-        return _unreachable_error(name, failure.message + unknown)
+        uncertainty_note = "; whether this was done is not known" * (mutates and not failure.code)
+        return _unreachable_error(name, failure.message + uncertainty_note)
     trailing = [(key, value) for key, value in error.trailing_metadata() or () if key in (REFUSAL_CODE, REFUSED_KEY)]
     details = details_of(f"in region {name}: {error.details()}") if failure.code == MISSING_RIGHT else error.details()
     return grpc.aio.AioRpcError(error.code(), grpc.aio.Metadata(), grpc.aio.Metadata(*trailing), details)

@@ -1,4 +1,7 @@
-"""Probes the gateways of the regions that export services to this one, and records where none answers."""
+"""Probes the gateways of the regions that export services to this one.
+
+A gateway is a host whose proxy accepts calls from other regions. A region gets a problem if none of them answers.
+"""
 
 from __future__ import annotations
 

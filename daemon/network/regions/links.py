@@ -1,7 +1,8 @@
 """Manages a voter's connections to the API of other regions.
 
-A peer's join port proves its current CAs and exchanges this region's ticket for a certificate, as for any account.
-The certificate stays in memory.
+A ticket holds the id and secret of this region's account in a peer region. The peer's join port, where hosts and
+accounts get certificates, presents the peer's current CAs and exchanges the ticket for a client certificate. The
+certificate stays in memory.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ STAGGER_S = 0.25  # the delay before the next address is tried
 PROBE_S_MAX = 2.0
 UNCHECKED_S_MAX = 3.0  # a link that has been quiet for longer is probed before it gets a call
 IDLE_S_MAX = 60.0
-SWEEP_S = 1.0
+SWEEP_S = 1.0  # how often unused links are closed
 PROBLEM_CHARACTERS_MAX = 500
 
 
@@ -99,7 +100,10 @@ class Links:
         raise Refused("no answer", Kind.UNAVAILABLE)
 
     def give_up(self, link: Link) -> None:
-        """Stops using the link for new calls; running ones continue. The next connection tries its voter last."""
+        """Stops using the link for new calls; running ones continue.
+
+        The next connection attempt tries this link's voter last.
+        """
         self._failed[link.region_id] = link.address
         if self._current.get(link.region_id) is link:
             del self._current[link.region_id]
@@ -135,7 +139,10 @@ class Links:
         raise Refused(text[:PROBLEM_CHARACTERS_MAX] or "none of its voters has a public address", Kind.UNAVAILABLE)
 
     async def run(self) -> None:
-        """Closes unneeded channels until cancelled. Closes those to a removed region even if they have calls."""
+        """Closes unneeded channels until cancelled.
+
+        Closes those to a removed region even if calls are running on them.
+        """
         try:
             while True:
                 if not self._open:
@@ -183,7 +190,7 @@ class Links:
         request = JoinRequest(exchange=ExchangeRequest(certificate_request_pem=request_pem, account=proof))
         certificate = self._certificates.get(ticket.account_id)
 
-        def is_due(greeting: JoinGreeting) -> bool:
+        def needs_new_certificate(greeting: JoinGreeting) -> bool:
             if (
                 certificate is None
                 or issuer_among(certificate, x509.load_pem_x509_certificates(bundle_of(greeting))[-1:]) is None
@@ -195,7 +202,7 @@ class Links:
         try:
             endpoint = address.host, address.join_port
             reply, greeting = await request_join_port(
-                *endpoint, _ca_fingerprints(region), request, clock.unix_ms(), self._sockets, is_due
+                *endpoint, _ca_fingerprints(region), request, clock.unix_ms(), self._sockets, needs_new_certificate
             )
         except Refused as refusal:
             raise Refused(_join_port_problem(refusal), Kind.UNAVAILABLE) from refusal
@@ -221,7 +228,10 @@ def code_of(error: grpc.aio.AioRpcError) -> str:
 
 
 def failure_of(error: grpc.aio.AioRpcError) -> Refused:
-    """Converts the error of a region's own call to Refused. Omits gRPC's message, which varies between attempts."""
+    """Converts the error of a call that this region made for itself to Refused.
+
+    Omits gRPC's message, which varies between attempts.
+    """
     if code := code_of(error):
         kind = Kind.DENIED if code in (REVOKED, EXPIRED) else Kind.UNAVAILABLE
         return Refused(printable(error.details() or code), kind, code[:32])

@@ -20,7 +20,7 @@ from raft.store import Store
 
 
 def own_report(store: Store, peer_name: str) -> RegionReport:
-    """Returns the report for one peer. Each change to it causes a write in that peer."""
+    """Returns the report for one peer. The peer writes to its store whenever the report changes."""
     cluster = cluster_of(store)
     ingress = _ingress_addresses(store)
     peer = store.table(Region).unique("name", peer_name)
@@ -33,7 +33,7 @@ def own_report(store: Store, peer_name: str) -> RegionReport:
         ingress_addresses=ingress[:INGRESS_ADDRESSES_MAX],
         exports=catalogue_for(store, peer_name),
         names=_shared_names(store),
-        unheard=peer is not None and peer.state == Region.STATE_SILENT,
+        unheard=peer is not None and peer.state == Region.STATE_SILENT,  # the peer does not answer this region
         health=_health(store),
     )
 
@@ -60,6 +60,7 @@ def _health(store: Store) -> RegionHealth:
 
 
 def _shared_names(store: Store) -> list[SharedName]:
+    """Returns the DNS names that point to several regions, with this region's addresses for each."""
     shared = (address for address in store.table(ClusterAddress) if address.all_regions and address.HasField("status"))
     names = (SharedName(dns_name=address.dns_name, addresses=address.status.addresses) for address in shared)
     return sorted(names, key=lambda shared_name: shared_name.dns_name)

@@ -1,7 +1,7 @@
 """Plans invitations, both sides of a pairing, and its end. Pure.
 
 Each region has an account in the other. The inviting region's token is an invitation to its account. The joining region
-offers an invitation to its own account in the first exchange.
+offers a matching invitation in their first exchange of reports. A ticket is the decoded form of a token.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def find_region(store: Store, name: str) -> Region:
 def plan_invite(draft: Draft, request: api.InviteRegionRequest, actor: str) -> api.InviteRegionReply:
     if not 0 <= request.valid_ms <= INVITATION_VALID_MS_MAX:
         raise Refused("an invitation of a region can be valid for at most 30 days")
-    name = _take_own_name(draft, request.terms.name)
+    name = _set_own_name(draft, request.terms.name)
     expires_unix_ms = draft.now_unix_ms + (request.valid_ms or INVITATION_VALID_MS_DEFAULT)
     account, ticket = _invitation(draft.store, request.terms, name, actor, expires_unix_ms)
     account.meta.name = account_name(f"invitation.{account.meta.id[:12]}")
@@ -77,7 +77,7 @@ def plan_join(
     draft: Draft, region_tickets: RegionTickets, terms: api.PairingTerms, actor: str, seal: Seal
 ) -> api.RegionReply:
     """Stores a pairing on the joining side before the peer learns of it, so that any later leader can finish it."""
-    name = _take_own_name(draft, terms.name)
+    name = _set_own_name(draft, terms.name)
     _clear_conflicts(draft, name, region_tickets.ticket)
     account, offered = _invitation(draft.store, terms, name, actor, draft.now_unix_ms + VALID_MS_MAX)
     account.meta.name = account_name(region_tickets.ticket.region)
@@ -152,7 +152,11 @@ def plan_update(draft: Draft, request: api.UpdateRegionRequest) -> api.RegionRep
 
 
 def plan_remove(draft: Draft, region: Region, revocation_key: bytes) -> None:
-    """Removes a peer and revokes its account. That ends its open calls, and hosts reinstate it after a restore."""
+    """Removes a peer and revokes its account.
+
+    The revocation ends the peer's open calls, and hosts reinstate the revocation if the cluster is restored from a
+    backup.
+    """
     draft.delete(region)
     if (account := draft.store.get(Account, region.account_id)) is not None:
         add_revocation(draft, account, revocation_key)
@@ -169,7 +173,7 @@ def revoked_regions(store: Store) -> list[Region]:
     ]
 
 
-def _take_own_name(draft: Draft, requested_name: str) -> str:
+def _set_own_name(draft: Draft, requested_name: str) -> str:
     store = draft.store
     refuse_in_rehearsal(store, "pairings")
     cluster = cluster_of(store)

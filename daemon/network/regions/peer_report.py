@@ -27,7 +27,10 @@ def digest_of(report: RegionReport) -> bytes:
 
 
 def sanitized_report(region: Region, report: RegionReport) -> RegionReport:
-    """Returns the report without entries that this build cannot use. Keeps fields of later builds. Raises Refused."""
+    """Returns the report without entries that this version of Fairway cannot use.
+
+    It keeps the fields of newer versions. Raises Refused.
+    """
     name = region.meta.name
     if report.ByteSize() > REPORT_BYTES_MAX:
         raise Refused(f"the report of region {name} is larger than {REPORT_BYTES_MAX >> 10} KiB", Kind.EXHAUSTED)
@@ -47,7 +50,7 @@ def sanitized_report(region: Region, report: RegionReport) -> RegionReport:
 
 
 def minimal_report(report: RegionReport) -> RegionReport:
-    """Returns only what is needed to contact a peer again, for one that has removed this region."""
+    """Reduces the report of a peer that has removed this region to what is needed to contact it again."""
     return RegionReport(name=report.name, cluster_id=report.cluster_id, ca_pem=report.ca_pem, voters=report.voters)
 
 

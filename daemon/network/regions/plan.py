@@ -1,4 +1,4 @@
-"""Computes how one exchange of reports changes a stored peer. Pure."""
+"""Computes how one exchange of reports with a peer region changes the stored state of that region. Pure."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from daemon.node.errors import Kind, Refused
 from proto.regions_api_pb2 import ExchangeReportsReply
 from proto.regions_pb2 import Region
 
-SILENT_AFTER_S = 5.0  # how long exchanges must fail; longer than an election in the peer
+SILENT_AFTER_S = 5.0  # how long exchanges must fail until the peer counts as silent; exceeds an election
 SAMPLES_MAX = 15  # the lowest sample is taken as the round-trip time
-ROUND_TRIP_STEP_MS_MIN = 5
+ROUND_TRIP_STEP_MS_MIN = 5  # a new round-trip time is stored only if it differs by more than this and the share below
 ROUND_TRIP_STEP_SHARE_MIN = 0.25
 
 
@@ -25,8 +25,8 @@ def after_answer(region: Region, reply: ExchangeReportsReply, samples_ms: Sequen
     _set_state(after, Region.STATE_ANSWERING, "", now_unix_ms)
     measured_ms = max(1, round(min(samples_ms)))
     stored_ms = region.round_trip_ms
-    has_moved = abs(measured_ms - stored_ms) > max(ROUND_TRIP_STEP_MS_MIN, stored_ms * ROUND_TRIP_STEP_SHARE_MIN)
-    if not stored_ms or (has_moved and (measured_ms < stored_ms or len(samples_ms) >= SAMPLES_MAX)):
+    has_changed = abs(measured_ms - stored_ms) > max(ROUND_TRIP_STEP_MS_MIN, stored_ms * ROUND_TRIP_STEP_SHARE_MIN)
+    if not stored_ms or (has_changed and (measured_ms < stored_ms or len(samples_ms) >= SAMPLES_MAX)):
         after.round_trip_ms = measured_ms
     return after
 

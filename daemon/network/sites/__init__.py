@@ -1,1 +1,1 @@
-"""Connects the hosts of a stretched cluster: tracks their paths, and manages the site tunnel and its relay."""
+"""Connects the hosts of a cluster with several sites, through a WireGuard tunnel and a relay host."""

@@ -1,4 +1,8 @@
-"""Keeps this host's WireGuard tunnel to other sites (zones) in sync. It is idle in a cluster with one site."""
+"""Keeps this host's WireGuard tunnel to other sites (zones) in sync. It is idle in a cluster with one site.
+
+The relay is the host that forwards between hosts without a public address. A peer's "inner" address is the one inside
+the tunnel.
+"""
 
 from __future__ import annotations
 
@@ -50,16 +54,17 @@ class TunnelAgent:
         self._nodes = ChangeTracker(node_key)
         self._plan_inputs: object = None  # the inputs of the last plan, other than the nodes
         self._peers: KeyedCollection[SitePeer] = KeyedCollection(PEER_KEY)
-        self._leaving: dict[str, tuple[float, SitePeer]] = {}  # by tunnel address: deadline and peer
-        self._tunnelled: set[str] = set()
-        self._saved: SiteRoster | None = None
+        # Former peers and their deadlines, by inner address.
+        self._lingering_peers: dict[str, tuple[float, SitePeer]] = {}
+        self._tunnelled_ids: set[str] = set()
+        self._saved_roster: SiteRoster | None = None  # the nodes that `_save` last wrote to disk
         self._check_at_s = 0.0
         self._lock = trio.Lock()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Reconciles until cancelled, and leaves the device in place.
 
-        Reports that it has started once no traffic can leave unencrypted.
+        It calls `task_status.started` as soon as no traffic can leave unencrypted.
         """
         try:
             changed = self.peer_addresses.changed.next
@@ -100,12 +105,12 @@ class TunnelAgent:
             if sites is None and self._plan_inputs is None:
                 return set()
             if sites is None:
-                rerouted = self._tunnelled
-                self._tunnelled = set()
+                rerouted = self._tunnelled_ids
+                self._tunnelled_ids = set()
                 self._plan_inputs = None
                 self._peers = KeyedCollection(PEER_KEY)
                 self._nodes = ChangeTracker(node_key)
-                self._leaving = {}
+                self._lingering_peers = {}
                 await self._remove()
             elif local is None:  # this node was removed; keep the tunnel, so that its tasks' traffic stays encrypted
                 rerouted = set()
@@ -135,22 +140,24 @@ class TunnelAgent:
             assert node is not None
             in_other_site = after is not None and self.peer_addresses.path_to(after) is not Path.DIRECT
             if (
-                in_other_site != (node.meta.id in self._tunnelled)
+                in_other_site != (node.meta.id in self._tunnelled_ids)
                 and after is not None
                 and (inputs_changed or before is not None)
             ):
                 rerouted.add(node.meta.id)
-            (self._tunnelled.add if in_other_site else self._tunnelled.discard)(node.meta.id)
+            (self._tunnelled_ids.add if in_other_site else self._tunnelled_ids.discard)(node.meta.id)
             address = site_address(node)
             if after is not None and (peer := peer_of(local, after, relay_id)) is not None:
                 upserts.append(peer)
-                removed += [self._leaving.pop(address)[1]] if address in self._leaving else []
-            elif address not in self._leaving and (former_peer := self._peers.get(node.meta.id)) is not None:
-                # While the former peer lingers, only its own tunnel address is allowed.
+                removed += [self._lingering_peers.pop(address)[1]] if address in self._lingering_peers else []
+            elif address not in self._lingering_peers and (former_peer := self._peers.get(node.meta.id)) is not None:
+                # While the former peer lingers, only its own inner address is allowed.
                 upserts.append(replace(former_peer, peer=former_peer.peer._replace(inner=address)))
-                self._leaving[address] = now_s + LINGER_S, upserts[-1]
-        expired = [address for address, (until_s, _) in self._leaving.items() if until_s <= now_s]
-        self._peers = self._peers.updated(upserts, [*removed, *(self._leaving.pop(address)[1] for address in expired)])
+                self._lingering_peers[address] = now_s + LINGER_S, upserts[-1]
+        expired = [address for address, (until_s, _) in self._lingering_peers.items() if until_s <= now_s]
+        self._peers = self._peers.updated(
+            upserts, [*removed, *(self._lingering_peers.pop(address)[1] for address in expired)]
+        )
         return rerouted
 
     async def _apply(self, local: objects.Node) -> None:
@@ -172,14 +179,14 @@ class TunnelAgent:
         if compare:
             interval_s = min((trio.current_time() - started_s) / CHECK_DUTY_CYCLE_MAX, CHECK_S_MAX)
             self._check_at_s = max(
-                ticker.next_tick(CHECK_S), started_s + (0.0 if problem or self._saved is None else interval_s)
+                ticker.next_tick(CHECK_S), started_s + (0.0 if problem or self._saved_roster is None else interval_s)
             )
 
     async def _save(self) -> None:
         """Saves the nodes that are needed to reach the leader after a restart: voters, the relay and this host."""
-        if (roster := self.peer_addresses.roster()) != self._saved:
+        if (roster := self.peer_addresses.roster()) != self._saved_roster:
             try:
                 await trio.to_thread.run_sync(save_roster, self._identity.folder, roster)
-                self._saved = roster
+                self._saved_roster = roster
             except OSError as error:
                 logger.warning("cannot save the voters' addresses: %s", error)

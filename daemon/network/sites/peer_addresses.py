@@ -1,4 +1,10 @@
-"""Tracks the address at which this host reaches each other host. It is empty unless the cluster is stretched."""
+"""Tracks the address at which this host reaches each other host.
+
+It tracks nothing unless the cluster is "stretched" over several sites.
+
+The view is this host's copy of the cluster's state, which the leader sends over a session. The relay is the host that
+forwards between hosts without a public address.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +71,7 @@ class PeerAddresses:
         return [node for node_id in sorted(self._voting - {self.node_id}) if (node := self.nodes.get(node_id))]
 
     def relay_reporters(self) -> list[objects.Node]:
-        """Returns public hosts that can report a change of relay, if any voter is behind the relay."""
+        """Returns public hosts to ask which host is the relay now, if any voter is reached through the relay."""
         if not any(self.path_to(node) is Path.RELAYED for node in self.voters()):
             return []
         return list(islice((node for node in self.nodes if node.public_address), RELAY_REPORTERS_MAX))
@@ -82,12 +88,12 @@ class PeerAddresses:
         if cluster is None or view.position == self._position:
             return
         self._position = view.position
-        outdated = self._roster is not None and view.complete
-        if outdated:
+        roster_is_outdated = self._roster is not None and view.complete
+        if roster_is_outdated:
             self._roster = None
         if self.sites is None and not is_stretched(cluster):
             return
-        if changed_keys is None or outdated or self.sites is None or not is_stretched(cluster):
+        if changed_keys is None or roster_is_outdated or self.sites is None or not is_stretched(cluster):
             self._read_all()
         elif changed_keys or cluster.sites != self.sites:
             self.sites = cluster.sites
@@ -101,7 +107,7 @@ class PeerAddresses:
             self._read_all()
 
     def learn_relay(self, node_id: str) -> None:
-        """Adopts the relay reported by any host that knows the leader, while this one has no session."""
+        """Adopts the relay that another host reports, for use while this host has no session with the leader."""
         relay = self.nodes.get(node_id)
         if self.sites is not None and relay is not None and relay.public_address and self.relay_reporters():
             sites = objects.Sites(relay_node_id=node_id)
@@ -125,10 +131,10 @@ class PeerAddresses:
         self.sites = sites
         self.has_cluster_view = self._view.cluster is not None
 
-    def _apply_changes(self, put: Iterable[objects.Node], removed: Iterable[objects.Node]) -> None:
-        put = list(put)
+    def _apply_changes(self, added: Iterable[objects.Node], removed: Iterable[objects.Node]) -> None:
+        added = list(added)
         removed = list(removed)
-        self.nodes = self.nodes.updated(put, removed)
+        self.nodes = self.nodes.updated(added, removed)
         self._voting.difference_update(map(node_key, removed))
-        self._voting.update(node.meta.id for node in put if node.voter)
+        self._voting.update(node.meta.id for node in added if node.voter)
         self.changed.set()

@@ -1,4 +1,8 @@
-"""Decides which peers a host's tunnel between sites has. Pure."""
+"""Decides which peers a host's tunnel between sites has. Pure.
+
+A host without a public address opens its tunnels itself ("dials in"). The relay is the host that forwards between such
+hosts.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,8 @@ from net.overlay.wireguard_plan import Peer
 from proto import objects_pb2 as objects
 from proto.rules.paths import SITE_PORT, Path, path_between, site_address, site_pool
 
-# Routers forget an idle UDP flow after 30 s. It is also how long a peer may send to a router's former address.
+# Routers forget an idle UDP flow after 30 s. The keepalive interval also limits how long a peer keeps sending to the
+# old address of a NAT router whose address has changed.
 KEEPALIVE_SECONDS = 15
 
 
@@ -20,20 +25,22 @@ def peer_of(local: objects.Node, node: objects.Node, relay_id: str) -> SitePeer 
     """
     path = path_between(local, node, True)
     is_private = not local.public_address
-    to_relay = is_private and node.meta.id == relay_id
-    for_relay = not node.public_address and local.meta.id == relay_id
+    peer_is_our_relay = is_private and node.meta.id == relay_id
+    we_relay_for_peer = not node.public_address and local.meta.id == relay_id
     if node.meta.id == local.meta.id or len(node.site_key) != KEY_BYTES:
         return None
     if path is Path.PUBLIC:
         endpoint = node.public_address
         port = node.public_port or SITE_PORT
-    elif to_relay:
+    elif peer_is_our_relay:
         endpoint = node.address
         port = SITE_PORT
-    elif path is Path.DIALLED_IN or for_relay:
+    elif path is Path.DIALLED_IN or we_relay_for_peer:
         endpoint = ""
         port = 0
     else:
         return None
-    inner = site_pool(node.address) if to_relay else site_address(node)
-    return SitePeer(node.meta.id, Peer(node.site_key, endpoint, port, inner), KEEPALIVE_SECONDS if is_private else 0)
+    allowed_ips = site_pool(node.address) if peer_is_our_relay else site_address(node)
+    return SitePeer(
+        node.meta.id, Peer(node.site_key, endpoint, port, allowed_ips), KEEPALIVE_SECONDS if is_private else 0
+    )

@@ -19,7 +19,8 @@ RELAY_LABEL = "relay"  # "true": preferred; "false": used only if no other host 
 def plan_relay(draft: Draft) -> None:
     """Chooses the relay. The current one stays until there is a better one, since a change drops packets in flight.
 
-    A cluster with several zones stays stretched even without a public host, or its zones would talk unencrypted.
+    A cluster with several zones keeps its tunnel between sites ("stretched") even if no host is public. Otherwise
+    traffic between the zones would be unencrypted.
     """
     store = draft.store
     nodes = store.table(objects.Node)
@@ -62,11 +63,11 @@ def _reports_probe_failure(node: objects.Node) -> bool:
     return _is_private_and_up(node) and any(condition.kind == UNDERLAY_PATH for condition in node.conditions)
 
 
-def _drawbacks(unreached: Container[str], node: objects.Node) -> tuple[bool, ...]:
+def _drawbacks(unreachable_ids: Container[str], node: objects.Node) -> tuple[bool, ...]:
     """Returns a node's drawbacks as a relay, worst first. A host whose daemon is silent still forwards packets."""
     return (
         node.state not in (objects.NODE_STATE_READY, objects.NODE_STATE_SILENT),
-        node.meta.id in unreached,
+        node.meta.id in unreachable_ids,
         node.meta.labels.get(RELAY_LABEL) == "false",
         node.life.stop in (objects.DaemonLife.STOP_HOST, objects.DaemonLife.STOP_HOST_DRAINED),
         node.availability == objects.AVAILABILITY_DRAINING,

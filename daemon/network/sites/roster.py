@@ -1,6 +1,7 @@
 """Builds and stores the roster: the few nodes that a host needs for its tunnel to the leader.
 
-A host receives it on joining and keeps it beside its keys. Only hosts of a stretched cluster have the file.
+A host receives it on joining and keeps it beside its keys. Only hosts of a "stretched" cluster, one with several sites,
+have the file.
 """
 
 from __future__ import annotations
@@ -62,7 +63,10 @@ def _roster_entry(node: objects.Node) -> objects.Node:
 
 
 def load_roster(folder: Path, cluster_id: str) -> SiteRoster | None:
-    """Returns the saved roster, or None if it is unusable. The host's saved state then supplies the nodes later."""
+    """Returns the saved roster, or None if it is unusable.
+
+    The nodes then come later, from the host's saved copy of the cluster's state.
+    """
     try:
         roster = SiteRoster.FromString((folder / ROSTER_FILE).read_bytes())
     except FileNotFoundError:

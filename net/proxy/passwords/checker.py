@@ -19,7 +19,7 @@ from spec.http.htpasswd import SHA1, sha1_of
 REMEMBERED_S = 300.0
 WRONG_REMEMBERED_MAX = 1024  # per users file
 PASSWORD_BYTES_MAX = 1024  # SHA-crypt takes quadratic time in the length
-CHECKS_AT_ONCE_MAX = 4  # each file is also limited to one
+CHECKS_AT_ONCE_MAX = 4  # in addition, only one check per users file runs at a time
 TENANT_CHECKS_AT_ONCE_MAX = 2
 FILE_WAITING_MAX = 128  # distinct logins that wait per file
 CLIENT_WAITING_MAX = 32  # distinct logins that wait per client
@@ -105,6 +105,9 @@ class Checker:
 
     @contextlib.asynccontextmanager
     async def _queue_slot(self, queue_key: object, capacity: int) -> AsyncIterator[None]:
-        """Waits in a FIFO queue. Each queue lets only a few into the next, so a long one delays no others."""
+        """Waits in a FIFO queue.
+
+        Each queue lets only a few logins into the next one, so a long queue does not delay the others.
+        """
         async with self._queues.setdefault(queue_key, trio.Semaphore(capacity)):
             yield

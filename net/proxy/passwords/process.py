@@ -30,26 +30,26 @@ class PasswordChecker:
         self._files = {path.name for path in settings.folder.glob(f"{FILE_PREFIX}*")}
         self._build = f"{sys.executable} {SOURCE} {Path(__file__).stat().st_mtime_ns} {settings.user_id}"
         self._processes: list[tuple[int, int]] = []  # (id, start time), the newest last
-        self._started_as = ""
+        self._running_build = ""
         with contextlib.suppress(FileNotFoundError):
-            self._started_as, self._processes = json.loads((settings.folder / _RECORD).read_text())
+            self._running_build, self._processes = json.loads((settings.folder / _RECORD).read_text())
 
     def is_missing(self) -> bool:
         return bool(self._files) and not self._runs()
 
     def offer(self, files: Mapping[str, str]) -> None:
-        """Writes the files and starts the checker. Call this before Envoy gets the routes that name them.
+        """Writes the users files and starts the checker. Call this before Envoy gets the routes that name them.
 
         A checker that fails to start does not block other routes.
         """
         for name in files.keys() - self._files:
             write(self._settings, name, files[name])
             self._files.add(name)
-        if files and not (self._runs() and self._started_as == self._build):
+        if files and not (self._runs() and self._running_build == self._build):
             self._start()
 
     def keep_only(self, files: Mapping[str, str]) -> None:
-        """Removes the other files. Call this after Envoy has loaded the routes. Raises NetworkError."""
+        """Removes all other users files. Call this after Envoy has loaded the routes. Raises NetworkError."""
         for name in self._files - files.keys():
             (self._settings.folder / name).unlink(missing_ok=True)
             self._files.remove(name)
@@ -100,8 +100,8 @@ class PasswordChecker:
                 if not _is_readable(launcher.stdout.fileno(), START_S_MAX) or not (line := launcher.stdout.readline()):
                     return
                 self._processes = [*old_processes, (int(line), start_time(int(line)))]
-                self._started_as = self._build
-                write(settings, _RECORD, json.dumps([self._started_as, self._processes]))
+                self._running_build = self._build
+                write(settings, _RECORD, json.dumps([self._running_build, self._processes]))
                 new_socket.replace(settings.folder / SOCKET)
                 launcher.stdin.write(b"\n")
         self._signal(old_processes, signal.SIGTERM, 0)

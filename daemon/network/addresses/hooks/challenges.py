@@ -1,7 +1,8 @@
 """Sets and removes the TXT record of a DNS-01 challenge (RFC 8555, section 8.4) through a provider.
 
-A CA follows CNAME records and may ask any name server of the zone. So the record goes where the aliases end, and is
-awaited on all of those servers. They are asked directly, since a resolver would cache that the record is missing.
+A CA follows CNAME records and may ask any name server of the zone. So the record is set at the end of the CNAME chain,
+and the hook waits until all name servers of that zone have it. They are asked directly, since a resolver would cache
+that the record is missing.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ Server = tuple[str, int]
 def present(provider: Provider, name: str, value: str, primary: Server | None) -> None:
     """Adds the TXT record, and waits until it is visible. Raises Failure.
 
-    `primary` is queried before the host's resolver.
+    `primary`, the zone's primary name server if the hook knows it, is queried before the host's resolver.
     """
     lookup = _Lookup(primary)
     name = lookup.canonical(name)

@@ -19,21 +19,25 @@ class Hook:
         self._api = WebApi(variables.get("CLOUDFLARE_BASE_URL", URL), variables["CLOUDFLARE_API_TOKEN"], _error_of)
 
     def replace(self, name: str, records: Records, ttl_s: int) -> None:
-        """Replaces the records. Deletions get a later batch, since a batch deletes first and propagates per record."""
+        """Replaces the records.
+
+        Deletions go in a second batch: Cloudflare runs a batch's deletions first and propagates each record separately,
+        which could leave the name empty.
+        """
         path, existing = self._records(name)
         batch: dict[str, list[dict[str, Any]]] = {"deletes": [], "patches": [], "posts": []}
         proxied = any(entry.get("proxied") for entry in existing if entry["type"] in records)
         ttl_s = AUTOMATIC_TTL if proxied else max(ttl_s, TTL_S_MIN)
         for kind, values in records.items():
-            old = {_value(entry): entry for entry in existing if entry["type"] == kind}
-            spare = [entry for value, entry in old.items() if value not in values]
+            existing_by_value = {_value(entry): entry for entry in existing if entry["type"] == kind}
+            obsolete = [entry for value, entry in existing_by_value.items() if value not in values]
             for value in values:
                 fields = {"name": name, "type": kind, "content": f'"{value}"' if kind == "TXT" else value, "ttl": ttl_s}
-                if value not in old and not spare:
+                if value not in existing_by_value and not obsolete:
                     batch["posts"].append(fields if kind == "TXT" else {**fields, "proxied": proxied})
-                elif value not in old or (old[value]["ttl"] != ttl_s and not proxied):
-                    batch["patches"].append({**fields, "id": (old.get(value) or spare.pop())["id"]})
-            batch["deletes"] += [{"id": entry["id"]} for entry in spare]
+                elif value not in existing_by_value or (existing_by_value[value]["ttl"] != ttl_s and not proxied):
+                    batch["patches"].append({**fields, "id": (existing_by_value.get(value) or obsolete.pop())["id"]})
+            batch["deletes"] += [{"id": entry["id"]} for entry in obsolete]
         for keys in (("patches", "posts"), ("deletes",)):
             if body := {key: batch[key] for key in keys if batch[key]}:
                 self._api.post(f"{path}/batch", body)

@@ -35,7 +35,7 @@ _TSIG_ERRORS: dict[type, str] = {
 class Hook:
     def __init__(self, variables: Mapping[str, str]) -> None:
         self._server = variables["RFC2136_SERVER"]
-        self.place = _parse_server(self._server)
+        self.place = _parse_server(self._server)  # the server's host and port
         self._key = _key(variables["RFC2136_KEY"])
         self._zone = variables.get("RFC2136_ZONE", "")
 
@@ -80,7 +80,10 @@ class Hook:
         return self._read(name, "TXT")[0]
 
     def _has_records(self, name: str, kind: str, values: Sequence[str], ttl_s: int) -> bool:
-        """Returns whether the records already match. Every update raises the zone's serial and goes to secondaries."""
+        """Returns whether the records already match.
+
+        This avoids needless updates, which raise the zone's serial and are sent to the secondary servers.
+        """
         current, current_ttl_s = self._read(name, kind)
         return sorted(current) == sorted(values) and current_ttl_s in (None, ttl_s)
 

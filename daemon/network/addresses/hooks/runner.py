@@ -1,4 +1,7 @@
-"""Runs a hook as root, with a timeout. The output of a user's program is never shown: it may contain credentials."""
+"""Runs a hook, a program that updates addresses or DNS records at a provider, as root and with a timeout.
+
+The output of a user's program is never shown: it may contain credentials.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ async def run_hook(hook: str, arguments: Sequence[str], variables: Mapping[str, 
         _check_owner(hook)
         return await run_program([hook], arguments, variables, seconds_max)
     command = python_command("fairway-hook", "daemon.network.addresses.hooks.main", hook)
-    return await run_program(command, arguments, variables, seconds_max, explains=True)
+    return await run_program(command, arguments, variables, seconds_max, output_is_error=True)
 
 
 async def run_program(
@@ -39,12 +42,12 @@ async def run_program(
     variables: Mapping[str, str] | None,
     seconds_max: float,
     *,
-    explains: bool = False,
+    output_is_error: bool = False,
 ) -> str:
     """Runs a program and returns its output. Raises HookFailed.
 
-    With `variables` None it inherits the daemon's environment. With `explains` its output is the failure message. On
-    timeout or cancellation it is killed with its children, so that it cannot undo what a later run does.
+    With `variables` None it inherits the daemon's environment. With `output_is_error` its output is the failure
+    message. On timeout or cancellation it is killed with its children, so that it cannot undo what a later run does.
     """
     devnull = subprocess.DEVNULL
     verb = arguments[0]
@@ -76,7 +79,7 @@ async def run_program(
     if process.returncode:
         reason = (
             "".join(character for character in text if character.isprintable())[:REASON_CHARACTERS_MAX]
-            if explains
+            if output_is_error
             else ""
         )
         raise HookFailed(reason or f"`{verb}` returned exit status {process.returncode}")

@@ -75,7 +75,8 @@ class _Network(client.ClientNetwork):
             try:
                 return super().post(url, _Replacement(**dict(body), replaces=self.replaces), **kwargs)
             except errors.Error:
-                # Servers refuse a predecessor as alreadyReplaced, conflict, malformed, unauthorized or serverInternal.
+                # Servers refuse the `replaces` field with the error alreadyReplaced, conflict, malformed, unauthorized
+                # or serverInternal.
                 if self.is_rate_limited():
                     raise
         return super().post(url, body, **kwargs)
@@ -104,7 +105,10 @@ def order(
     replaces_pem: str = "",
     hook_env: bytes = b"",
 ) -> tuple[bytes, bytes]:
-    """Orders a certificate; returns chain and key in PEM. `replaces_pem`: this server's last chain. Raises Refused."""
+    """Orders a certificate, and returns its chain and key in PEM.
+
+    `replaces_pem` is the last chain that this server issued for the name. Raises Refused.
+    """
     kind = CHALLENGE_KIND_DNS if host.startswith("*") else issuer.challenge
     key = private_key_pem(new_private_key())
     account = josepy.JWKEC(key=load_private_key(account_key))
@@ -119,13 +123,15 @@ def order(
             if authorization.body.status != messages.STATUS_VALID
         ):
             challenge = _find_challenge(pending, CHALLENGES.format_value(kind))
-            proof = f"{challenge.chall.to_partial_json()['token']}.{josepy.encode_b64jose(account.thumbprint())}"
+            key_authorization = (
+                f"{challenge.chall.to_partial_json()['token']}.{josepy.encode_b64jose(account.thumbprint())}"
+            )
             if kind == CHALLENGE_KIND_DNS:
-                records.enter_context(_txt_record(issuer.dns_hook, hook_env, host, proof))
+                records.enter_context(_txt_record(issuer.dns_hook, hook_env, host, key_authorization))
             else:
-                publish(kind, proof)
-            # Sends {} for any kind.
-            server.answer_challenge(challenge, challenges.HTTP01Response(key_authorization=proof))
+                publish(kind, key_authorization)
+            # The response's body is {} for every kind of challenge, so this class serves for all.
+            server.answer_challenge(challenge, challenges.HTTP01Response(key_authorization=key_authorization))
         acme_order = server.poll_authorizations(acme_order, _deadline())
         records.close()
         return server.finalize_order(acme_order, _deadline()).fullchain_pem.encode(), key
@@ -210,14 +216,14 @@ def _unix_s(http_date: str) -> int | None:
 
 @contextlib.contextmanager
 def _connect(issuer: Issuer, account: josepy.JWK | None) -> Iterator[tuple[client.ClientV2, _Network]]:
-    with tempfile.NamedTemporaryFile("w") as authority:
-        authority.write(issuer.ca_pem)
-        authority.flush()
-        network = _Network(account, authority.name if issuer.ca_pem else True)  # the library hands it to requests
+    with tempfile.NamedTemporaryFile("w") as ca_file:
+        ca_file.write(issuer.ca_pem)
+        ca_file.flush()
+        network = _Network(account, ca_file.name if issuer.ca_pem else True)  # the library hands it to requests
         try:
             with network.session:
                 if issuer.ca_pem:
-                    network.session.mount("https://", _PrivateCa(authority.name))
+                    network.session.mount("https://", _PrivateCa(ca_file.name))
                 yield client.ClientV2(client.ClientV2.get_directory(issuer.directory, network), network), network
         except errors.ValidationError as error:
             details = [
@@ -239,10 +245,14 @@ def _connect(issuer: Issuer, account: josepy.JWK | None) -> Iterator[tuple[clien
 
 
 @contextlib.contextmanager
-def _txt_record(hook: str, env: bytes, host: str, proof: str) -> Iterator[None]:
-    """Holds a DNS-01 record. A name and its wildcard share it and take turns, since many hooks keep only one value."""
+def _txt_record(hook: str, env: bytes, host: str, key_authorization: str) -> Iterator[None]:
+    """Keeps a DNS-01 record published while the block runs.
+
+    Orders for a name and for its wildcard use the same record, one after the other, since many hooks keep only one
+    value.
+    """
     name = f"_acme-challenge.{host.removeprefix('*.')}."
-    value = josepy.encode_b64jose(hashlib.sha256(proof.encode()).digest())
+    value = josepy.encode_b64jose(hashlib.sha256(key_authorization.encode()).digest())
     with _record_locks_lock:
         lock = _record_locks.setdefault(name, threading.Lock())
     with lock:

@@ -1,4 +1,4 @@
-"""Issues and renews the certificates of routes on the leader, and removes injected faults that have expired."""
+"""Issues and renews the certificates of routes on the leader, and removes expired fault injections."""
 
 from __future__ import annotations
 
@@ -36,12 +36,14 @@ logger = logging.getLogger(__name__)
 QUERIES_AT_ONCE_MAX = 8
 THREADS_MAX = 2 * AT_ONCE_MAX  # includes threads of abandoned orders that still wait for their hook
 POLL_INTERVAL_S = 10
-PUBLISH_S_MAX = 15.0  # the wait for all hosts to serve a challenge; the CA may never ask a host that does not
+# How long to wait for all hosts to serve a challenge; the order then goes on, since the CA may not contact the missing
+# hosts.
+PUBLISH_S_MAX = 15.0
 RENEWAL_QUERY_MS_MIN = 60_000
 RENEWAL_QUERY_MS_MAX = 6 * 3_600_000
 Result = TypeVar("Result")
 Stored = TypeVar("Stored", Certificate, Issuer)
-_ORDERING = changes_to("certificates", "issuers", "clusters", "route_authorities")
+_AFFECTS_ORDERS = changes_to("certificates", "issuers", "clusters", "route_authorities")
 
 
 @dataclass
@@ -61,7 +63,7 @@ class _RunningJobs:
     """Tracks the running orders and renewal-time queries by certificate id."""
 
     orders: dict[str, _Job] = field(default_factory=dict)
-    questions: dict[str, _Job] = field(default_factory=dict)
+    queries: dict[str, _Job] = field(default_factory=dict)
     changed: trio.Event = field(default_factory=trio.Event)
 
     async def run(
@@ -95,8 +97,10 @@ class CertificateController:
                 wakes=changes_to("services", "certificates", "clusters"),
                 share_max=0.05,
             ),
-            Loop("cluster certificates", 60, partial(self._renew, cluster_issued=True), wakes=_ORDERING),
-            Loop("ACME certificates", POLL_INTERVAL_S, partial(self._renew, cluster_issued=False), wakes=_ORDERING),
+            Loop("cluster certificates", 60, partial(self._renew, cluster_issued=True), wakes=_AFFECTS_ORDERS),
+            Loop(
+                "ACME certificates", POLL_INTERVAL_S, partial(self._renew, cluster_issued=False), wakes=_AFFECTS_ORDERS
+            ),
             Loop("faults", 60, self._end_faults, wakes=changes_to("faults")),
         ]
 
@@ -115,30 +119,33 @@ class CertificateController:
         return 1.0 if len(self._context.store.table(Fault)) else None
 
     async def _renew(self, cluster_issued: bool) -> None:
-        """Runs until no order or query is in progress, starting those that become due meanwhile."""
+        """Runs orders and renewal-time queries as they become due, until none is in progress.
+
+        `cluster_issued` selects the certificates of the cluster's own CA instead of those from ACME servers.
+        """
         if not cluster_issued and is_rehearsal(self._context.store):
             await self._context.leading().writer.commit(plan.plan_held)
             return
-        work = _RunningJobs()
+        jobs = _RunningJobs()
         async with trio.open_nursery() as nursery:
-            self._start_due(cluster_issued, work, nursery)
-            if work.orders or work.questions:
-                nursery.start_soon(self._watch, work)
-            while work.orders or work.questions:
+            self._start_due(cluster_issued, jobs, nursery)
+            if jobs.orders or jobs.queries:
+                nursery.start_soon(self._watch, jobs)
+            while jobs.orders or jobs.queries:
                 with trio.move_on_after(POLL_INTERVAL_S):
-                    await work.changed.wait()
+                    await jobs.changed.wait()
                 await trio.sleep(PAUSE_S_MIN)
-                work.changed = trio.Event()
-                self._start_due(cluster_issued, work, nursery)
+                jobs.changed = trio.Event()
+                self._start_due(cluster_issued, jobs, nursery)
             nursery.cancel_scope.cancel()
 
-    async def _watch(self, work: _RunningJobs) -> None:
+    async def _watch(self, jobs: _RunningJobs) -> None:
         async with self._context.store.watch() as batches:
             async for batch in batches:
-                if batch.resync or _ORDERING(batch):
-                    work.changed.set()
+                if batch.resync or _AFFECTS_ORDERS(batch):
+                    jobs.changed.set()
 
-    def _start_due(self, cluster_issued: bool, work: _RunningJobs, nursery: trio.Nursery) -> None:
+    def _start_due(self, cluster_issued: bool, jobs: _RunningJobs, nursery: trio.Nursery) -> None:
         store = self._context.store
         now = clock.unix_ms()
         due = []
@@ -151,25 +158,25 @@ class CertificateController:
                 continue
             key = certificate.meta.id
             issuer = issuers.get(certificate.issuer)
-            if (order := work.orders.get(key)) is not None:
+            if (order := jobs.orders.get(key)) is not None:
                 if not order.is_for(certificate, issuer):
                     order.scope.cancel()
             elif plan.is_due(certificate, issuer, now, key_epoch, ca_id):
                 due.append(certificate)
             elif (
                 not cluster_issued
-                and len(work.questions) < QUERIES_AT_ONCE_MAX
-                and self._needs_renewal_info(certificate, work)
+                and len(jobs.queries) < QUERIES_AT_ONCE_MAX
+                and self._needs_renewal_info(certificate, jobs)
             ):
-                work.questions[key] = job = _Job(certificate, issuer)
-                nursery.start_soon(work.run, work.questions, job, self._query_renewal_info)
-        running = [order.certificate for order in work.orders.values()]
+                jobs.queries[key] = job = _Job(certificate, issuer)
+                nursery.start_soon(jobs.run, jobs.queries, job, self._query_renewal_info)
+        running = [order.certificate for order in jobs.orders.values()]
         for certificate in self._scheduler.take(due, isolated_tenants(store), now, running):
-            work.orders[certificate.meta.id] = job = _Job(certificate, issuers.get(certificate.issuer))
-            nursery.start_soon(work.run, work.orders, job, self._order)
+            jobs.orders[certificate.meta.id] = job = _Job(certificate, issuers.get(certificate.issuer))
+            nursery.start_soon(jobs.run, jobs.orders, job, self._order)
 
-    def _needs_renewal_info(self, certificate: Certificate, work: _RunningJobs) -> bool:
-        recently_queried = certificate.meta.id in self._next_query_unix_ms or certificate.meta.id in work.questions
+    def _needs_renewal_info(self, certificate: Certificate, jobs: _RunningJobs) -> bool:
+        recently_queried = certificate.meta.id in self._next_query_unix_ms or certificate.meta.id in jobs.queries
         return bool(certificate.chain_pem) and not certificate.failures and not recently_queried
 
     async def _order(self, certificate: Certificate, issuer: Issuer | None) -> None:
@@ -192,9 +199,9 @@ class CertificateController:
                 if wait_ms:
                     plan.note_limit(latest, origin, clock.unix_ms() + wait_ms)
 
-        def publish(kind: ChallengeKind.ValueType, proof: str) -> None:
+        def publish(kind: ChallengeKind.ValueType, key_authorization: str) -> None:
             trio.from_thread.check_cancelled()
-            trio.from_thread.run(self._publish, certificate, kind, proof)
+            trio.from_thread.run(self._publish, certificate, kind, key_authorization)
 
         try:
             if certificate.issuer == CLUSTER_ISSUER:
@@ -212,12 +219,12 @@ class CertificateController:
                     return acme_client.order(acme_issuer, *keys, host, publish, replaces, env)
 
                 chain, key = await self._in_thread(order)
-            await self._change(certificate, record_issued)
+            await self._update(certificate, record_issued)
             logger.info("%s has issued a certificate for %s", certificate.issuer, host)
         except Exception as error:  # catch everything: repeating an order at once gets the account banned
             problem, wait_ms = _problem_of(error)
             logger.warning("no certificate for %s: %s", host, problem, exc_info=not isinstance(error, Refused))
-            await self._change(certificate, record_failure)
+            await self._update(certificate, record_failure)
 
     async def _query_renewal_info(self, certificate: Certificate, issuer: Issuer | None) -> None:
         renew_ms = None
@@ -244,10 +251,10 @@ class CertificateController:
             next_query_ms, now + RENEWAL_QUERY_MS_MAX, half_life_ms if half_life_ms > now else next_query_ms
         )
         self._next_query_unix_ms[certificate.meta.id] = max(next_query_ms, now + RENEWAL_QUERY_MS_MIN, now + wait_ms)
-        await self._change(certificate, record_info)
+        await self._update(certificate, record_info)
 
     async def _in_thread(self, work: Callable[[], Result]) -> Result:
-        """Runs `work` in a separate thread pool, so slow hooks cannot exhaust the daemon's.
+        """Runs `work` in a separate thread pool, so that slow DNS hooks cannot exhaust the daemon's pool.
 
         The ACME client is slow to load, so `work` imports it.
         """
@@ -259,21 +266,21 @@ class CertificateController:
                 latest.sealed_account_key = private_key_pem(new_private_key())
                 seal_fields(self._context.identity, latest)
 
-        await self._change(issuer, give_key)
+        await self._update(issuer, give_key)
         stored = _require_issuer(self._context.store.get(Issuer, issuer.meta.id), issuer.meta.name)
         return unseal_field(self._context.identity, stored, "sealed_account_key")
 
-    async def _publish(self, certificate: Certificate, kind: ChallengeKind.ValueType, proof: str) -> None:
+    async def _publish(self, certificate: Certificate, kind: ChallengeKind.ValueType, key_authorization: str) -> None:
         def set_challenge(latest: Certificate) -> None:
             latest.challenge = kind
-            latest.key_authorization = proof
+            latest.key_authorization = key_authorization
 
-        revision = await self._change(certificate, set_challenge)
+        revision = await self._update(certificate, set_challenge)
         with trio.move_on_after(PUBLISH_S_MAX):
             while self._context.leading().sessions.cluster_network_revision() < revision:  # noqa: ASYNC110
                 await trio.sleep(0.1)
 
-    async def _change(self, stored: Stored, change: Callable[[Stored], None]) -> int:
+    async def _update(self, stored: Stored, change: Callable[[Stored], None]) -> int:
         """Applies `change` to the object's newest version, if it still exists. Returns the revision."""
 
         def apply_change(draft: Draft) -> None:

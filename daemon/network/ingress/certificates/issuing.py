@@ -1,4 +1,7 @@
-"""Creates the certificates that the cluster itself issues to proxies. None of them names a node or an operator."""
+"""Creates the certificates that the cluster itself issues to proxies.
+
+None of them identifies its holder as a node or an operator.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Decides which certificates to order next. All tenants of an issuer share one account and its rate limits. Pure."""
+"""Decides which certificates to order next. All tenants of an issuer share one account and its rate limits. Pure.
+
+A lane is a group of orders with one concurrency limit: those of one tenant at one issuer. Wildcard orders have a
+separate lane, since they wait for DNS.
+"""
 
 from __future__ import annotations
 
@@ -12,8 +16,8 @@ from spec.http.routes import CLUSTER_ISSUER
 
 ORDERS_PER_HOUR_MAX = 20  # per isolated tenant and issuer; Let's Encrypt allows an account 300 in three hours
 HOUR_MS = 3_600_000
-IN_LANE_MAX = 8  # concurrent orders per lane (tenant and issuer); wildcards wait for DNS and get their own lane
-SHARED_MAX = 32  # concurrent orders; the rest of AT_ONCE_MAX is reserved for idle lanes
+IN_LANE_MAX = 8  # concurrent orders per lane
+SHARED_MAX = 32  # with this many concurrent orders, only lanes without a running order may start one
 AT_ONCE_MAX = 64  # concurrent orders in total
 
 
@@ -38,7 +42,11 @@ class OrderScheduler:
         now_unix_ms: int,
         running: Collection[Certificate] = (),
     ) -> list[Certificate]:
-        """Returns what to order now: tenants in turn, least busy first; renewals first, repeated failures last."""
+        """Returns the certificates to order now.
+
+        Tenants take turns, starting with the least busy. Within a tenant, renewals come first and repeated failures
+        last. `isolated` names the tenants to which the hourly limit applies.
+        """
         self._ordered_unix_ms = {
             key: recent
             for key, times in self._ordered_unix_ms.items()

@@ -13,7 +13,8 @@ from raft.store import Store
 from spec.formatting import utc_text
 from spec.http.certificates import bundle_in, is_in_order
 
-LEFT_MS_WARN = 14 * 86_400_000  # warn this long before expiry, or at LIFETIME_LEFT_WARN of the lifetime if that is less
+# Warn this long before expiry, but not before only the fraction LIFETIME_LEFT_WARN of the lifetime is left.
+LEFT_MS_WARN = 14 * 86_400_000
 LIFETIME_LEFT_WARN = 0.2
 CLOCK_SKEW_MS_MAX = 300_000
 ContentOf = Callable[[str], bytes | None]  # takes a file's id
@@ -26,7 +27,10 @@ def file_ids(tls: RouteTls) -> list[str]:
 def inspect_certificate(
     tls: RouteTls, previous: OwnCertificate, content_of: ContentOf, now_unix_ms: int
 ) -> OwnCertificate:
-    """Returns a certificate's dates (none if unreadable) and problem. Reuses those of `previous` for the same files."""
+    """Returns a certificate's validity dates and its problem, if any.
+
+    The dates are unset if the files are unreadable. They are copied from `previous` if that describes the same files.
+    """
     certificate = OwnCertificate(secret=tls.certificate.name, file_ids=file_ids(tls))
     if previous.file_ids == certificate.file_ids and previous.not_after_unix_ms:
         certificate.not_before_unix_ms = previous.not_before_unix_ms
@@ -48,7 +52,10 @@ def is_valid(certificate: OwnCertificate, now_unix_ms: int) -> bool:
 
 
 def certificate_warnings(store: Store, used: Iterable[RouteTls], content_of: ContentOf, now_unix_ms: int) -> list[str]:
-    """Returns warnings for a deploy or new secret version whose files have passed `check_contents`. Raises Refused."""
+    """Returns warnings about the certificates of a deploy or of a new secret version.
+
+    The content of their files must already have been validated. Raises Refused.
+    """
     warnings = []
     for tls in {tuple(file_ids(route_tls)): route_tls for route_tls in used}.values():
         certificate = inspect_certificate(tls, OwnCertificate(), content_of, now_unix_ms)

@@ -1,4 +1,7 @@
-"""Decides which certificates the routes need, and when each is ordered. Pure."""
+"""Decides which certificates the routes need, and when each is ordered. Pure.
+
+A certificate's `own` field describes one that the user supplies in a secret, instead of getting it from an issuer.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ from spec.rehearsal import HELD_BACK
 DAY_MS = 86_400_000
 RETRY_MS_MIN = 60_000  # triples with each failure, since Let's Encrypt allows five failures an hour
 RETRY_MS_MAX = 3_600_000
-# Let's Encrypt pauses a name after 1,152 consecutive failures, and forgets one a day.
+# Let's Encrypt blocks orders for a name after 1,152 consecutive failures, and forgives one failure a day.
 RETRY_WITHOUT_CERTIFICATE_MS_MAX = DAY_MS
 SHORT_LIFETIME_MS_MAX = 10 * DAY_MS
 PROBLEM_CHARACTERS_MAX = 2000
@@ -93,8 +96,8 @@ def plan_certificates(draft: Draft, content_of: ContentOf = lambda _: None) -> N
 
 
 def _is_worth_keeping(certificate: Certificate, now_unix_ms: int) -> bool:
-    ordered = certificate.issued_by != CLUSTER_ISSUER and certificate.not_after_unix_ms >= now_unix_ms
-    return ordered or certificate.limited_until_unix_ms > now_unix_ms
+    is_valid_acme = certificate.issued_by != CLUSTER_ISSUER and certificate.not_after_unix_ms >= now_unix_ms
+    return is_valid_acme or certificate.limited_until_unix_ms > now_unix_ms
 
 
 def plan_retry(draft: Draft, request: RetryCertificateRequest) -> None:
@@ -136,6 +139,7 @@ def limited_until(certificate: Certificate, issuer: Issuer | None, now_unix_ms: 
 
 
 def plan_ended_faults(draft: Draft) -> None:
+    """Deletes the fault injections that have expired."""
     for fault in draft.store.table(Fault):
         if ends_unix_ms(fault) <= draft.now_unix_ms:
             draft.delete(fault)
@@ -151,14 +155,14 @@ def is_due(
 ) -> bool:
     """Returns whether to order the certificate now.
 
-    `key_epoch` is the cluster's `route_key_epoch`; `route_ca_id` identifies the CA that now signs for `tls:
-    cluster`.
+    A certificate from before the cluster's current `key_epoch` needs a new key. `route_ca_id` identifies the CA that
+    now signs for `tls: cluster`.
     """
     if limited_until(certificate, issuer, now_unix_ms):
         return False
     if now_unix_ms >= certificate.renew_unix_ms:
         return True
-    if certificate.failures:  # a recreated issuer may have been corrected
+    if certificate.failures:  # retry early if the issuer was recreated, perhaps with correct settings
         return issuer is not None and issuer.meta.created_unix_ms > certificate.meta.updated_unix_ms
     if certificate.key_epoch < key_epoch or (
         certificate.issuer == CLUSTER_ISSUER and certificate.route_ca_id != route_ca_id
@@ -169,10 +173,10 @@ def is_due(
     )
 
 
-def lifetime_unix_ms(certificate: Certificate, share: float) -> int:
+def lifetime_unix_ms(certificate: Certificate, fraction: float) -> int:
     """Returns the Unix time in ms at which this fraction of the certificate's lifetime has passed."""
     return certificate.not_before_unix_ms + int(
-        share * (certificate.not_after_unix_ms - certificate.not_before_unix_ms)
+        fraction * (certificate.not_after_unix_ms - certificate.not_before_unix_ms)
     )
 
 
@@ -183,7 +187,7 @@ def note_issued(certificate: Certificate, chain_pem: bytes, issued_by: str, now_
     certificate.not_before_unix_ms, certificate.not_after_unix_ms = validity
     _reset_renewal(certificate)
     _lift_limit(certificate)
-    # Even if the clocks disagree.
+    # Never renew at once, even if the issuer's clock differs from this host's.
     certificate.renew_unix_ms = max(certificate.renew_unix_ms, now_unix_ms + RETRY_MS_MIN)
 
 
@@ -209,7 +213,10 @@ def note_limit(certificate: Certificate, directory: str, until_unix_ms: int) -> 
 
 
 def record_renewal_info(certificate: Certificate, renew_unix_ms: int | None, problem: str, now_unix_ms: int) -> None:
-    """Records the server's renewal time. A failed query counts as a problem from half of the lifetime on."""
+    """Records the server's renewal time.
+
+    A failed query is reported only in the second half of the certificate's lifetime.
+    """
     if renew_unix_ms is not None:
         certificate.renew_unix_ms = min(renew_unix_ms, lifetime_unix_ms(certificate, 0.9))
     certificate.problem = _shortened(problem) if now_unix_ms >= lifetime_unix_ms(certificate, 0.5) else ""

@@ -1,4 +1,7 @@
-"""Manages the CA for `tls: cluster` routes. Browsers trust it, so it must not be the CA of hosts and operators."""
+"""Manages the CA for `tls: cluster` routes.
+
+Browsers trust it, so it must be separate from the cluster's CA, which signs for hosts and operators.
+"""
 
 from __future__ import annotations
 
@@ -82,8 +85,8 @@ def plan_rotation(draft: Draft, identity: Identity, request: RotateRouteCaReques
 def replace_route_ca(draft: Draft, identity: Identity, *, stolen: bool = True) -> None:
     """Replaces the route CA when the cluster's CA is rotated.
 
-    With `stolen`, neither the current nor the prepared key is used again. Otherwise the route CA is replaced only if
-    routes still depend on the cluster's CA.
+    With `stolen`, the keys count as compromised, and neither the current nor the prepared key is used again. Otherwise
+    the route CA is replaced only if routes still depend on the cluster's CA.
     """
     authority = _decrypt_keys(route_authority(draft.store), identity, draft.new_id)
     if authority.certificate_pem and not stolen:
@@ -128,7 +131,7 @@ def _prepare(authority: RouteAuthority, domains: Sequence[str], now_unix_ms: int
     ]
     if domains:
         extensions.append((x509.NameConstraints(list(map(x509.DNSName, domains)), _ALL_ADDRESSES), True))
-    # The name is random: trust stores index CAs by name, and hold two of these during a switch.
+    # The name is random: trust stores index CAs by name, and hold both the old and the new route CA during a rotation.
     new_ca = CertificateAuthority.create(f"for routes {secrets.token_hex(6)}", now_unix_ms, extensions=extensions)
     authority.next_certificate_pem = new_ca.certificate_pem().decode()
     authority.sealed_next_key = new_ca.key_pem()

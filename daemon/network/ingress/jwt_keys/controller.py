@@ -54,7 +54,8 @@ class _NextFetch:
 class KeySetController:
     def __init__(self, context: VoterContext) -> None:
         self._context = context
-        # Keyed by CA and interval too, so that a change to either is tried at once.
+        # Keyed by key set, CA file and refresh interval, so that changing the CA or the interval causes a fetch at
+        # once.
         self._next: dict[tuple[plan.Key, str, int], _NextFetch] = {}
 
     def loop(self) -> Loop:
@@ -88,10 +89,12 @@ class KeySetController:
         def check(address: str) -> str:
             if address_guards.tenant_refusal(context.store, address):
                 internal_addresses.append(address)
-            return guard(context.store, key[0], auth.url, address, proven=bool(before.keys) and not before.from_outside)
+            return guard(
+                context.store, key[0], auth.url, address, served_before=bool(before.keys) and not before.from_outside
+            )
 
         try:
-            # A proxy would bypass the tenant's address guard.
+            # An HTTP proxy would bypass the check of the addresses that an isolated tenant may contact.
             use_proxy = isolated_tenant(context.store, key[0]) is None
             fetched = await fetch_keys(auth.url, self._ca_pem(auth), check, use_proxy)
             if fetched not in ("", before.keys):
@@ -126,15 +129,16 @@ class KeySetController:
         return pem
 
 
-def guard(store: Store, tenant: str, url: str, address: str, *, proven: bool = False) -> str:
-    """Returns why keys may not be fetched from the address, or "", by the rules for webhooks. Raises OSError.
+def guard(store: Store, tenant: str, url: str, address: str, *, served_before: bool = False) -> str:
+    """Returns why keys may not be fetched from the address, or "".
 
-    `proven` means that the URL has served keys from inside the cluster before. A new deployer or an upgrade must not
-    end that.
+    The rules are the same as for webhooks. `served_before` means that the URL has already served keys from inside the
+    cluster. It then stays allowed, even if the rules become stricter through an upgrade or because a non-admin may now
+    deploy in the tenant. Raises OSError.
     """
     if isolated_tenant(store, tenant) is not None:
         return address_guards.tenant_refusal(store, address) and plan.CLOSED_TO_TENANTS.format(address)
-    if tenant in Strictness(store) and not proven:
+    if tenant in Strictness(store) and not served_before:
         return address_guards.limited_refusal(store, tenant, url, address)
     return address_guards.refusal(store, url, address)
 
