@@ -19,7 +19,7 @@ from typing import Any, Self
 from bench.programs import output_of
 from lab import cgroups, debian_packages
 from lab.layout import LabError
-from lab.processes import ProcessMark, mark
+from lab.processes import ProcessIdentity, identify_process
 
 START_SECONDS_MAX = 60.0
 POLL_SECONDS = 0.05
@@ -120,11 +120,11 @@ class Dockerd:
             return False
 
     @property
-    def first_process(self) -> ProcessMark:
+    def first_process(self) -> ProcessIdentity:
         """Returns the init process of the host's namespaces."""
         assert self._process is not None
         children = Path(f"/proc/{self._process.pid}/task/{self._process.pid}/children").read_text().split()
-        return mark(int(children[0]))
+        return identify_process(int(children[0]))
 
     def connect(self, other: Dockerd | None, addresses: tuple[str, str]) -> None:
         """Links this host to another with a veth pair. Without `other`, the second end stays here, unused."""

@@ -32,7 +32,7 @@ IMAGE = "bench:1"
 def make_lab(host_count: int, **options: Any) -> Lab:
     """Starts a lab. In a smoke test, it gets the same CPU weight as the labs of tests that run in parallel."""
     name = f"bench-{secrets.token_hex(3)}"
-    cgroups.weigh(name, sized(1, cgroups.CPU_WEIGHT_PER_HOST * host_count))
+    cgroups.set_cpu_weight(name, sized(1, cgroups.CPU_WEIGHT_PER_HOST * host_count))
     return Lab.make(name, host_count, **options)
 
 

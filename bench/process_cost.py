@@ -8,7 +8,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from lab.processes import mark, namespace_pids
+from lab.processes import identify_process, namespace_pids
 
 
 def pss_mb(pids: Sequence[int]) -> float:
@@ -31,7 +31,7 @@ def shims_beside(pid: int) -> list[int]:
 def programs_beside(pid: int, name: str) -> list[int]:
     """Returns the processes in the same PID namespace as `pid` whose names begin with `name`."""
     pids = []
-    for candidate in namespace_pids(mark(pid)).values():
+    for candidate in namespace_pids(identify_process(pid)).values():
         with contextlib.suppress(OSError):
             if Path(f"/proc/{candidate}/comm").read_text().startswith(name):
                 pids.append(candidate)

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Sequence
 from typing import Any, NoReturn
 
-from cli import foreign_words
+from cli import foreign_commands
 from cli.catalogue import families as catalogue
 from cli.catalogue import overview
 from cli.catalogue.command import COMPOSE, Command, OneName, Option
@@ -71,8 +71,8 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
         print(overview.full_help(), end="", flush=True)
         sys.exit(EXIT_OK)
     try:
-        words = foreign_words.translate(words, catalogue.PATHS)
-    except foreign_words.Hint as hint:
+        words = foreign_commands.translate(words, catalogue.PATHS)
+    except foreign_commands.Hint as hint:
         _fail(str(hint))
     parser = build(_FIRST_WORDS.intersection(words), alone=_bare_family_command(words))
     options, unknown = parser.parse_known_args([*global_options, *words])
@@ -118,7 +118,7 @@ def _split(arguments: Sequence[str]) -> tuple[list[str], list[str], list[str]]:
             return global_options, [], ["--help"]
         else:
             rest = arguments[index + 1 :]
-            hint = foreign_words.global_hint(name, rest) or "options follow the command"
+            hint = foreign_commands.global_hint(name, rest) or "options follow the command"
             _fail(f"there is no option {name} before a command: {hint}")
         index += 1
     words = [*arguments[index:]]
@@ -148,7 +148,7 @@ def _reject_unknown(options: argparse.Namespace, unknown: Sequence[str]) -> NoRe
         hint = "; name a release with --to" * (command == "rollback")
         _fail(f"{command} does not take {' '.join(unknown)!r}{hint}", parser.prog)
     name = unknown_option.partition("=")[0]
-    hint = foreign_words.option_hint(command, name)
+    hint = foreign_commands.option_hint(command, name)
     if not hint:
         entries = [entry for entry in catalogue.COMMANDS if entry.path == command]
         option_names = [word for entry in entries for option in options_of(entry) for word in _visible_names(option)]

@@ -45,20 +45,20 @@ class Boundary:
         self._allowed = [_real_path(path) for path in (*allowed, os.devnull)]
         self._project = _real_path(".")
         self._private: dict[Path, str] | None = None
-        self.crossings: list[str] = []  # one message for each read outside the project and `allowed`
+        self.outside_reads: list[str] = []  # one message for each read outside the project and `allowed`
 
     def set_project(self, folder: str) -> None:
         self._project = _real_path(folder)
         self._private = None
 
     def quiet(self) -> Boundary:
-        """Returns a copy with its own empty `crossings`, so that its reads are not reported with ours."""
+        """Returns a copy with its own empty `outside_reads`, so that its reads are not reported with ours."""
         duplicate = copy.copy(self)
-        duplicate.crossings = []
+        duplicate.outside_reads = []
         return duplicate
 
     def check(self, path: str | Path, key: str, *, filtered: bool = False) -> None:
-        """Checks a file or folder before it is read, and adds to `crossings` if it is outside the project.
+        """Checks a file or folder before it is read, and adds to `outside_reads` if it is outside the project.
 
         `key` is the Compose key that names the path. `filtered` means that an ignore file may exclude parts of the
         folder. Raises Forbidden for credentials and daemon state.
@@ -78,13 +78,13 @@ class Boundary:
                     raise Forbidden(
                         0, f"it contains {description} ({private_path}), which a Compose file may never read"
                     )
-                self.crossings.append(f"{key}: {real_path} contains {description}; move {private_path} out of it")
+                self.outside_reads.append(f"{key}: {real_path} contains {description}; move {private_path} out of it")
                 break
         if not any(real_path.is_relative_to(root) for root in (self._project, *self._allowed)):
             folder = shlex.quote(
                 str(real_path if real_path.is_dir() or real_path.parent == Path("/") else real_path.parent)
             )
-            self.crossings.append(f"{key}: {real_path} is outside the project; allow it with --allow-read {folder}")
+            self.outside_reads.append(f"{key}: {real_path} is outside the project; allow it with --allow-read {folder}")
 
     def _private_paths(self) -> Iterator[tuple[Path, str]]:
         """Yields each existing path that must never be read, with its description.

@@ -308,7 +308,7 @@ class Cluster:
         return self.call(operation, invoke, repeatable=repeatable)
 
     def _attempt(self, operation: str, invoke: Callable[[grpc.Channel], T], repeatable: bool) -> T:
-        attempts = max(len(self.target.places), 1) if repeatable else 1
+        attempts = max(len(self.target.endpoints), 1) if repeatable else 1
         if not repeatable:
             self._leave_failed_voter()
         for attempt in range(attempts):
@@ -352,10 +352,10 @@ class Cluster:
                 if self.target.refresh is not None:
                     self.target = self.target.refresh(self.target)
                 untried_endpoints = [
-                    endpoint for endpoint in self.target.places if endpoint not in self._failed_endpoints
+                    endpoint for endpoint in self.target.endpoints if endpoint not in self._failed_endpoints
                 ]
                 endpoints = untried_endpoints + [
-                    endpoint for endpoint in self._failed_endpoints if endpoint in self.target.places
+                    endpoint for endpoint in self._failed_endpoints if endpoint in self.target.endpoints
                 ]
                 open_channel = self._open_ssh if self.target.is_ssh else self._open_best
                 self._endpoint, self._channel = open_channel(operation, endpoints)
@@ -438,7 +438,7 @@ class Cluster:
 def _get_context(target: Target, endpoint: str, channel: grpc.Channel) -> GetContextReply:
     """Calls GetContext and updates the stored context from the reply. Raises RpcError."""
     control = control_stub(channel)
-    reply = control.GetContext(renewal.question(target.pem), timeout=CONNECT_SECONDS_MAX)
+    reply = control.GetContext(renewal.context_request(target.pem), timeout=CONNECT_SECONDS_MAX)
     if reply.has_leader and target.folder is not None:
         renewal.refresh(target.folder, target.context, target.pem, endpoint, reply, control)
         ca_rotation.remember_join_port(target.folder, target.context, reply.join_port)

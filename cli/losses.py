@@ -41,7 +41,7 @@ class Warnings:
                 output.warn(self.prefix + message)
 
 
-def settle_commit_order(plan: PlanAppReply, folder: Path) -> None:
+def correct_commit_warning(plan: PlanAppReply, folder: Path) -> None:
     """Corrects the plan's warning about an older commit using Git ancestry, since dates may be equal or wrong."""
     before = plan.commit_before
     after = plan.commit_after

@@ -98,7 +98,7 @@ def _run(argv: list[str]) -> int:
 
 def _suggest_plain_names(argv: list[str]) -> None:
     """Suggests a corrected command line if it has a kubectl-style name such as "deployment/web"."""
-    from cli.foreign_words import without_kinds
+    from cli.foreign_commands import without_kinds
 
     plain_argv = without_kinds(argv)
     if plain_argv != argv:

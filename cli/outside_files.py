@@ -11,8 +11,8 @@ from proto import control_pb2
 
 def report_outside_reads(cluster: Cluster, operation: str, boundary: Boundary) -> None:
     """Reports reads outside the project since the last call. Call it before sending the data. Raises CommandFailed."""
-    lines = list(dict.fromkeys(boundary.crossings))
-    boundary.crossings.clear()
+    lines = list(dict.fromkeys(boundary.outside_reads))
+    boundary.outside_reads.clear()
     if lines and cluster.read(operation).GetCluster(control_pb2.GetClusterRequest(brief=True)).cluster.strict:
         raise CommandFailed(operation, "\n  ".join(["a strict cluster accepts only files of the project:", *lines]))
     for line in lines:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from lab import system_calls
 from lab.layout import LabError
-from lab.processes import ProcessMark
+from lab.processes import ProcessIdentity
 from proto.process.packet_filter import accept_only
 
 CAPTURED_BYTES_MAX = 512 << 20
@@ -49,7 +49,7 @@ def parse(site: str, data: bytes) -> Packet:
 
 
 @contextlib.contextmanager
-def capture(internet: ProcessMark, links: Mapping[str, str]) -> Iterator[list[Packet]]:
+def capture(internet: ProcessIdentity, links: Mapping[str, str]) -> Iterator[list[Packet]]:
     """Yields a list that fills with the packets seen on the simulated internet between the sites.
 
     `internet` is the process that holds its network namespace, and `links` maps the network devices there to site
@@ -86,7 +86,7 @@ def capture(internet: ProcessMark, links: Mapping[str, str]) -> Iterator[list[Pa
             raise LabError(f"the capture missed {missed} packets")
 
 
-def _open_tap(internet: ProcessMark) -> socket.socket:
+def _open_tap(internet: ProcessIdentity) -> socket.socket:
     system_calls.enter_network(internet.pid)
     tap = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(_ETH_P_IP))
     tap.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _BUFFER_BYTES)

@@ -52,7 +52,7 @@ def join(parent: str, pid: int) -> None:
             (folder / "cgroup.procs").write_text(str(pid))
 
 
-def weigh(lab: str, processes: int) -> None:
+def set_cpu_weight(lab: str, processes: int) -> None:
     """Gives a lab the CPU weight of `processes` processes. By default, a whole lab has the weight of one."""
     for root in hierarchies():
         if root == _ROOT or root.name == "cpu":

@@ -39,7 +39,7 @@ from lab.layout import (
 )
 from lab.machine import check_machine, check_state_folder, claim_state_folder
 from lab.network import LabNetwork
-from lab.processes import ProcessMark, alive, kill_and_wait, mark
+from lab.processes import ProcessIdentity, alive, identify_process, kill_and_wait
 from lab.record import HostRecord, LabRecord
 from lab.sites import DELAY_MS_DEFAULT, DELAY_MS_MAX, FIRST_HOST, Site, check_sites
 
@@ -356,7 +356,7 @@ class Lab(LabNetwork):
         The method `address` still returns the original address.
         """
         script = f"ip address del {old}/24 dev eth0; ip address add {new}/24 dev eth0"
-        _, gateway = self._record.plug(self._host(host).site)
+        _, gateway = self._record.bridge_and_gateway(self._host(host).site)
         self.run_in(host, ["sh", "-ec", f"{script}; ip route replace default via {gateway}"])
 
     def serve_page(self) -> str:
@@ -374,7 +374,9 @@ class Lab(LabNetwork):
             with os.fdopen(write_end):
                 if record.page is not None:
                     kill_and_wait(record.page)
-                record.page = mark(os.posix_spawn(command[0], command, os.environ, file_actions=files, setsid=True))
+                record.page = identify_process(
+                    os.posix_spawn(command[0], command, os.environ, file_actions=files, setsid=True)
+                )
             link = output.readline().strip()
         if not link:
             raise LabError(f"the web page does not start: {log.read_text().strip()}")
@@ -410,7 +412,7 @@ class Lab(LabNetwork):
 
     # ---- internals -------------------------------------------------------------------------------
 
-    def _require_on(self, host: str) -> ProcessMark:
+    def _require_on(self, host: str) -> ProcessIdentity:
         """Returns the host's first process. Raises LabError if it is off."""
         if (init := self._host(host).init) is None or not alive(init):
             raise LabError(f"{host} is off; start it: fairway lab start {host}")

@@ -54,7 +54,7 @@ class DescriptorStore:
                 files.frombytes(content)
             self._handle_message(dict(line.partition("=")[::2] for line in data.decode().splitlines()), list(files))
 
-    def handed_over(self, command: list[str]) -> tuple[list[str], list[int], dict[str, str]]:
+    def launch_arguments(self, command: list[str]) -> tuple[list[str], list[int], dict[str, str]]:
         """Returns the command, descriptors and environment that start a daemon with the stored descriptors."""
         environment = {**os.environ, "NOTIFY_SOCKET": self._path}
         if not self._files:

@@ -19,7 +19,7 @@ from pathlib import Path
 from lab import cgroups, disk, neighbours, switch
 from lab.host_init import LAB_PROGRAMS, SETUP_FILE, DaemonSetup, HostSetup
 from lab.layout import LabError, LabPaths
-from lab.processes import ProcessMark, alive, kill_and_wait, mark, namespace_pids
+from lab.processes import ProcessIdentity, alive, identify_process, kill_and_wait, namespace_pids
 from lab.record import HostRecord, LabRecord
 from lab.trees import PROGRAMS, SOURCE
 
@@ -70,10 +70,10 @@ def prepare_disk(record: LabRecord, paths: LabPaths, host: str) -> None:
     )
 
 
-def power_on(record: LabRecord, paths: LabPaths, host: str) -> ProcessMark:
+def power_on(record: LabRecord, paths: LabPaths, host: str) -> ProcessIdentity:
     """Starts the host's first process and wires it to the switch; its daemons start after that."""
     entry = record.hosts[host]
-    bridge_holder, gateway = record.plug(entry.site)
+    bridge_holder, gateway = record.bridge_and_gateway(entry.site)
     if bridge_holder is None or not alive(bridge_holder):
         raise LabError(
             f"lab {record.name!r} has lost its switch (was the machine restarted?): "
@@ -98,7 +98,7 @@ def power_on(record: LabRecord, paths: LabPaths, host: str) -> ProcessMark:
         launcher.wait(_LAUNCH_TIMEOUT_SECONDS)
         if not line.strip().isdigit():
             raise LabError(f"host {host} could not be started: {tail(state / 'init.log', 5)}")
-        init = mark(int(line))
+        init = identify_process(int(line))
         try:
             switch.connect(bridge_holder, init, host, entry.address, gateway)
             launcher.stdin.write(b"go\n")
@@ -198,7 +198,7 @@ def power_off(record: LabRecord, paths: LabPaths, host: str) -> None:
         lift_limits(record, host)
         end_processes(entry.init, lambda: disk.stop(paths.disk(host), commit_journal=entry.power_cuts % 2 == 1))
         disk.restart(paths.disk(host))
-    bridge_holder, _ = record.plug(entry.site)
+    bridge_holder, _ = record.bridge_and_gateway(entry.site)
     if bridge_holder is not None and alive(bridge_holder):
         switch.disconnect(bridge_holder, host)
     stuck_cgroups = cgroups.remove(cgroups.cgroup_parent(record.name, host))
@@ -246,12 +246,12 @@ def lift_limits(record: LabRecord, host: str) -> None:
 
 
 def _set_dropping_packets(record: LabRecord, host: str, *, silent: bool) -> None:
-    bridge_holder, _ = record.plug(record.hosts[host].site)
+    bridge_holder, _ = record.bridge_and_gateway(record.hosts[host].site)
     if bridge_holder is not None and alive(bridge_holder):
-        switch.set_silent(bridge_holder, host, silent=silent)
+        switch.set_dropping_packets(bridge_holder, host, silent=silent)
 
 
-def end_processes(init: ProcessMark, then: Callable[[], None] = lambda: None) -> None:
+def end_processes(init: ProcessIdentity, then: Callable[[], None] = lambda: None) -> None:
     """Kills the host's processes and thaws its volumes, since a freeze would survive in the shared kernel.
 
     `then` runs before the volumes are unmounted, which would sync them.

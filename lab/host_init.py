@@ -259,7 +259,7 @@ def _start(daemon: _Daemon, store: DescriptorStore) -> None:
     files: list[int] = []
     environment: dict[str, str] | None = None
     if daemon.setup.stores:
-        command, files, environment = store.handed_over(command)
+        command, files, environment = store.launch_arguments(command)
     daemon.started = time.monotonic()
     daemon.log_path.parent.mkdir(parents=True, exist_ok=True)
     try:

@@ -13,7 +13,7 @@ import sys
 
 from lab import delay_line, switch
 from lab.layout import LabError
-from lab.processes import ProcessMark
+from lab.processes import ProcessIdentity
 from lab.record import SiteRecord
 from lab.sites import HOME, NAT, public_prefix
 
@@ -33,7 +33,7 @@ def link_name(site: SiteRecord) -> str:
     return f"site.{site.number}"  # no host or client can have this name
 
 
-def wire(core: ProcessMark, site: SiteRecord) -> None:
+def wire(core: ProcessIdentity, site: SiteRecord) -> None:
     """Turns the site's empty namespace into a router, and connects it to `core`."""
     link = link_name(site)
     block = f"{public_prefix(site.number)}.0/24"
@@ -60,7 +60,7 @@ def wire(core: ProcessMark, site: SiteRecord) -> None:
         ],
     )
     for holder in (core, site.router):
-        switch.output(holder, ["sh", "-ec", _ROUTING])
+        switch.run_command(holder, ["sh", "-ec", _ROUTING])
     if rules := _nat_rules(site):
         _nft(site.router, rules)
 
@@ -93,22 +93,22 @@ def _nat_rules(site: SiteRecord) -> str:
     return ""
 
 
-def delay(core: ProcessMark, sites: list[SiteRecord], round_trip_ms: int) -> ProcessMark | None:
+def delay(core: ProcessIdentity, sites: list[SiteRecord], round_trip_ms: int) -> ProcessIdentity | None:
     """Delays packets that leave these sites. If the kernel lacks netem, starts and returns a process that does so."""
     netem = f"tc qdisc add dev {_UPLINK} root netem delay {round_trip_ms * 500}us limit {_DELAY_QUEUE_PACKETS}".split()
     try:
-        switch.output(sites[0].router, netem)
+        switch.run_command(sites[0].router, netem)
     except LabError:
         return _start_delay_line(core, sites, round_trip_ms / 2000)
     for site in sites[1:]:
-        switch.output(site.router, netem)
+        switch.run_command(site.router, netem)
     return None
 
 
-def _start_delay_line(core: ProcessMark, sites: list[SiteRecord], seconds: float) -> ProcessMark:
+def _start_delay_line(core: ProcessIdentity, sites: list[SiteRecord], seconds: float) -> ProcessIdentity:
     program = [sys.executable, "-I", "-S", delay_line.__file__, _DELAY_DEVICE, str(seconds)]
-    process = switch.start_lasting(switch.in_network(core, program), "the delay between sites could not be set up")
-    with switch.ended_on_failure(process):
+    process = switch.start_detached(switch.in_network(core, program), "the delay between sites could not be set up")
+    with switch.killed_on_failure(process):
         switch.configure(
             core,
             [
@@ -120,7 +120,7 @@ def _start_delay_line(core: ProcessMark, sites: list[SiteRecord], seconds: float
     return process
 
 
-def set_cut(core: ProcessMark, site: SiteRecord, cut: bool) -> None:
+def set_cut(core: ProcessIdentity, site: SiteRecord, cut: bool) -> None:
     """Cuts or restores a site's uplink. A cut link stays up but drops all packets."""
     link = link_name(site)
     rules = f"""
@@ -130,7 +130,7 @@ def set_cut(core: ProcessMark, site: SiteRecord, cut: bool) -> None:
     _replace_table(core, f"cut{site.number}", rules if cut else "")
 
 
-def set_mtu(core: ProcessMark, site: SiteRecord, mtu_bytes: int, silent: bool) -> None:
+def set_mtu(core: ProcessIdentity, site: SiteRecord, mtu_bytes: int, silent: bool) -> None:
     """Sets the uplink's MTU. With `silent`, neither end tells senders that a packet was too large."""
     # The ICMP error quotes the packet. Byte 26 is its destination's third octet, which is the site's number.
     for holder, device, site_match in ((core, link_name(site), f"@th,208,8 {site.number}"), (site.router, _UPLINK, "")):
@@ -158,10 +158,10 @@ def renumber(site: SiteRecord, last_octet: int) -> None:
     )
 
 
-def _replace_table(holder: ProcessMark, name: str, chains: str) -> None:
+def _replace_table(holder: ProcessIdentity, name: str, chains: str) -> None:
     new_table = f"table ip {name} {{\n{chains}\n}}" if chains else ""
     _nft(holder, f"add table ip {name}\ndelete table ip {name}\n{new_table}")
 
 
-def _nft(holder: ProcessMark, rules: str) -> None:
-    switch.output(holder, ["nft", "-f", "-"], rules + "\n")
+def _nft(holder: ProcessIdentity, rules: str) -> None:
+    switch.run_command(holder, ["nft", "-f", "-"], rules + "\n")

@@ -22,7 +22,7 @@ from lab.layout import (
     checked_name,
     client_address,
 )
-from lab.processes import ProcessMark, alive
+from lab.processes import ProcessIdentity, alive
 from lab.record import ClientRecord, HostRecord, LabRecord, SiteRecord
 from lab.sites import FIRST_CLIENT, FIRST_ROUTER_ADDRESS, HOME, Site, public_prefix
 
@@ -179,7 +179,7 @@ class LabNetwork:
             if entry is None or not alive(entry.holder):
                 site = entry.site if entry else site
                 address = entry.address if entry else self._free_client_address(site)
-                router, gateway = record.plug(site)
+                router, gateway = record.bridge_and_gateway(site)
                 entry = record.clients[name] = ClientRecord(address, switch.hold_namespace(), site)
                 switch.connect(router or self._switch(), entry.holder, name, address, gateway)
             elif site not in ("", entry.site):
@@ -222,7 +222,7 @@ class LabNetwork:
             raise LabError(f"lab {self.name!r} has no host {name!r}; it has: {', '.join(self._record.hosts) or 'none'}")
         return entry
 
-    def _switch(self) -> ProcessMark:
+    def _switch(self) -> ProcessIdentity:
         holder = self._record.switch
         if holder is None or not alive(holder):
             raise LabError(f"lab {self.name!r} has lost its switch; take it down and bring it up again")

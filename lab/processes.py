@@ -18,7 +18,7 @@ _GONE_POLL_SECONDS = 0.005
 
 
 @dataclass(frozen=True)
-class ProcessMark:
+class ProcessIdentity:
     """Identifies a process despite PID reuse, by its PID and start time in ticks since boot."""
 
     pid: int
@@ -34,15 +34,15 @@ def _stat_fields(pid: int) -> list[str] | None:
     return text.rpartition(")")[2].split()
 
 
-def mark(pid: int) -> ProcessMark:
+def identify_process(pid: int) -> ProcessIdentity:
     """Identifies a process. Raises LabError if it does not exist."""
     fields = _stat_fields(pid)
     if fields is None:
         raise LabError(f"process {pid} ended as soon as it was started")
-    return ProcessMark(pid, int(fields[19]))
+    return ProcessIdentity(pid, int(fields[19]))
 
 
-def alive(process: ProcessMark) -> bool:
+def alive(process: ProcessIdentity) -> bool:
     """Returns whether the process exists and is not a zombie.
 
     A namespace's init becomes a zombie only after all its other processes have exited (pid_namespaces(7)), so there is
@@ -52,7 +52,7 @@ def alive(process: ProcessMark) -> bool:
     return fields is not None and int(fields[19]) == process.started_ticks and fields[0] not in "ZX"
 
 
-def kill_and_wait(process: ProcessMark, timeout_seconds: float = 20.0, thaw: Sequence[int] = ()) -> None:
+def kill_and_wait(process: ProcessIdentity, timeout_seconds: float = 20.0, thaw: Sequence[int] = ()) -> None:
     """Kills the process, if it exists, and waits for it to exit. Raises LabError on timeout.
 
     `thaw` has descriptors of file systems that may be frozen, which would keep their writers from dying.
@@ -76,7 +76,7 @@ def _thaw(folders: Sequence[int]) -> None:
             fcntl.ioctl(folder, _FITHAW)
 
 
-def namespace_pids(init: ProcessMark) -> dict[int, int]:
+def namespace_pids(init: ProcessIdentity) -> dict[int, int]:
     """Maps the PIDs in the namespace of `init` to PIDs on the machine."""
     try:
         namespace = Path(f"/proc/{init.pid}/ns/pid").readlink()

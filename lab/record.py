@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from lab.layout import RUN_ROOT, SWITCH_ADDRESS, LabError, LabPaths
-from lab.processes import ProcessMark
+from lab.processes import ProcessIdentity
 from lab.sites import FIRST_ROUTER_ADDRESS, lan_prefix
 
 LOCK_TIMEOUT_SECONDS = 120.0
@@ -26,7 +26,7 @@ LOCK_TIMEOUT_SECONDS = 120.0
 class HostRecord:
     number: int
     address: str
-    init: ProcessMark | None = None  # None while powered off
+    init: ProcessIdentity | None = None  # None while powered off
     build: str = ""  # source tree that its fairwayd runs from; empty means the one that runs this code
     power_cuts: int = 0
     site: str = ""
@@ -37,7 +37,7 @@ class HostRecord:
 @dataclass
 class ClientRecord:
     address: str
-    holder: ProcessMark  # the process that keeps its network namespace alive
+    holder: ProcessIdentity  # the process that keeps its network namespace alive
     site: str = ""
 
 
@@ -46,7 +46,7 @@ class SiteRecord:
     number: int  # from 1
     kind: str  # "public", "nat" or "home"
     region: str
-    router: ProcessMark  # the process that keeps the router's network namespace alive
+    router: ProcessIdentity  # the process that keeps the router's network namespace alive
     router_byte: int = FIRST_ROUTER_ADDRESS  # last octet of the router's uplink address
     cut: bool = False  # whether the uplink drops all packets
 
@@ -69,8 +69,8 @@ class LabRecord:
     daemon_command: list[str] = field(default_factory=list)  # empty means fairwayd
     host_cpu_millis: int = 4000
     host_memory_bytes: int = 4 << 30
-    switch: ProcessMark | None = None  # holds the namespace of the bridge that connects the hosts
-    page: ProcessMark | None = None  # the `fairway ui` process, which listens on the machine's loopback
+    switch: ProcessIdentity | None = None  # holds the namespace of the bridge that connects the hosts
+    page: ProcessIdentity | None = None  # the `fairway ui` process, which listens on the machine's loopback
     hosts: dict[str, HostRecord] = field(default_factory=dict)
     clients: dict[str, ClientRecord] = field(default_factory=dict)
     partition_count: int = 0  # number of bridges made for the current network partitions
@@ -83,9 +83,9 @@ class LabRecord:
     settings: dict[str, str] = field(default_factory=dict)  # by host, text appended to its fairwayd.toml
     disk_bytes: int = 0  # size of each host's own disk (disk.py); with 0, hosts use the machine's disk
     sites: dict[str, SiteRecord] = field(default_factory=dict)  # if empty, all hosts are on the switch
-    delay_line: ProcessMark | None = None  # the process that delays packets between sites, if netem is missing
+    delay_line: ProcessIdentity | None = None  # the process that delays packets between sites, if netem is missing
 
-    def plug(self, site: str) -> tuple[ProcessMark | None, str]:
+    def bridge_and_gateway(self, site: str) -> tuple[ProcessIdentity | None, str]:
         """Returns the router and gateway address of a site, or those of the switch if `site` is empty."""
         entry = self.sites.get(site)
         return (entry.router, entry.gateway) if entry else (self.switch, SWITCH_ADDRESS)
@@ -120,7 +120,7 @@ def load(name: str) -> tuple[LabRecord, LabPaths]:
         for host, entry in value["hosts"].items()
     }
     record.clients = {
-        client: ClientRecord(entry["address"], ProcessMark(**entry["holder"]), entry.get("site", ""))
+        client: ClientRecord(entry["address"], ProcessIdentity(**entry["holder"]), entry.get("site", ""))
         for client, entry in value["clients"].items()
     }
     record.sites = {
@@ -137,8 +137,8 @@ def load(name: str) -> tuple[LabRecord, LabPaths]:
     return record, LabPaths(RUN_ROOT / name, Path(record.state_folder))
 
 
-def _process_from_json(value: dict[str, int] | None) -> ProcessMark | None:
-    return None if value is None else ProcessMark(**value)
+def _process_from_json(value: dict[str, int] | None) -> ProcessIdentity | None:
+    return None if value is None else ProcessIdentity(**value)
 
 
 def names() -> list[str]:

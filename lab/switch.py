@@ -21,13 +21,13 @@ from lab.layout import (
     LabError,
     both_addresses,
 )
-from lab.processes import ProcessMark, kill_and_wait, mark
+from lab.processes import ProcessIdentity, identify_process, kill_and_wait
 
 MAIN_BRIDGE = "main"
 _COMMAND_TIMEOUT_SECONDS = 20
 
 
-def in_network(holder: ProcessMark, argv: Sequence[str]) -> list[str]:
+def in_network(holder: ProcessIdentity, argv: Sequence[str]) -> list[str]:
     """Returns a command that runs `argv` in the network namespace of `holder`.
 
     It uses nsenter because `ip netns exec` mounts a /sys in which runc finds no cgroups.
@@ -35,21 +35,21 @@ def in_network(holder: ProcessMark, argv: Sequence[str]) -> list[str]:
     return ["nsenter", f"--net=/proc/{holder.pid}/ns/net", "--", *argv]
 
 
-def configure(holder: ProcessMark, lines: Sequence[str]) -> None:
+def configure(holder: ProcessIdentity, lines: Sequence[str]) -> None:
     """Runs `ip -batch` in the namespace of `holder`. Raises LabError with ip's message."""
-    output(holder, ["ip", "-batch", "-"], "\n".join(lines) + "\n")
+    run_command(holder, ["ip", "-batch", "-"], "\n".join(lines) + "\n")
 
 
-def hold_namespace(program: Sequence[str] = ("sh", "-c", "echo ready; exec sleep infinity")) -> ProcessMark:
+def hold_namespace(program: Sequence[str] = ("sh", "-c", "echo ready; exec sleep infinity")) -> ProcessIdentity:
     """Starts a program that holds a new network namespace, and waits for its first line."""
-    holder = start_lasting(["unshare", "--net", "--", *program], "no network namespace could be made")
-    with ended_on_failure(holder):
+    holder = start_detached(["unshare", "--net", "--", *program], "no network namespace could be made")
+    with killed_on_failure(holder):
         if _network_of(str(holder.pid)) == _network_of("self"):
             raise LabError("no network namespace could be made: unshare left its program in the machine's own")
     return holder
 
 
-def start_lasting(command: Sequence[str], failure: str) -> ProcessMark:
+def start_detached(command: Sequence[str], failure: str) -> ProcessIdentity:
     """Starts a process that outlives this one, and waits for its first line of output.
 
     If there is none, raises LabError with `failure` as the start of the message.
@@ -64,11 +64,11 @@ def start_lasting(command: Sequence[str], failure: str) -> ProcessMark:
             raise LabError(f"{failure}: {process.stderr.read().decode().strip()}")
     # Suppress Popen's warning about a running child. The caller tracks it by its PID from here on.
     process.returncode = 0
-    return mark(process.pid)
+    return identify_process(process.pid)
 
 
 @contextlib.contextmanager
-def ended_on_failure(process: ProcessMark) -> Iterator[None]:
+def killed_on_failure(process: ProcessIdentity) -> Iterator[None]:
     """Kills the process if the block fails. Use it until the process is saved in the lab's state for later cleanup."""
     try:
         yield
@@ -81,7 +81,7 @@ def _network_of(pid: str) -> str:
     return str(Path(f"/proc/{pid}/ns/net").readlink())
 
 
-def make_switch() -> ProcessMark:
+def make_switch() -> ProcessIdentity:
     """Creates the switch's namespace, with a bridge, a name server and no route out of the lab."""
     server = [sys.executable, "-I", "-S", name_server.__file__, SWITCH_ADDRESS]
     # In a namespace without any address, bind(2) treats every address as a broadcast address, and the socket then does
@@ -97,11 +97,15 @@ def make_switch() -> ProcessMark:
             "route add unreachable ::/0",
         ],
     )
-    output(holder, ["sh", "-c", "echo 1 | tee /proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv6/conf/all/forwarding"])
+    run_command(
+        holder, ["sh", "-c", "echo 1 | tee /proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv6/conf/all/forwarding"]
+    )
     return holder
 
 
-def connect(switch: ProcessMark, peer: ProcessMark, name: str, address: str, gateway: str = SWITCH_ADDRESS) -> None:
+def connect(
+    switch: ProcessIdentity, peer: ProcessIdentity, name: str, address: str, gateway: str = SWITCH_ADDRESS
+) -> None:
     """Connects eth0 in `peer`'s namespace to port `name` of the switch, replacing any existing link.
 
     The MAC address derives from the IP address, so it survives a power cut like a real card's. Otherwise peers would
@@ -142,12 +146,12 @@ def _addresses(address: str, device: str) -> list[str]:
     ]
 
 
-def disconnect(switch: ProcessMark, name: str) -> None:
+def disconnect(switch: ProcessIdentity, name: str) -> None:
     """Removes the port, if it exists."""
     _change_port(switch, name, f"link delete {name}")
 
 
-def set_silent(switch: ProcessMark, name: str, *, silent: bool) -> None:
+def set_dropping_packets(switch: ProcessIdentity, name: str, *, silent: bool) -> None:
     """Makes the port drop all packets, or pass them again.
 
     A bridge forwards nothing for a dormant port, while the link's other end keeps its carrier.
@@ -155,7 +159,7 @@ def set_silent(switch: ProcessMark, name: str, *, silent: bool) -> None:
     _change_port(switch, name, f"link set {name} {'mode dormant state dormant' if silent else 'mode default state up'}")
 
 
-def _change_port(switch: ProcessMark, name: str, line: str) -> None:
+def _change_port(switch: ProcessIdentity, name: str, line: str) -> None:
     if name in ports(switch):
         try:
             configure(switch, [line])
@@ -164,9 +168,9 @@ def _change_port(switch: ProcessMark, name: str, line: str) -> None:
                 raise
 
 
-def ports(switch: ProcessMark) -> dict[str, str]:
+def ports(switch: ProcessIdentity) -> dict[str, str]:
     """Maps port names to their bridges."""
-    listing = output(switch, ["ip", "-o", "link", "show", "type", "veth"])
+    listing = run_command(switch, ["ip", "-o", "link", "show", "type", "veth"])
     bridge_by_port: dict[str, str] = {}
     for line in listing.splitlines():
         fields = line.split()
@@ -176,7 +180,7 @@ def ports(switch: ProcessMark) -> dict[str, str]:
     return bridge_by_port
 
 
-def move_ports(switch: ProcessMark, names: Sequence[str], bridge: str) -> None:
+def move_ports(switch: ProcessIdentity, names: Sequence[str], bridge: str) -> None:
     """Moves ports to `bridge`, creating it if necessary."""
     lines = []
     if bridge != MAIN_BRIDGE and bridge not in _bridges(switch):
@@ -186,19 +190,19 @@ def move_ports(switch: ProcessMark, names: Sequence[str], bridge: str) -> None:
         configure(switch, lines)
 
 
-def drop_side_bridges(switch: ProcessMark) -> None:
+def drop_side_bridges(switch: ProcessIdentity) -> None:
     """Removes all bridges but the main one; call when no port is on them."""
     lines = [f"link delete {name}" for name in _bridges(switch) if name != MAIN_BRIDGE]
     if lines:
         configure(switch, lines)
 
 
-def _bridges(switch: ProcessMark) -> list[str]:
-    listing = output(switch, ["ip", "-o", "link", "show", "type", "bridge"])
+def _bridges(switch: ProcessIdentity) -> list[str]:
+    listing = run_command(switch, ["ip", "-o", "link", "show", "type", "bridge"])
     return [line.split()[1].rstrip(":") for line in listing.splitlines()]
 
 
-def output(holder: ProcessMark, argv: Sequence[str], input_text: str = "") -> str:
+def run_command(holder: ProcessIdentity, argv: Sequence[str], input_text: str = "") -> str:
     """Runs a program in the namespace of `holder`, feeds it `input_text` and returns its output. Raises LabError."""
     command = in_network(holder, argv)
     result = subprocess.run(

@@ -18,7 +18,7 @@ class KernelError(NetworkError):
         hint = _HINTS.get(code, "")
         suffix = f": {detail}" if detail else ""
         super().__init__(f"{operation}: the kernel says {name} ({os.strerror(code)}){suffix}{hint}")
-        self.asked = operation
+        self.operation = operation
         self.code = code
         self.detail = detail
 

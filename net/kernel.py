@@ -87,7 +87,7 @@ class Kernel:
         generation = self._generation
         self._generation = -1
         if change.services or change.settings:  # the host itself may listen on a newly published port
-            self.host_ports.look()
+            self.host_ports.scan()
             self._plan.listeners = self.host_ports.listeners
         self.wireguard.with_endpoints = index.endpoint_hosts
         steps = self._plan.advance(desired, index, change)
@@ -106,7 +106,7 @@ class Kernel:
         )
         if change.demoted:
             messages += self._connections.end_balanced(_with_ipv6_forms(self.overlay.ipv6_prefix, change.demoted))
-        self.challenged = self._connections.take_ends()
+        self.challenged = self._connections.take_ends_to_challenge()
         send_challenges(self.challenged)
         if self._plan.policies.changed:
             self._plan.policies.changed = False
@@ -171,7 +171,7 @@ class Kernel:
 
         Returns whether they changed.
         """
-        if not self.host_ports.look():
+        if not self.host_ports.scan():
             return False
         generation = self._generation
         self._generation = -1
@@ -187,7 +187,7 @@ class Kernel:
         """Removes the overlay and the ruleset, and restores forwarding and other firewalls."""
         self._generation = -1
         self._overlay_known = False
-        self.firewalls.close_again()
+        self.firewalls.remove_rules()
         self._nftables.remove()
         self.overlay.remove()
         self.wireguard.remove()
@@ -199,7 +199,7 @@ class Kernel:
         differences: list[str] = [*self.wireguard.prepare(desired, mtu_bytes, compare=compare)]
         self.overlay.wireguard = self.wireguard.number(desired.config.encryption.sending)
         differences += self.overlay.apply(desired, compare=compare)
-        self.wireguard.retire(desired)
+        self.wireguard.remove_obsolete(desired)
         return differences
 
     def _apply_ruleset(self, steps: RulesetChange, generation: int) -> bool:

@@ -92,7 +92,7 @@ class Network:
         self._names = Answers()  # answers DNS queries for the cluster's names
         # Set when the result of `needs_ipv6` may have changed, or `repair_count` has.
         self.ipv6_needs_changed = Signal()
-        self.mend_count = 0  # how many checks recreated task interfaces, which undoes `prefer_ipv6`
+        self.repair_count = 0  # how many checks recreated task interfaces, which undoes `prefer_ipv6`
         self._upstream = Upstream(self.counters, upstream_servers)
         self.probes = ProbeSocket(self._addresses_of_hosts, on_note=on_note)
         self.silent_hosts = SilentHosts(self._hosts, self._has_endpoints, self.probes.probe, self.counters)
@@ -234,7 +234,7 @@ class Network:
         domain = "" if self._index.desired is None else self._index.desired.config.dns_domain.strip(".")
         follows_host = self._upstream.follows_host and not search
         host_search = search_domains(read_resolv_conf()) if follows_host else ()
-        return write_resolv_conf(app, domain, host_search, search, options, others_answer=not own_servers)
+        return write_resolv_conf(app, domain, host_search, search, options, with_fallback=not own_servers)
 
     async def check(self) -> list[str]:
         """Compares the kernel with the applied state, repairs it, and returns a message for each difference."""
@@ -538,7 +538,7 @@ class Network:
         # Both steps run together, so that an interface that is deleted meanwhile is not recreated.
         cleaned, repaired = await self._tasks.with_all(clean_and_repair)
         if repaired:
-            self.mend_count += 1
+            self.repair_count += 1
             self.ipv6_needs_changed.set()
         return cleaned + repaired
 

@@ -72,8 +72,8 @@ def _egress_selectors(policies: Policies, source: Frontend, region: str) -> Iter
 
 def _enforced_rules(policies: Policies, service: Frontend, direction: str, port: int = 0) -> list[PolicyRule] | None:
     """Returns the rules for a TCP port, or all rules for port 0. Returns None if no policy limits the direction."""
-    applicable = policies.deciding(service, direction)
-    if applicable is None or applicable.counting:
+    applicable = policies.applicable(service, direction)
+    if applicable is None or applicable.dry_run:
         return None
     rules = (rule for policy in applicable.policies for rule in policy.rules(direction) or ())
     return [

@@ -12,7 +12,7 @@ from raft.schema import KINDS
 from raft.snapshot import Outgoing, Snapshot, read_records, take
 from raft.store import Store
 
-PIECE_BYTES = 256 * 1024
+CHUNK_BYTES = 256 * 1024
 
 Files = Callable[[], Iterable[tuple[str, bytes]]]  # yields (file name, chunk) for further files to include
 
@@ -33,12 +33,12 @@ def backup_of(
         header.tables[kind.table] = kind.message.DESCRIPTOR.full_name
     writer = BackupWriter(sealing_key)
     yield writer.begin(header)
-    outgoing = Outgoing(snapshot, PIECE_BYTES)
-    yield writer.add(outgoing.piece.data)
-    while not outgoing.piece.sha256:
-        has_advanced = outgoing.advance(outgoing.piece.offset_bytes + len(outgoing.piece.data))
+    outgoing = Outgoing(snapshot, CHUNK_BYTES)
+    yield writer.add(outgoing.chunk.data)
+    while not outgoing.chunk.sha256:
+        has_advanced = outgoing.advance(outgoing.chunk.offset_bytes + len(outgoing.chunk.data))
         assert has_advanced
-        yield writer.add(outgoing.piece.data)
+        yield writer.add(outgoing.chunk.data)
     yield writer.finish()
     if files is not None:
         for name, chunk in files():

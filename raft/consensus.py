@@ -33,7 +33,7 @@ from raft.replication import Replication
 from raft.rules import ALL_RULES, Rules
 from raft.settings import Peer, RaftSettings
 from raft.slowness import Slowness
-from raft.snapshot import Incoming, Piece, Snapshot
+from raft.snapshot import Chunk, Incoming, Snapshot
 from raft.status import Role
 
 log = logging.getLogger(__name__)
@@ -366,7 +366,7 @@ class Consensus:
             in_order = "pieces-in-order" in self._rules
             self._incoming = Incoming(*snapshot_position, settings.snapshot_bytes_max, in_order, settings.feature_level)
         try:
-            is_accepted = self._incoming.add(Piece(chunk.offset_bytes, chunk.data, chunk.sha256))
+            is_accepted = self._incoming.add(Chunk(chunk.offset_bytes, chunk.data, chunk.sha256))
             if is_accepted and chunk.sha256:
                 snapshot = self._incoming.finish(chunk.sha256)
                 self._incoming = None
@@ -431,7 +431,7 @@ class Consensus:
         if self._led_term != self.algorithm.term():
             self._led_term = self.algorithm.term()
             self.replication.restart()
-        all_caught_up = self.replication.in_step(self._last_heartbeat_at)
+        all_caught_up = self.replication.all_caught_up(self._last_heartbeat_at)
         self._last_heartbeat_at = self._now
         self.replication.send_heartbeats(self._now)
         return (self._settings.quiet_heartbeat_ms if all_caught_up else self._settings.heartbeat_ms) / 1000

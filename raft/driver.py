@@ -24,7 +24,7 @@ from proto.store_pb2 import Transaction, TransactionResult
 from raft import snapshot as snapshots
 from raft.consensus import Consensus
 from raft.database import as_transient_fault, is_corrupt
-from raft.entry import MEMBERSHIP, NOTHING, TRANSACTION, Entry, membership_command
+from raft.entry import MEMBERSHIP, NO_OP, TRANSACTION, Entry, membership_command
 from raft.erasing import Eraser, wanted_revision
 from raft.errors import Ambiguous, MemberFault, NotLeader, StateDamaged, Unavailable
 from raft.features import require
@@ -412,7 +412,7 @@ class Driver:
         kind = command[0]
         if kind == TRANSACTION:
             result = self._apply_transaction(turn, command, index)
-        elif kind in (MEMBERSHIP, NOTHING):
+        elif kind in (MEMBERSHIP, NO_OP):
             result = TransactionResult(code=TransactionResult.OK, revision=self.store.revision)
             if kind == MEMBERSHIP:
                 self._state_file.note_membership()

@@ -17,13 +17,13 @@ from raft.settings import Peer
 Entry = tuple[bytes, int, int]
 
 TRANSACTION = 0
-NOTHING = 1
+NO_OP = 1
 MEMBERSHIP = 2
 _TRANSACTION_BYTE = bytes([TRANSACTION])
 _MEMBERSHIP_BYTE = bytes([MEMBERSHIP])
 
 # Every log begins with this no-op, so that the logs of all members agree on their first entry.
-FIRST_ENTRY: Entry = (bytes([NOTHING]), 1, 0)
+FIRST_ENTRY: Entry = (bytes([NO_OP]), 1, 0)
 
 
 def transaction_command(transaction: store_pb2.Transaction) -> bytes:

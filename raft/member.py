@@ -59,8 +59,8 @@ __all__ = [
 
 CHANGE_SLACK_MS = 2000  # added to the Raft thread's own time limit for a membership change
 TIMEOUT_SECONDS_COARSE = 1.0  # timeouts of at least this length are checked only every TIMEOUT_POLL_SECONDS
-LATE_STEP_SECONDS = 0.1
-LATE_MS_MAX = 5000  # with several voters, a member whose Raft loop has not run for this long reports no quorum
+TIMEOUT_POLL_SECONDS = 0.1
+STALL_MS_MAX = 5000  # with several voters, a member whose Raft loop has not run for this long reports no quorum
 
 
 class Member:
@@ -216,7 +216,7 @@ class Member:
             return RaftStatus()
         state = self._worker.seen
         now = clock.monotonic_s()
-        is_stalled = len(state.voters) > 1 and now - state.at > LATE_MS_MAX / 1000
+        is_stalled = len(state.voters) > 1 and now - state.at > STALL_MS_MAX / 1000
         return RaftStatus(
             role=state.role,
             term=state.term,
@@ -300,7 +300,7 @@ class Member:
         while True:
             while not self._pending_tickets:
                 await self._request_waiters.park()
-            await trio.sleep(LATE_STEP_SECONDS)
+            await trio.sleep(TIMEOUT_POLL_SECONDS)
             now = trio.current_time()
             for ticket in self._pending_tickets:
                 if ticket.deadline <= now and not ticket.answered.is_set():
@@ -354,7 +354,7 @@ class _RoleChanges:
 
     async def __anext__(self) -> RaftStatus:
         await trio.lowlevel.checkpoint()
-        while (status := self._status()).gist() == self._last_summary:
+        while (status := self._status()).summary() == self._last_summary:
             await self._status_waiters.park()
-        self._last_summary = status.gist()
+        self._last_summary = status.summary()
         return status

@@ -30,7 +30,7 @@ class Waker:
     def fileno(self) -> int:
         return self._descriptor
 
-    def ring(self) -> None:
+    def trigger(self) -> None:
         os.eventfd_write(self._descriptor, 1)
 
     def clear(self) -> None:

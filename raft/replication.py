@@ -111,7 +111,7 @@ class Replication:
             return
         if progress.snapshot.advance(reply.offset_bytes):
             self._send_chunk(member, progress, now)
-        elif reply.offset_bytes == 0 < progress.snapshot.piece.offset_bytes:
+        elif reply.offset_bytes == 0 < progress.snapshot.chunk.offset_bytes:
             self._begin_snapshot(member, progress, now)  # the receiver has lost the earlier chunks
         # Anything else is a late reply. If a reply is lost, the resend timer restarts the snapshot.
 
@@ -139,7 +139,7 @@ class Replication:
         """Returns whether `send_new` has anything left to send."""
         return bool(self._due_members())
 
-    def in_step(self, since: float) -> bool:
+    def all_caught_up(self, since: float) -> bool:
         """Returns whether every connected member has the whole log and has answered at or after `since`."""
         algorithm = self._algorithm
         last_index = self._journal.last_index
@@ -236,7 +236,7 @@ class Replication:
     def _send_chunk(self, member: str, progress: _Progress, now: float) -> None:
         assert progress.snapshot is not None
         progress.snapshot_sent_at = now
-        chunk = progress.snapshot.piece
+        chunk = progress.snapshot.chunk
         self._send(
             member,
             SnapshotChunk(

@@ -44,7 +44,7 @@ class Snapshot:
 
 
 @dataclass(frozen=True)
-class Piece:
+class Chunk:
     """Holds one chunk. Only the last has `sha256`, which covers the whole stream."""
 
     offset_bytes: int
@@ -65,13 +65,13 @@ class Outgoing:
         self.index = snapshot.index
         self.term = snapshot.term
         self._chunks = _chunks(snapshot, chunk_bytes)
-        self.piece = next(self._chunks)
+        self.chunk = next(self._chunks)
 
     def advance(self, offset_bytes: int) -> bool:
         """Moves to the next chunk if it begins at `offset_bytes`, and returns whether it did."""
-        if self.piece.sha256 or offset_bytes != self.piece.offset_bytes + len(self.piece.data):
+        if self.chunk.sha256 or offset_bytes != self.chunk.offset_bytes + len(self.chunk.data):
             return False
-        self.piece = next(self._chunks)
+        self.chunk = next(self._chunks)
         return True
 
 
@@ -93,15 +93,15 @@ class Incoming:
         """Returns the offset of the next expected chunk."""
         return len(self._content)
 
-    def add(self, piece: Piece) -> bool:
+    def add(self, chunk: Chunk) -> bool:
         """Accepts the next chunk or a new first one, and returns whether it did. Raises ValueError beyond the limit."""
-        if piece.offset_bytes == 0:
+        if chunk.offset_bytes == 0:
             self._content.clear()
-        if piece.offset_bytes != len(self._content) and self._in_order:
+        if chunk.offset_bytes != len(self._content) and self._in_order:
             return False
-        if len(self._content) + len(piece.data) > self._bytes_max:
+        if len(self._content) + len(chunk.data) > self._bytes_max:
             raise ValueError(f"longer than {self._bytes_max} bytes (raft.snapshot_bytes_max)")
-        self._content += piece.data
+        self._content += chunk.data
         return True
 
     def finish(self, sha256: bytes) -> Snapshot:
@@ -193,7 +193,7 @@ def _encoded(snapshot: Snapshot) -> Iterator[bytes]:
     yield RaftSnapshotRecord(end=end).SerializeToString()
 
 
-def _chunks(snapshot: Snapshot, chunk_bytes: int) -> Iterator[Piece]:
+def _chunks(snapshot: Snapshot, chunk_bytes: int) -> Iterator[Chunk]:
     digest = hashlib.sha256()
     offset = 0
     buffer = bytearray()
@@ -203,7 +203,7 @@ def _chunks(snapshot: Snapshot, chunk_bytes: int) -> Iterator[Piece]:
             data = bytes(buffer[:chunk_bytes])
             del buffer[:chunk_bytes]
             digest.update(data)
-            yield Piece(offset, data, b"")
+            yield Chunk(offset, data, b"")
             offset += len(data)
     digest.update(buffer)
-    yield Piece(offset, bytes(buffer), digest.digest())
+    yield Chunk(offset, bytes(buffer), digest.digest())

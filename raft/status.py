@@ -55,6 +55,6 @@ class RaftStatus:
         silences_s = [0.0, *sorted(age_ms / 1000 for age_ms in heard_ms if age_ms >= 0), *[math.inf] * len(self.voters)]
         return silences_s[len(self.voters) // 2] if self.role == "leader" else 0.0
 
-    def gist(self) -> tuple[object, ...]:
+    def summary(self) -> tuple[object, ...]:
         """Returns the fields whose changes `Member.role_changes` reports."""
         return (self.role, self.term, self.leader_id, self.quorum, self.voters, self.error)

@@ -32,7 +32,7 @@ class System:
         """
         return Reserve(database, path).maintain
 
-    def bell(self) -> Waker:
+    def waker(self) -> Waker:
         """Returns a Waker, with which the main thread wakes the Raft thread."""
         return Waker()
 

@@ -28,7 +28,7 @@ class Turns:
         self._waiter = trio.lowlevel.ParkingLot()
         self._scope: trio.CancelScope | None = None  # while `run` waits for a timer
 
-    def ring(self) -> None:
+    def trigger(self) -> None:
         """Runs a turn now. If one is already running, the new input makes another turn due after it."""
         if self._running or self._failure is not None:
             return

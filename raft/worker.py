@@ -46,7 +46,7 @@ RESTART_MS_MIN = 500
 RESTART_MS_MAX = 10_000
 SEEN_MS = 20  # maximum lag of `seen`, except for roles, terms and voters
 BUSY_MS = 3  # how long to poll for more input after a leader's turn, or a turn with changes or answers
-CALM_MS = 60_000  # a driver that ran longer than this resets the restart backoff
+STABLE_RUN_MS = 60_000  # a driver that ran longer than this resets the restart backoff
 
 
 @dataclass(frozen=True)
@@ -78,7 +78,7 @@ class MemberState:
     disk_full: bool = False
     damaged: bool = False
 
-    def gist(self) -> tuple[object, ...]:
+    def summary(self) -> tuple[object, ...]:
         """Returns the fields whose changes are reported to the main thread at once."""
         return (self.role, self.term, self.leader_id, self.quorum, self.voters, self.error)
 
@@ -114,7 +114,7 @@ class Worker:
         self.seen = MemberState()
         self.requests: deque[AnyRequest] = deque()  # the main thread appends, then calls `wake`
         self._wake_pending = False  # a wake-up for requests is pending
-        self._waker = system.bell()
+        self._waker = system.waker()
         self._system = system
         self._busy_until = self._turn_due = 0.0
         self._settings = settings
@@ -140,7 +140,7 @@ class Worker:
         """Wakes the Raft thread to handle new requests."""
         if not self._wake_pending:
             self._wake_pending = True
-            self._waker.ring()
+            self._waker.trigger()
 
     def stop(self) -> None:
         """Ends `run`; safe before it began."""
@@ -183,7 +183,7 @@ class Worker:
 
     def _trigger_turn(self) -> None:
         if self._scheduler is not None:
-            self._scheduler.ring()
+            self._scheduler.trigger()
 
     def _on_wake(self) -> bool:
         self._waker.clear()
@@ -219,7 +219,7 @@ class Worker:
                 log.critical("this host takes no part in consensus any more: %s", end.reason)
                 await trio.sleep_forever()
             log.error("consensus starts again from disk: %s", end.reason)
-            if clock.monotonic_s() - started_at > CALM_MS / 1000:
+            if clock.monotonic_s() - started_at > STABLE_RUN_MS / 1000:
                 backoff.reset()
             await trio.sleep(backoff.next() / 1000)
 
@@ -335,7 +335,7 @@ class Worker:
             self.seen = _member_state(driver, transport, now)
             self._published_voters = driver.consensus.voters
             self._publish_due = NEVER
-        if is_urgent or self._pending_batches or previous_state.gist() != self.seen.gist():
+        if is_urgent or self._pending_batches or previous_state.summary() != self.seen.summary():
             self._handover.ship(driver.store, self._pending_batches, turn.answers, whole=turn.restored)
             self._pending_batches = []
         if not status_fresh:

@@ -345,13 +345,13 @@ class Runtime:
         )
         return await self._exec(ProcessRequest(container_id, process, tty, stdin))
 
-    def attach(self, container_id: str, *, visiting: bool = False) -> AttachSession:
+    def attach(self, container_id: str, *, observer: bool = False) -> AttachSession:
         """Attaches to the main process, even before it starts.
 
-        With `visiting`, a slow reader is disconnected sooner, so that it hardly holds up the process. The session must
+        With `observer`, a slow reader is disconnected sooner, so that it hardly holds up the process. The session must
         be closed. Raises NotFound.
         """
-        session = AttachSession(self._connection, self._containers, self._task_logs(), container_id, visiting=visiting)
+        session = AttachSession(self._connection, self._containers, self._task_logs(), container_id, observer=observer)
         assert self._nursery is not None  # otherwise `_task_logs` has raised
         session.start(self._nursery, self.wait)
         return session

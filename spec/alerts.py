@@ -8,7 +8,7 @@ from typing import Any
 from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, ALERT_SEVERITY_WARNING, AlertRule, AlertSettings
 from proto.rules.log_pattern import LogPattern
 from spec import formatting, values
-from spec.kinds import Choice, Custom, Duration, Integer, Scaled, Text, TextList, one_of, read_by, text_of
+from spec.kinds import Choice, Custom, Duration, Integer, Scaled, Text, TextList, one_of, rule_from_parser, text_of
 from spec.problems import KeyPath
 from spec.table import Field, Part, Parts, Table
 
@@ -157,7 +157,9 @@ _RULE = Table(
         'Share of the CPU limit, or else of one core, such as "80%"',
     ),
     Field("memory", "", Custom(_read_memory), 'Share of the memory limit, such as "90%", or a size, such as "512m"'),
-    Field("log", "log_pattern", Text(rule=read_by(LogPattern), characters_max=1024), "Regular expression (RE2)"),
+    Field(
+        "log", "log_pattern", Text(rule=rule_from_parser(LogPattern), characters_max=1024), "Regular expression (RE2)"
+    ),
     Field("count", "count", Integer(1, COUNT_MAX), "Matching lines of one task; 1 by default"),
     Field("within", "within_ms", Duration(10_000, HOUR_MS), "How long a matching line counts; 5m by default"),
     Field("for", "for_ms", Duration(0, 24 * HOUR_MS), "How long it must last; 5m by default, 0s for `log`"),

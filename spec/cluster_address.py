@@ -14,7 +14,7 @@ from proto.cluster_address_pb2 import ClusterAddress
 from proto.rules.levels import SITES_LEVEL
 from spec.constraints import constraint_problem
 from spec.forms import Form, SealedLines
-from spec.kinds import Choice, Duration, Flag, Text, TextList, one_of, read_by, text_of
+from spec.kinds import Choice, Duration, Flag, Text, TextList, one_of, rule_from_parser, text_of
 from spec.network import FLOATING_ADDRESS
 from spec.problems import KeyPath
 from spec.table import Field
@@ -25,7 +25,7 @@ _DNS_NAME = r"(\*\.)?([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z]([a-z0-9-]{0,61
 
 
 @dataclass(frozen=True)
-class ShippedHook:
+class BuiltinHook:
     """Describes a built-in DNS hook.
 
     `needs` lists its required variables and `takes` its optional ones, without their common `prefix`. `assigns` is true
@@ -38,10 +38,10 @@ class ShippedHook:
     assigns: bool = False
 
 
-SHIPPED_HOOKS = {
-    "rfc2136": ShippedHook("RFC2136_", ("SERVER", "KEY"), ("ZONE",)),
-    "hetzner": ShippedHook("HCLOUD_", ("TOKEN",), ("ENDPOINT",), assigns=True),
-    "cloudflare": ShippedHook("CLOUDFLARE_", ("API_TOKEN",), ("BASE_URL",)),
+BUILTIN_HOOKS = {
+    "rfc2136": BuiltinHook("RFC2136_", ("SERVER", "KEY"), ("ZONE",)),
+    "hetzner": BuiltinHook("HCLOUD_", ("TOKEN",), ("ENDPOINT",), assigns=True),
+    "cloudflare": BuiltinHook("CLOUDFLARE_", ("API_TOKEN",), ("BASE_URL",)),
 }
 
 
@@ -65,8 +65,8 @@ class _DnsName(Text):
 
 
 def _hook_problem(text: str) -> str:
-    is_valid = text in SHIPPED_HOOKS or text.startswith("/")
-    return "" if is_valid else f"{text!r} is neither an absolute path nor {one_of(SHIPPED_HOOKS)}"
+    is_valid = text in BUILTIN_HOOKS or text.startswith("/")
+    return "" if is_valid else f"{text!r} is neither an absolute path nor {one_of(BUILTIN_HOOKS)}"
 
 
 def _check(address: ClusterAddress, at: KeyPath) -> None:
@@ -81,7 +81,7 @@ def _check(address: ClusterAddress, at: KeyPath) -> None:
         for key, setting in (("dns", address.dns_name), ("env", address.sealed_env)):
             if setting:
                 at[key].refuse("needs --hook")
-    elif (hook := SHIPPED_HOOKS.get(address.hook)) is not None:
+    elif (hook := BUILTIN_HOOKS.get(address.hook)) is not None:
         if address.ip and not hook.assigns:
             at["hook"].refuse(f"{address.hook} sets DNS records, and cannot assign an IP address")
         else:
@@ -90,7 +90,7 @@ def _check(address: ClusterAddress, at: KeyPath) -> None:
 
 def check_hook_env(hook_name: str, env: bytes, at: KeyPath) -> None:
     """Checks the variables of one of Fairway's hooks."""
-    hook = SHIPPED_HOOKS[hook_name]
+    hook = BUILTIN_HOOKS[hook_name]
     try:
         variables = parse_env_file(env.decode(errors="replace"))
     except ValueError:
@@ -112,11 +112,11 @@ def _fill_defaults(address: ClusterAddress) -> None:
 
 
 HOOK = Text(rule=_hook_problem)
-HOOK_ABOUT = f"{', '.join(SHIPPED_HOOKS)}, or a program on the voters"
+HOOK_ABOUT = f"{', '.join(BUILTIN_HOOKS)}, or a program on the voters"
 HOOK_ENV = Field(
     "env",
     "sealed_env",
-    SealedLines(rule=read_by(parse_env_file), characters_max=16_384),
+    SealedLines(rule=rule_from_parser(parse_env_file), characters_max=16_384),
     "variable of the hook, stored encrypted; - reads them from standard input",
     "NAME=VALUE",
 )

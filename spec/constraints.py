@@ -12,7 +12,7 @@ from collections.abc import Container, Iterable
 from dataclasses import dataclass
 
 from proto import objects_pb2 as objects
-from spec.kinds import read_by
+from spec.kinds import rule_from_parser
 
 LABEL_PREFIX = "node.labels."
 KEYS = ("node.id", "node.hostname", "node.role", "node.platform.os", "node.platform.arch")
@@ -112,5 +112,5 @@ def _constraint_error(text: str, reason: str) -> ValueError:
     return ValueError(f"{text!r} is not a constraint: {reason} (example: node.labels.disk == ssd)")
 
 
-constraint_problem = read_by(parse)
-key_problem = read_by(check_key)  # validates the name of a host property
+constraint_problem = rule_from_parser(parse)
+key_problem = rule_from_parser(check_key)  # validates the name of a host property

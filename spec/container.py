@@ -44,7 +44,7 @@ from spec.kinds import (
     elements,
     entries,
     pairs,
-    read_by,
+    rule_from_parser,
     set_changes,
     text_of,
     yes_or_no,
@@ -486,7 +486,7 @@ RIGHTS = (
     Field(
         "device_cgroup_rules",
         "container.device_rules",
-        TextList(Text(rule=read_by(device_rule)), count_max=ENTRIES_MAX),
+        TextList(Text(rule=rule_from_parser(device_rule)), count_max=ENTRIES_MAX),
         "As in Docker. Needs a [permission](permissions.md) for all devices: `fairway allow device /dev`",
         label="device rule",
     ),

@@ -27,10 +27,10 @@ from spec.kinds import (
 from spec.problems import KeyPath
 from spec.table import Field, Part, Table
 
-FORMS = ("CMD", "CMD-SHELL", "NONE")
+TEST_FORMS = ("CMD", "CMD-SHELL", "NONE")
 DISABLED = ["NONE"]
 PROBE_KINDS = ("start", "live", "ready", "primary")
-WAYS = ("http", "tcp", "grpc", "exec")  # the methods by which a probe checks a task
+PROBE_METHODS = ("http", "tcp", "grpc", "exec")  # the methods by which a probe checks a task
 COUNT_MAX = 1_000
 DAY_MS = 86_400_000
 HEADERS_MAX = 32
@@ -49,8 +49,8 @@ def _read_test(value: Any, check: Any, at: KeyPath) -> None:
 
 def _check_test(value: Any, at: KeyPath) -> None:
     test = list(value)
-    if test[0] not in FORMS:
-        at.refuse(f"must begin with {one_of(FORMS)}")
+    if test[0] not in TEST_FORMS:
+        at.refuse(f"must begin with {one_of(TEST_FORMS)}")
     elif test[0] == "NONE" and len(test) > 1:
         at.refuse("takes nothing after NONE")
     elif test[0] == "CMD" and len(test) < 2:
@@ -215,9 +215,9 @@ _PRIMARY_PROBE = Table(
 
 class _Probe(Part):
     def check(self, value: Any, at: KeyPath) -> None:
-        methods = [name for name in WAYS[:3] if value.HasField(name)] + ["exec"] * bool(value.exec)
+        methods = [name for name in PROBE_METHODS[:3] if value.HasField(name)] + ["exec"] * bool(value.exec)
         if len(methods) != 1:
-            at.refuse(f"needs exactly one of {', '.join(WAYS)}")
+            at.refuse(f"needs exactly one of {', '.join(PROBE_METHODS)}")
         elif methods != ["exec"] and not getattr(value, methods[0]).port:
             at[methods[0]].refuse("needs port")
         elif value.hand_over and self.table is not _PRIMARY_PROBE:

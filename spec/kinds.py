@@ -21,7 +21,7 @@ Rule = Callable[[Any], str]
 LABEL_CHARACTERS_MAX = 60  # for a value shown in a plan
 
 
-def read_by(read: Callable[[str], object]) -> Rule:
+def rule_from_parser(read: Callable[[str], object]) -> Rule:
     """Returns a rule that calls `read` and reports its ValueError, if any."""
 
     def problem(text: str) -> str:

@@ -17,8 +17,8 @@ from spec.problems import KeyPath
 from spec.rollout import JOBS
 from spec.table import Field
 
-OF_SERVICE = "service:"
-OF_CONTAINER = "container:"
+SERVICE_PREFIX = "service:"
+CONTAINER_PREFIX = "container:"
 BRIDGE_MODES = ("", "bridge", "default")
 
 
@@ -27,9 +27,9 @@ def owner_of(text: str) -> str:
 
     Returns "container:NAME" unchanged, to be resolved once all services are read.
     """
-    if text.startswith(OF_CONTAINER):
+    if text.startswith(CONTAINER_PREFIX):
         return text
-    return text.removeprefix(OF_SERVICE) if text.startswith(OF_SERVICE) else ""
+    return text.removeprefix(SERVICE_PREFIX) if text.startswith(SERVICE_PREFIX) else ""
 
 
 def settle_containers(app: Any, at: KeyPath) -> None:
@@ -40,7 +40,7 @@ def settle_containers(app: Any, at: KeyPath) -> None:
             (spec.container.sharing, "ipc", "ipc"),
             (spec.container, "network_of", "network_mode"),
         ):
-            container = getattr(holder, field).removeprefix(OF_CONTAINER)
+            container = getattr(holder, field).removeprefix(CONTAINER_PREFIX)
             if container == getattr(holder, field):
                 continue
             owners = [

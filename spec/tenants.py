@@ -12,7 +12,7 @@ from proto.rules.addresses import parse_network
 from spec.app import app_name_problem
 from spec.formatting import cpu_text
 from spec.forms import NAME
-from spec.kinds import Duration, Flag, Integer, Scaled, Size, Text, TextList, read_by, text_of
+from spec.kinds import Duration, Flag, Integer, Scaled, Size, Text, TextList, rule_from_parser, text_of
 from spec.placement import CONSTRAINT, PRIORITY_MAX
 from spec.registries import registry_name
 from spec.resources import MEMORY_BYTES_MIN, Cores
@@ -91,7 +91,7 @@ class _Normalized(Text):
     """Stores text in the canonical form that `normalize` returns, so that values can be compared as strings."""
 
     def __init__(self, normalize: Callable[[str], str]) -> None:
-        super().__init__(rule=read_by(normalize), characters_max=512)
+        super().__init__(rule=rule_from_parser(normalize), characters_max=512)
         self._normalize = normalize
 
     def parse(self, value: Any) -> str:

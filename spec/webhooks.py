@@ -18,7 +18,7 @@ from proto.webhooks_pb2 import Webhook
 from spec.alerts import DEFAULT_ALERTS
 from spec.app import app_name_problem
 from spec.forms import CA_PEM, Form, Sealed, SealedLines
-from spec.kinds import Choice, Duration, Text, TextList, read_by
+from spec.kinds import Choice, Duration, Text, TextList, rule_from_parser
 from spec.problems import KeyPath
 from spec.stored import STORED_BY_NAME
 from spec.table import Field
@@ -168,7 +168,7 @@ def _content_problems(webhook: Webhook, url: str) -> Iterator[tuple[str, str]]:
         if len(chats) != 1 or not _CHAT.fullmatch(chats[0]):
             yield "to", "must name one chat, such as --to=-1001234567890, --to=CHAT:TOPIC or --to @channel"
     headers = webhook.sealed_headers.decode(errors="replace")
-    template = "" if read_by(headers_in)(headers) else webhook.sealed_template.decode(errors="replace")
+    template = "" if rule_from_parser(headers_in)(headers) else webhook.sealed_template.decode(errors="replace")
     if template and (problem := template_problem(template, headers_in(headers))):
         yield "template", problem
 
@@ -233,7 +233,7 @@ WEBHOOK = Form(
     Field(
         "header",
         "sealed_headers",
-        SealedLines(rule=read_by(headers_in), characters_max=16_384),
+        SealedLines(rule=rule_from_parser(headers_in), characters_max=16_384),
         "HTTP header as 'Name: value'; stored encrypted; - for standard input",
     ),
     Field("template", "sealed_template", Sealed(characters_max=16_384), "body of requests; stored encrypted"),

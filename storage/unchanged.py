@@ -12,9 +12,9 @@ from pathlib import Path
 
 from proto.process import clock
 from proto.shipped_pb2 import ShippedEntry
-from storage import following
+from storage import project_sync
 from storage.beneath import opened_folder
-from storage.following_plan import entries_of, same_content
+from storage.project_sync_plan import entries_of, same_content
 from storage.trees import read_all
 
 CHANGED_AGAIN_S = 60.0  # between checks of a changed volume, since many never change back
@@ -36,18 +36,18 @@ class Unchanged:
     def __init__(self) -> None:
         self._cache: dict[Path, _CachedRecord] = {}
 
-    def look(self, data: Path, now_s: float | None = None) -> bool:
+    def is_unchanged(self, data: Path, now_s: float | None = None) -> bool:
         """Returns whether the volume is known to be unchanged. Blocking."""
         now_s = clock.monotonic_s() if now_s is None else now_s
         try:
-            record = data.with_name(following.RECORD).stat()
+            record = data.with_name(project_sync.RECORD).stat()
         except OSError:  # it has no project files, or is gone
             self._cache.pop(data, None)
             return False
         record_version = record.st_ino, record.st_mtime_ns
         cached = self._cache.get(data)
         if cached is None or cached.record_version != record_version:
-            cached = self._cache[data] = _CachedRecord(record_version, entries_of(following.last_shipped_tree(data)))
+            cached = self._cache[data] = _CachedRecord(record_version, entries_of(project_sync.last_shipped_tree(data)))
         elif not cached.unchanged and now_s < cached.checked_s + CHANGED_AGAIN_S:
             return False
         cached.checked_s = now_s

@@ -15,7 +15,7 @@ from proto.process import durable
 from proto.process.umask import usual_umask
 from proto.rules.copy_rules import CopyRefused
 from proto.storage_pb2 import FoundVolume
-from storage import erase, following, initial_files, population, trash
+from storage import erase, initial_files, population, project_sync, trash
 from storage.beneath import RENAME_EXCHANGE, RENAME_NOREPLACE, opened_folder, opened_top, rename_with
 from storage.errors import InvalidMount, NoSpace, NotFound, StorageFailure
 from storage.mount_sources import checked_folder, checked_source
@@ -216,7 +216,7 @@ def trash_replaced(path: Path) -> None:
     if not note.trash.path:
         erase.record(path.with_name(initial_files.RECORD))
         with suppress(FileNotFoundError):
-            os.link(path.with_name(following.RECORD), staging / following.RECORD, follow_symlinks=False)
+            os.link(path.with_name(project_sync.RECORD), staging / project_sync.RECORD, follow_symlinks=False)
     trash.put_beside(staging, note)
 
 

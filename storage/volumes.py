@@ -24,7 +24,7 @@ from proto.objects_pb2 import Mount
 from proto.process import durable
 from proto.process.umask import usual_umask
 from proto.shipped_pb2 import KeptFile, ShippedFiles, ShippedTree
-from storage import erase, following, initial_files, mount_plan, population, volume_import
+from storage import erase, initial_files, mount_plan, population, project_sync, volume_import
 from storage.beneath import opened_folder
 from storage.bind_mounts import HARMLESS, CheckedSource, allowed_source, is_docker_socket, is_harmless
 from storage.errors import InvalidMount, NoSpace, NotAllowed, NotFound, StorageFailure
@@ -101,13 +101,15 @@ class LocalVolumes:
     async def compare(self, volume_id: str, tree: ShippedTree) -> Sequence[KeptFile]:
         """Returns the conflicting files that an update to `tree` would keep. Raises InvalidMount or OSError."""
         async with self._project_files_lock:
-            return await trio.to_thread.run_sync(following.compare, self.path(volume_id), tree)
+            return await trio.to_thread.run_sync(project_sync.compare, self.path(volume_id), tree)
 
     async def unchanged(self, volume_ids: Iterable[str]) -> Sequence[str]:
         """Returns the ids of the volumes that still equal their project files."""
         paths = {self.path(volume_id): volume_id for volume_id in volume_ids}
         async with self._project_files_lock:
-            return await trio.to_thread.run_sync(lambda: [paths[path] for path in paths if self._unchanged.look(path)])
+            return await trio.to_thread.run_sync(
+                lambda: [paths[path] for path in paths if self._unchanged.is_unchanged(path)]
+            )
 
     async def remove(self, volume_id: str) -> None:
         """Removes the volume and its data, if it exists."""
@@ -245,10 +247,10 @@ class LocalVolumes:
     ) -> None:
         async with self._project_files_lock:
             conflicts = await trio.to_thread.run_sync(
-                following.follow, path, files, digest, [*map(os.fsencode, mounted)]
+                project_sync.update_from_project, path, files, digest, [*map(os.fsencode, mounted)]
             )
         if conflicts:
-            names = following.names_of(conflicts)
+            names = project_sync.names_of(conflicts)
             log.warning("volume %s of app %s keeps what the app has changed: %s", volume.name, volume.app, names)
 
     def _volume(

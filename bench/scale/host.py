@@ -212,7 +212,7 @@ class Host:
         if instruction.HasField("state"):
             self._apply(instruction.state)
         for task_id, (service_id, revision) in list(self._stopping.items()):
-            if Withdrawals.told_by(instruction).cover(service_id, revision):
+            if Withdrawals.from_instruction(instruction).cover(service_id, revision):
                 self._set_task_state(task_id, objects.TASK_STATE_EXITED)
 
     def acknowledged(self, sent_s: float, leader_unix_ms: int) -> None:

@@ -30,7 +30,7 @@ _ERROR_CHARACTERS_MAX = 2000  # how much of a failed program's error output is s
 
 
 @dataclass(frozen=True)
-class Order:
+class BuildSpec:
     """Describes one build. `options` come from the `build` section; `variables` extend the builder's environment."""
 
     image: str
@@ -41,7 +41,7 @@ class Order:
     variables: Mapping[str, str] | None = None
 
 
-def build(builder: Builder, spec: Order, stream: TextIO) -> str:
+def build(builder: Builder, spec: BuildSpec, stream: TextIO) -> str:
     """Builds the image and returns the builder's reference to it. Output goes to `stream`. Raises CommandFailed."""
     with tempfile.TemporaryDirectory(prefix="fairway-build-") as folder:
         id_file = Path(folder, "id")
@@ -56,7 +56,7 @@ def build(builder: Builder, spec: Order, stream: TextIO) -> str:
         return with_tag(spec.image) if builder.is_docker else id_file.read_text().strip()
 
 
-def _run_builder(command: Sequence[str], spec: Order, stream: TextIO) -> int:
+def _run_builder(command: Sequence[str], spec: BuildSpec, stream: TextIO) -> int:
     """Runs the builder and returns its exit code. Output goes to `stream`, live if that has a file descriptor."""
     try:
         descriptor: int | None = stream.fileno()
@@ -80,7 +80,7 @@ def _run_builder(command: Sequence[str], spec: Order, stream: TextIO) -> int:
 
 
 def load(
-    builder: Builder, spec: Order, reference: str, build_info: ImageBuild, cluster: Cluster, stream: TextIO
+    builder: Builder, spec: BuildSpec, reference: str, build_info: ImageBuild, cluster: Cluster, stream: TextIO
 ) -> str:
     """Loads the built image, unless the cluster already has it, and returns its digest. Raises CommandFailed."""
     existing = inspect_image(cluster, spec.image, build_info.app)

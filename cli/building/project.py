@@ -88,7 +88,7 @@ def build(
     references = BuildReferences(_secrets(model), names)
     build_order = list(dict.fromkeys(_dependency_order(build_sections, services)))
     architectures = _architectures(cluster) if build_order else frozenset()
-    specs: dict[str, images.Order] = {}
+    specs: dict[str, images.BuildSpec] = {}
     fingerprints: dict[str, str] = {}  # hashes of the build options, including those from the command line
     problems: list[tuple[tuple[str, ...], str]] = []
     for name in build_order:
@@ -115,7 +115,7 @@ def build(
                 model.findings.boundary.check(file, model.findings.key(model.place(path), path), filtered=True)
             except Forbidden as error:
                 problems.append((path, f"{file} cannot be read: {error.strerror}"))
-        specs[name] = images.Order(
+        specs[name] = images.BuildSpec(
             names[name],
             context,
             options,
@@ -128,7 +128,7 @@ def build(
     except ComposeRefused as refusal:
         raise CommandFailed("", str(refusal)) from refusal
     report_outside_reads(cluster, f"build {app or model.name}", model.findings.boundary)
-    finished_specs: list[images.Order] = []
+    finished_specs: list[images.BuildSpec] = []
     digests: dict[str, str] = {}
     for name, spec in specs.items():
         if spec not in finished_specs:  # several services may have identical builds

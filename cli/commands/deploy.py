@@ -19,7 +19,7 @@ from cli.connection import Cluster, connect, require_levels
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.git import commit_of
-from cli.losses import Warnings, confirm_losses, may_stop, settle_commit_order
+from cli.losses import Warnings, confirm_losses, correct_commit_warning, may_stop
 from cli.origin import origin_of
 from cli.outside_files import report_outside_reads
 from cli.ownership import confirm_take_over, describe_take_over, removed_services
@@ -39,7 +39,7 @@ from proto.rules.levels import (
     RELEASES_LEVEL,
     TRASH_LEVEL,
 )
-from spec.http.auth import newer_auth
+from spec.http.auth import auth_needing_newer_build
 from spec.levels import levels_needed
 from spec.selection import part_of
 
@@ -184,7 +184,7 @@ def ask_for_plan(
 ) -> control_pb2.PlanAppReply:
     with errors_with_line_numbers(project):
         reply: control_pb2.PlanAppReply = cluster.read(operation).PlanApp(_with_whole_file(project, request))
-    settle_commit_order(reply, project.folder)
+    correct_commit_warning(reply, project.folder)
     return reply
 
 
@@ -215,7 +215,7 @@ def send(cluster: Cluster, project: Project, request: control_pb2.DeployAppReque
     # The request id makes the retry on another address harmless.
     with errors_with_line_numbers(project):
         reply = cluster.ask(f"deploy {request.app.name}", repeatable=True).DeployApp(_with_whole_file(project, request))
-    settle_commit_order(reply.plan, project.folder)
+    correct_commit_warning(reply.plan, project.folder)
     return reply
 
 
@@ -267,7 +267,9 @@ def require_supported(cluster: Cluster, operation: str, request: control_pb2.Dep
     levels += [(LIFE_CYCLE_LEVEL, "deploys of single services")] if request.only_services else []
     contents = {(file.kind, file.name): file.content for file in app.files}
     routes = (route for spec in app.services.values() for route in spec.http.routes)
-    auth_features = (newer_auth(route, lambda file: contents.get((file.kind, file.name))) for route in routes)
+    auth_features = (
+        auth_needing_newer_build(route, lambda file: contents.get((file.kind, file.name))) for route in routes
+    )
     levels += [(MONITORING_LEVEL, feature) for feature in auth_features if feature]
     require_levels(cluster, operation, levels)
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 
 from cli.connection import CALL_SECONDS_MAX, connect
 from cli.failure import EXIT_FAILED, EXIT_OK
-from cli.own_host import call_with_local_fallback
+from cli.local_fallback import call_with_local_fallback
 from cli.printing import humanize, output
 from proto import control_pb2, garbage_pb2
 

@@ -17,7 +17,7 @@ from cli.connection import CALL_SECONDS_MAX, connect
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.file_chunks import file_chunks
-from cli.own_host import call_with_local_fallback
+from cli.local_fallback import call_with_local_fallback
 from cli.printing import humanize, output
 from cli.printing.output import print_details
 from proto import control_pb2, objects_pb2

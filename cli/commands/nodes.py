@@ -18,7 +18,7 @@ from cli.printing.output import print_details
 from cli.problems import problems_if_known
 from proto import control_pb2, objects_pb2
 from proto.rules.levels import SITES_LEVEL
-from proto.rules.paths import UNREACHABLE, ZONE_LABEL, is_stretched, public_place
+from proto.rules.paths import UNREACHABLE, ZONE_LABEL, is_stretched, public_endpoint
 
 
 def ls(options: argparse.Namespace) -> int:
@@ -79,7 +79,9 @@ def print_nodes(nodes: list[control_pb2.NodeView], *, wide: bool) -> None:
             format_state(node),
             format_role(view),
             str(view.task_count),
-            f"{node.address} ({public_place(node)})" if node.public_address not in ("", node.address) else node.address,
+            f"{node.address} ({public_endpoint(node)})"
+            if node.public_address not in ("", node.address)
+            else node.address,
             f"{humanize.cores(view.cpu_reserved_millis)}/{humanize.cores(description.cpu_millis)}",
             f"{humanize.size(view.memory_reserved_bytes)}/{humanize.size(description.memory_bytes)}",
             humanize.age(node.meta.created_unix_ms, now),
@@ -159,7 +161,7 @@ def show(options: argparse.Namespace) -> int:
         ("Role", format_role(view)),
         ("Removal", removal if node.remove_after_ms else ""),
         ("Address", f"{node.address} (API port {node.api_port})"),
-        ("Public", public_place(node)),
+        ("Public", public_endpoint(node)),
         ("Tasks", f"{view.task_count} on the addresses {node.network.block}"),
         ("CPU", _format_reserved(humanize.cores(view.cpu_reserved_millis), humanize.cores(description.cpu_millis))),
         (
@@ -253,7 +255,7 @@ def public_address(options: argparse.Namespace) -> int:
     ):
         output.warn("zones keep using private addresses until every voter has a public one")
     return _print_change(
-        options, node, f"has the public address {public_place(node)}" if address else "has no public address"
+        options, node, f"has the public address {public_endpoint(node)}" if address else "has no public address"
     )
 
 

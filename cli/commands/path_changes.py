@@ -17,8 +17,8 @@ from proto.rules.paths import (
     SITE_PORT,
     address_from,
     is_stretched,
-    public_place,
-    read_public_place,
+    parse_public_endpoint,
+    public_endpoint,
     zone_of,
 )
 from spec.formatting import names_text
@@ -64,10 +64,10 @@ def _effects(state: GetClusterReply, name: str, address: str) -> list[str]:
     new_node = deepcopy(old_node)
     was_stretched = is_stretched(state.cluster)
     try:
-        new_node.public_address, new_node.public_port = read_public_place(address) if address else ("", 0)
+        new_node.public_address, new_node.public_port = parse_public_endpoint(address) if address else ("", 0)
     except ValueError:
         return []
-    if public_place(new_node) == public_place(old_node):
+    if public_endpoint(new_node) == public_endpoint(old_node):
         return []
     stretched = was_stretched or bool(address)
     other_nodes = [node for node in state.nodes if node is not old_node]
@@ -76,7 +76,7 @@ def _effects(state: GetClusterReply, name: str, address: str) -> list[str]:
         node.meta.name for node in other_nodes if stretched and zone_of(node) != zone_of(old_node)
     ):
         route = (
-            f"at {public_place(new_node)} (UDP {new_node.public_port or SITE_PORT})"
+            f"at {public_endpoint(new_node)} (UDP {new_node.public_port or SITE_PORT})"
             if address
             else "only if it dials out"
         )

@@ -16,7 +16,7 @@ from proto.storage_pb2 import VolumeProblem
 from spec.formatting import advice_in, bytes_text
 from spec.volumes.storage import format_driver, format_state, full_name
 
-VolumeOrNetwork = TypeVar("Stored", objects_pb2.Volume, objects_pb2.Network)
+VolumeOrNetwork = TypeVar("VolumeOrNetwork", objects_pb2.Volume, objects_pb2.Network)
 
 ADVICE_LINES_MAX = 10  # lines of advice printed below the table of volumes
 _ANONYMOUS_KEY = "@"  # marks the lookup key of a service's anonymous volumes

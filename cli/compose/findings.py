@@ -24,7 +24,7 @@ class Findings:
         self._warnings: dict[tuple[Place, str], Path] = {}
         self.refused: set[Path] = set()  # key paths of the definitions that have errors, such as ("services", "web")
         self.env_files: list[str] = []  # display names of the env files that were read
-        self.with_unset: set[Place] = set()  # locations of values that use an unset variable
+        self.unset_variable_places: set[Place] = set()  # locations of values that use an unset variable
         self._size = Size()
 
     def refuse(self, place: Place, path: Path, message: str) -> None:
@@ -35,7 +35,7 @@ class Findings:
         self._warnings.setdefault((place, message), path)
 
     def warn_of_unset(self, variable: str, place: Place) -> None:
-        self.with_unset.add(place)
+        self.unset_variable_places.add(place)
         reason = "is for the credentials of this command" if variable in TOKEN_VARIABLES else "is not set"
         self.warn(Place(place.file, place.line), (), f"the variable {variable} {reason}; using an empty string")
 

@@ -16,12 +16,12 @@ from cli.compose.shapes import (
     DURATION_SET,
     FLAG,
     FLAG_SET,
+    INTEGER,
+    INTEGER_SET,
     NUMBER,
     ONE_OR_MORE,
     SIZE,
     TEXTS,
-    WHOLE,
-    WHOLE_SET,
     WORDS,
     Command,
     Converted,
@@ -54,12 +54,12 @@ from cli.compose.special_shapes import (
     ProviderOptions,
     Ulimit,
     VolumeOptions,
+    env_file_identity,
     file_mode,
     file_target,
-    is_elsewhere,
-    same_file,
-    same_port,
-    same_target,
+    is_remote_context,
+    port_identity,
+    target_identity,
 )
 from cli.compose.tree import Node, Place
 
@@ -72,16 +72,16 @@ PAIRS = Pairs()
 ENVIRONMENT = Pairs(missing=None)
 _COMMAND = Command()
 _ULIMITS = NamedMapping(
-    Ulimit({"single": WHOLE, "soft": WHOLE, "hard": WHOLE}, short=wrap_under_key("single"), replaces=True)
+    Ulimit({"single": INTEGER, "soft": INTEGER, "hard": INTEGER}, short=wrap_under_key("single"), replaces=True)
 )
-_CONTEXT = FilePath(remote=is_elsewhere)
+_CONTEXT = FilePath(remote=is_remote_context)
 _FILE = FilePath()
 _MODE = Converted(file_mode)
 
 
 def _file_mounts(folder: str) -> Listed:
     keys = {"source": TEXT, "target": TEXT, "uid": TEXT, "gid": TEXT, "mode": _MODE}
-    return Listed(Record(keys, short=wrap_under_key("source"), replaces=True), same=file_target(folder))
+    return Listed(Record(keys, short=wrap_under_key("source"), replaces=True), identity=file_target(folder))
 
 
 _HOOK = Record(
@@ -103,7 +103,7 @@ _BUILD = Record(
         "cache_from": WORDS,
         "cache_to": WORDS,
         "no_cache": FLAG,
-        "additional_contexts": Pairs(each=_CONTEXT),
+        "additional_contexts": Pairs(item_shape=_CONTEXT),
         "pull": FLAG,
         "extra_hosts": ExtraHosts(),
         "isolation": TEXT,
@@ -121,7 +121,7 @@ _BUILD = Record(
 
 _UPDATE = Record(
     {
-        "parallelism": WHOLE_SET,
+        "parallelism": INTEGER_SET,
         "delay": DURATION,
         "failure_action": TEXT,
         "monitor": DURATION,
@@ -135,33 +135,33 @@ _DEVICE_REQUEST = DeviceRequest(
 _DEPLOY = Record(
     {
         "mode": TEXT,
-        "replicas": WHOLE_SET,
+        "replicas": INTEGER_SET,
         "labels": PAIRS,
         "update_config": _UPDATE,
         "rollback_config": _UPDATE,
         "resources": Record(
             {
-                "limits": Record({"cpus": NUMBER, "memory": SIZE, "pids": WHOLE}),
+                "limits": Record({"cpus": NUMBER, "memory": SIZE, "pids": INTEGER}),
                 "reservations": Record(
                     {
                         "cpus": NUMBER,
                         "memory": SIZE,
                         "devices": Listed(_DEVICE_REQUEST),
                         "generic_resources": Listed(
-                            Record({"discrete_resource_spec": Record({"kind": TEXT, "value": WHOLE_SET})})
+                            Record({"discrete_resource_spec": Record({"kind": TEXT, "value": INTEGER_SET})})
                         ),
                     }
                 ),
             }
         ),
         "restart_policy": Record(
-            {"condition": TEXT, "delay": DURATION_SET, "max_attempts": WHOLE_SET, "window": DURATION_SET}
+            {"condition": TEXT, "delay": DURATION_SET, "max_attempts": INTEGER_SET, "window": DURATION_SET}
         ),
         "placement": Record(
             {
                 "constraints": WORDS,
                 "preferences": Listed(Record({"spread": TEXT})),
-                "max_replicas_per_node": WHOLE,
+                "max_replicas_per_node": INTEGER,
             }
         ),
         "endpoint_mode": TEXT,
@@ -204,8 +204,8 @@ SERVICE = Record(
         "develop": Record({"watch": Listed(_WATCH)}),
         "blkio_config": Record(
             {
-                "weight": WHOLE,
-                "weight_device": Listed(Record({"path": TEXT, "weight": WHOLE})),
+                "weight": INTEGER,
+                "weight_device": Listed(Record({"path": TEXT, "weight": INTEGER})),
                 "device_read_bps": _RATES,
                 "device_read_iops": _RATES,
                 "device_write_bps": _RATES,
@@ -216,15 +216,15 @@ SERVICE = Record(
         "cap_drop": TEXTS,
         "cgroup_parent": TEXT,
         "cgroup": _one_of("host", "private", ""),
-        "cpu_count": WHOLE,
+        "cpu_count": INTEGER,
         "cpu_percent": NUMBER,
         "cpu_period": CPU_TIME,
         "cpu_quota": CPU_TIME,
-        "cpu_rt_period": WHOLE,
-        "cpu_rt_runtime": WHOLE,
+        "cpu_rt_period": INTEGER,
+        "cpu_rt_runtime": INTEGER,
         "cpus": NUMBER,
         "cpuset": TEXT,
-        "cpu_shares": WHOLE,
+        "cpu_shares": INTEGER,
         "command": _COMMAND,
         "configs": _file_mounts(""),
         "container_name": TEXT,
@@ -237,7 +237,7 @@ SERVICE = Record(
         "device_cgroup_rules": WORDS,
         "devices": Listed(
             Device({"source": TEXT, "target": TEXT, "permissions": TEXT}, short=short_forms.device, replaces=True),
-            same=same_target,
+            identity=target_identity,
         ),
         "dns": ONE_OR_MORE,
         "dns_opt": TEXTS,
@@ -248,22 +248,22 @@ SERVICE = Record(
         "environment": ENVIRONMENT,
         "env_file": Listed(
             Record({"path": _FILE, "required": FLAG_SET, "format": TEXT}, short=wrap_under_key("path"), replaces=True),
-            one=True,
-            same=same_file,
+            accepts_single=True,
+            identity=env_file_identity,
         ),
         "expose": TEXTS,
         "extends": Record({"service": TEXT, "file": _FILE}, short=wrap_under_key("service"), required=("service",)),
         "external_links": TEXTS,
         "extra_hosts": ExtraHosts(),
         "group_add": TEXTS,
-        "gpus": Gpus(_DEVICE_REQUEST, one=True),
+        "gpus": Gpus(_DEVICE_REQUEST, accepts_single=True),
         "hostname": TEXT,
         "healthcheck": Record(
             {
                 "test": HealthTest(),
                 "timeout": DURATION_SET,
                 "interval": DURATION_SET,
-                "retries": WHOLE_SET,
+                "retries": INTEGER_SET,
                 "start_period": DURATION_SET,
                 "start_interval": DURATION_SET,
                 "disable": FLAG,
@@ -274,7 +274,7 @@ SERVICE = Record(
         "ipc": TEXT,
         "isolation": TEXT,
         "labels": PAIRS,
-        "label_file": Listed(_FILE, one=True),
+        "label_file": Listed(_FILE, accepts_single=True),
         "links": TEXTS,
         "logging": Logging({"driver": TEXT, "options": PAIRS}),
         "mem_limit": SIZE,
@@ -289,21 +289,21 @@ SERVICE = Record(
                 {
                     "aliases": TEXTS,
                     "driver_opts": PAIRS,
-                    "gw_priority": WHOLE,
+                    "gw_priority": INTEGER,
                     "interface_name": TEXT,
                     "ipv4_address": TEXT,
                     "ipv6_address": TEXT,
                     "link_local_ips": TEXTS,
                     "mac_address": TEXT,
-                    "priority": WHOLE,
+                    "priority": INTEGER,
                 }
             ),
             listed=_null_node,
         ),
         "oom_kill_disable": FLAG,
-        "oom_score_adj": WHOLE,
+        "oom_score_adj": INTEGER,
         "pid": TEXT,
-        "pids_limit": WHOLE,
+        "pids_limit": INTEGER,
         "platform": TEXT,
         "ports": Ports(
             Record(
@@ -319,7 +319,7 @@ SERVICE = Record(
                 always={"mode": "ingress", "protocol": "tcp"},
                 replaces=True,
             ),
-            same=same_port,
+            identity=port_identity,
         ),
         "privileged": FLAG,
         "pull_policy": TEXT,
@@ -327,9 +327,9 @@ SERVICE = Record(
         "read_only": FLAG,
         "restart": TEXT,
         "runtime": TEXT,
-        "scale": WHOLE_SET,
+        "scale": INTEGER_SET,
         "secrets": _file_mounts("/run/secrets"),
-        "security_opt": Listed(TEXT, same=full_text),
+        "security_opt": Listed(TEXT, identity=full_text),
         "shm_size": SIZE,
         "stdin_open": FLAG,
         "stop_grace_period": DURATION_SET,
@@ -353,13 +353,13 @@ SERVICE = Record(
                     "consistency": TEXT,
                     "bind": Record({"selinux": TEXT, "propagation": TEXT, "create_host_path": FLAG, "recursive": TEXT}),
                     "volume": Record({"labels": PAIRS, "nocopy": FLAG, "subpath": TEXT}),
-                    "tmpfs": Record({"size": SIZE, "mode": WHOLE}),
+                    "tmpfs": Record({"size": SIZE, "mode": INTEGER}),
                     "image": Record({"subpath": TEXT}),
                 },
                 short=short_forms.mount,
                 replaces=True,
             ),
-            same=same_target,
+            identity=target_identity,
         ),
         "volumes_from": TEXTS,
         "working_dir": TEXT,
@@ -410,7 +410,7 @@ _CONFIG = ExternalizableResource(
         "x-fairway": Extension(),
     }
 )
-_MODEL = Record({"name": TEXT, "model": TEXT, "context_size": WHOLE, "runtime_flags": WORDS})
+_MODEL = Record({"name": TEXT, "model": TEXT, "context_size": INTEGER, "runtime_flags": WORDS})
 _INCLUDE = Record(
     {"path": ONE_OR_MORE, "project_directory": TEXT, "env_file": ONE_OR_MORE}, short=wrap_under_key("path")
 )

@@ -211,7 +211,7 @@ class Loader:
         base_name = str(extends.value["service"].value)
         file_node = extends.get("file")
         if file_node is not None and file_node.value and file_node.value != file.path:
-            base_file = self.file(file_node.value, self.called(file_node.value), file_node, (*path, "file"))
+            base_file = self.file(file_node.value, self.display_name(file_node.value), file_node, (*path, "file"))
             if base_file is None:
                 return None
             file = base_file
@@ -278,11 +278,11 @@ class Loader:
             file_path = absolute(node.value, level.folder, self.home)
             if file_path in level.trail:
                 cycle = " -> ".join(
-                    self.called(name) for name in (*level.trail[level.trail.index(file_path) :], file_path)
+                    self.display_name(name) for name in (*level.trail[level.trail.index(file_path) :], file_path)
                 )
                 self.findings.refuse(node.place, path, f"leads back to itself: {cycle}")
                 return None
-            file = self.file(file_path, self.called(file_path), node, path)
+            file = self.file(file_path, self.display_name(file_path), node, path)
             if file is None:
                 return None
             files.append(file)
@@ -309,7 +309,7 @@ class Loader:
         for node in file_nodes:
             file = absolute(node.value, level.folder, self.home)
             variables |= read_variables(
-                self.findings, file, self.called(file), level.variables, variables, (node, path)
+                self.findings, file, self.display_name(file), level.variables, variables, (node, path)
             )
         return {**variables, **level.variables}
 
@@ -332,7 +332,7 @@ class Loader:
             )
         return root.with_entries(new_sections)
 
-    def called(self, path: str) -> str:
+    def display_name(self, path: str) -> str:
         """Returns the name of a file for use in messages."""
         return path.removeprefix(f"{self.here}/")
 

@@ -51,7 +51,7 @@ def collect(app: control_pb2.AppSpec, model: Model, diagnostics: Diagnostics) ->
             key_path.refuse("names a path at which the service mounts nothing")
 
 
-def settle_schedules(
+def remove_unmounted_volumes(
     app: control_pb2.AppSpec, mounts: Sequence[LocalMount], model: Model, diagnostics: Diagnostics
 ) -> None:
     """Removes the volumes that no service mounts.

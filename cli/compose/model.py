@@ -171,7 +171,7 @@ def _model(files: Sequence[File], found_files: finding.FoundFiles, choices: Choi
 
 def _load_file(path: str, found_files: finding.FoundFiles, loader: Loader) -> File | None:
     if path != finding.STANDARD_INPUT:
-        return loader.file(join_path(loader.here, path), loader.called(path))
+        return loader.file(join_path(loader.here, path), loader.display_name(path))
     pseudo_path = f"{found_files.folder}/{finding.STANDARD_INPUT}"
     try:
         text = encodings.decoded(sys.stdin.buffer.read(FILE_BYTES_MAX + 1), FILE_BYTES_MAX)
@@ -268,7 +268,7 @@ def _canonical_tree(
             key: implied.resolve_environment(service, key, variables, findings) for key, service in services.items()
         }
         root = root.with_entries({"services": Node(services, place)})
-    canonical_root = PROJECT.shown(root)
+    canonical_root = PROJECT.printed(root)
     assert canonical_root is not None
     if "services" not in canonical_root.value:
         canonical_root = canonical_root.with_entries({"services": Node({}, place)})

@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from cli.compose import model
-from cli.compose.local_mounts import collect, settle_schedules
+from cli.compose.local_mounts import collect, remove_unmounted_volumes
 from cli.compose.model import Choices, Model
 from cli.compose.problems import ComposeRefused
 from cli.compose.routes.importing import with_routes
@@ -72,7 +72,9 @@ def _may_be_local(loaded: Model, diagnostics: Diagnostics, problem: Problem) -> 
     if problem.path in diagnostics.unknown_keys:
         return False
     nodes = all_nodes(nearest(loaded.tree, problem.path))
-    return problem.path in diagnostics.missing_here or any(node.place in loaded.findings.with_unset for node in nodes)
+    return problem.path in diagnostics.missing_here or any(
+        node.place in loaded.findings.unset_variable_places for node in nodes
+    )
 
 
 def _new_diagnostics(loaded: Model) -> Diagnostics:
@@ -85,7 +87,7 @@ def _project(loaded: Model, diagnostics: Diagnostics | None = None) -> Project:
     app = read_app(loaded.data, diagnostics, loaded.values)
     mounts = list(collect(app, loaded, diagnostics))
     if not diagnostics.problems:  # else a mount may be missing only because it could not be read
-        settle_schedules(app, mounts, loaded, diagnostics)
+        remove_unmounted_volumes(app, mounts, loaded, diagnostics)
     for name, network in app.networks.items():
         if network.ipv6_wanted_line:  # the line of `enable_ipv6`, which a cluster without IPv6 names in its error
             network.ipv6_wanted_line = loaded.place(("networks", name, "enable_ipv6")).line

@@ -60,7 +60,7 @@ def integer(text: str) -> int:
     return int(text)
 
 
-def single(value: float) -> float:
+def round_to_float32(value: float) -> float:
     """Rounds to single precision as Compose does, choosing the shortest decimal form so that 1.1 stays 1.1."""
     try:
         (rounded,) = struct.unpack("f", struct.pack("f", value))

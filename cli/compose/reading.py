@@ -26,7 +26,7 @@ class Reading:
         self._keeps_variables = variables is None
 
     @cached_property
-    def again(self) -> Reading:
+    def without_interpolation(self) -> Reading:
         """Returns a context for values that are already interpolated, in which dollar signs are literal."""
         literal_reading = Reading(self.findings, self.folder, self.home, None)
         literal_reading._keeps_variables = False
@@ -35,7 +35,7 @@ class Reading:
     def refuse(self, node: Node, path: Path, message: str) -> None:
         self.findings.refuse(node.place, path, message)
 
-    def replaced(self, node: Node, path: Path) -> Node | None:
+    def interpolated(self, node: Node, path: Path) -> Node | None:
         """Interpolates a scalar's variables. Reports an error and returns None if that fails."""
         if self._variables is None or not isinstance(node.value, str) or "$" not in node.value:
             return node
@@ -48,7 +48,7 @@ class Reading:
         self.findings.count(Size(0, len(text)), place)
         return Node(text, place, text)
 
-    def is_open(self, node: Node) -> bool:
+    def has_variables(self, node: Node) -> bool:
         """Returns whether a scalar still contains variables, and so cannot be validated yet."""
         return self._keeps_variables and isinstance(node.value, str) and "$" in node.value
 

@@ -34,7 +34,7 @@ class Shape:
         if isinstance(value, list):
             items = [self.read(reading, child, (*path, index)) for index, child in enumerate(value)]
             return Node([child for child in items if child is not None], node.place)
-        return reading.replaced(node, path)
+        return reading.interpolated(node, path)
 
     def merged(self, old: Node, new: Node) -> Node:
         """Merges `new` over `old`. Both are in canonical form."""
@@ -46,7 +46,7 @@ class Shape:
             return Node([*old.value, *new.value], new.place)
         return new
 
-    def shown(self, node: Node) -> Node | None:
+    def printed(self, node: Node) -> Node | None:
         """Returns the value as Compose prints it, or None if Compose omits it."""
         return node
 
@@ -65,7 +65,7 @@ def _scalar(reading: Reading, node: Node, path: Path, expected: str) -> Node | N
     if not node.is_scalar:
         reading.refuse(node, path, f"must be {expected}, not a {'mapping' if node.is_mapping else 'list'}")
         return None
-    return None if node.value is None else reading.replaced(node, path)
+    return None if node.value is None else reading.interpolated(node, path)
 
 
 class _Scalar(Shape):
@@ -84,12 +84,12 @@ class Text(_Scalar):
         if scalar is None:
             return None
         text = scalar.value if isinstance(scalar.value, str) else scalar.text
-        if self.choices and text not in self.choices and not reading.is_open(scalar):
+        if self.choices and text not in self.choices and not reading.has_variables(scalar):
             reading.refuse(scalar, path, f"{text!r} is none of {', '.join(sorted(self.choices))}")
             return None
         return Node(text, scalar.place, text)
 
-    def shown(self, node: Node) -> Node | None:
+    def printed(self, node: Node) -> Node | None:
         return node if node.value else None
 
 
@@ -101,11 +101,11 @@ class FilePath(_Scalar):
 
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
         scalar = _TEXT.read(reading, node, path)
-        if scalar is None or reading.is_open(scalar) or self.remote(scalar.value):
+        if scalar is None or reading.has_variables(scalar) or self.remote(scalar.value):
             return scalar
         return reading.absolute(scalar)
 
-    def shown(self, node: Node) -> Node | None:
+    def printed(self, node: Node) -> Node | None:
         return node if node.value else None
 
 
@@ -121,7 +121,7 @@ class Converted(_Scalar):
 
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
         scalar = _scalar(reading, node, path, "one value")
-        if scalar is None or reading.is_open(scalar):
+        if scalar is None or reading.has_variables(scalar):
             return scalar
         try:
             return Node(self.convert(scalar.value), scalar.place, scalar.text)
@@ -129,7 +129,7 @@ class Converted(_Scalar):
             reading.refuse(scalar, path, str(error))
             return None
 
-    def shown(self, node: Node) -> Node | None:
+    def printed(self, node: Node) -> Node | None:
         return None if self.zero is not None and node.value == self.zero else node
 
 
@@ -145,7 +145,7 @@ def _to_integer(value: object) -> int:
 
 def _number(value: object) -> float:
     try:
-        return quantities.single(float(str(value)))
+        return quantities.round_to_float32(float(str(value)))
     except ValueError:
         raise ValueError(f"{value!r} is not a number") from None
 
@@ -163,8 +163,8 @@ def _duration(value: object) -> str:
 # The _SET variants keep false and 0 in the output, because those differ from an unset value.
 FLAG = Converted(_to_boolean, False)
 FLAG_SET = Converted(_to_boolean)
-WHOLE = Converted(_to_integer, 0)
-WHOLE_SET = Converted(_to_integer)
+INTEGER = Converted(_to_integer, 0)
+INTEGER_SET = Converted(_to_integer)
 NUMBER = Converted(_number, 0)
 SIZE = Converted(_size, "0")
 DURATION = Converted(_duration, "0s")
@@ -222,18 +222,18 @@ def before_equals(node: Node) -> str:
 class Listed(Shape):
     """Parses a list.
 
-    With `one`, a single value is accepted too. `same` returns an item's identity; of two items with the same identity,
-    the later wins.
+    With `accepts_single`, a single value is accepted too. `identity` returns an item's identity; of two items
+    with the same identity, the later wins.
     """
 
-    each: Shape
-    one: bool = False
-    same: Callable[[Node], str] | None = None
+    item_shape: Shape
+    accepts_single: bool = False
+    identity: Callable[[Node], str] | None = None
 
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
         if node.value is None:
             return None
-        if not node.is_list and not self.one:
+        if not node.is_list and not self.accepts_single:
             reading.refuse(node, path, "must be a list")
             return None
         items = node.value if node.is_list else [node]
@@ -244,35 +244,35 @@ class Listed(Shape):
 
     def items(self, reading: Reading, node: Node, path: Path) -> Sequence[Node]:
         """Parses one list item, which may expand to several."""
-        item = self.each.read(reading, node, path)
+        item = self.item_shape.read(reading, node, path)
         return [] if item is None else [item]
 
     def merged(self, old: Node, new: Node) -> Node:
         return self._distinct(Node([*old.value, *new.value], new.place))
 
-    def shown(self, node: Node) -> Node | None:
-        items = [shown_item for item in node.value if (shown_item := self.each.shown(item)) is not None]
+    def printed(self, node: Node) -> Node | None:
+        items = [shown_item for item in node.value if (shown_item := self.item_shape.printed(item)) is not None]
         return Node(items, node.place) if items else None
 
     def _distinct(self, node: Node) -> Node:
-        if self.same is None:
+        if self.identity is None:
             return node
         by_identity: dict[str, Node] = {}
         for item in node.value:
-            by_identity[self.same(item)] = item  # keeps the position of the first
+            by_identity[self.identity(item)] = item  # keeps the position of the first
         return node if len(by_identity) == len(node.value) else Node(list(by_identity.values()), node.place)
 
 
 class _TextKeptIfEmpty(Text):
     """Parses a string that is kept in the output even if empty."""
 
-    def shown(self, node: Node) -> Node | None:
+    def printed(self, node: Node) -> Node | None:
         return node
 
 
 WORDS = Listed(_TextKeptIfEmpty())
-TEXTS = Listed(_TextKeptIfEmpty(), same=before_equals)
-ONE_OR_MORE = Listed(_TextKeptIfEmpty(), one=True, same=before_equals)
+TEXTS = Listed(_TextKeptIfEmpty(), identity=before_equals)
+ONE_OR_MORE = Listed(_TextKeptIfEmpty(), accepts_single=True, identity=before_equals)
 
 
 @dataclass(frozen=True)
@@ -280,7 +280,7 @@ class Pairs(Shape):
     """Parses a mapping or a list of NAME=VALUE. A name without a value gets `missing`."""
 
     missing: str | None = ""
-    each: Shape = NUMBER_AS_TEXT
+    item_shape: Shape = NUMBER_AS_TEXT
 
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
         if node.value is None:
@@ -309,19 +309,19 @@ class Pairs(Shape):
         return Node(pairs, node.place)
 
     def _add(self, reading: Reading, pairs: dict[str, Node], key: str, node: Node, path: Path) -> None:
-        value = reading.replaced(node, path)
+        value = reading.interpolated(node, path)
         if value is not None:
             pairs[key] = self._value(reading, value, path)
 
     def _value(self, reading: Reading, node: Node, path: Path) -> Node:
         if node.value is None:
             return node if self.missing is None else text_node(self.missing, node.place)
-        return self.each.read(reading.again, node, path) or node
+        return self.item_shape.read(reading.without_interpolation, node, path) or node
 
     def merged(self, old: Node, new: Node) -> Node:
         return Node({**old.value, **new.value}, old.place)
 
-    def shown(self, node: Node) -> Node | None:
+    def printed(self, node: Node) -> Node | None:
         return node if node.value else None
 
 
@@ -363,26 +363,26 @@ class Record(Shape):
         if self.short is None or node.is_list:
             reading.refuse(node, path, "must be a mapping")
             return None
-        text = reading.replaced(node, path)
-        if text is not None and reading.is_open(text):
+        text = reading.interpolated(node, path)
+        if text is not None and reading.has_variables(text):
             return text
         long_form = text and self.short(reading, text, path)
         if long_form is None:
             return None
-        return self.read(reading.again, long_form, path)
+        return self.read(reading.without_interpolation, long_form, path)
 
     def merged(self, old: Node, new: Node) -> Node:
         if self.replaces or not (old.is_mapping and new.is_mapping):
             return new
         return merged_entries(old, new, lambda key: self.keys.get(key, ANYTHING))
 
-    def shown(self, node: Node) -> Node | None:
+    def printed(self, node: Node) -> Node | None:
         if not node.is_mapping:
             return node
         entries: dict[str, Node] = {}
         for key, shape in self.keys.items():
             value = node.value.get(key)
-            value = value and shape.shown(value)
+            value = value and shape.printed(value)
             if value is None and key in self.always:
                 value = node_of(self.always[key], node.place)
             if value is not None:
@@ -395,7 +395,7 @@ class Record(Shape):
 class NamedMapping(Shape):
     """Parses a mapping with user-chosen names as keys. `listed` supplies the value of a name given in list form."""
 
-    each: Shape
+    item_shape: Shape
     listed: Callable[[Place], Node] | None = None
     keeps_empty: bool = True  # whether names without a value are kept
 
@@ -405,7 +405,7 @@ class NamedMapping(Shape):
         entries: dict[str, Node] = {}
         if node.is_mapping:
             for key, child in node.value.items():
-                value = child if child.value is None else self.each.read(reading, child, (*path, key))
+                value = child if child.value is None else self.item_shape.read(reading, child, (*path, key))
                 if value is not None and (self.keeps_empty or value.value is not None):
                     entries[key] = value
         elif node.is_list and self.listed is not None:
@@ -425,12 +425,12 @@ class NamedMapping(Shape):
             if previous is None or previous.value is None:
                 entries[key] = child
             elif child.value is not None:
-                entries[key] = self.each.merged(previous, child)
+                entries[key] = self.item_shape.merged(previous, child)
         return Node(entries, old.place)
 
-    def shown(self, node: Node) -> Node | None:
+    def printed(self, node: Node) -> Node | None:
         entries = {
-            key: child if child.value is None else self.each.shown(child) or Node({}, child.place)
+            key: child if child.value is None else self.item_shape.printed(child) or Node({}, child.place)
             for key, child in node.value.items()
         }
         return Node(entries, node.place) if entries else None

@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from cli.compose import short_forms
 from cli.compose.reading import Reading
 from cli.compose.shapes import (
+    INTEGER,
+    INTEGER_SET,
     NUMBER_AS_TEXT,
-    WHOLE,
-    WHOLE_SET,
     Converted,
     Listed,
     Pairs,
@@ -32,7 +32,7 @@ TEXT = Text()
 
 def integer_or_text(value: object) -> object:
     try:
-        return WHOLE.convert(value)
+        return INTEGER.convert(value)
     except ValueError:
         return str(value)
 
@@ -49,7 +49,7 @@ def file_mode(value: object) -> str:
         raise ValueError(f'{value!r} is not a file mode; write it like "0440"') from None
 
 
-def is_elsewhere(text: str) -> bool:
+def is_remote_context(text: str) -> bool:
     """Returns whether a build context is something other than a local folder."""
     return "://" in text or text.startswith(("git@", "service:", "github.com/"))
 
@@ -63,7 +63,7 @@ class Ports(Listed):
         text = TEXT.read(reading, node, path)
         if text is None:
             return []
-        if reading.is_open(text):
+        if reading.has_variables(text):
             return [text]
         try:
             return [node_of(port, text.place) for port in short_forms.ports(text.value)]
@@ -72,7 +72,7 @@ class Ports(Listed):
             return []
 
 
-def same_port(node: Node) -> str:
+def port_identity(node: Node) -> str:
     """Returns a port entry's identity, by which duplicates are found."""
     if node.is_scalar:
         return str(node.value)
@@ -95,7 +95,7 @@ class Mount(Record):
         if target is not None and target.value:
             mount = mount.with_entries({"target": text_node(clean(target.value), target.place)})
         kind = mount.get("type")
-        if source is not None and kind is not None and kind.value == "bind" and not reading.is_open(source):
+        if source is not None and kind is not None and kind.value == "bind" and not reading.has_variables(source):
             mount = mount.with_entries({"source": reading.absolute(source)})
         return mount
 
@@ -117,13 +117,13 @@ class Device(Record):
         return device.with_entries({"target": source})
 
 
-def same_target(node: Node) -> str:
+def target_identity(node: Node) -> str:
     """Returns a mount's or device's identity, which is its target."""
     target = node.get("target") if node.is_mapping else node
     return str(target.value) if target is not None else ""
 
 
-def same_file(node: Node) -> str:
+def env_file_identity(node: Node) -> str:
     """Returns the identity of an `env_file` entry, which includes its spelling.
 
     Compose reads a file again if its path is spelled differently, and the later read takes precedence.
@@ -177,7 +177,7 @@ class ExtraHosts(Shape):
     def merged(self, old: Node, new: Node) -> Node:
         return _deduplicate([*old.value, *new.value], new.place)
 
-    def shown(self, node: Node) -> Node | None:
+    def printed(self, node: Node) -> Node | None:
         return Node(sorted(node.value, key=full_text), node.place) if node.value else None
 
 
@@ -188,14 +188,14 @@ def _deduplicate(items: Sequence[Node], place: Place) -> Node:
 class Ulimit(Record):
     """Parses a ulimit. A single number given for both limits is also printed as a single number."""
 
-    def shown(self, node: Node) -> Node | None:
+    def printed(self, node: Node) -> Node | None:
         single = node.get("single")
-        return single if single is not None and single.value else super().shown(node)
+        return single if single is not None and single.value else super().printed(node)
 
 
 class Gpus(Listed):
     def items(self, reading: Reading, node: Node, path: Path) -> list[Node]:
-        text = reading.replaced(node, path) if node.is_scalar else None
+        text = reading.interpolated(node, path) if node.is_scalar else None
         if text is None:
             return list(super().items(reading, node, path))
         # The only scalar that Compose accepts here is "all".
@@ -205,17 +205,17 @@ class Gpus(Listed):
 @dataclass(frozen=True)
 class DeviceCount(Shape):
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
-        count = reading.replaced(node, path) if node.is_scalar else node
-        return count and (node_of(-1, node.place) if count.value == "all" else WHOLE_SET.read(reading, count, path))
+        count = reading.interpolated(node, path) if node.is_scalar else node
+        return count and (node_of(-1, node.place) if count.value == "all" else INTEGER_SET.read(reading, count, path))
 
 
 class DeviceRequest(Record):
     """Parses a device request, which defaults to all devices if it has neither a count nor ids."""
 
-    def shown(self, node: Node) -> Node | None:
+    def printed(self, node: Node) -> Node | None:
         if "count" not in node.value and "device_ids" not in node.value:
             node = node.with_entries({"count": node_of(-1, node.place)})
-        return super().shown(node)
+        return super().printed(node)
 
 
 class Extension(Shape):
@@ -265,7 +265,9 @@ class AddressPools(Listed):
         for pool in [*old.value, *new.value]:
             subnet = pool.get("subnet")
             key = str(subnet.value) if subnet is not None else ""
-            pools_by_subnet[key] = self.each.merged(pools_by_subnet[key], pool) if key in pools_by_subnet else pool
+            pools_by_subnet[key] = (
+                self.item_shape.merged(pools_by_subnet[key], pool) if key in pools_by_subnet else pool
+            )
         return Node(list(pools_by_subnet.values()), new.place)
 
 
@@ -276,7 +278,7 @@ class ProviderOptions(Shape):
     def read(self, reading: Reading, node: Node, path: Path) -> Node | None:
         if not node.is_mapping:
             return None
-        shape = Listed(NUMBER_AS_TEXT, one=True)
+        shape = Listed(NUMBER_AS_TEXT, accepts_single=True)
         options = {key: shape.read(reading, child, (*path, key)) for key, child in node.value.items()}
         return Node({key: child for key, child in options.items() if child is not None}, node.place)
 
@@ -312,7 +314,7 @@ class VolumeOptions(Pairs):
             or device is None
             or mount_options is None
             or mount_options.value != "bind"
-            or reading.is_open(device)
+            or reading.has_variables(device)
         ):
             return options
         return options.with_entries({"device": reading.absolute(device)})

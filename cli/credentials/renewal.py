@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 RENEW_SECONDS_MAX = 5.0
 
 
-def question(pem: Mapping[str, bytes]) -> GetContextRequest:
+def context_request(pem: Mapping[str, bytes]) -> GetContextRequest:
     """Returns the GetContext request, which tells the voter what certificate and CA the context has."""
     return GetContextRequest(certificate_pem=pem["certificate"], ca_sha256=hashlib.sha256(pem["ca"]).digest())
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from cli.printing.humanize import exact_duration
 
-Part = dict[str, Any]  # a JSON object from Docker's API, or a mapping in a Compose file
+JsonObject = dict[str, Any]  # a JSON object from Docker's API, or a mapping in a Compose file
 
 
 @dataclass(frozen=True)
@@ -26,11 +26,11 @@ class App:
 
     name: str
     origin: str  # a description, such as "the stack shop"
-    services: dict[str, Part] = field(default_factory=dict)
-    networks: dict[str, Part] = field(default_factory=dict)
-    volumes: dict[str, Part] = field(default_factory=dict)
-    configs: dict[str, Part] = field(default_factory=dict)
-    secrets: dict[str, Part] = field(default_factory=dict)
+    services: dict[str, JsonObject] = field(default_factory=dict)
+    networks: dict[str, JsonObject] = field(default_factory=dict)
+    volumes: dict[str, JsonObject] = field(default_factory=dict)
+    configs: dict[str, JsonObject] = field(default_factory=dict)
+    secrets: dict[str, JsonObject] = field(default_factory=dict)
     files: dict[str, bytes] = field(default_factory=dict)
     variables: dict[str, str] = field(default_factory=dict)  # secret values extracted from the services' settings
     preparations: dict[str, list[str]] = field(default_factory=dict)  # by purpose; run before the old app stops
@@ -58,7 +58,7 @@ def name_of(text: str) -> str:
     return re.sub(r"[^a-z0-9_-]+", "-", text.lower()).strip("-_")[:63].rstrip("-_") or "app"
 
 
-def put(mapping: Part, **entries: Any) -> None:
+def put_non_empty(mapping: JsonObject, **entries: Any) -> None:
     """Adds the non-empty entries to `mapping`. Empty values are Docker's defaults."""
     mapping.update({name: value for name, value in entries.items() if value not in (None, "", [], {}, 0, False)})
 

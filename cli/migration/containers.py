@@ -13,11 +13,11 @@ from dataclasses import dataclass
 from typing import Any
 
 from cli.migration import mounts, volumes
-from cli.migration.app import App, Copy, Part, cpus, duration, escaped, name_of, put, size
+from cli.migration.app import App, Copy, JsonObject, cpus, duration, escaped, name_of, put_non_empty, size
 from cli.migration.docker_api import Docker
 from cli.migration.hidden_values import arguments, environment
-from cli.migration.parts import Parts, without_namespaces
-from cli.migration.service_parts import healthcheck, image_of, logging, ulimits, unknown
+from cli.migration.resource_owners import ResourceOwners, without_namespaces
+from cli.migration.service_settings import healthcheck, image_of, logging, note_unhandled_settings, ulimits
 
 PROJECT = "com.docker.compose.project"
 _LABEL = "com.docker.compose."
@@ -43,10 +43,10 @@ class Host:
     """Holds a Docker host's state. `containers` and `images` (by id) are the full results of inspecting each."""
 
     name: str
-    containers: list[Part]
-    images: dict[str, Part]
-    networks: list[Part]
-    volumes: Part
+    containers: list[JsonObject]
+    images: dict[str, JsonObject]
+    networks: list[JsonObject]
+    volumes: JsonObject
     files_here: bool = False  # whether its files are on this machine, at the same paths
 
     @classmethod
@@ -70,7 +70,7 @@ class Host:
 def apps_of(host: Host, digests: bool = False) -> list[App]:
     """Returns the apps sorted by name, with a note for each stopped service. `digests` pins images by digest."""
     converter = _Converter(host, digests)
-    by_service: dict[tuple[str, str], list[Part]] = {}
+    by_service: dict[tuple[str, str], list[JsonObject]] = {}
     for container in sorted(host.containers, key=lambda container: str(container["Name"])):
         labels = container["Config"]["Labels"]
         if labels.get(f"{_LABEL}oneoff", "False") != "True" and f"{_LABEL}service" in labels:
@@ -87,8 +87,8 @@ class _Converter:
         self._data_host = mounts.DataHost(host.name, True, host.files_here)
         self._network_by_name = {network["Name"]: network for network in host.networks}
         self._drivers = volumes.drivers(host.volumes)
-        self._volumes = Parts()
-        self._networks = Parts()
+        self._volumes = ResourceOwners()
+        self._networks = ResourceOwners()
         self.apps: dict[str, App] = {}
         for container in host.containers:
             app = name_of(container["Config"]["Labels"][PROJECT])
@@ -98,7 +98,7 @@ class _Converter:
             for name in container["NetworkSettings"]["Networks"]:
                 self._networks.used(name, app, (self._network_by_name.get(name) or {}).get("Labels"))
 
-    def service(self, project: str, service: str, containers: list[Part]) -> None:
+    def service(self, project: str, service: str, containers: list[JsonObject]) -> None:
         app = self.apps.setdefault(name_of(project), App(name_of(project), f"the Compose project {project}"))
         key = name_of(service)
         running = [container for container in containers if container["State"]["Running"]]
@@ -118,7 +118,7 @@ class _Converter:
         image = (self._host.images.get(first["Image"]) or {}).get("Config") or {}
         from_registry = (self._host.images.get(first["Image"]) or {}).get("RepoDigests") or []
         digest = from_registry[0].partition("@")[2] if from_registry and self._digests else ""
-        compose_service: Part = {"image": image_of(config["Image"], digest=digest)}
+        compose_service: JsonObject = {"image": image_of(config["Image"], digest=digest)}
         name = first["Name"].lstrip("/")
         if len(running) == 1 and name != key and not re.fullmatch(rf".*[-_]{re.escape(service)}[-_]\d+", name):
             compose_service["container_name"] = name
@@ -130,14 +130,14 @@ class _Converter:
         self._add_networks(app, key, compose_service, first, service)
         published = settings.get("PortBindings") or {}
         exposed = sorted(set(config.get("ExposedPorts") or {}) - set(image.get("ExposedPorts") or {}) - set(published))
-        put(compose_service, ports=_ports(published), expose=[port.removesuffix("/tcp") for port in exposed])
-        put(compose_service, depends_on=_dependencies(config["Labels"].get(f"{_LABEL}depends_on", "")))
-        put(compose_service, restart=_restart(app, key, settings.get("RestartPolicy") or {}))
-        put(compose_service, deploy=_deploy(settings, len(running)))
+        put_non_empty(compose_service, ports=_ports(published), expose=[port.removesuffix("/tcp") for port in exposed])
+        put_non_empty(compose_service, depends_on=_dependencies(config["Labels"].get(f"{_LABEL}depends_on", "")))
+        put_non_empty(compose_service, restart=_restart(app, key, settings.get("RestartPolicy") or {}))
+        put_non_empty(compose_service, deploy=_deploy(settings, len(running)))
         if not from_registry:
             app.prepare("Images that no registry has", f"docker save {compose_service['image']} | fairway image load -")
 
-    def _note_compose_file(self, app: App, labels: Part) -> None:
+    def _note_compose_file(self, app: App, labels: JsonObject) -> None:
         if files := labels.get(f"{_LABEL}project.config_files"):
             app.note(
                 f"The project's own Compose file is {files.replace(',', ', ')}. `fairway deploy` reads it too. If you "
@@ -145,7 +145,7 @@ class _Converter:
             )
 
     def _add_process_settings(
-        self, app: App, key: str, compose_service: Part, config: Part, image: Part, identifier: str
+        self, app: App, key: str, compose_service: JsonObject, config: JsonObject, image: JsonObject, identifier: str
     ) -> None:
         """Adds the process settings that differ from the image's defaults."""
 
@@ -157,7 +157,7 @@ class _Converter:
         }
         hostname = config.get("Hostname") or ""
         entrypoint = overridden("Entrypoint")
-        put(
+        put_non_empty(
             compose_service,
             entrypoint=arguments(app, key, entrypoint),
             command=arguments(app, key, config.get("Cmd") if entrypoint else overridden("Cmd")),
@@ -174,8 +174,8 @@ class _Converter:
             labels={name: escaped(value) for name, value in without_namespaces(labels, _PREFIXES).items()},
         )
 
-    def _add_host_settings(self, app: App, key: str, compose_service: Part, settings: Part) -> None:
-        put(
+    def _add_host_settings(self, app: App, key: str, compose_service: JsonObject, settings: JsonObject) -> None:
+        put_non_empty(
             compose_service,
             privileged=settings.get("Privileged"),
             read_only=settings.get("ReadonlyRootfs"),
@@ -206,11 +206,13 @@ class _Converter:
         non_default_settings = {
             name: value for name, value in settings.items() if value not in _HOST_CONFIG_DEFAULTS.get(name, ())
         }
-        unknown(app, key, non_default_settings, _KEYS.split())
+        note_unhandled_settings(app, key, non_default_settings, _KEYS.split())
         if settings.get("Links"):
             app.note(f"{key} has `links`, which are not needed: services of an app reach each other by name.")
 
-    def _add_mounts(self, app: App, key: str, compose_service: Part, container: Part, image: Part) -> None:
+    def _add_mounts(
+        self, app: App, key: str, compose_service: JsonObject, container: JsonObject, image: JsonObject
+    ) -> None:
         for target, options in sorted((container["HostConfig"].get("Tmpfs") or {}).items()):
             compose_service.setdefault("tmpfs", []).append(f"{target}:{options}" if options else target)
         for mount in sorted(container.get("Mounts") or (), key=lambda mount: str(mount["Destination"])):
@@ -234,7 +236,7 @@ class _Converter:
             else:
                 self._add_volume(app, compose_service, mount, read_only)
 
-    def _add_volume(self, app: App, compose_service: Part, mount: Part, read_only: bool) -> None:
+    def _add_volume(self, app: App, compose_service: JsonObject, mount: JsonObject, read_only: bool) -> None:
         name = mount["Name"]
         driver = self._drivers.get(name, (mount.get("Driver") or "", {}))
         remote = volumes.remote(app, *driver)
@@ -250,14 +252,14 @@ class _Converter:
             command = volumes.archive_of(app, name, *driver)
             app.copies.append(Copy(volume, f"the volume {name} on {self._host.name}", command))
 
-    def _add_secret(self, app: App, compose_service: Part, source: str, target: str) -> None:
+    def _add_secret(self, app: App, compose_service: JsonObject, source: str, target: str) -> None:
         key = posixpath.basename(target)
         full_name = f"{app.name}_{key}"
         app.secrets[key] = {"external": True, "name": full_name}
         compose_service.setdefault("secrets", []).append(key)
         app.prepare("Secrets", f"fairway secret create {full_name} {shlex.quote(source)}")
 
-    def _add_copied_secrets(self, app: App, compose_service: Part, container: Part) -> None:
+    def _add_copied_secrets(self, app: App, compose_service: JsonObject, container: JsonObject) -> None:
         """Adds the secrets that Compose copied into the container from variables.
 
         They are not mounts, so they can only be found through references to /run/secrets.
@@ -280,7 +282,9 @@ class _Converter:
                 "which other services have them."
             )
 
-    def _add_networks(self, app: App, key: str, compose_service: Part, container: Part, service: str) -> None:
+    def _add_networks(
+        self, app: App, key: str, compose_service: JsonObject, container: JsonObject, service: str
+    ) -> None:
         mode = container["HostConfig"].get("NetworkMode") or ""
         if mode in ("host", "none"):
             compose_service["network_mode"] = mode
@@ -293,11 +297,11 @@ class _Converter:
             )
             return
         default_aliases = {key, service, container["Id"][:12], container["Name"].lstrip("/")}
-        attachments: dict[str, Part] = {}
+        attachments: dict[str, JsonObject] = {}
         for name, endpoint in sorted(container["NetworkSettings"]["Networks"].items()):
             network = self._network_by_name.get(name) or {}
-            definition: Part = {}
-            put(
+            definition: JsonObject = {}
+            put_non_empty(
                 definition,
                 internal=network.get("Internal"),
                 labels=without_namespaces(network.get("Labels"), _PREFIXES),
@@ -310,12 +314,12 @@ class _Converter:
                 app.note(f"{key} had the fixed address {endpoint['IPAddress']}. Use its name instead.")
         attachments = {name: entry if entry["aliases"] else {} for name, entry in attachments.items()}
         if attachments.keys() != {"default"} or any(attachments.values()):
-            put(compose_service, networks=attachments if any(attachments.values()) else list(attachments))
+            put_non_empty(compose_service, networks=attachments if any(attachments.values()) else list(attachments))
         if app.networks.get("default") == {}:
             del app.networks["default"]
 
 
-def _ports(bindings: Part) -> list[str]:
+def _ports(bindings: JsonObject) -> list[str]:
     """Converts Docker's port bindings, keyed like `80/tcp`, to Compose's short form."""
     ports = []
     for port, host_bindings in sorted(bindings.items(), key=lambda binding: int(binding[0].partition("/")[0])):
@@ -329,7 +333,7 @@ def _ports(bindings: Part) -> list[str]:
     return list(dict.fromkeys(ports))
 
 
-def _dependencies(label: str) -> list[str] | dict[str, Part]:
+def _dependencies(label: str) -> list[str] | dict[str, JsonObject]:
     """Parses Compose's depends_on label, such as "db:service_healthy:false,cache:service_started:false"."""
     conditions = {}
     for entry in filter(None, label.split(",")):
@@ -340,22 +344,22 @@ def _dependencies(label: str) -> list[str] | dict[str, Part]:
     return {name: {"condition": condition} for name, condition in conditions.items()}
 
 
-def _restart(app: App, key: str, policy: Part) -> str | None:
+def _restart(app: App, key: str, policy: JsonObject) -> str | None:
     if policy.get("Name") == "on-failure":
         count = policy.get("MaximumRetryCount")
         return f"on-failure:{count}" if count else "on-failure"
     return None  # use Fairway's default, which always restarts
 
 
-def _deploy(settings: Part, replicas: int) -> Part:
-    limits: Part = {}
-    reservations: Part = {}
-    put(
+def _deploy(settings: JsonObject, replicas: int) -> JsonObject:
+    limits: JsonObject = {}
+    reservations: JsonObject = {}
+    put_non_empty(
         limits, cpus=cpus(settings.get("NanoCpus")), memory=size(settings.get("Memory")), pids=settings.get("PidsLimit")
     )
-    put(reservations, memory=size(settings.get("MemoryReservation")))
-    resources: Part = {}
-    put(resources, limits=limits, reservations=reservations)
-    deploy: Part = {}
-    put(deploy, replicas=replicas if replicas != 1 else None, resources=resources)
+    put_non_empty(reservations, memory=size(settings.get("MemoryReservation")))
+    resources: JsonObject = {}
+    put_non_empty(resources, limits=limits, reservations=reservations)
+    deploy: JsonObject = {}
+    put_non_empty(deploy, replicas=replicas if replicas != 1 else None, resources=resources)
     return deploy

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from cli.migration.app import App, Copy, Part, escaped, name_of, put
+from cli.migration.app import App, Copy, JsonObject, escaped, name_of, put_non_empty
 
 DOCKER_SOCKETS = frozenset({"/var/run/docker.sock", "/run/docker.sock"})
 # System paths stay bind mounts: a container that mounts one wants it from whichever host it runs on.
@@ -55,7 +55,12 @@ Archive = Callable[[str], str]  # wraps a tar command so that it runs once the f
 
 
 def bind(
-    app: App, service: str, compose_service: Part, mount: tuple[str, str, bool], data_host: DataHost, archive: Archive
+    app: App,
+    service: str,
+    compose_service: JsonObject,
+    mount: tuple[str, str, bool],
+    data_host: DataHost,
+    archive: Archive,
 ) -> None:
     """Converts a bind mount, given as (source, target, read-only), and adds it to the service."""
     source, target, read_only = mount
@@ -87,7 +92,9 @@ def allow(app: App, arguments: str) -> None:
     app.prepare("Permissions on the hosts", f"fairway allow {arguments}")
 
 
-def _add_file(app: App, service: str, compose_service: Part, mount: tuple[str, str, bool], data_host: DataHost) -> None:
+def _add_file(
+    app: App, service: str, compose_service: JsonObject, mount: tuple[str, str, bool], data_host: DataHost
+) -> None:
     source, target, read_only = mount
     name = posixpath.basename(source)
     key = name_of(name.partition(".")[0] or name)
@@ -130,19 +137,19 @@ def _short_form(source: str, target: str, read_only: bool) -> str:
     return escaped(f"{source}:{target}{':ro' if read_only else ''}")
 
 
-def add_tmpfs(compose_service: Part, target: str, size_bytes: int, mode: int) -> None:
+def add_tmpfs(compose_service: JsonObject, target: str, size_bytes: int, mode: int) -> None:
     """Adds a tmpfs mount, in the long form if it has a size or mode."""
     if not size_bytes and not mode:
         compose_service.setdefault("tmpfs", []).append(target)
         return
-    tmpfs: Part = {}
-    put(tmpfs, size=size_bytes, mode=mode)
+    tmpfs: JsonObject = {}
+    put_non_empty(tmpfs, size=size_bytes, mode=mode)
     compose_service.setdefault("volumes", []).append({"type": "tmpfs", "target": target, "tmpfs": tmpfs})
 
 
-def named_volume(source: str, target: str, read_only: bool, no_copy: bool) -> str | Part:
+def named_volume(source: str, target: str, read_only: bool, no_copy: bool) -> str | JsonObject:
     if not no_copy:
         return _short_form(source, target, read_only)
-    mount: Part = {"type": "volume", "source": source, "target": target}
-    put(mount, read_only=read_only)
+    mount: JsonObject = {"type": "volume", "source": source, "target": target}
+    put_non_empty(mount, read_only=read_only)
     return mount | {"volume": {"nocopy": True}}

@@ -14,11 +14,18 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from cli.migration import mounts, volumes
-from cli.migration.app import App, Copy, Part, duration, escaped, name_of, put
+from cli.migration.app import App, Copy, JsonObject, duration, escaped, name_of, put_non_empty
 from cli.migration.docker_api import Docker
 from cli.migration.hidden_values import arguments, environment
-from cli.migration.parts import Parts, without_namespaces
-from cli.migration.service_parts import check_templates, healthcheck, image_of, logging, ulimits, unknown
+from cli.migration.resource_owners import ResourceOwners, without_namespaces
+from cli.migration.service_settings import (
+    check_templates,
+    healthcheck,
+    image_of,
+    logging,
+    note_unhandled_settings,
+    ulimits,
+)
 from cli.migration.swarm_deploy import PREFIXES, deploy_of, ports_of
 from spec.templates import placeholders_in
 
@@ -36,14 +43,14 @@ _TASK_KEYS = "ContainerSpec Resources RestartPolicy Placement ForceUpdate Runtim
 class Swarm:
     """Holds the API responses of a Swarm manager."""
 
-    info: Part
-    services: list[Part]
-    tasks: list[Part]
-    nodes: list[Part]
-    networks: list[Part]
-    configs: list[Part]
-    images: list[Part]
-    volumes: Part  # only the queried host's
+    info: JsonObject
+    services: list[JsonObject]
+    tasks: list[JsonObject]
+    nodes: list[JsonObject]
+    networks: list[JsonObject]
+    configs: list[JsonObject]
+    images: list[JsonObject]
+    volumes: JsonObject  # only the queried host's
 
     @classmethod
     def read(cls, docker: Docker) -> Swarm | None:
@@ -52,7 +59,7 @@ class Swarm:
         if not (info.get("Swarm") or {}).get("ControlAvailable"):
             return None
         kinds = ("services", "tasks", "nodes", "networks", "configs")
-        lists: dict[str, list[Part]] = {kind: docker.get(f"/{kind}") or [] for kind in kinds}
+        lists: dict[str, list[JsonObject]] = {kind: docker.get(f"/{kind}") or [] for kind in kinds}
         images = docker.get("/images/json") or []
         volumes = docker.get("/volumes") or {}
         return cls(info=info, images=images, volumes=volumes, **lists)
@@ -79,8 +86,8 @@ class _Converter:
         }
         self._local_images = {tag for image in swarm.images for tag in image["RepoTags"] or ()} - self._registry_images
         self._drivers = volumes.drivers(swarm.volumes)
-        self._volumes = Parts()
-        self._networks = Parts()
+        self._volumes = ResourceOwners()
+        self._networks = ResourceOwners()
         self._mentioned_words = _words_in_settings(swarm)
         self.apps: dict[str, App] = {}
         for service in swarm.services:
@@ -93,16 +100,16 @@ class _Converter:
                 self._networks.used(network["Name"], app, network.get("Labels"))
 
     @staticmethod
-    def _app_name(spec: Part) -> str:
+    def _app_name(spec: JsonObject) -> str:
         return name_of((spec.get("Labels") or {}).get(STACK) or spec["Name"])
 
-    def _network_entries(self, spec: Part) -> Iterator[Part]:
+    def _network_entries(self, spec: JsonObject) -> Iterator[JsonObject]:
         for target in spec["TaskTemplate"].get("Networks") or spec.get("Networks") or ():
             network = self._network_by_id.get(target["Target"])
             if network is not None and not network.get("Ingress"):
                 yield network | {"Aliases": target.get("Aliases") or []}
 
-    def service(self, service: Part) -> None:
+    def service(self, service: JsonObject) -> None:
         spec = service["Spec"]
         stack = (spec.get("Labels") or {}).get(STACK, "")
         app_name = self._app_name(spec)
@@ -117,24 +124,24 @@ class _Converter:
             return
         digest = container["Image"].partition("@")[2] if self._digests else ""
         as_typed = (spec.get("Labels") or {}).get("com.docker.stack.image", "")
-        compose_service: Part = {"image": image_of(container["Image"], as_typed, digest=digest)}
+        compose_service: JsonObject = {"image": image_of(container["Image"], as_typed, digest=digest)}
         app.services[key] = compose_service
         self._add_container_settings(app, key, compose_service, container)
         self._add_mounts(app, key, compose_service, service)
         self._add_configs_and_secrets(app, key, compose_service, service)
         self._add_networks(app, key, compose_service, spec)
-        put(compose_service, ports=ports_of(service))
-        put(compose_service, logging=logging(app, key, task.get("LogDriver")))
-        put(compose_service, deploy=deploy_of(app, key, spec, self._swarm.nodes))
-        unknown(app, key, task, _TASK_KEYS.split())
-        unknown(app, key, container, _CONTAINER_KEYS.split())
+        put_non_empty(compose_service, ports=ports_of(service))
+        put_non_empty(compose_service, logging=logging(app, key, task.get("LogDriver")))
+        put_non_empty(compose_service, deploy=deploy_of(app, key, spec, self._swarm.nodes))
+        note_unhandled_settings(app, key, task, _TASK_KEYS.split())
+        note_unhandled_settings(app, key, container, _CONTAINER_KEYS.split())
         check_templates(app, key, container)
         self._add_image_transfer(app, compose_service["image"].partition("@")[0], service)
         self._add_lifecycle_commands(app, spec)
 
-    def _add_container_settings(self, app: App, key: str, compose_service: Part, container: Part) -> None:
+    def _add_container_settings(self, app: App, key: str, compose_service: JsonObject, container: JsonObject) -> None:
         dns = container.get("DNSConfig") or {}
-        put(
+        put_non_empty(
             compose_service,
             entrypoint=arguments(app, key, container.get("Command")),
             command=arguments(app, key, container.get("Args")),
@@ -165,7 +172,7 @@ class _Converter:
         if any((container.get("Privileges") or {}).values()):
             app.note(f"{key} has SELinux or Windows credential settings, which Fairway does not support.")
 
-    def _data_host(self, service: Part) -> tuple[mounts.DataHost, list[str]]:
+    def _data_host(self, service: JsonObject) -> tuple[mounts.DataHost, list[str]]:
         """Returns the host of the first running task, and the names of the service's other hosts."""
         tasks = [task for task in self._swarm.tasks if task["ServiceID"] == service["ID"] and task.get("NodeID")]
         tasks.sort(key=lambda task: (task["Status"]["State"] != "running", task.get("Slot", 0), task["NodeID"]))
@@ -174,7 +181,7 @@ class _Converter:
         names = [self._hosts.get(node, node) for node in nodes]
         return mounts.DataHost(names[0], nodes[0] == self._local_node_id, readable=False), names[1:]
 
-    def _add_mounts(self, app: App, key: str, compose_service: Part, service: Part) -> None:
+    def _add_mounts(self, app: App, key: str, compose_service: JsonObject, service: JsonObject) -> None:
         data_host, other_hosts = self._data_host(service)
         name = service["Spec"]["Name"]
         wait_command = _WAIT_UNTIL_STOPPED.format(f"label=com.docker.swarm.service.name={name}")
@@ -241,7 +248,7 @@ class _Converter:
                 f"{source}. Here it is one volume on one host, with the data from {data_host.host}."
             )
 
-    def _add_configs_and_secrets(self, app: App, key: str, compose_service: Part, service: Part) -> None:
+    def _add_configs_and_secrets(self, app: App, key: str, compose_service: JsonObject, service: JsonObject) -> None:
         container = service["Spec"]["TaskTemplate"]["ContainerSpec"]
         for reference in container.get("Configs") or ():
             if reference.get("File") is None:
@@ -264,7 +271,7 @@ class _Converter:
             name = _without_app_prefix(app.name, reference["SecretName"])
             full_name = reference["SecretName"]
             app.secrets[name] = {"external": True} | ({"name": full_name} if name != full_name else {})
-            target: Part = reference.get("File") or {"Name": name}
+            target: JsonObject = reference.get("File") or {"Name": name}
             compose_service.setdefault("secrets", []).append(_file_mount_entry(name, target, name))
             path = posixpath.join("/run/secrets", target["Name"])
             find_container = (
@@ -275,16 +282,16 @@ class _Converter:
             if not any(line.endswith(f" fairway secret create {full_name} -") for line in commands):
                 app.prepare("Secrets", f"{read_command} | fairway secret create {full_name} -")
 
-    def _add_networks(self, app: App, key: str, compose_service: Part, spec: Part) -> None:
-        attachments: dict[str, Part] = {}
+    def _add_networks(self, app: App, key: str, compose_service: JsonObject, spec: JsonObject) -> None:
+        attachments: dict[str, JsonObject] = {}
         for network in self._network_entries(spec):
             if network["Name"] in ("host", "none"):
                 compose_service["network_mode"] = network["Name"]
                 if network["Name"] == "host":
                     mounts.allow(app, f"host-network {app.name}/{key}")
                 return
-            definition: Part = {}
-            put(
+            definition: JsonObject = {}
+            put_non_empty(
                 definition, internal=network.get("Internal"), labels=without_namespaces(network.get("Labels"), PREFIXES)
             )
             name = self._networks.define(app, network["Name"], app.networks, definition)
@@ -298,11 +305,11 @@ class _Converter:
                     "traffic between hosts."
                 )
         if attachments.keys() != {"default"} or any(attachments.values()):
-            put(compose_service, networks=attachments if any(attachments.values()) else list(attachments))
+            put_non_empty(compose_service, networks=attachments if any(attachments.values()) else list(attachments))
         if app.networks.get("default") == {}:
             del app.networks["default"]
 
-    def _add_image_transfer(self, app: App, image: str, service: Part) -> None:
+    def _add_image_transfer(self, app: App, image: str, service: JsonObject) -> None:
         """Adds a step that copies the image from a Docker host, if it did not come from a registry."""
         tagged = image if ":" in image.rpartition("/")[2] else f"{image}:latest"
         has_digest = "@sha256:" in service["Spec"]["TaskTemplate"]["ContainerSpec"]["Image"]
@@ -313,7 +320,7 @@ class _Converter:
             data_host = mounts.DataHost(self._swarm.info["Name"], True)
         app.prepare("Images that no registry has", f"{data_host.run(f'docker save {image}')} | fairway image load -")
 
-    def _add_lifecycle_commands(self, app: App, spec: Part) -> None:
+    def _add_lifecycle_commands(self, app: App, spec: JsonObject) -> None:
         """Adds the commands that stop, restart and remove the service."""
         name = spec["Name"]
         mode = spec["Mode"]
@@ -360,10 +367,10 @@ def _file_name(key: str, target: str) -> str:
     return base_name if "." in base_name else key
 
 
-def _file_mount_entry(key: str, file: Part, default_target: str) -> str | Part:
+def _file_mount_entry(key: str, file: JsonObject, default_target: str) -> str | JsonObject:
     """Returns a service's config or secret entry, in the short form if it has only default settings."""
-    entry: Part = {}
-    put(
+    entry: JsonObject = {}
+    put_non_empty(
         entry,
         target=file["Name"] if file["Name"] not in (default_target, key) else None,
         uid=file.get("UID") if file.get("UID") != "0" else None,

@@ -6,15 +6,15 @@ import re
 from collections.abc import Iterable
 from typing import Any
 
-from cli.migration.app import App, Part, cpus, duration, escaped, put, size
-from cli.migration.parts import without_namespaces
+from cli.migration.app import App, JsonObject, cpus, duration, escaped, put_non_empty, size
+from cli.migration.resource_owners import without_namespaces
 
 PREFIXES = ("com.docker.stack.",)
 
 
-def deploy_of(app: App, key: str, spec: Part, nodes: Iterable[Part]) -> Part:
+def deploy_of(app: App, key: str, spec: JsonObject, nodes: Iterable[JsonObject]) -> JsonObject:
     """Returns the service's `deploy` section. `key` is its name in the Compose file, and `nodes` are the Swarm's."""
-    deploy: Part = {}
+    deploy: JsonObject = {}
     mode = spec["Mode"]
     task = spec["TaskTemplate"]
     if "Replicated" in mode:
@@ -25,7 +25,7 @@ def deploy_of(app: App, key: str, spec: Part, nodes: Iterable[Part]) -> Part:
     elif "ReplicatedJob" in mode:
         job = mode["ReplicatedJob"] or {}
         deploy["mode"] = "replicated-job"
-        put(deploy, replicas=job.get("TotalCompletions") if job.get("TotalCompletions") != 1 else None)
+        put_non_empty(deploy, replicas=job.get("TotalCompletions") if job.get("TotalCompletions") != 1 else None)
     else:
         deploy["mode"] = "global-job"
     labels = without_namespaces(spec.get("Labels"), PREFIXES)
@@ -35,7 +35,7 @@ def deploy_of(app: App, key: str, spec: Part, nodes: Iterable[Part]) -> Part:
             "to make routes of them, and remove Traefik."
         )
     endpoint = spec.get("EndpointSpec") or {}
-    put(
+    put_non_empty(
         deploy,
         labels={name: escaped(value) for name, value in labels.items()},
         endpoint_mode="dnsrr" if endpoint.get("Mode") == "dnsrr" else None,
@@ -48,7 +48,7 @@ def deploy_of(app: App, key: str, spec: Part, nodes: Iterable[Part]) -> Part:
     return deploy
 
 
-def _placement(app: App, key: str, placement: Part, nodes: Iterable[Part]) -> Part:
+def _placement(app: App, key: str, placement: JsonObject, nodes: Iterable[JsonObject]) -> JsonObject:
     constraints = []
     for constraint in placement.get("Constraints") or ():
         text = re.sub(r"\s*(==|!=)\s*", r" \1 ", constraint)
@@ -70,8 +70,8 @@ def _placement(app: App, key: str, placement: Part, nodes: Iterable[Part]) -> Pa
     ]
     for descriptor in preferences:
         _note_host_label(app, nodes, descriptor.removeprefix("node.labels."))
-    section: Part = {}
-    put(
+    section: JsonObject = {}
+    put_non_empty(
         section,
         constraints=constraints,
         preferences=[{"spread": descriptor} for descriptor in preferences],
@@ -80,7 +80,7 @@ def _placement(app: App, key: str, placement: Part, nodes: Iterable[Part]) -> Pa
     return section
 
 
-def _note_host_label(app: App, nodes: Iterable[Part], label: str) -> None:
+def _note_host_label(app: App, nodes: Iterable[JsonObject], label: str) -> None:
     labelled = [
         f"{node['Description']['Hostname']} {label}={node['Spec']['Labels'][label]}"
         for node in nodes
@@ -92,38 +92,40 @@ def _note_host_label(app: App, nodes: Iterable[Part], label: str) -> None:
     )
 
 
-def ports_of(service: Part) -> list[str | Part]:
+def ports_of(service: JsonObject) -> list[str | JsonObject]:
     """Returns the currently published ports, including those that Swarm assigned."""
     requested = (service["Spec"].get("EndpointSpec") or {}).get("Ports") or []
     return [_port(port) for port in (service.get("Endpoint") or {}).get("Ports") or requested]
 
 
-def _port(port: Part) -> str | Part:
+def _port(port: JsonObject) -> str | JsonObject:
     published = port.get("PublishedPort")
     target = port["TargetPort"]
     protocol = port.get("Protocol") or "tcp"
     if port.get("PublishMode") == "host":
-        entry: Part = {"target": target}
-        put(entry, published=published, protocol=protocol if protocol != "tcp" else None)
+        entry: JsonObject = {"target": target}
+        put_non_empty(entry, published=published, protocol=protocol if protocol != "tcp" else None)
         return entry | {"mode": "host"}
     return f"{published}:{target}" + (f"/{protocol}" if protocol != "tcp" else "")
 
 
-def _resources(app: App, key: str, resources: Part) -> Part:
-    section: Part = {}
+def _resources(app: App, key: str, resources: JsonObject) -> JsonObject:
+    section: JsonObject = {}
     for name in ("Limits", "Reservations"):
-        values: Part = resources.get(name) or {}
-        amounts: Part = {}
-        put(amounts, cpus=cpus(values.get("NanoCPUs")), memory=size(values.get("MemoryBytes")), pids=values.get("Pids"))
-        put(section, **{name.lower(): amounts})
+        values: JsonObject = resources.get(name) or {}
+        amounts: JsonObject = {}
+        put_non_empty(
+            amounts, cpus=cpus(values.get("NanoCPUs")), memory=size(values.get("MemoryBytes")), pids=values.get("Pids")
+        )
+        put_non_empty(section, **{name.lower(): amounts})
         if values.get("GenericResources"):
             app.note(f"{key} reserves generic resources. Fairway's docs on devices describe GPUs and the like.")
     return section
 
 
-def _restart(policy: Part) -> Part:
-    section: Part = {}
-    put(
+def _restart(policy: JsonObject) -> JsonObject:
+    section: JsonObject = {}
+    put_non_empty(
         section,
         condition=policy.get("Condition") if policy.get("Condition") != "any" else None,
         delay=duration(policy.get("Delay")) if policy.get("Delay") != 5_000_000_000 else None,
@@ -133,13 +135,13 @@ def _restart(policy: Part) -> Part:
     return section
 
 
-def _update(config: Part) -> Part:
+def _update(config: JsonObject) -> JsonObject:
     """Returns an `update_config` or `rollback_config` section without Swarm's defaults."""
-    section: Part = {}
+    section: JsonObject = {}
     parallelism: Any = config.get("Parallelism")
     if parallelism not in (None, 1):
         section["parallelism"] = parallelism
-    put(
+    put_non_empty(
         section,
         delay=duration(config.get("Delay")),
         failure_action=config.get("FailureAction") if config.get("FailureAction") != "pause" else None,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Mapping
 
-from cli.migration.app import App, Part, escaped
+from cli.migration.app import App, JsonObject, escaped
 from cli.migration.hidden_values import option_list
 from cli.migration.mounts import allow
 from proto.objects_pb2 import Mount
@@ -13,13 +13,13 @@ from proto.rules.container_rules import REMOTE_FILE_SYSTEMS
 from spec.volumes.remotes import remote_names
 
 
-def drivers(listing: Part | None) -> dict[str, tuple[str, Mapping[str, str]]]:
+def drivers(listing: JsonObject | None) -> dict[str, tuple[str, Mapping[str, str]]]:
     """Returns (driver, options) by volume name, from Docker's volume list."""
     volumes = (listing or {}).get("Volumes") or ()
     return {volume["Name"]: (volume["Driver"], volume.get("Options") or {}) for volume in volumes}
 
 
-def remote(app: App, driver: str, options: Mapping[str, str]) -> Part | None:
+def remote(app: App, driver: str, options: Mapping[str, str]) -> JsonObject | None:
     """Returns the definition of a network volume, whose data stays where it is, or None for any other volume."""
     kind = options.get("type", "")
     device = options.get("device", "")

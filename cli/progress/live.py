@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import TextIO
 
 from cli.printing import output
-from cli.progress.news import ProgressLog
+from cli.progress.progress_log import ProgressLog
 from cli.progress.stages import Progress, render
 
 REFRESH_INTERVAL_S = 5.0  # refresh this often even without changes, so that a long wait is reported

@@ -49,7 +49,7 @@ class Outputs:
             str, MaintenanceHost
         ] = {}  # each host's state when its output was last read to the end
 
-    def pass_over(self, host: MaintenanceHost) -> None:
+    def skip_output(self, host: MaintenanceHost) -> None:
         """Skips a host's output until its state changes."""
         self._state_when_read[host.node_id] = host
 
@@ -91,10 +91,10 @@ def follow(wait: Wait, run: Maintenance, stream: TextIO) -> Maintenance:
     outputs = Outputs(wait.cluster, run)
     previous = run
     for host in hosts_in(run, MaintenanceHost.STATE_DONE, MaintenanceHost.STATE_SKIPPED):
-        outputs.pass_over(host)
+        outputs.skip_output(host)
     for latest in watch(wait, run):
         if not stream.isatty():
-            live.print_above(news(previous, latest))
+            live.print_above(change_lines(previous, latest))
         live.print_above(outputs.available_lines(latest.hosts))
         if stream.isatty():
             live.draw(screen(latest, _now_unix_ms(), output.terminal_columns(stream), output.terminal_lines(stream)))
@@ -102,7 +102,7 @@ def follow(wait: Wait, run: Maintenance, stream: TextIO) -> Maintenance:
     return previous
 
 
-def news(previous: Maintenance, run: Maintenance) -> Iterator[str]:
+def change_lines(previous: Maintenance, run: Maintenance) -> Iterator[str]:
     """Yields a line for each change between two states of a run."""
     pairs = zip(previous.hosts, run.hosts, strict=True)
     for old, host in sorted(pairs, key=lambda pair: pair[1].state == MaintenanceHost.STATE_RUNNING):

@@ -91,7 +91,7 @@ class FollowedRollout:
             with waiting(cluster, self.operation, timeout_ms, detach_hint, on_timeout=live.give_up) as wait:
                 wait.unfinished = f"it continues in the cluster: fairway ps {app}"
                 remark = self._wait(cluster, wait.deadline_s, live, verdict)
-                if not verdict.has_worked:
+                if not verdict.has_succeeded:
                     self.confirm(wait)
         except KeyboardInterrupt:
             return EXIT_INTERRUPTED
@@ -140,9 +140,9 @@ class FollowedRollout:
                     displayed_progress = progress
                     verdict.poll(now=is_settled or any(line.mark in _FAILING for line in progress.lines))
                     only_old_tasks_left = (
-                        verdict.has_worked and self._progress(_without_old_tasks(reply), earlier_task_ids).done
+                        verdict.has_succeeded and self._progress(_without_old_tasks(reply), earlier_task_ids).done
                     )
-                    only_verdict_left = verdict.may_await_worker and progress.done and settled_s <= now_s
+                    only_verdict_left = verdict.accepts_ready_at_timeout and progress.done and settled_s <= now_s
                     if not is_settled and (unstable := settling.unstable(now_s)):
                         displayed_progress = self._progress(reply, earlier_task_ids, unstable)
                     failures.report(reply)
@@ -196,7 +196,7 @@ class FollowedRollout:
                 raise CommandFailed(
                     self.operation, escape_controls(verdict.release.message), EXIT_TASKS_FAILED
                 ) from None
-            if not (verdict.has_worked and any(service.deployed > self.generation for service in reply.services)):
+            if not (verdict.has_succeeded and any(service.deployed > self.generation for service in reply.services)):
                 raise
             return True
         return False
@@ -304,7 +304,7 @@ class FollowedRollout:
         by_mark = {line.mark: line for line in reversed(progress.lines)}
         line = by_mark.get("failed") or by_mark.get("back") or by_mark["paused"]
         if line.mark != "paused" and (task := failed_task(reply.tasks, line.name)) is not None:
-            failures.close_with(task)
+            failures.print_final_log(task)
             if (problems_reply := problems_if_known(cluster)) is not None:
                 warn_of_causes(problems_reply.problems, {task.service_id})
         if line.mark == "failed":
@@ -379,7 +379,7 @@ class _Failures:
                 self._reported_failures.add(failure_key)
                 self._live.note(f"{task.meta.name} {reason(task)}", _last_lines(self._cluster, task))
 
-    def close_with(self, task: objects_pb2.Task) -> None:
+    def print_final_log(self, task: objects_pb2.Task) -> None:
         """Prints the end of the task's log to standard error, unless a terminal still shows the same failure."""
         is_on_screen = (task.service, task.status.exit_code) in self._reported_failures and self._live.stream.isatty()
         if not is_on_screen and (lines := _last_lines(self._cluster, task)):

@@ -15,7 +15,7 @@ from cli.printing import humanize
 from cli.printing import jobs as job_lines
 from cli.printing.output import paint
 from proto import control_pb2, objects_pb2
-from proto.rules.deploy_outcome import TRIES_WITH_OTHERS_MAX, tries_max
+from proto.rules.deploy_outcome import TRIES_WITH_DEPENDENCIES_MAX, tries_max
 from spec.formatting import in_tenant
 
 REASONS_SHOWN_MAX = 3  # per service
@@ -256,7 +256,7 @@ def _was_unhealthy(task: objects_pb2.Task) -> bool:
     return ended(task) and task.status.health == objects_pb2.HEALTH_UNHEALTHY
 
 
-def _slot_mark(task: objects_pb2.Task, tries: int = TRIES_WITH_OTHERS_MAX) -> str:
+def _slot_mark(task: objects_pb2.Task, tries: int = TRIES_WITH_DEPENDENCIES_MAX) -> str:
     state = task.status.state
     restart = task.spec.restart
     if state == objects_pb2.TASK_STATE_RUNNING and task.status.ready:

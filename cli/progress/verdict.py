@@ -29,7 +29,7 @@ class Verdict:
         self._polled_s = -math.inf
 
     @property
-    def has_worked(self) -> bool:
+    def has_succeeded(self) -> bool:
         return self._was_in_progress and self.release.state == Release.STATE_DONE
 
     @property
@@ -41,7 +41,7 @@ class Verdict:
         return self.release.state not in (Release.STATE_GOING, Release.STATE_FAILED)
 
     @property
-    def may_await_worker(self) -> bool:
+    def accepts_ready_at_timeout(self) -> bool:
         """Returns whether ready tasks count as success at a timeout.
 
         The leader waits a while for a task that might run to completion. That delay must not fail a script that deploys

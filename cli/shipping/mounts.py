@@ -99,7 +99,7 @@ def resolve_mounts(
     seeded from project files: a data volume stays one, whatever the local folder contains now. `boundary` checks the
     paths that are packed. Raises ShippingRefused.
     """
-    return _MountResolver(app, mounts, project, existing_volumes, boundary or Boundary({})).settled()
+    return _MountResolver(app, mounts, project, existing_volumes, boundary or Boundary({})).resolve()
 
 
 def unmounted_volumes(app: control_pb2.AppSpec) -> list[str]:
@@ -140,7 +140,7 @@ class _MountResolver:
         self._missing_files: dict[str, list[str]] = {}  # missing file -> services that mount it
         self._result = ResolvedMounts()
 
-    def settled(self) -> ResolvedMounts:
+    def resolve(self) -> ResolvedMounts:
         choices = {id(mount): self._choose(mount) for mount in self._mounts}
         self._nested_mounts = self._find_nested(choices)
         problems = []

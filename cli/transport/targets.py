@@ -43,7 +43,7 @@ class Target:
         return any(map(ssh.is_url, self.addresses))
 
     @property
-    def places(self) -> list[str]:
+    def endpoints(self) -> list[str]:
         """Returns the endpoints to try: the socket path if there is one, and otherwise the addresses."""
         return [self.socket] if self.socket else self.addresses
 

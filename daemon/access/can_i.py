@@ -22,7 +22,7 @@ from daemon.state.tenants import app_of
 from proto import objects_pb2 as objects
 from proto.accounts_api_pb2 import CheckAccessReply, CheckAccessRequest
 from proto.rules.callers import METHODS, OPERATORS, Rule, Scope
-from proto.rules.roles import SHARED_KINDS, Verb, covers_app, limits_text, reach_text
+from proto.rules.roles import SHARED_KINDS, Verb, covers_app, grant_scope_text, limits_text
 from raft.store import Store
 from spec.app import app_name_problem
 
@@ -77,7 +77,7 @@ def _check_within_tenant(store: Store, access: Access, object_name: str) -> str:
     tenant = access.tenant
     grants = [grant for grant in rights.with_verb(verb) if grant.tenant in ("", tenant)]
     if not object_name:
-        return "only in " + " and ".join(map(reach_text, grants))
+        return "only in " + " and ".join(map(grant_scope_text, grants))
     if verb in (Verb.VIEW, Verb.DEPLOY) and any(object_name in grant.uses for grant in grants):
         return ""
     matches = _find(reading_view(store, replace(access, verb=Verb.VIEW)), object_name)

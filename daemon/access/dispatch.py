@@ -28,11 +28,11 @@ from proto.rules.roles import Verb
 # An interceptor: a context manager around a call. It also wraps a call that will be refused, in which case
 # `call.access` raises. Its second argument is the request, or the `receive` function if the client streams requests.
 # It may yield a call and a request that replace the original ones.
-Around = Callable[[Call, Any], contextlib.AbstractAsyncContextManager[tuple[Call, Any] | None]]
+Interceptor = Callable[[Call, Any], contextlib.AbstractAsyncContextManager[tuple[Call, Any] | None]]
 
 
 def wrap_handlers(
-    voter: VoterContext, handlers: Mapping[str, Callable[..., Any]], interceptors: Sequence[Around]
+    voter: VoterContext, handlers: Mapping[str, Callable[..., Any]], interceptors: Sequence[Interceptor]
 ) -> dict[str, Callable[..., Any]]:
     """Returns a wrapped handler for each method of Control, by Python name. Handlers get a `Call`, not the `Caller`."""
     methods = map(Method.of, CONTROL.methods)
@@ -50,7 +50,7 @@ async def _serve(
     gate: BusyGate,
     method: Method,
     handler: Callable[..., Any],
-    interceptors: Sequence[Around],
+    interceptors: Sequence[Interceptor],
     request: Any,
     caller: Caller,
     *send: Send,

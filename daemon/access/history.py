@@ -15,7 +15,9 @@ from raft.schema import Owner
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
 
-ASKED_TENANT = "asked_tenant"  # details key for the tenant that a call named, if its record is filed under another
+REQUESTED_TENANT_KEY = (
+    "asked_tenant"  # details key for the tenant that a call named, if its record is filed under another
+)
 
 
 def may_see_event(store: Store, access: Access, event: objects.Event) -> bool:
@@ -34,7 +36,7 @@ def may_see_record(store: Store, access: Access, record: AuditRecord) -> bool:
     """Returns whether the call may see a record. A cluster admin who names no tenant sees those of all tenants."""
     tenant = record.meta.tenant
     if access.rights.is_admin:
-        return not access.tenant_scoped or access.tenant in (tenant, record.details.get(ASKED_TENANT))
+        return not access.tenant_scoped or access.tenant in (tenant, record.details.get(REQUESTED_TENANT_KEY))
     return bool(tenant) and access.reaches(tenant) and _covers(store, access, tenant, record.app, record.unix_ms)
 
 

@@ -146,9 +146,13 @@ class Limits:
         streams = quota.streams if quota.HasField("streams") else STREAMS_DEFAULT
         self._sweep()
         # A region can name any caller, so its callers share one budget. The region's own calls have a separate one.
-        owner = f"everybody from {rights.through}" if rights.through not in ("", rights.actor) else rights.actor
+        owner = (
+            f"everybody from {rights.forwarding_region}"
+            if rights.forwarding_region not in ("", rights.actor)
+            else rights.actor
+        )
         budgets = [self._budget(owner, rate, streams)]
-        if tenant and owner != rights.through:
+        if tenant and owner != rights.forwarding_region:
             budgets.append(self._budget(f"tenant {tenant}", rate * TENANT_FACTOR, streams * TENANT_FACTOR))
         meter = Meter(budgets)
         with contextlib.ExitStack() as stack:

@@ -31,7 +31,7 @@ class Rights:
     actor: str  # for display and for Transaction.actor: "user/anna", "token/ci", "operator/admin", "local/root"
     grants: tuple[Grant, ...] = (Grant(role=ROLE_ADMIN),)
     expires_unix_ms: int = 0
-    through: str = ""  # the account of the region that forwarded the call
+    forwarding_region: str = ""  # the account of the region that forwarded the call
 
     @property
     def is_admin(self) -> bool:
@@ -70,7 +70,7 @@ class Rights:
             + f" --tenant {tenant}" * bool(tenant)
             + f" --app {shlex.quote(app)}" * bool(app)
         )
-        account = self.through or self.actor.partition("/")[2]
+        account = self.forwarding_region or self.actor.partition("/")[2]
         return Refused(
             f"{self.actor} lacks the right '{verb.value}' in {scope_text(tenant, app)}; "
             f"an admin grants it with `fairway auth grant {account} {options}`",

@@ -56,7 +56,7 @@ def accounts(parts: Parts) -> Iterator[Feature]:
     revocations = parts.revocations
     yield Feature(
         background_loops={"revocations": partial(revocations.run, parts.peers, parts.link.leader)},
-        followers=[revocations.view_changed],
+        view_listeners=[revocations.view_changed],
         host_handlers=[RevocationsApi(parts.voter)],
     )
     if (voter_parts := parts.voter_parts) is None:

@@ -149,7 +149,7 @@ class Agent:
                 self._reports.confirm(instruction.state.revision)
             self._view_changed(ALL_KINDS | kinds if instruction.state.complete else kinds)
             self._unsaved.set()
-        if (withdrawals := Withdrawals.told_by(instruction)) != self._withdrawals:
+        if (withdrawals := Withdrawals.from_instruction(instruction)) != self._withdrawals:
             self._withdrawals = withdrawals
             self._notify_withdrawals()
 

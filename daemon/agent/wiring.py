@@ -94,7 +94,7 @@ def volumes(parts: Parts) -> Iterator[Feature]:
             "trash": trash.run,
             "age of the disk": partial(mark_disk_age, parts.config.storage.volumes_folder, parts.view, parts.reports),
         },
-        followers=[host_volumes.changed, data_guard.changed, trash.changed],
+        view_listeners=[host_volumes.changed, data_guard.changed, trash.changed],
         host_handlers=[VolumesApi(parts.voter, local_volumes, parts.serving, parts.imports)],
         metrics=[partial(volume_metrics, host_volumes.host)],
     )
@@ -115,7 +115,7 @@ def disk_guard(parts: Parts) -> Iterator[Feature]:
     meter = machine.disk_meter(parts.runtime.cgroups)
     guard = DiskGuard(meter, locations, view, parts.identity.node_id, parts.agent.unfinished_runners, parts.reports)
     view.status_watchers.append(guard.status_changes)
-    yield Feature(background_loops={"disk guard": guard.run}, followers=[guard.changed])
+    yield Feature(background_loops={"disk guard": guard.run}, view_listeners=[guard.changed])
     if (voter := parts.voter) is not None:
         yield Feature(
             leader_loops=lambda _: [accounting_loop(voter)],

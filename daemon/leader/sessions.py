@@ -71,7 +71,7 @@ class Session:
     told_heartbeat_ms: int = 0  # the heartbeat interval last sent to the host
     instruction_count: int = 0  # how many instructions were sent
     pulse_key: bytes = field(default_factory=lambda: secrets.token_bytes(heartbeats.KEY_BYTES), repr=False)
-    pulse_number: int = 0  # of the last accepted heartbeat datagram
+    heartbeat_number: int = 0  # of the last accepted heartbeat datagram
     inbound: Direction = field(default_factory=Direction)
     outbound: Direction = field(default_factory=Direction)
 
@@ -180,13 +180,13 @@ class Sessions:
         if (
             session is None
             or heartbeat is None
-            or heartbeat.number <= session.pulse_number
+            or heartbeat.number <= session.heartbeat_number
             or session.scope.cancel_called
         ):
             return None
         node_id = session.node_id
         now_s = self._clock()
-        session.pulse_number = heartbeat.number
+        session.heartbeat_number = heartbeat.number
         session.inbound.note(heartbeat.report_sequence, session.received_sequence, now_s)
         session.outbound.note(session.instruction_count, heartbeat.instruction_count, now_s)
         directions = session.inbound, session.outbound
@@ -248,7 +248,7 @@ class Sessions:
 
     def network_revisions(self) -> dict[str, int]:
         """Returns the applied revision of each host in session, by node id."""
-        return {node_id: self._outboxes.standing(node_id) for node_id in self._sessions}
+        return {node_id: self._outboxes.confirmed_revision(node_id) for node_id in self._sessions}
 
     def ask_to_confirm(self, revision: int) -> bool:
         """Asks every host to report when it has applied this revision. Returns False if that is not distributed yet."""

@@ -2,8 +2,8 @@
 
 Each public function yields the Features of one area. A Feature lists the loops, API handlers and metrics that the
 daemon runs. `parts` holds the daemon's shared components, of which `parts.subject` bundles those that the doctor
-inspects, and `parts.places` knows the voters' addresses. `followers` are called when the host's view of the cluster
-changes. If one of the `vital_loops` fails, so does the daemon.
+inspects, and `parts.places` knows the voters' addresses. `view_listeners` are called when the host's view of the
+cluster changes. If one of the `vital_loops` fails, so does the daemon.
 """
 
 from __future__ import annotations
@@ -53,8 +53,8 @@ from raft.store import Store
 def doctor(parts: Parts) -> Iterator[Feature]:
     yield Feature(
         background_loops={"path probes": parts.doctor.run},
-        host_handlers=[DoctorApi(parts.doctor), HostRoutesApi(parts.subject.system)],
-        metrics=[HostMetrics(parts.subject)],
+        host_handlers=[DoctorApi(parts.doctor), HostRoutesApi(parts.host_context.system)],
+        metrics=[HostMetrics(parts.host_context)],
     )
     if (voter_parts := parts.voter_parts) is not None:
         yield Feature(control_handlers=[ControlDoctor(parts.doctor, voter_parts.health.findings)])
@@ -89,12 +89,12 @@ def receivers(parts: Parts) -> Iterator[Feature]:
 
 def alerts(parts: Parts) -> Iterator[Feature]:
     logs = LogWatch(parts.view, parts.runtime)
-    ports = PortWatch(parts.view, parts.subject.network)
-    agent = AlertAgent(parts.subject, parts.reports, logs, ports, lambda: parts.proxy.traffic.failing)
+    ports = PortWatch(parts.view, parts.host_context.network)
+    agent = AlertAgent(parts.host_context, parts.reports, logs, ports, lambda: parts.proxy.traffic.failing)
     parts.usage.subscribe(agent.on_sample)
     yield Feature(
         background_loops={"log patterns": logs.run, "task ports": ports.run, "host checks": agent.run},
-        followers=[logs.changed],
+        view_listeners=[logs.changed],
     )
     if (voter_parts := parts.voter_parts) is not None:
         voter = voter_parts.context
@@ -127,7 +127,7 @@ def metrics(parts: Parts) -> Iterator[Feature]:
 
 def _server(parts: Parts, port: int) -> MetricsServer:
     def voters() -> list[Leader]:
-        return [*filter(None, [parts.link.leader()]), *parts.places.voters()]
+        return [*filter(None, [parts.link.leader()]), *parts.voter_directory.voters()]
 
     def store() -> Store | None:
         return parts.voter.store if parts.voter is not None and parts.voter.has_vote else None

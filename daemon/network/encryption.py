@@ -17,7 +17,7 @@ from daemon.agent.network.encryption import port_of
 from daemon.leader.encryption.plan import epoch_to_accept, is_settled, plan_encryption
 from daemon.leader.leadership import Term
 from daemon.leader.loops import CLOSE_POLL_S, Loop, changes_to
-from daemon.network.path_probes import PATHS_MAX, Dial, probe_port
+from daemon.network.path_probes import PATHS_MAX, HostPair, probe_port
 from daemon.node.identity.authority import cluster_of
 from daemon.node.rpc.fan_out import ask_each
 from daemon.node.rpc.peers import Peers
@@ -41,13 +41,13 @@ def sites_of(store: Store) -> list[list[objects.Node]]:
     return [site for site in sites.values() if len(site) > 1]
 
 
-def sample_paths(sites: Iterable[Sequence[objects.Node]]) -> list[Dial]:
+def sample_paths(sites: Iterable[Sequence[objects.Node]]) -> list[HostPair]:
     """Returns a path to each ready host from another host of its site. Pure.
 
     If there are many, returns an even sample, plus the paths to hosts whose port was found closed.
     """
     groups = ([node for node in site if node.state == objects.NODE_STATE_READY] for site in sites)
-    paths = [Dial(ready[index - 1], node) for ready in groups if len(ready) > 1 for index, node in enumerate(ready)]
+    paths = [HostPair(ready[index - 1], node) for ready in groups if len(ready) > 1 for index, node in enumerate(ready)]
     step = math.ceil(len(paths) / PATHS_MAX)
     return [path for index, path in enumerate(paths) if index % step == 0 or has_closed_port(path.target)]
 
@@ -110,7 +110,7 @@ class EncryptionController:
         current_port = port_of(cluster, cluster.encryption.sending)
         closed_ids = {node.meta.id for site in sites for node in site if node.network.closed_port == next_port}
 
-        async def probe(path: Dial) -> None:
+        async def probe(path: HostPair) -> None:
             probe_at = partial(probe_port, self._peers, path.target, [path.source], path.target.address)
             next_result = await probe_at(next_port, next_port)
             current_result = await probe_at(current_port, current_port) if next_result.lost else next_result

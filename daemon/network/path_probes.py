@@ -17,7 +17,7 @@ from proto import objects_pb2 as objects
 from proto.paths_pb2 import AwaitProbesRequest, SendProbeRequest
 from proto.process.grpc_trio import call
 from proto.process.sockets import PROBE_BYTES
-from proto.rules.paths import SITE_PORT, Path, path_between, public_place, zone_of
+from proto.rules.paths import SITE_PORT, Path, path_between, public_endpoint, zone_of
 from spec.formatting import names_text
 
 PATHS_MAX = 32
@@ -25,7 +25,7 @@ PROBING_S = 2.0  # how long a host resends a probe, or waits for probes
 ANSWER_S_MAX = 5.0
 
 
-class Dial(NamedTuple):
+class HostPair(NamedTuple):
     """Describes the path from one host to another."""
 
     source: objects.Node
@@ -39,19 +39,21 @@ class ProbeResults(NamedTuple):
     lost: list[str]
 
 
-def new_dials(nodes: Iterable[objects.Node], before: objects.Node, after: objects.Node) -> list[Dial]:
+def new_dials(nodes: Iterable[objects.Node], before: objects.Node, after: objects.Node) -> list[HostPair]:
     """Returns the paths between ready hosts that a change to one host would need. Pure.
 
     At most PATHS_MAX are returned, taken from each pair of zones in turn.
     """
     changes_zone = zone_of(after) != zone_of(before)
-    if after.state != objects.NODE_STATE_READY or not (changes_zone or public_place(after) != public_place(before)):
+    if after.state != objects.NODE_STATE_READY or not (
+        changes_zone or public_endpoint(after) != public_endpoint(before)
+    ):
         return []
     others = [node for node in nodes if node.meta.id != after.meta.id and node.state == objects.NODE_STATE_READY]
-    paths = [Dial(node, after) for node in others]
+    paths = [HostPair(node, after) for node in others]
     if changes_zone or not after.public_address:
-        paths += [Dial(after, node) for node in others]
-    by_zones: dict[tuple[str, str], list[Dial]] = defaultdict(list)
+        paths += [HostPair(after, node) for node in others]
+    by_zones: dict[tuple[str, str], list[HostPair]] = defaultdict(list)
     for path in paths:
         if path_between(path.source, path.target, stretched=True) is Path.PUBLIC:
             by_zones[zone_of(path.source), zone_of(path.target)].append(path)
@@ -59,17 +61,17 @@ def new_dials(nodes: Iterable[objects.Node], before: objects.Node, after: object
     return [path for _, path in sorted(ranked, key=lambda item: item[0])[:PATHS_MAX]]
 
 
-async def blocked_paths(peers: Peers, paths: Sequence[Dial]) -> list[str]:
+async def blocked_paths(peers: Peers, paths: Sequence[HostPair]) -> list[str]:
     """Returns a message for each public address that probes did not reach.
 
     Hosts that cannot be asked to probe, or whose version is too old, are ignored.
     """
-    by_target: dict[str, list[Dial]] = defaultdict(list)
+    by_target: dict[str, list[HostPair]] = defaultdict(list)
     for path in paths:
         by_target[path.target.meta.id].append(path)
     problems = []
 
-    async def probe(group: list[Dial]) -> None:
+    async def probe(group: list[HostPair]) -> None:
         target = group[0].target
         sources = [path.source for path in group]
         port = target.public_port or SITE_PORT

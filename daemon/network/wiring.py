@@ -1,6 +1,6 @@
 """Declares the loops and handlers of routes, addresses, policies, sites and regions.
 
-Each function yields the `Feature`s of one area. `parts` holds the daemon's components. A feature's `followers` are
+Each function yields the `Feature`s of one area. `parts` holds the daemon's components. A feature's `view_listeners` are
 called when the host's copy of the cluster's state changes, and an error in one of its `vital_loops` ends the daemon.
 """
 
@@ -63,7 +63,7 @@ def routes(parts: Parts) -> Iterator[Feature]:
     proxy = parts.proxy
     yield Feature(
         vital_loops=[proxy.run, partial(parts.network.silent_hosts.follow, proxy.changed)],
-        followers=[proxy.changed],
+        view_listeners=[proxy.changed],
         host_handlers=[RoutesApi(parts.voter, proxy.traffic)],
     )
     if (voter := parts.voter) is not None:
@@ -81,7 +81,7 @@ def paths(parts: Parts) -> Iterator[Feature]:
 
     async def rerouted(node_ids: Collection[str]) -> None:
         if voter is not None and any(node.meta.id in node_ids for node in parts.peer_addresses.voters()):
-            voter.member.moved(parts.places.own_address())
+            voter.member.moved(parts.voter_directory.own_address())
         for node_id in node_ids:
             await parts.peers.forget(node_id)
         if session.leader is not None and session.leader.node_id in node_ids:
@@ -90,7 +90,7 @@ def paths(parts: Parts) -> Iterator[Feature]:
     parts.tunnel.on_rerouted = rerouted
     yield Feature(
         background_loops={"paths to the voters": parts.roster_client.run},
-        followers=[parts.peer_addresses.sync_from_view],
+        view_listeners=[parts.peer_addresses.sync_from_view],
     )
     yield Feature(host_handlers=[PathProbesApi(parts.machine.sockets)])
     if voter is not None:

@@ -2,8 +2,9 @@
 
 Each public function yields the Features of one area. A Feature lists the loops and API handlers that the daemon runs.
 `parts` holds the daemon's shared components, of which `parts.places` knows this host's and the voters' addresses, and
-`parts.link` is the connection to the leader. `followers` are called when the host's view of the cluster changes. If one
-of the `vital_loops` fails, so does the daemon. `exchanges` trade a credential for a certificate at the join port.
+`parts.link` is the connection to the leader. `view_listeners` are called when the host's view of the cluster changes.
+If one of the `vital_loops` fails, so does the daemon. `exchanges` trade a credential for a certificate at the join
+port.
 """
 
 from __future__ import annotations
@@ -69,13 +70,13 @@ def membership(parts: Parts) -> Iterator[Feature]:
             await notify_leader_moved(parts.peers, others, address, parts.config.api.port)
 
     yield Feature(
-        vital_loops=[partial(follow_own_address, parts.places.own_address, parts.network.wait_touched, moved)],
+        vital_loops=[partial(follow_own_address, parts.voter_directory.own_address, parts.network.wait_touched, moved)],
         background_loops={
             "certificate renewal": parts.renewal.run,
             "address search": parts.address_search.run,
-            "known voters": partial(parts.places.remember_voters, voter.member if voter is not None else None),
+            "known voters": partial(parts.voter_directory.remember_voters, voter.member if voter is not None else None),
         },
-        followers=[link.forwarder.leader_heard, parts.promotion.changed],
+        view_listeners=[link.forwarder.leader_heard, parts.promotion.changed],
         host_handlers=[
             MembershipApi(voter, link.leader, link.leader_moved, parts.peer_addresses),
             parts.address_search,
@@ -132,7 +133,9 @@ def joining_features(parts: Parts) -> Iterator[Feature]:
             # A rehearsal accepts the original cluster's join tokens, so it would attract hosts meant for the original.
             while not is_real(voter.store):
                 await voter.store.changed(voter.store.revision)
-            await announce(parts.machine.discovery(), parts.identity.node_id, parts.places.own_address, settings.port)
+            await announce(
+                parts.machine.discovery(), parts.identity.node_id, parts.voter_directory.own_address, settings.port
+            )
 
         yield Feature(background_loops={"mDNS announcement": announce_unless_rehearsal})
 
@@ -145,7 +148,7 @@ def rotation(parts: Parts) -> Iterator[Feature]:
 
     def reconnect() -> None:
         if voter is not None:
-            voter.member.moved(parts.places.own_address())
+            voter.member.moved(parts.voter_directory.own_address())
 
     rotation_agent = RotationAgent(
         identity, parts.view, parts.trust, peers, parts.renewal, reconnect, parts.proxy.follows
@@ -155,7 +158,7 @@ def rotation(parts: Parts) -> Iterator[Feature]:
     catch_up = CatchUp(identity, rotation_agent, peers, sockets, port, lambda: session.connected, parts.agent.removed)
     yield Feature(
         background_loops={"trusted CAs": rotation_agent.follow_cas, "missed rotations": catch_up.run},
-        followers=[rotation_agent.changed],
+        view_listeners=[rotation_agent.changed],
         host_handlers=[rotation_agent],
     )
     if (voter_parts := parts.voter_parts) is not None:
@@ -223,7 +226,7 @@ def data_backups(parts: Parts) -> Iterator[Feature]:
     )
     yield Feature(
         background_loops={"backups of volumes": backup_agent.run},
-        followers=[backup_agent.changed],
+        view_listeners=[backup_agent.changed],
         host_handlers=[backup_agent],
     )
     if (voter := parts.voter) is not None:

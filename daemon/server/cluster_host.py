@@ -157,7 +157,7 @@ def _control_methods(voter: VoterContext, features: Sequence[Feature]) -> Mappin
 
 
 async def _start(nursery: trio.Nursery, parts: Parts, features: Sequence[Feature]) -> None:
-    listeners = [listener for feature in features for listener in feature.followers]
+    listeners = [listener for feature in features for listener in feature.view_listeners]
     nursery.start_soon(parts.agent.run, parts.container_host(), listeners)
     parts.exchanges.update(item for feature in features for item in feature.exchanges.items())
     for feature in features:

@@ -244,7 +244,7 @@ class Fairwayd:
                 self._config.api.listen_address,
                 self._config.api.port,
                 NodeTls(identity),
-                Gate(self.standing),
+                Gate(self.port_access_context),
                 handlers,
                 [CONTROL.full_name, HOST.full_name],
             ):
@@ -282,7 +282,7 @@ class Fairwayd:
         """Returns the facts that authorize calls on the Unix socket."""
         return AccessContext(None, lambda _: None, votes=self.parts is None or self.parts.voter is not None)
 
-    def standing(self) -> AccessContext:
+    def port_access_context(self) -> AccessContext:
         """Returns the facts that authorize calls on the API port."""
         parts = self._require_parts()
         leads = parts.voter is not None and parts.voter.leadership.current is not None

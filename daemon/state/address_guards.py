@@ -18,7 +18,7 @@ def refusal(store: Store, url: str, address: str) -> str:
     return _unless_allowed(store, permissions.Requester("", "", ""), url, f"{address} belongs to the leader")
 
 
-def limited_refusal(store: Store, tenant: str, url: str, address: str) -> str:
+def non_admin_refusal(store: Store, tenant: str, url: str, address: str) -> str:
     """Returns why a tenant that is not isolated, but in which non-admins deploy, may not contact the address.
 
     The checks are those of `tenant_refusal`, except that an admin may allow the URL. Raises OSError.

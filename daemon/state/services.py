@@ -143,7 +143,7 @@ def _may_have_task(node: objects.Node, has_task: bool) -> bool:
 # deploy resolves that name to an id, which the service's spec keeps from then on.
 
 
-Part = objects.Network | objects.Volume
+NetworkOrVolume = objects.Network | objects.Volume
 
 
 def network_of(store: Store, tenant: str, app: str, spec: objects.ServiceSpec, name: str, /) -> objects.Network | None:
@@ -160,7 +160,7 @@ def volume_of(store: Store, tenant: str, app: str, spec: objects.ServiceSpec, na
     return store.table(objects.Volume).unique("name", (tenant, app, name))
 
 
-def external_name(resource: Part) -> str:
+def external_name(resource: NetworkOrVolume) -> str:
     """Returns the name by which other apps' Compose files refer to a network or volume."""
     return resource.shared_name or f"{resource.app}_{resource.meta.name}"
 

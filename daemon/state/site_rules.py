@@ -28,9 +28,9 @@ from proto.rules.paths import (
     Path,
     inner_pool_clash,
     is_stretched,
+    parse_public_endpoint,
     path_between,
-    public_place,
-    read_public_place,
+    public_endpoint,
     site_pool,
     zone_of,
 )
@@ -66,7 +66,7 @@ def set_public_address(node: objects.Node, text: str, source_ip: str = "") -> No
         text = source_ip
     if text and (problem := public_address_error(text)):
         raise Refused(f"public address: {problem}")
-    node.public_address, node.public_port = read_public_place(text) if text else ("", 0)
+    node.public_address, node.public_port = parse_public_endpoint(text) if text else ("", 0)
 
 
 def require_zone(store: Store, node: objects.Node) -> None:
@@ -209,7 +209,7 @@ def _check_public(store: Store, cluster: objects.Cluster, node: objects.Node) ->
     for other in store.table(objects.Node).grouped(_public_address, node.public_address):
         if other.meta.id != node.meta.id and (other.public_port or SITE_PORT) == (node.public_port or SITE_PORT):
             raise Refused(
-                f"{public_place(node)} is the public address of {other.meta.name} already. Hosts behind one router "
+                f"{public_endpoint(node)} is the public address of {other.meta.name} already. Hosts behind one router "
                 f"need none; or forward another UDP port of the router to {SITE_PORT} here, and give ADDRESS:PORT",
                 Kind.CONFLICT,
             )

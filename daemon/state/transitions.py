@@ -62,7 +62,7 @@ def as_published(service: Service) -> Service:
     return service
 
 
-def kept_version(store: Store, service: Service) -> Service | None:
+def previous_job_version(store: Store, service: Service) -> Service | None:
     """Returns a copy of a job service with the earlier version that its runs still use, if there is one."""
     for revision in service.revisions:
         if revision.generation == service.transition.kept_generation:
@@ -74,7 +74,7 @@ def kept_version(store: Store, service: Service) -> Service | None:
     return None
 
 
-def drop_kept_version(service: Service) -> None:
+def drop_previous_job_version(service: Service) -> None:
     """Switches the service's runs to its current version, in place."""
     for revision in list(service.revisions):
         if is_job(revision.spec):  # a job's revision is stored only for the transition

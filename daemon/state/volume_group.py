@@ -59,7 +59,7 @@ class Group:
     def holders(self) -> list[objects.Task]:
         return [task for task in self.tasks if task.node_id == self.node_id and not gone(task)]
 
-    def why_pinned(self, by_itself: bool) -> str:
+    def why_pinned(self, automatic: bool) -> str:
         """Returns why the group cannot leave its host, or "". `automatic` means that the move is for a drain or a
         failure, not at an operator's request."""
         for service in self.services.values():
@@ -68,7 +68,7 @@ class Group:
         for volume in self.volumes:
             if DriverCapability.MOVE not in capabilities(volume.storage):
                 return f"volume {volume.meta.name} has the driver {format_driver(volume.storage)}"
-            if by_itself and not fails_over(volume.storage):
+            if automatic and not fails_over(volume.storage):
                 return f"volume {volume.meta.name} has no copies"
         return ""
 

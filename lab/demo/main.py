@@ -14,7 +14,7 @@ from lab import host as lab_host
 from lab import record as records
 from lab.cluster import Lab
 from lab.demo.screen import Screen
-from lab.demo.story import NAME, Story
+from lab.demo.story import NAME, Demo
 from lab.layout import LabError
 from lab.machine import DEMO_PROGRAMS, check_machine
 
@@ -35,10 +35,10 @@ def main(down: bool, keep: bool, name: str = NAME) -> int:
             return 1
         screen.note(f"an earlier demonstration is still up: taking it down first (lab {name!r})")
         Lab.open(name).down()
-    story = Story(screen, name)
+    story = Demo(screen, name)
     finished = False
     try:
-        story.tell()
+        story.run()
         finished = True
     except LabError as error:
         screen.bad(str(error))
@@ -55,7 +55,7 @@ def main(down: bool, keep: bool, name: str = NAME) -> int:
     screen.finish()
     if keep and finished and story.lab is not None and not _show_page(story.lab, screen):
         return 1
-    return 0 if finished and not story.shortcomings else 1
+    return 0 if finished and not story.failures else 1
 
 
 def _may_replace(name: str) -> bool:

@@ -33,7 +33,7 @@ class TaskView:
 @dataclass(frozen=True)
 class ClusterState:
     tasks: list[TaskView]
-    wanted: dict[str, int]  # service -> replicas
+    replica_counts: dict[str, int]  # service -> replicas
     hosts: dict[str, bool]  # name -> ready
 
     def on_host(self, host: str) -> list[TaskView]:
@@ -44,9 +44,9 @@ class ClusterState:
 
     def complete(self, without_host: str = "") -> bool:
         """Returns whether every service has all its replicas ready, not counting those on `without_host`."""
-        return bool(self.wanted) and all(
+        return bool(self.replica_counts) and all(
             sum(task.ready and task.host != without_host for task in self.of_service(service)) >= count
-            for service, count in self.wanted.items()
+            for service, count in self.replica_counts.items()
         )
 
 
@@ -77,7 +77,7 @@ class Observer:
         self._channel.close()
 
     @_as_lab_errors()
-    def look(self) -> ClusterState:
+    def read_state(self) -> ClusterState:
         """Returns the cluster's state. Raises LabError if it cannot answer, as without a leader."""
         reply = self._control.ListTasks(control_pb2.ListTasksRequest(app=self._app), timeout=_CALL_TIMEOUT_SECONDS)
         nodes = self._control.ListNodes(control_pb2.ListNodesRequest(), timeout=_CALL_TIMEOUT_SECONDS).nodes
@@ -120,7 +120,7 @@ class Observer:
         last_status = "the cluster did not answer"
         while time.monotonic() - start_time < timeout_seconds:
             try:
-                state = self.look()
+                state = self.read_state()
             except LabError as error:
                 last_status = str(error)
             else:

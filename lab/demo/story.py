@@ -32,17 +32,17 @@ _HERE = Path(__file__).parent
 _IMAGES = ("shop-web", "shop-api", "redis")
 
 
-class Story:
+class Demo:
     """Creates `lab` and runs the demo on it, collecting failed expectations in `failures`."""
 
     def __init__(self, screen: Screen, name: str = NAME) -> None:
         self._name = name
         self.lab: Lab | None = None
-        self.shortcomings: list[str] = []
+        self.failures: list[str] = []
         self._screen = screen
         self._archives: list[Path] = []
 
-    def tell(self) -> None:
+    def run(self) -> None:
         """Runs all steps. Raises LabError if one cannot continue."""
         self._screen.section("Images", "Built from this machine's Debian packages; nothing is pulled.")
         self._build_images()
@@ -124,7 +124,7 @@ class Story:
             "A host dies", f"Its power is cut while a visitor sends {RATE_PER_SECOND} requests a second."
         )
         was_leader = observer.leader() == victim
-        lost_tasks = [task for task in observer.look().on_host(victim) if task.ready]
+        lost_tasks = [task for task in observer.read_state().on_host(victim) if task.ready]
         load = self._start_load(lab, vip)
         try:
             time.sleep(UNDISTURBED_LOAD_SECONDS)
@@ -242,5 +242,5 @@ class Story:
             self._screen.note(f"{count} x {reason}")
 
     def _record_failure(self, text: str) -> None:
-        self.shortcomings.append(text)
+        self.failures.append(text)
         self._screen.bad(text)

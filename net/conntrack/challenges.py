@@ -50,12 +50,12 @@ class ConnectionEnd(NamedTuple):
 
 
 def client_of(entry: Entry) -> ConnectionEnd:
-    return ConnectionEnd(entry.source, entry.source_port, entry.asked, entry.asked_port)
+    return ConnectionEnd(entry.source, entry.source_port, entry.original_destination, entry.original_port)
 
 
 def server_of(entry: Entry) -> ConnectionEnd:
     """Returns the server's end of a connection from another host. This host does not translate its source address."""
-    return ConnectionEnd(entry.answers, entry.port, entry.source, entry.source_port)
+    return ConnectionEnd(entry.destination, entry.port, entry.source, entry.source_port)
 
 
 class Challenges:
@@ -120,7 +120,7 @@ def near_ends(entries: Iterable[Entry], desired: DesiredNetwork) -> Iterator[Con
         return bool(ipv4) and (parsed := ipaddress.IPv4Address(ipv4)) in pool and parsed not in block
 
     for entry in entries:
-        if is_remote(entry.answers):
+        if is_remote(entry.destination):
             yield client_of(entry)
         elif is_remote(entry.source) or is_host_mark(entry.mark):
             yield server_of(entry)

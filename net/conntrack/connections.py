@@ -83,7 +83,7 @@ class Connections:
     def close(self) -> None:
         self._netlink.close()
 
-    def take_ends(self) -> list[ConnectionEnd]:
+    def take_ends_to_challenge(self) -> list[ConnectionEnd]:
         """Returns the ends that have lost their connections since the last call, and need a challenge."""
         ends = self._ends
         self._ends = []
@@ -96,7 +96,7 @@ class Connections:
         """
 
         def is_balanced(entry: Entry) -> bool:
-            balanced = entry.answers in addresses and entry.asked != entry.answers
+            balanced = entry.destination in addresses and entry.original_destination != entry.destination
             if balanced and entry.established:
                 self._ends.append(client_of(entry))
             return balanced
@@ -116,7 +116,7 @@ class Connections:
         entries = set(established(replies))
         remote = packed_gone.difference(map(pack_address, local))
         outgoing = [entry for entry in entries if pack_address(entry.source) in remote]
-        self._ends += [client_of(entry) for entry in entries if pack_address(entry.answers) in packed_gone]
+        self._ends += [client_of(entry) for entry in entries if pack_address(entry.destination) in packed_gone]
         self._ends += map(server_of, outgoing)
         source_addresses = {address for reply in replies for address in sources(reply)}
         in_use = [address for address in gone if pack_address(address) in source_addresses]
@@ -155,6 +155,6 @@ class Connections:
         return forget_listed(
             self._netlink,
             socket.AF_INET6 if by_filter else socket.AF_UNSPEC,
-            lambda entry: packed_protocols.get(pack_address(entry.answers), -1) in (None, entry.protocol),
+            lambda entry: packed_protocols.get(pack_address(entry.destination), -1) in (None, entry.protocol),
             packed_protocols,
         )

@@ -56,15 +56,15 @@ class Entry:
     """
 
     source: str
-    asked: str
-    answers: str
+    original_destination: str
+    destination: str
     protocol: int
     port: int
     established: bool  # TCP only
     mark: int
     delete: Request  # the request that deletes this entry
     source_port: int = 0
-    asked_port: int = 0
+    original_port: int = 0
 
 
 def listing(family: int = socket.AF_UNSPEC) -> Request:

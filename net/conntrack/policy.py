@@ -40,22 +40,22 @@ class Parties:
 
     def forbidden(self, entry: Entry) -> bool:
         """Returns whether policies deny a connection. Does not check whether its port is still exposed."""
-        key = (entry.source, entry.asked, entry.answers, entry.protocol, entry.port)
+        key = (entry.source, entry.original_destination, entry.destination, entry.protocol, entry.port)
         if key not in self._verdicts:
             self._verdicts[key] = self._is_denied(entry)
         return self._verdicts[key]
 
     def _is_denied(self, entry: Entry) -> bool:
-        if entry.asked in (PEER_DNS_ADDRESS, DOCKER_DNS_ADDRESS):
+        if entry.original_destination in (PEER_DNS_ADDRESS, DOCKER_DNS_ADDRESS):
             return False
         source = self._party(entry.source)
-        target = self._party(entry.answers)
+        target = self._party(entry.destination)
         if source is None or target is None or TASK not in (source.kind, target.kind):
             return False
         if target.kind == HOST and entry.port in (MESH_OUT_PORT, CROSSING_PORT):
             return False  # these are the proxy's ports, and the proxy checks each request
-        to_vip = self._is_in_pool(entry.asked, self._vips)
-        redirected = entry.asked != entry.answers and not to_vip
+        to_vip = self._is_in_pool(entry.original_destination, self._vips)
+        redirected = entry.original_destination != entry.destination and not to_vip
         # Outside traffic was admitted for a published port or a trusted source, here or on the host where it entered.
         published = redirected or source.kind == OUTSIDE
         protocol = _NAMES.get(entry.protocol, "other")

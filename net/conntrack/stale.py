@@ -46,7 +46,7 @@ class ConnectionsSweep:
             with Netlink(NETLINK_NETFILTER) as netlink:
                 replies = netlink.dump(listing())
                 reply_sources = (
-                    accountable(read_entries(replies), desired)
+                    checkable_destinations(read_entries(replies), desired)
                     if desired.local.partial
                     else answering_addresses(replies)
                 )
@@ -61,7 +61,7 @@ class ConnectionsSweep:
                 prefix = desired.config.ipv6_prefix
                 addresses = {*confirmed, *(ipv6_of(prefix, address) for address in confirmed if prefix)}
                 connections.end([], sorted(addresses))
-                send_challenges(connections.take_ends())
+                send_challenges(connections.take_ends_to_challenge())
             finally:
                 connections.close()
         return [Difference(CONNTRACK, f"connections to {address}, which no task has") for address in sorted(confirmed)]
@@ -80,7 +80,7 @@ def answering_addresses(messages: Iterable[Reply]) -> set[str]:
     return {unpack_address(address) for address in sources}
 
 
-def accountable(entries: Iterable[Entry], desired: DesiredNetwork) -> set[str]:
+def checkable_destinations(entries: Iterable[Entry], desired: DesiredNetwork) -> set[str]:
     """Returns the destinations that a host can check if it knows only some of the cluster's tasks (`partial`).
 
     These are the addresses of its own tasks, and of the backends to which it has balanced connections.
@@ -91,7 +91,7 @@ def accountable(entries: Iterable[Entry], desired: DesiredNetwork) -> set[str]:
         ipv4 = ipv4_of(desired.config.ipv6_prefix, address) if ":" in address else address
         return bool(ipv4) and ipaddress.IPv4Address(ipv4) in block
 
-    destinations = {(entry.answers, entry.asked != entry.answers) for entry in entries}
+    destinations = {(entry.destination, entry.original_destination != entry.destination) for entry in entries}
     return {address for address, translated in destinations if translated or is_local(address)}
 
 

@@ -78,5 +78,5 @@ def to_former_backends(entries: Collection[Entry], desired: DesiredNetwork) -> s
         ipv4 = ipv4_of(desired.config.ipv6_prefix, address) if ":" in address else address
         return bool(ipv4) and ipv4 not in ready and ipaddress.IPv4Address(ipv4) in pool
 
-    former = set(filter(is_former_backend, {entry.answers for entry in entries}))
-    return {entry for entry in entries if entry.answers in former and entry.protocol != socket.IPPROTO_UDP}
+    former = set(filter(is_former_backend, {entry.destination for entry in entries}))
+    return {entry for entry in entries if entry.destination in former and entry.protocol != socket.IPPROTO_UDP}

@@ -57,13 +57,14 @@ def missed_rules_predicate(desired: DesiredNetwork) -> Callable[[Entry], bool]:
         return entry.source not in local_addresses and not (source and ipaddress.IPv4Address(source) in overlay)
 
     def missed_rules(entry: Entry) -> bool:
-        if entry.asked != entry.answers or entry.established:
+        if entry.original_destination != entry.destination or entry.established:
             return False
         if (entry.protocol, entry.port) in published and (
-            entry.asked in local_addresses or ipaddress.ip_address(entry.asked).is_loopback
+            entry.original_destination in local_addresses
+            or ipaddress.ip_address(entry.original_destination).is_loopback
         ):
             return True
-        destination = ipv4_form(entry.asked)
+        destination = ipv4_form(entry.original_destination)
         if destination in tasks:
             return not is_host_mark(entry.mark) and from_outside(entry)
         return bool(destination) and ipaddress.IPv4Address(destination) in vips

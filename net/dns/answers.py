@@ -17,7 +17,7 @@ from net.desired_changes import Change, DesiredIndex
 from net.dns import messages as message
 from net.dns.lookups import Lookups
 from net.dns.messages import MalformedMessage, Query, Record
-from net.dns.model import DnsClient, Outcome, Place, Resolution
+from net.dns.model import Destination, DnsClient, Outcome, Resolution
 from net.dns.names import NameIndex
 from net.model import DesiredNetwork
 from proto.process.fault_boundary import describe
@@ -49,7 +49,9 @@ class ForwardedQuery:
 
     query: Query
     servers: tuple[str, ...]  # empty: the host's name servers
-    ours_if_unanswered: bool  # answer NXDOMAIN if no upstream server answers, since the name is below a cluster name
+    nxdomain_if_unanswered: (
+        bool  # answer NXDOMAIN if no upstream server answers, since the name is below a cluster name
+    )
     if_missing: bytes = b""  # the answer to send instead of an upstream NXDOMAIN
     isolated_tenant: str = ""  # the client's tenant, if it is isolated; all its tasks share one limit
 
@@ -65,7 +67,7 @@ class AnswerCache:
     The whole cache is discarded when any name changes, and when it is full.
     """
 
-    of_asker: dict[DnsClient, dict[bytes, Packets]] = field(default_factory=dict)
+    by_client: dict[DnsClient, dict[bytes, Packets]] = field(default_factory=dict)
     size_bytes: int = 0
 
 
@@ -118,7 +120,7 @@ class Answers:
             self._missed_services = change.services
         self.ready = AnswerCache()
 
-    def ready_for(self, address: str) -> tuple[AnswerCache, dict[bytes, Packets] | None]:
+    def cache_for(self, address: str) -> tuple[AnswerCache, dict[bytes, Packets] | None]:
         """Returns the cache and this client's part of it. The part is None for an unknown client."""
         with self._lock:
             cache = self.ready
@@ -127,7 +129,7 @@ class Answers:
             # Raising here would end the server thread; `answer` raises the error again, for this client only.
             except Exception:
                 return cache, None
-            return cache, cache.of_asker.setdefault(client, {}) if isinstance(client, DnsClient) else None
+            return cache, cache.by_client.setdefault(client, {}) if isinstance(client, DnsClient) else None
 
     def reach_of(self, service_id: str) -> frozenset[str]:
         """Returns the ids of the services that policies let this service reach."""
@@ -150,7 +152,7 @@ class Answers:
                 client = replace(client, has_ipv4=self._lookups.follows_ipv4(query, address, port, time.monotonic()))
                 cacheable = False  # do not cache: `follows_ipv4` must see each of these queries
             resolution = self._names.resolve(query.name, query.kind, client)
-            if resolution.outcome is Outcome.FOREIGN and isinstance(client, DnsClient) and client.closed:
+            if resolution.outcome is Outcome.FOREIGN and isinstance(client, DnsClient) and client.internal_only:
                 resolution = Resolution(Outcome.MISSING)
             bytes_max = message.MESSAGE_BYTES_MAX if tcp else query.udp_bytes_max
             if resolution.outcome is Outcome.FOREIGN:
@@ -160,7 +162,7 @@ class Answers:
                 fallback = (
                     data[:2] + self._packets(query, resolution.otherwise, bytes_max)[0] if resolution.otherwise else b""
                 )
-                return ForwardedQuery(query, servers, resolution.ours_if_unanswered, fallback, tenant)
+                return ForwardedQuery(query, servers, resolution.nxdomain_if_unanswered, fallback, tenant)
             if message.TYPE_META_FIRST <= query.kind < message.TYPE_ANY:
                 return (message.write_response(query, message.REFUSED)[2:],)
             packets = self._packets(query, resolution, bytes_max)
@@ -170,7 +172,7 @@ class Answers:
 
     def _cache_answer(self, client: DnsClient, key: bytes, packets: Packets) -> None:
         cache = self.ready
-        cache.of_asker.setdefault(client, {})[key] = packets
+        cache.by_client.setdefault(client, {})[key] = packets
         cache.size_bytes += len(key) + sum(map(len, packets)) + _ENTRY_BYTES
         if cache.size_bytes > CACHE_BYTES_MAX:
             self.ready = AnswerCache()
@@ -178,7 +180,7 @@ class Answers:
     def _packets(self, query: Query, resolution: Resolution, bytes_max: int) -> Packets:
         if resolution.services and query.kind in (message.TYPE_SRV, message.TYPE_ANY):
             return (self._srv_response(query, resolution, bytes_max)[2:],)
-        destinations = resolution.places
+        destinations = resolution.destinations
         if len(destinations) > 1:
             order_count = min(len(destinations), ORDERS_MAX)
             first_destinations = self._random.sample(destinations, order_count)
@@ -186,7 +188,7 @@ class Answers:
             return tuple(_address_response(query, resolution, order, bytes_max)[2:] for order in orderings)
         return (_address_response(query, resolution, destinations, bytes_max)[2:],)
 
-    def _shuffle_rest(self, first: Place, destinations: Sequence[Place]) -> list[Place]:
+    def _shuffle_rest(self, first: Destination, destinations: Sequence[Destination]) -> list[Destination]:
         others = [destination for destination in destinations if destination is not first]
         return [first, *self._random.sample(others, len(others))]
 
@@ -209,7 +211,9 @@ class Answers:
         return message.truncated(query, response, bytes_max)
 
 
-def _address_response(query: Query, resolution: Resolution, destinations: Sequence[Place], bytes_max: int) -> bytes:
+def _address_response(
+    query: Query, resolution: Resolution, destinations: Sequence[Destination], bytes_max: int
+) -> bytes:
     """Builds a response with as many addresses as fit, instead of an empty truncated one."""
     ttl_seconds = TASK_TTL_SECONDS if any(destination.task for destination in destinations) else SERVICE_TTL_SECONDS
     records: list[Record] = []

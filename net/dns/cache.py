@@ -49,7 +49,7 @@ class ResponseCache:
             self._entries.move_to_end(key)
             return entry.response, int(now - entry.since)
 
-    def stale(self, key: Key, now: float, *, without_asking: bool = False) -> Response | None:
+    def stale(self, key: Key, now: float, *, after_failure: bool = False) -> Response | None:
         """Returns a possibly expired response.
 
         With `after_failure`, it returns one only if a refresh has just failed.
@@ -61,7 +61,7 @@ class ResponseCache:
             if now >= entry.until + STALE_SECONDS_MAX:
                 self._drop(key)
                 return None
-            return entry.response if not without_asking or now < entry.retry_at else None
+            return entry.response if not after_failure or now < entry.retry_at else None
 
     def has_failed(self, key: Key, now: float) -> bool:
         """Returns whether this query failed recently."""

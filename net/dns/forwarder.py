@@ -98,13 +98,13 @@ class Upstream:
             finally:
                 self._nursery = None
 
-    def kept(self, request: ForwardedQuery) -> bytes | None:
+    def cached_answer(self, request: ForwardedQuery) -> bytes | None:
         """Returns the answer from the cache, or None if a server must be asked."""
         key = self._key(request)
         now = self._clock()
         if (fresh := self._cache.fresh(key, now)) is not None:
             return _fallback_answer(request, fresh[0]) or responses.write_answer(request.query, *fresh)
-        if (stale := self._cache.stale(key, now, without_asking=True)) is not None:
+        if (stale := self._cache.stale(key, now, after_failure=True)) is not None:
             return self._stale_answer(request, stale)
         return self._failure(request) if self._cache.has_failed(key, now) else None
 
@@ -113,7 +113,7 @@ class Upstream:
 
         On failure that is SERVFAIL, or NXDOMAIN for a name below one of the cluster's names.
         """
-        if (cached := self.kept(request)) is not None:
+        if (cached := self.cached_answer(request)) is not None:
             return cached
         key = self._key(request)
         self._in_use = True
@@ -228,8 +228,8 @@ class Upstream:
         )
 
     def _failure(self, request: ForwardedQuery) -> bytes:
-        code = message.NAME_ERROR if request.ours_if_unanswered else message.SERVER_FAILURE
-        return message.write_response(request.query, code, authoritative=request.ours_if_unanswered)
+        code = message.NAME_ERROR if request.nxdomain_if_unanswered else message.SERVER_FAILURE
+        return message.write_response(request.query, code, authoritative=request.nxdomain_if_unanswered)
 
 
 def _fallback_answer(request: ForwardedQuery, response: Response) -> bytes:

@@ -27,18 +27,18 @@ class ClientState:
     address: str
     points: int = POINTS_MAX
     packets: dict[bytes, Packets] = field(default_factory=dict)
-    of: AnswerCache | None = None  # the version of the cache that `packets` belongs to
+    cache: AnswerCache | None = None  # the version of the cache that `packets` belongs to
 
 
 class Limits:
     """Tracks the budgets of one socket's clients, keyed by their address as an integer."""
 
     def __init__(self) -> None:
-        self.askers: dict[int, ClientState] = {}
+        self.clients: dict[int, ClientState] = {}
         self._window_start = 0.0
         self._cpu_seconds_left = UNCACHED_CPU_SECONDS_MAX
 
-    def turn(self, now: float) -> None:
+    def refill(self, now: float) -> None:
         """Refills the budgets for the elapsed time. Call it once per batch of queries."""
         windows = int((now - self._window_start) / WINDOW_SECONDS)
         if windows < 1:
@@ -46,16 +46,16 @@ class Limits:
         self._window_start = now
         seconds_left = self._cpu_seconds_left + windows * WINDOW_SECONDS * UNCACHED_CPU_SHARE_MAX
         self._cpu_seconds_left = min(UNCACHED_CPU_SECONDS_MAX, seconds_left)
-        if len(self.askers) > CLIENTS_MAX:
-            self.askers.clear()
-        for client in self.askers.values():
+        if len(self.clients) > CLIENTS_MAX:
+            self.clients.clear()
+        for client in self.clients.values():
             client.points = min(POINTS_MAX, max(client.points, 0) + windows * POINTS_PER_WINDOW)
 
-    def may_make(self, client: ClientState) -> bool:
+    def charge_uncached(self, client: ClientState) -> bool:
         """Charges for an uncached answer. Returns False if the client's budget or the shared one is exhausted."""
         client.points -= UNCACHED_POINTS
         return client.points >= 0 and self._cpu_seconds_left > 0
 
-    def made(self, seconds: float) -> None:
+    def charge_cpu(self, seconds: float) -> None:
         """Charges the CPU time of an uncached answer to the shared budget."""
         self._cpu_seconds_left -= seconds

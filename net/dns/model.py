@@ -23,20 +23,22 @@ class DnsClient:
     networks: frozenset[str] | None  # network ids; None for a host, which sees all networks
     apps: tuple[str, ...] = ()
     servers: tuple[str, ...] = ()  # its upstream name servers; empty: those of the host
-    closed: bool = False  # it is only in internal networks, so its queries must not leave the cluster either
+    internal_only: bool = False  # it is only in internal networks, so its queries must not leave the cluster either
     reach: frozenset[str] = frozenset()  # ids of services outside its networks that policies let it reach
     tenant: str = ""  # its tenant in lower case; set only if `reach` is not empty
     links: tuple[tuple[str, str], ...] = ()  # (link alias, the name that it stands for)
-    unasked: frozenset[str] = frozenset()  # the services in `reach` whose app its egress rules do not name
+    unrequested: frozenset[str] = frozenset()  # the services in `reach` whose app its egress rules do not name
     isolated_tenant: str = ""  # its tenant, if that is isolated
-    apart: frozenset[str] = frozenset()  # for a host: the isolated tenants, whose services need fully qualified names
+    hidden_tenants: frozenset[str] = (
+        frozenset()
+    )  # for a host: the isolated tenants, whose services need fully qualified names
     service_id: str = ""  # its service; set only if other regions export anything
     runs_nginx: bool = False
     has_ipv4: bool = False  # it runs nginx, and has just asked for the IPv4 address of the same name
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class Destination:
     """Describes a service's virtual address, or a task."""
 
     name: str  # fully qualified
@@ -49,9 +51,11 @@ class Place:
 @dataclass(frozen=True, slots=True)
 class Resolution:
     outcome: Outcome
-    places: tuple[Place, ...] = ()
-    services: tuple[tuple[Place, int], ...] = ()  # (place, port) of an SRV name
+    destinations: tuple[Destination, ...] = ()
+    services: tuple[tuple[Destination, int], ...] = ()  # (place, port) of an SRV name
     pointer: str = ""  # the answer to a reverse look-up
     zone: str = ""  # for the SOA record of a negative answer
-    ours_if_unanswered: bool = False  # with FOREIGN: the name is below a cluster name; NXDOMAIN if no server answers
+    nxdomain_if_unanswered: bool = (
+        False  # with FOREIGN: the name is below a cluster name; NXDOMAIN if no server answers
+    )
     otherwise: Resolution | None = None  # with FOREIGN: the result to use if the upstream servers answer NXDOMAIN

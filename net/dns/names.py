@@ -29,7 +29,7 @@ from net.desired_changes import Change, DesiredIndex
 from net.dns import special_names
 from net.dns.docker_names import DockerNames
 from net.dns.messages import TYPE_A, TYPE_AAAA, TYPE_ANY, TYPE_SRV
-from net.dns.model import DnsClient, Outcome, Place, Resolution
+from net.dns.model import Destination, DnsClient, Outcome, Resolution
 from net.dns.regions import RegionNames, exported_services, full_name
 from net.dns.visibility import is_named_for, linked_name, reaches, shares
 from net.firewall.policy_reach import PolicyReach
@@ -116,7 +116,7 @@ class NameIndex:
     def asker(self, address: str) -> DnsClient | Outcome:
         """Identifies the client at an IPv4 address. Returns UNKNOWN_ASKER for unknown tasks, REFUSED for outsiders."""
         if self._is_host(address) or address.startswith("127."):
-            return DnsClient(None, apart=self._isolated)
+            return DnsClient(None, hidden_tenants=self._isolated)
         endpoint = self._by_address.get(address)
         task = self._local_tasks.get(address)
         networks = (task.networks if task else ()) or (endpoint.networks if endpoint else ())
@@ -143,7 +143,7 @@ class NameIndex:
                 isolated_tenant=isolated_tenant,
             )
         tenant = frontend.tenant.lower() if reach else ""
-        unrequested = self._reach.unasked(service_id)
+        unrequested = self._reach.unrequested(service_id)
         own_app = (frontend.app.lower(),)
         client = DnsClient(
             frozenset(networks), own_app, servers, internal_only, reach, tenant, links, unrequested, isolated_tenant
@@ -197,7 +197,7 @@ class NameIndex:
         if client is Outcome.REFUSED:
             return Resolution(Outcome.REFUSED)
         if (addresses := special_names.localhost_addresses(name)) is not None:
-            return Resolution(Outcome.FOUND, (Place(name, addresses[0], addresses[1], False),), zone="localhost")
+            return Resolution(Outcome.FOUND, (Destination(name, addresses[0], addresses[1], False),), zone="localhost")
         if special_names.never_exists(name):
             return Resolution(Outcome.MISSING)
         if name.endswith(".arpa"):
@@ -221,15 +221,17 @@ class NameIndex:
         resolution = self._find(link_target, client, zone)
         if (
             resolution is not None
-            and client.unasked
-            and not (in_domain or is_single_label or client.closed or link_target != relative)
+            and client.unrequested
+            and not (in_domain or is_single_label or client.internal_only or link_target != relative)
         ):
             # Services that admit the client although it has not asked for them yield to public names. Otherwise app
             # `com` with service `example` and an ingress rule could hijack example.com in other apps.
-            requested_resolution = self._find(link_target, replace(client, reach=client.reach - client.unasked), zone)
+            requested_resolution = self._find(
+                link_target, replace(client, reach=client.reach - client.unrequested), zone
+            )
             if requested_resolution is None:
                 return Resolution(
-                    Outcome.FOREIGN, ours_if_unanswered=True, otherwise=None if self._strict else resolution
+                    Outcome.FOREIGN, nxdomain_if_unanswered=True, otherwise=None if self._strict else resolution
                 )
             return requested_resolution
         if resolution is not None:
@@ -238,10 +240,12 @@ class NameIndex:
             resolution, named_by_policy = imported
             if named_by_policy or in_domain or link_target != relative:
                 return resolution
-            return Resolution(Outcome.FOREIGN, ours_if_unanswered=True, otherwise=None if self._strict else resolution)
+            return Resolution(
+                Outcome.FOREIGN, nxdomain_if_unanswered=True, otherwise=None if self._strict else resolution
+            )
         if in_domain or is_single_label:
             return Resolution(Outcome.MISSING, zone=zone)
-        return Resolution(Outcome.FOREIGN, ours_if_unanswered=self._has_names_below(last_label, client))
+        return Resolution(Outcome.FOREIGN, nxdomain_if_unanswered=self._has_names_below(last_label, client))
 
     def _reverse(self, name: str, client: DnsClient | Outcome) -> Resolution:
         """Resolves a reverse name to the name of a task or service."""
@@ -287,7 +291,9 @@ class NameIndex:
         if head and (resolution := self._find_in_app(head, last, client, zone)) is not None:
             return resolution
         head, _, app = head.rpartition(".")
-        hidden = last in client.apart and not zone  # otherwise tenant `shop` could hijack www.example.shop on hosts
+        hidden = (
+            last in client.hidden_tenants and not zone
+        )  # otherwise tenant `shop` could hijack www.example.shop on hosts
         if head and not hidden and (resolution := self._find_in_app(head, f"{app}.{last}", client, zone)) is not None:
             return resolution
         if (destinations := self._find_docker_name(name, client)) is not None:
@@ -298,7 +304,7 @@ class NameIndex:
             return Resolution(Outcome.FOUND, zone=zone)  # SERVICE.APP or SERVICE.APP.TENANT exists below it
         return None
 
-    def _resolve_exported(self, name: str, client: DnsClient, zone: str) -> list[list[Place]]:
+    def _resolve_exported(self, name: str, client: DnsClient, zone: str) -> list[list[Destination]]:
         """Resolves an exported SERVICE.APP[.TENANT] in this region, avoiding VIPs that may fail over to another."""
         service, _, app = name.partition(".")
         if client.networks is None and not zone:  # otherwise an app could hijack a public name on hosts
@@ -317,10 +323,10 @@ class NameIndex:
         match = self._regions.find(name, source, self._reach.policies, self._index.networks) if source else None
         if match is None:
             return None
-        destination = Place(f"{full_name(match[0])}.{self._domain}".lower(), match[0].vip, "", False)
+        destination = Destination(f"{full_name(match[0])}.{self._domain}".lower(), match[0].vip, "", False)
         return Resolution(Outcome.FOUND, (destination,), zone=zone), match[1]
 
-    def _find_docker_name(self, name: str, client: DnsClient) -> list[Place] | None:
+    def _find_docker_name(self, name: str, client: DnsClient) -> list[Destination] | None:
         """Resolves NAME in any of the client's networks, or NAME.NETWORK in that one. Returns None if unknown."""
         if client.networks is None:
             return None
@@ -335,7 +341,7 @@ class NameIndex:
                 return destinations
         return None
 
-    def _docker_destinations(self, name: str, networks: frozenset[str], client: DnsClient) -> list[Place] | None:
+    def _docker_destinations(self, name: str, networks: frozenset[str], client: DnsClient) -> list[Destination] | None:
         direct = self._docker.find(name, networks)
         group, _, rest = name.partition(".")
         targets = direct or [
@@ -343,7 +349,7 @@ class NameIndex:
             for target in (self._docker.find(rest, networks) if group in _TASK_GROUPS else ())
             if _has_group(self._index.frontends[target.service_id], group)
         ]
-        destinations: list[Place] = []
+        destinations: list[Destination] = []
         for target in targets:
             frontend = self._index.frontends[target.service_id]
             if target.task_id:
@@ -395,7 +401,7 @@ class NameIndex:
             Outcome.FOUND if records or not destinations else Outcome.MISSING, services=records, zone=zone
         )
 
-    def _destinations(self, name: str, app: str, client: DnsClient) -> list[Place] | None:
+    def _destinations(self, name: str, app: str, client: DnsClient) -> list[Destination] | None:
         """Returns the VIPs or tasks that a name in an app stands for, or None if there is no such name."""
         if services := self._visible(app, name, client):
             return [
@@ -451,23 +457,25 @@ class NameIndex:
             return True
         return any(reaches(frontend, frontend.networks, client) for frontend in self._tenants.get(name, {}).values())
 
-    def _service_destinations(self, frontend: Frontend, client: DnsClient) -> list[Place]:
+    def _service_destinations(self, frontend: Frontend, client: DnsClient) -> list[Destination]:
         if not frontend.vip:
             return self._ready_destinations(frontend, client)
         ipv6 = self._ipv6(frontend.vip, frontend.networks, frontend, client)
         return [
-            Place(self._qualified_name(frontend.service, frontend, client), frontend.vip, ipv6, False, frontend.ports)
+            Destination(
+                self._qualified_name(frontend.service, frontend, client), frontend.vip, ipv6, False, frontend.ports
+            )
         ]
 
-    def _ready_destinations(self, frontend: Frontend, client: DnsClient) -> list[Place]:
+    def _ready_destinations(self, frontend: Frontend, client: DnsClient) -> list[Destination]:
         return self._task_destinations(frontend, attrgetter("ready"), client)
 
-    def _group_destinations(self, frontend: Frontend, group: str, client: DnsClient) -> list[Place]:
+    def _group_destinations(self, frontend: Frontend, group: str, client: DnsClient) -> list[Destination]:
         return self._task_destinations(frontend, _TASK_GROUPS[group], client)
 
     def _task_destinations(
         self, frontend: Frontend, is_chosen: Callable[[Endpoint], bool], client: DnsClient
-    ) -> list[Place]:
+    ) -> list[Destination]:
         endpoints = self._index.endpoints_of(frontend.service_id)
         matches = [
             endpoint for endpoint in endpoints if is_chosen(endpoint) and reaches(frontend, endpoint.networks, client)
@@ -477,7 +485,7 @@ class NameIndex:
             for endpoint in sorted(matches, key=lambda endpoint: endpoint.address)
         ]
 
-    def _slot_destinations(self, frontend: Frontend, slot: str, client: DnsClient) -> list[Place]:
+    def _slot_destinations(self, frontend: Frontend, slot: str, client: DnsClient) -> list[Destination]:
         """Returns the slot's task even if it is not ready. During a replacement, prefers the ready one.
 
         A stateful task whose host is down keeps its name, since some clients give up on a peer that has none.
@@ -495,10 +503,10 @@ class NameIndex:
         ready = [endpoint for endpoint in matches if endpoint.ready]
         return [self._endpoint_destination(endpoint, frontend, client) for endpoint in ready or matches]
 
-    def _endpoint_destination(self, endpoint: Endpoint, frontend: Frontend, client: DnsClient) -> Place:
+    def _endpoint_destination(self, endpoint: Endpoint, frontend: Frontend, client: DnsClient) -> Destination:
         ipv6 = self._ipv6(endpoint.address, endpoint.networks, frontend, client)
         name = self._qualified_name(endpoint.task_name, frontend, client)
-        return Place(name, endpoint.address, ipv6, True, frontend.ports)
+        return Destination(name, endpoint.address, ipv6, True, frontend.ports)
 
     def _ipv6(self, address: str, networks: Iterable[str], frontend: Frontend, client: DnsClient) -> str:
         """Returns the IPv6 form of an address if a network shared with the client has IPv6, or else "".
@@ -524,7 +532,7 @@ class NameIndex:
 
     def _qualified_name(self, name: str, frontend: Frontend, client: DnsClient) -> str:
         """Returns the fully qualified name that resolves to the same target for this client."""
-        needs_tenant = client.tenant not in ("", frontend.tenant.lower()) or frontend.tenant in client.apart
+        needs_tenant = client.tenant not in ("", frontend.tenant.lower()) or frontend.tenant in client.hidden_tenants
         tenant = f".{frontend.tenant}" if needs_tenant else ""
         return f"{name}.{frontend.app}{tenant}.{self._domain}".rstrip(".").lower()
 

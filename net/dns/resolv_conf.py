@@ -60,7 +60,7 @@ def write_resolv_conf(
     search: Sequence[str] = (),
     options: Sequence[str] = (),
     *,
-    others_answer: bool = True,
+    with_fallback: bool = True,
 ) -> str:
     """Returns the resolv.conf for a task of `app`. The cluster's domains come first, since they resolve at once.
 
@@ -74,7 +74,7 @@ def write_resolv_conf(
         "# Written by fairwayd: this host's name server, then those of other hosts.",
         f"nameserver {GATEWAY_ADDRESS}",
     ]
-    if others_answer:
+    if with_fallback:
         lines.append(f"nameserver {PEER_DNS_ADDRESS}")
     if domains:
         lines.append("search " + " ".join(list(dict.fromkeys(domains))[:SEARCH_DOMAINS_MAX]))

@@ -104,7 +104,7 @@ class _Connection:
             return False
         if not isinstance(result, ForwardedQuery):
             await self._send(data[:2] + result[data[1] % len(result)])
-        elif (cached := self._upstream.kept(result)) is not None:
+        elif (cached := self._upstream.cached_answer(result)) is not None:
             await self._send(cached)
         else:
             await self._forward_slots.acquire()

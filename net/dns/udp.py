@@ -208,19 +208,19 @@ class UdpService:
         batch = DatagramBatch(self._socket.fileno())
         limits = self._limits
         answers = self._answers
-        clients = limits.askers
+        clients = limits.clients
         data = batch.data
         senders = batch.senders
         query_lengths = batch.query_lengths
         answer_lengths = batch.answer_lengths
         while count := batch.receive():
-            limits.turn(time.monotonic())
+            limits.refill(time.monotonic())
             self._counters.dns_query_count += count
             cache = answers.ready
             first_unsent = 0
             for number in range(count):  # a cached answer needs no Python function call
                 client = clients.get(senders[number])
-                if client is None or client.of is not cache:
+                if client is None or client.cache is not cache:
                     client = self._refresh_client(senders[number])
                 client.points -= 1
                 offset = number * QUERY_BYTES_MAX + 2  # the offset after the identifier
@@ -241,16 +241,16 @@ class UdpService:
             batch.send(first_unsent, count)
 
     def _refresh_client(self, sender: int) -> ClientState:
-        client = self._limits.askers.get(sender)
+        client = self._limits.clients.get(sender)
         if client is None:
-            client = self._limits.askers[sender] = ClientState(plain_socket.inet_ntoa(struct.pack("=I", sender)))
-        client.of, packets = self._answers.ready_for(client.address)
+            client = self._limits.clients[sender] = ClientState(plain_socket.inet_ntoa(struct.pack("=I", sender)))
+        client.cache, packets = self._answers.cache_for(client.address)
         client.packets = {} if packets is None else packets
         return client
 
     def _build_answer(self, data: bytes, client: ClientState, port: int, forward_in_trio: Forward) -> Packets | None:
         """Builds an uncached answer. Returns None if the query is dropped or forwarded."""
-        if not self._limits.may_make(client):
+        if not self._limits.charge_uncached(client):
             self._counters.dns_refused_count += 1
             return None
         started_at = time.thread_time()
@@ -258,7 +258,7 @@ class UdpService:
             result = self._answers.answer(data, client.address, port)
             if not isinstance(result, ForwardedQuery):
                 return result
-            if (cached := self._upstream.kept(result)) is not None:
+            if (cached := self._upstream.cached_answer(result)) is not None:
                 return (_fit_to_datagram(result, cached)[2:],)
             if self._forward_slots.acquire(blocking=False):
                 forward_in_trio(result, (client.address, port))
@@ -269,7 +269,7 @@ class UdpService:
         except Exception:
             log.exception("answer a name query from %s", client.address)
         finally:
-            self._limits.made(time.thread_time() - started_at)
+            self._limits.charge_cpu(time.thread_time() - started_at)
         return None
 
     async def _forward(self, request: ForwardedQuery, sender: tuple[str, int]) -> None:

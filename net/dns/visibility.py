@@ -36,6 +36,6 @@ def is_named_for(frontend: Frontend, tenant: str, client: DnsClient) -> bool:
     """Returns whether the client knows the service under APP.`tenant`, or under APP if `tenant` is empty."""
     if tenant:
         return frontend.tenant.lower() == tenant
-    if frontend.tenant in client.apart:
+    if frontend.tenant in client.hidden_tenants:
         return False
     return shares(frontend.networks, client) or frontend.tenant.lower() == client.tenant

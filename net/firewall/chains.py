@@ -20,8 +20,8 @@ from collections.abc import Callable
 
 from net.addresses import DOCKER_DNS_ADDRESS, GATEWAY_ADDRESS, PEER_DNS_ADDRESS
 from net.dns_ports import DNS_PORT, PORT_BEHIND_RULES
+from net.firewall.accept_mark import OWN_PORTS
 from net.firewall.policy_chains import to_published_port
-from net.firewall.vouching import OWN_PORTS
 from net.host_marks import TAG_MASK, host_mark
 from net.model import CROSSING_PORT, MESH_OUT_PORT, Host, NetworkConfig
 from net.netlink.routes import pack_address

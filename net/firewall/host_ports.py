@@ -33,7 +33,7 @@ class HostPorts:
         """Returns whether no socket awaits a second scan."""
         return self._last_scan == self.listeners
 
-    def look(self) -> bool:
+    def scan(self) -> bool:
         """Scans the sockets and returns whether the listeners changed. Keeps the last result if the scan fails."""
         try:
             scanned = frozenset(listening("tcp") | listening("udp"))

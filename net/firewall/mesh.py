@@ -10,9 +10,9 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterator, Sequence
 
+from net.firewall.accept_mark import BEFORE_FILTERS, MARK
 from net.firewall.balancing import packed, port_key_bytes
 from net.firewall.chains import FIXED_SETS, port_key, rule
-from net.firewall.vouching import BEFORE_FILTERS, MARK
 from net.model import COUNTER_PORT, MESH_IN_PORT, MESH_OUT_PORT, WEB_PAGE_PORT, Mesh
 from net.nftables import expressions as nft
 from net.nftables.families import Family

@@ -12,10 +12,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 
 from net.addresses import ipv6_of
+from net.firewall.accept_mark import BEFORE_FILTERS, OWN_PORTS
 from net.firewall.balancing import packed, port_key_bytes
 from net.firewall.chains import from_own_port, port_key, rule
 from net.firewall.tunnel_senders import tunnel_packet
-from net.firewall.vouching import BEFORE_FILTERS, OWN_PORTS
 from net.model import PROBE_PORT, DesiredNetwork, Host, NetworkConfig
 from net.nftables import expressions as nft
 from net.nftables.families import Family, underlay_families

@@ -55,7 +55,7 @@ class ApplicablePolicies:
     """Holds the policies that decide on one direction of a service."""
 
     policies: tuple[Policy, ...]  # the enforcing policies, or if there are none, the dry-run ones
-    counting: bool  # they only count packets, and neither allow nor deny
+    dry_run: bool  # they only count packets, and neither allow nor deny
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +89,7 @@ class Policies:
         for policy in sorted(policies, key=lambda policy: (policy.name, policy.policy_id)):
             self._by_tenant[policy.selects.tenant].append(self.with_consent(policy))
 
-    def deciding(self, service: Frontend | None, direction: str) -> ApplicablePolicies | None:
+    def applicable(self, service: Frontend | None, direction: str) -> ApplicablePolicies | None:
         """Returns the policies with rules for this direction of a service, or None if there are none."""
         if service is None:
             return None
@@ -100,7 +100,7 @@ class Policies:
         enforcing = tuple(policy for policy in policies if not policy.dry_run)
         if not policies:
             return None
-        return ApplicablePolicies(enforcing or tuple(policies), counting=not enforcing)
+        return ApplicablePolicies(enforcing or tuple(policies), dry_run=not enforcing)
 
     def with_consent(self, policy: Policy) -> Policy:
         """Returns the policy as it is enforced.
@@ -130,8 +130,8 @@ class Policies:
 
     def agrees(self, service: Frontend, tenant: str) -> bool:
         """Returns whether an enforced egress rule of the service names the tenant."""
-        egress = self.deciding(service, EGRESS)
-        policies = egress.policies if egress is not None and not egress.counting else ()
+        egress = self.applicable(service, EGRESS)
+        policies = egress.policies if egress is not None and not egress.dry_run else ()
         peers = (peer for policy in policies for rule in policy.egress or () for peer in rule.peers)
         return any(peer.services is not None and peer.services.tenant == tenant for peer in peers)
 
@@ -171,7 +171,7 @@ class PolicyEvaluator:
         source_networks = [self._networks[network_id] for network_id in source.networks if network_id in self._networks]
         if target.kind == OUTSIDE and source_networks and all(network.internal for network in source_networks):
             return Step(EGRESS, False, f"{source.label} is in internal networks only: there is no way out of them")
-        applicable = self._policies.deciding(source.service, EGRESS)
+        applicable = self._policies.applicable(source.service, EGRESS)
         if applicable is None:
             return Step(EGRESS, True, f"no policy limits what {source.label} may reach")
         match = self._first_allowing_rule(applicable, EGRESS, connection)
@@ -185,8 +185,8 @@ class PolicyEvaluator:
         if is_to_itself(connection):
             return Step(INGRESS, True, "a task reaches itself")
         default = self._default(connection)
-        applicable = self._policies.deciding(target.service, INGRESS)
-        if applicable is None or (applicable.counting and not default.allowed):
+        applicable = self._policies.applicable(target.service, INGRESS)
+        if applicable is None or (applicable.dry_run and not default.allowed):
             return default
         if source.kind == OUTSIDE and not default.allowed:
             return default  # policies cannot open a port that is not exposed
@@ -194,7 +194,7 @@ class PolicyEvaluator:
         if match is not None and not match[1].peers and not default.allowed and not self._shared_networks(connection):
             return default
         description = f"{source.label} to {target.label}"
-        if applicable.counting:
+        if applicable.dry_run:
             step = _verdict_step(INGRESS, applicable, match, description)
             return Step(INGRESS, True, default.rule, step.would)
         if match is None and (unnamed_tenant := self._without_consent(connection)):
@@ -290,7 +290,7 @@ def _verdict_step(
     if match is not None:
         policy, _, number = match
         return Step(direction, True, f"rule {number} of policy {policy.name} allows {direction}: {description}")
-    if applicable.counting:
+    if applicable.dry_run:
         return Step(
             direction,
             True,

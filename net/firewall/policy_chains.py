@@ -79,7 +79,7 @@ class Group:
     """Identifies the tasks that share a chain. Remote tasks behind published ports have no `networks`."""
 
     direction: str
-    deciding: ApplicablePolicies
+    applicable: ApplicablePolicies
     networks: tuple[Membership, ...] = ()
 
     @property
@@ -92,7 +92,7 @@ Lines = dict[str, list[Line]]
 
 @lru_cache(maxsize=4096)
 def _group_name(group: Group) -> str:
-    parts = [str(group.deciding.counting), *(policy.policy_id for policy in group.deciding.policies)]
+    parts = [str(group.applicable.dry_run), *(policy.policy_id for policy in group.applicable.policies)]
     parts += [f"{network.ordinal} {network.closed} {network.ipv6_disabled}" for network in group.networks]
     return f"{group.direction}_{_digest(' '.join(parts))}"
 
@@ -132,7 +132,7 @@ def _ingress_lines(group: Group, ipv6: bool) -> Lines:
         *(_member(network) for network in members if not network.closed),
     ]
     name = group.chain
-    dry_run = group.deciding.counting
+    dry_run = group.applicable.dry_run
     lines: list[Line] = [
         Line("hosts themselves", ACCEPT, other=HOST),
         Line("a task reaches itself", ACCEPT, other=ITSELF),
@@ -175,7 +175,7 @@ def _rules(group: Group, chains: Lines, any_peer_chain: str) -> Iterator[Line]:
 
     Rules without peers jump to `any_peer_chain`, or accept if it is empty.
     """
-    for policy in group.deciding.policies:
+    for policy in group.applicable.policies:
         for number, rule in enumerate(policy.rules(group.direction) or (), start=1):
             comment = f"rule {number} of {policy.name}"
             if rule.peers:
@@ -197,9 +197,9 @@ def _peer_line(peer: Peer) -> Line:
 
 
 def _final_lines(group: Group) -> list[Line]:
-    names = ", ".join(policy.name for policy in group.deciding.policies)
-    ids = tuple(policy.policy_id for policy in group.deciding.policies)
-    if group.deciding.counting:
+    names = ", ".join(policy.name for policy in group.applicable.policies)
+    ids = tuple(policy.policy_id for policy in group.applicable.policies)
+    if group.applicable.dry_run:
         return [Line(f"would be denied by {names}", COUNT, policies=ids), Line("goes on", ACCEPT)]
     return [Line(f"denied by {names}", COUNT, policies=ids), Line("no rule allows it", GOTO, "not_allowed")]
 

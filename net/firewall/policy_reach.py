@@ -86,14 +86,14 @@ class PolicyReach:
             self._reachable[service_id] = service_ids
         return service_ids
 
-    def unasked(self, service_id: str) -> frozenset[str]:
+    def unrequested(self, service_id: str) -> frozenset[str]:
         """Returns the ids of the reachable services whose app is not named by any egress rule of this service."""
         reached = self.of(service_id)
         if not reached:
             return reached
         service_ids = self._unrequested.get(service_id)
         if service_ids is None:
-            egress = self._policies.deciding(self._services[service_id], EGRESS)
+            egress = self._policies.applicable(self._services[service_id], EGRESS)
             rules = [rule for policy in (egress.policies if egress else ()) for rule in policy.egress or ()]
             peers = [peer for rule in rules for peer in rule.peers if peer.services is not None and peer.services.app]
             service_ids = frozenset(
@@ -103,7 +103,7 @@ class PolicyReach:
         return service_ids
 
     def _reachable_services(self, source: Frontend) -> Iterator[str]:
-        egress = self._policies.deciding(source, EGRESS)
+        egress = self._policies.applicable(source, EGRESS)
         for policy in self._admitting_policies:
             if rules := self._ingress_ports(policy, source):
                 for target in self._selected_services(policy.selects):
@@ -137,7 +137,7 @@ def _can_admit(policy: Policy) -> bool:
 
 def _egress_ports(egress: ApplicablePolicies | None, target: Frontend) -> Iterator[_Ports]:
     """Yields the ports on which the source's egress policies allow traffic to the target."""
-    if egress is None or egress.counting:
+    if egress is None or egress.dry_run:
         yield ()
         return
     for policy in egress.policies:

@@ -77,7 +77,7 @@ class PolicyElements:
         if groups_changed:
             in_use = self._task_counts.keys()
             self._assign_numbers(in_use)
-            policies = {policy.policy_id: policy for group in in_use for policy in group.deciding.policies}
+            policies = {policy.policy_id: policy for group in in_use for policy in group.applicable.policies}
             selector_sets = {
                 selector: peers_set(selector) for policy in policies.values() for selector in selectors(policy)
             }
@@ -128,7 +128,9 @@ class PolicyElements:
         for name, chain in chains.items():
             steps.chain(name, chain)
         steps.elements(removed, added)
-        counters = {counter_name(policy.policy_id) for group in self._task_counts for policy in group.deciding.policies}
+        counters = {
+            counter_name(policy.policy_id) for group in self._task_counts for policy in group.applicable.policies
+        }
         steps.keep_policy_parts(chains.keys(), set(self._selectors.values()), counters)
 
     def _all_service_ids(self, index: DesiredIndex) -> set[str]:
@@ -158,8 +160,8 @@ class PolicyElements:
 
     def _groups_of(self, service_id: str, index: DesiredIndex) -> Iterator[tuple[tuple[str, str], Group]]:
         frontend = self.frontends.get(service_id)
-        ingress = self.policies.deciding(frontend, INGRESS)
-        egress = self.policies.deciding(frontend, EGRESS)
+        ingress = self.policies.applicable(frontend, INGRESS)
+        egress = self.policies.applicable(frontend, EGRESS)
         if frontend is None or (ingress is None and egress is None):
             return
         if ingress is not None and any(port.published and not port.host_mode for port in frontend.ports):
@@ -189,7 +191,7 @@ class PolicyElements:
         for task in local_tasks:
             task_groups = (groups.get((direction, task.address)) for direction in (INGRESS, EGRESS))
             networks = (index.networks.get(network_id) for network_id in task.networks)
-            if any(group is not None and not group.deciding.counting for group in task_groups) or any(
+            if any(group is not None and not group.applicable.dry_run for group in task_groups) or any(
                 network is not None and network.closed for network in networks
             ):
                 yield ("guarded", packed(task.address)), None

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from net.firewall.accept_mark import BEFORE_FILTERS, MARK
 from net.firewall.balancing import packed, port_key_bytes
 from net.firewall.chains import port_key, rule
 from net.firewall.mesh import BEFORE_BALANCING, to_proxy
-from net.firewall.vouching import BEFORE_FILTERS, MARK
 from net.model import CROSSING_PORT, Regions
 from net.nftables import expressions as nft
 from net.nftables.families import Family

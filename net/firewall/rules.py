@@ -17,8 +17,8 @@ from collections.abc import Sequence
 from net.addresses import GATEWAY_ADDRESS
 from net.desired_changes import Change, DesiredIndex
 from net.dns_ports import DNS_PORT, PORT_BEHIND_RULES
+from net.firewall import accept_mark as input_marking
 from net.firewall import sites, tunnel_senders
-from net.firewall import vouching as input_marking
 from net.firewall.balancing import HOLD, Draw, ServiceElements, ServiceRules, packed, port_key_bytes, service_rules
 from net.firewall.chains import (
     FIXED_SETS,
@@ -99,7 +99,9 @@ class RulesetPlan:
         if change.settings or self._dns_peer_count != len(self.ruleset.elements["dns_peers"]):
             self._dns_peer_count = len(self.ruleset.elements["dns_peers"])
             fixed = fixed_chains(desired.config, desired.local, self._tunnel, self._veths, self._dns_peer_count)
-            fixed[input_marking.CHAIN] = input_marking.vouch(all_families, self._tunnel, self._veths, self._wireguard)
+            fixed[input_marking.CHAIN] = input_marking.accept_mark_chain(
+                all_families, self._tunnel, self._veths, self._wireguard
+            )
             fixed |= own_port_chains(desired.config, all_families, self._tunnel, self._veths)
             fixed |= sampling_chains(self._tunnel) if self._can_log else {}
             advance_own_ports(desired, self._ports, steps)

@@ -9,8 +9,8 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 
+from net.firewall.accept_mark import BEFORE_FILTERS, MARK
 from net.firewall.chains import rule
-from net.firewall.vouching import BEFORE_FILTERS, MARK
 from net.model import Host
 from net.nftables import expressions as nft
 from net.nftables.families import Family, underlay_families

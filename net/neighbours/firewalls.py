@@ -80,9 +80,11 @@ class OtherFirewalls:
             {f"{insertion.chain[2]} of table {insertion.chain[1]} lets the cluster's packets pass" for insertion in add}
         )
 
-    def close_again(self) -> None:
+    def remove_rules(self) -> None:
         """Removes our rules, when the host leaves its cluster."""
-        our_rules = [(chain.key, rule.handle) for chain in self._observe() for rule in chain.rules if rule.opening >= 0]
+        our_rules = [
+            (chain.key, rule.handle) for chain in self._observe() for rule in chain.rules if rule.accept_rule_index >= 0
+        ]
         self._change([], our_rules)
 
     def in_the_way(self) -> list[str]:
@@ -139,7 +141,7 @@ class OtherFirewalls:
         for data in (fields.get(_RULE_USER_DATA, b""), expressions):
             offset = data.find(f"{self._comment_prefix} ".encode())
             if offset >= 0:
-                return OtherRule(handle, opening=data[offset + len(self._comment_prefix) + 1] - ord("0"))
+                return OtherRule(handle, accept_rule_index=data[offset + len(self._comment_prefix) + 1] - ord("0"))
         return OtherRule(handle, final=_is_final(expressions))
 
     def _change(self, add: Collection[RuleInsertion], remove: Collection[tuple[ChainKey, int]]) -> None:

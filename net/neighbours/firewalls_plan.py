@@ -25,7 +25,7 @@ _UFW = {INPUT: ("ufw-after-input", "ufw6-after-input"), FORWARD: ("ufw-after-for
 @dataclass(frozen=True)
 class OtherRule:
     handle: int
-    opening: int = -1  # its index among our accept rules; -1: not our rule
+    accept_rule_index: int = -1  # its index among our accept rules; -1: not our rule
     final: bool = False  # drops or rejects unconditionally
 
 
@@ -47,7 +47,7 @@ class RuleInsertion:
     before: int = 0  # the handle of the rule to precede; 0: append
 
 
-def openings(prefix: str) -> dict[int, tuple[bytes, ...]]:
+def accept_rules_by_hook(prefix: str) -> dict[int, tuple[bytes, ...]]:
     """Returns our accept rules by hook. The input rule accepts the packets that our own table has given ACCEPT_MARK."""
     accept = nft.verdict(nft.ACCEPT)
     has_accept_mark = (
@@ -73,7 +73,7 @@ def closed_chains(chains: Collection[OtherChain]) -> Iterator[OtherChain]:
 
 def plan(chains: Collection[OtherChain], prefix: str) -> tuple[list[RuleInsertion], list[tuple[ChainKey, int]]]:
     """Returns the rules to add, and the chains and handles of our rules to remove."""
-    accept_rules = openings(prefix)
+    accept_rules = accept_rules_by_hook(prefix)
     by_key = {chain.key: chain for chain in chains}
     hook_by_chain = {
         target.key: base.hook for base in closed_chains(chains) for target in [_target_chain(base, by_key)]
@@ -81,19 +81,19 @@ def plan(chains: Collection[OtherChain], prefix: str) -> tuple[list[RuleInsertio
     add: list[RuleInsertion] = []
     remove: list[tuple[ChainKey, int]] = []
     for chain in chains:
-        our_rules = [rule for rule in chain.rules if rule.opening >= 0]
+        our_rules = [rule for rule in chain.rules if rule.accept_rule_index >= 0]
         hook = hook_by_chain.get(chain.key)
         if hook is None:
             remove += [(chain.key, rule.handle) for rule in our_rules]
             continue
         index = _insertion_index(chain)
         effective = chain.rules[: index if index is not None else len(chain.rules)]
-        if [rule.opening for rule in our_rules] == [*range(len(accept_rules[hook]))] and set(our_rules) <= set(
-            effective
-        ):
+        if [rule.accept_rule_index for rule in our_rules] == [*range(len(accept_rules[hook]))] and set(
+            our_rules
+        ) <= set(effective):
             continue
         remove += [(chain.key, rule.handle) for rule in our_rules]
-        later_rules = [rule for rule in chain.rules[index:] if rule.opening < 0] if index is not None else []
+        later_rules = [rule for rule in chain.rules[index:] if rule.accept_rule_index < 0] if index is not None else []
         before_handle = later_rules[0].handle if later_rules else 0
         add += [
             RuleInsertion(chain.key, number, expressions, before_handle)
@@ -120,5 +120,5 @@ def _target_chain(base: OtherChain, chains: dict[ChainKey, OtherChain]) -> Other
 def _insertion_index(chain: OtherChain) -> int | None:
     """Returns the index of the first rule that ours must precede, or None to append them."""
     if chain.key[1] == FIREWALLD:
-        return next((number for number, rule in enumerate(chain.rules) if rule.opening < 0), None)
+        return next((number for number, rule in enumerate(chain.rules) if rule.accept_rule_index < 0), None)
     return next((number for number, rule in enumerate(chain.rules) if rule.final), None)

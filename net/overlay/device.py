@@ -342,7 +342,7 @@ def _kind_of(request: Request) -> str:
 
 def _is_already_removed(error: KernelError) -> bool:
     """Returns whether the error only means that the object to remove is already gone."""
-    return error.asked.startswith("remove") and error.code in (
+    return error.operation.startswith("remove") and error.code in (
         errno.ENOENT,
         errno.ESRCH,
         errno.EADDRNOTAVAIL,

@@ -97,7 +97,7 @@ class WireGuard:
         self.problem = problem
         return differences
 
-    def retire(self, desired: DesiredNetwork) -> None:
+    def remove_obsolete(self, desired: DesiredNetwork) -> None:
         """Removes obsolete devices and their keys. Call it once nothing is sent through them."""
         epochs = desired.config.encryption.epochs
         wanted_names = {device_name(self._prefix, epoch) for epoch in epochs}
@@ -150,7 +150,7 @@ class WireGuard:
             own_key = state.public_key
             new_keys = state.awaited | {peer.public_key for peer in change.put}
             state.awaited = {key for key in new_keys if key < own_key and not in_use}
-            handshake_now = new_keys - state.awaited - device.distant
+            handshake_now = new_keys - state.awaited - device.lazy_handshakes
             if quiet_peers := [peer for peer in change.put if peer.public_key not in handshake_now]:
                 state.implementation.set_peers(device.name, quiet_peers, ())
             handshake_peers = [peer for key, peer in device.peers.items() if key in handshake_now]

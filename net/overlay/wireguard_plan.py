@@ -60,7 +60,7 @@ class Device:
     port: int
     inner: str
     peers: dict[bytes, Peer] = field(default_factory=dict)
-    distant: set[bytes] = field(default_factory=set)  # keys of peers whose handshake waits for the first packet
+    lazy_handshakes: set[bytes] = field(default_factory=set)  # keys of peers whose handshake waits for the first packet
 
 
 class PeerChange(NamedTuple):
@@ -139,7 +139,7 @@ def _device(desired: DesiredNetwork, epoch: int, prefix: str, hosts_with_tasks: 
             if key_epoch == epoch:
                 device.peers[key] = Peer(key, host.address, port, inner_address(host))
                 if not early_handshake_for_all and host.node_id not in hosts_with_tasks:
-                    device.distant.add(key)
+                    device.lazy_handshakes.add(key)
     return device
 
 

@@ -13,10 +13,10 @@ from collections.abc import Iterator, Sequence
 
 from net.proxy import checker_protocol as checker
 from net.proxy import syntax
+from net.proxy.builder import ConfigBuilder
 from net.proxy.clusters import cluster_of
-from net.proxy.parts import Parts
 from net.proxy.syntax import Json, http_filter, seconds, truthy_fields, typed
-from net.proxy.table import MESH_LABEL, Entry
+from net.proxy.table import MESH_LABEL, RouteEntry
 from proto import http_pb2 as http
 from proto.objects_pb2 import FileMount, Frontend
 from spec.http.auth import header_prefix, key_set_name
@@ -87,10 +87,10 @@ end
 _NO_KEYS = '{"keys":[{"kty":"OKP","crv":"Ed25519","x":"47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU"}]}'
 
 
-def authentication(builder: Parts, entry: Entry) -> Iterator[Json]:
+def authentication(builder: ConfigBuilder, entry: RouteEntry) -> Iterator[Json]:
     """Yields a route's authentication filters. Raises NotAvailable."""
     route = entry.route
-    if entry.label != MESH_LABEL and (identity_headers := builder.vouched.removed_on(entry.service, route)):
+    if entry.label != MESH_LABEL and (identity_headers := builder.identity_headers.removed_on(entry.service, route)):
         yield _header_removal_filter(identity_headers)
     if route.HasField("basic_auth"):
         yield _basic(builder, entry.service.tenant, route.basic_auth)
@@ -133,7 +133,7 @@ def _users(tenant: str, content: bytes) -> tuple[str, str]:
     return checker.FILE_PREFIX + hashlib.sha256(f"{tenant} {text}".encode()).hexdigest()[:32], text
 
 
-def _basic(builder: Parts, tenant: str, file: FileMount) -> Json:
+def _basic(builder: ConfigBuilder, tenant: str, file: FileMount) -> Json:
     name, users = _users(tenant, *builder.files(file))
     if not name:
         return http_filter(
@@ -155,7 +155,7 @@ def _basic(builder: Parts, tenant: str, file: FileMount) -> Json:
     )
 
 
-def _checker(builder: Parts, name: str) -> str:
+def _checker(builder: ConfigBuilder, name: str) -> str:
     socket = {"endpoint": {"address": {"pipe": {"path": str(builder.settings.folder / checker.SOCKET)}}}}
     options = typed(
         _OPTIONS,
@@ -174,7 +174,7 @@ def _checker(builder: Parts, name: str) -> str:
     return name
 
 
-def _external(builder: Parts, service: Frontend, auth: http.ExternalAuth) -> Json:
+def _external(builder: ConfigBuilder, service: Frontend, auth: http.ExternalAuth) -> Json:
     cluster = _auth_cluster(
         builder, cluster_of(builder, builder.sibling(service, auth.service), auth.port), auth.method
     )
@@ -193,7 +193,7 @@ def _external(builder: Parts, service: Frontend, auth: http.ExternalAuth) -> Jso
     )
 
 
-def _auth_cluster(builder: Parts, cluster: str, method: str) -> str:
+def _auth_cluster(builder: ConfigBuilder, cluster: str, method: str) -> str:
     """Adds a copy of the cluster for auth requests, since routes to the service must get unchanged responses."""
     name = f"{cluster}/auth{method}"
     base_cluster = builder.clusters[cluster]
@@ -208,7 +208,7 @@ def _auth_cluster(builder: Parts, cluster: str, method: str) -> str:
     return name
 
 
-def _jwt(builder: Parts, tenant: str, auth: http.JwtAuth) -> Iterator[Json]:
+def _jwt(builder: ConfigBuilder, tenant: str, auth: http.JwtAuth) -> Iterator[Json]:
     keys = (
         builder.desired.key_sets.get((tenant, key_set_name(auth))) if auth.url else text_in(*builder.files(auth.keys))
     )

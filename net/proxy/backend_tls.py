@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import certifi
 
-from net.proxy.parts import Parts
+from net.proxy.builder import ConfigBuilder
 from net.proxy.syntax import Json, extension, truthy_fields
 from proto.http_pb2 import BackendTls
 from proto.objects_pb2 import Frontend
@@ -24,7 +24,7 @@ _PARAMETERS = {
 }
 
 
-def transport_to(builder: Parts, target: Frontend, tls: BackendTls, alpn: Sequence[str]) -> Json:
+def transport_to(builder: ConfigBuilder, target: Frontend, tls: BackendTls, alpn: Sequence[str]) -> Json:
     """Returns the TLS transport socket for connections to `target`. Raises NotAvailable."""
     name = tls.server_name or target.service
     context = truthy_fields(alpn_protocols=list(alpn), tls_params=_PARAMETERS)

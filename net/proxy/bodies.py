@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from net.proxy import syntax
-from net.proxy.parts import Parts
+from net.proxy.builder import ConfigBuilder
 from net.proxy.syntax import Json, http_filter, typed
 from proto import http_pb2 as http
 from spec.http.files import text_in
@@ -82,7 +82,7 @@ end
 """
 
 
-def error_pages(builder: Parts, route: http.Route) -> Json:
+def error_pages(builder: ConfigBuilder, route: http.Route) -> Json:
     configured_headers = {name.lower() for name in (*route.response_headers.set, *route.response_headers.add)}
     context: Json = {"type": HTML, "remove": [name for name in _BODY_HEADERS if name not in configured_headers]}
     for number, page in reversed(list(enumerate(route.error_pages))):

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 
 from net.model import MESH_IN_PORT
 from net.proxy.backend_tls import transport_to
+from net.proxy.builder import ConfigBuilder, NotAvailable
 from net.proxy.messages import TO_SERVERS, response_limits
 from net.proxy.model import INGRESS, full_name, mesh_port, spiffe_id
-from net.proxy.parts import NotAvailable, Parts
 from net.proxy.syntax import Json, extension, seconds, socket_address, truthy_fields, typed
 from net.proxy.web_page import WEB_PAGE
 from proto.http_pb2 import Http, Route, RouteBackend, RouteMirror
@@ -52,12 +52,16 @@ EJECTION_SETTINGS: Json = {
     },
 }
 STRICT_PRIORITY = {"policy": {"overprovisioning_factor": 1_000_000}}  # no failover while one endpoint is healthy
-Way = Route | RouteBackend | RouteMirror
+BackendSpec = Route | RouteBackend | RouteMirror
 HTTP_OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
 
 
 def cluster_of(
-    builder: Parts, target: Frontend, port: int = 0, caller: Frontend | None = None, backend: Way | None = None
+    builder: ConfigBuilder,
+    target: Frontend,
+    port: int = 0,
+    caller: Frontend | None = None,
+    backend: BackendSpec | None = None,
 ) -> str:
     """Adds the cluster of `target`'s ready tasks, and returns its name. Raises NotAvailable.
 
@@ -74,7 +78,7 @@ def cluster_of(
         tls = protocol.tls.SerializeToString(deterministic=True) if protocol.tls is not None else b""
         name += f"/h{1 + protocol.http2}-{hashlib.sha256(tls).hexdigest()[:16]}"
 
-    def plan(cluster_builder: Parts) -> Json:
+    def plan(cluster_builder: ConfigBuilder) -> Json:
         uses_mutual_tls = is_mesh_port or target.service_id == WEB_PAGE  # tokens and cookies cross the network
         subsets = {"fallback_policy": "ANY_ENDPOINT", "subset_selectors": [{"keys": [CANARY]}]}
         config = {
@@ -99,7 +103,7 @@ def single_use_name(cluster: str) -> str:
     return f"{cluster}/once"
 
 
-def _add_single_use(builder: Parts, config: Json) -> None:
+def _add_single_use(builder: ConfigBuilder, config: Json) -> None:
     name = single_use_name(config["name"])
     options = config["typed_extension_protocol_options"][f"envoy.{HTTP_OPTIONS}"]
     single_use = options["common_http_protocol_options"] | {"max_requests_per_connection": 1}
@@ -112,7 +116,7 @@ def _add_single_use(builder: Parts, config: Json) -> None:
     }
 
 
-def tcp_cluster(builder: Parts, name: str, target: Frontend, port: int) -> Json:
+def tcp_cluster(builder: ConfigBuilder, name: str, target: Frontend, port: int) -> Json:
     return typed(
         "config.cluster.v3.Cluster",
         name=name,
@@ -124,7 +128,7 @@ def tcp_cluster(builder: Parts, name: str, target: Frontend, port: int) -> Json:
     )
 
 
-def _balanced_cluster(builder: Parts, name: str, target: Frontend, port: int) -> Json:
+def _balanced_cluster(builder: ConfigBuilder, name: str, target: Frontend, port: int) -> Json:
     assignment = _assignment(builder, name, target, port)
     outliers = _outliers(target.http)
     config = {"lb_policy": Http.Balance.Name(target.http.balance).removeprefix("BALANCE_")}
@@ -141,7 +145,7 @@ def _balanced_cluster(builder: Parts, name: str, target: Frontend, port: int) ->
     )
 
 
-def _direct(builder: Parts, name: str, target: Frontend, protocol: BackendProtocol) -> Json:
+def _direct(builder: ConfigBuilder, name: str, target: Frontend, protocol: BackendProtocol) -> Json:
     config = plain_cluster(builder, name, target.http, http2=protocol.http2)
     if protocol.tls is not None:
         config["transport_socket"] = transport_to(
@@ -150,7 +154,7 @@ def _direct(builder: Parts, name: str, target: Frontend, protocol: BackendProtoc
     return config
 
 
-def addressed_task(builder: Parts, target: Frontend, caller: Frontend) -> str:
+def addressed_task(builder: ConfigBuilder, target: Frontend, caller: Frontend) -> str:
     """Adds the cluster for mesh calls to one task's address. Proxies always reach each other over IPv4."""
     name = f"{full_name(caller)}>{full_name(target)}/task"
     tasks = [
@@ -167,7 +171,7 @@ def addressed_task(builder: Parts, target: Frontend, caller: Frontend) -> str:
     return name
 
 
-def add_tunnel_cluster(builder: Parts, cluster: str) -> str:
+def add_tunnel_cluster(builder: ConfigBuilder, cluster: str) -> str:
     """Adds a copy of the cluster for CONNECT tunnels, and returns its name.
 
     It uses HTTP/2, which supports half-close. Tunnels share no connection, so a stalled one blocks no other.
@@ -185,7 +189,7 @@ def add_tunnel_cluster(builder: Parts, cluster: str) -> str:
     return name
 
 
-def local_task(builder: Parts, target: Frontend) -> str:
+def local_task(builder: ConfigBuilder, target: Frontend) -> str:
     """Adds the cluster for calls that another proxy has sent to a task of this host."""
     name = f"mesh>{full_name(target)}"
     builder.clusters[name] = plain_cluster(builder, name, target.http) | {
@@ -199,13 +203,13 @@ def local_task(builder: Parts, target: Frontend) -> str:
     return name
 
 
-def own_http2(builder: Parts, name: str, endpoints: Sequence[Json]) -> Json:
+def own_http2(builder: ConfigBuilder, name: str, endpoints: Sequence[Json]) -> Json:
     """Returns an HTTP/2 cluster whose endpoints are listeners of our own proxies."""
     config = plain_cluster(builder, name, Http(http2=True, connection_idle_ms=MESH_IDLE_MS))
     return config | {"load_assignment": {"cluster_name": name, "endpoints": endpoints}}
 
 
-def plain_cluster(builder: Parts, name: str, http: Http, idle_ms: int = 0, http2: bool | None = None) -> Json:
+def plain_cluster(builder: ConfigBuilder, name: str, http: Http, idle_ms: int = 0, http2: bool | None = None) -> Json:
     protocol = "http2_protocol_options" if (http.http2 if http2 is None else http2) else "http_protocol_options"
     options = typed(
         HTTP_OPTIONS,
@@ -226,7 +230,7 @@ def plain_cluster(builder: Parts, name: str, http: Http, idle_ms: int = 0, http2
     )
 
 
-def _through_mesh(builder: Parts, name: str, target: Frontend, caller: Frontend | None) -> Json:
+def _through_mesh(builder: ConfigBuilder, name: str, target: Frontend, caller: Frontend | None) -> Json:
     context = builder.mutual_tls(caller, {"exact": spiffe_id(builder.desired.cluster_id, target)})
     tls = extension("transport_sockets.tls.v3.UpstreamTlsContext", sni=target.service_id, common_tls_context=context)
     return plain_cluster(builder, name, target.http, MESH_IDLE_MS) | {"transport_socket": tls}
@@ -257,7 +261,7 @@ def _outliers(http: Http) -> Json:
     }
 
 
-def _assignment(builder: Parts, name: str, target: Frontend, port: int) -> Json:
+def _assignment(builder: ConfigBuilder, name: str, target: Frontend, port: int) -> Json:
     ready = sorted(
         (endpoint for endpoint in builder.desired.endpoints.get(target.service_id, ()) if endpoint.ready),
         key=lambda endpoint: endpoint.address,

@@ -11,22 +11,22 @@ import contextlib
 
 from net.model import CROSSING_PORT
 from net.proxy import routes, syntax
+from net.proxy.builder import ConfigBuilder, NotAvailable
 from net.proxy.clusters import KEEPALIVE, tcp_cluster
 from net.proxy.listeners import listener
-from net.proxy.mesh import ORIGINAL_DESTINATION, host_name_for, passing_chain
+from net.proxy.mesh import ORIGINAL_DESTINATION, host_name_for, service_call_chain
 from net.proxy.model import Crossing, Remote, full_name, takes_streams
-from net.proxy.parts import NotAvailable, Parts
 from net.proxy.peers import ATTEMPTS_MAX, failing_over, remote_cluster
 from net.proxy.streamed import with_streamed
 from net.proxy.syntax import Json
-from net.proxy.table import REGIONS_LABEL, Entry
+from net.proxy.table import REGIONS_LABEL, RouteEntry
 from net.proxy.tunnels import exact_matcher, select_chain_action, tcp_proxy_chain
 from proto.http_pb2 import Route
 
 CROSSINGS = "crossings"
 
 
-def plan_crossings(builder: Parts) -> tuple[list[Json], list[Json]]:
+def plan_crossings(builder: ConfigBuilder) -> tuple[list[Json], list[Json]]:
     """Returns the listeners and their route configurations."""
     chains = []
     virtual_hosts = []
@@ -38,7 +38,7 @@ def plan_crossings(builder: Parts) -> tuple[list[Json], list[Json]]:
                 virtual_hosts.append(
                     {"domains": [name], "routes": with_streamed(builder, {"match": routes.EVERY_PATH, **route})}
                 )
-                chains.append({"name": name, **passing_chain(builder, CROSSINGS, name)})
+                chains.append({"name": name, **service_call_chain(builder, CROSSINGS, name)})
             else:
                 chains.append({"name": name, **tcp_proxy_chain(_stream_cluster(builder, crossing), ATTEMPTS_MAX)})
             for address in builder.both_families(crossing.vip):
@@ -70,20 +70,20 @@ def _nested_matcher(kind: str, cases: Json) -> Json:
     return {"matcher": exact_matcher(kind, cases)}
 
 
-def _route(builder: Parts, crossing: Crossing) -> Json | None:
+def _route(builder: ConfigBuilder, crossing: Crossing) -> Json | None:
     """Returns the route without its match, or None if connections are proxied as plain TCP."""
     target = crossing.target
     if not isinstance(target, Remote):
         if takes_streams(target, crossing.port):
             return None
-        return routes.route_handling(builder, Entry(target, Route(), REGIONS_LABEL), crossing.caller)
+        return routes.route_handling(builder, RouteEntry(target, Route(), REGIONS_LABEL), crossing.caller)
     if any(port.takes_streams for port in target.target.ports if port.number == crossing.port):
         return None
     cluster = remote_cluster(builder, crossing.caller, target, requests=True)
     return {"route": {"cluster": cluster, "timeout": "0s", "retry_policy": routes.retries_of(Route(), ATTEMPTS_MAX)}}
 
 
-def _stream_cluster(builder: Parts, crossing: Crossing) -> str:
+def _stream_cluster(builder: ConfigBuilder, crossing: Crossing) -> str:
     caller = crossing.caller
     target = crossing.target
     port = crossing.port

@@ -9,14 +9,14 @@ from collections.abc import Iterator, Sequence
 from net.proxy import syntax
 from net.proxy.auth import authentication
 from net.proxy.bodies import body_limit, error_pages
+from net.proxy.builder import ConfigBuilder
 from net.proxy.clusters import CANARY
 from net.proxy.forwarded import KEEP_UNDERSCORES, drop_lookalikes
 from net.proxy.limits import limit_filter
 from net.proxy.lingering import delay_filters
-from net.proxy.parts import Parts
 from net.proxy.patterns import redirect_filters, rewrite_filters
 from net.proxy.syntax import Json, extension, http_filter, seconds, share, truthy_fields, typed, with_headers
-from net.proxy.table import Entry
+from net.proxy.table import RouteEntry
 from proto import http_pb2 as http
 from proto.objects_pb2 import Frontend
 from spec.http.backends import backend_protocol
@@ -38,7 +38,9 @@ def per_route(filters: Sequence[Json], **configs: Json) -> Json:
     return {"typed_per_filter_config": {http_filter(CHAIN)["name"]: chain, **configs}}
 
 
-def filters_of(builder: Parts, entry: Entry, targets: Sequence[Frontend], task_selector: Json | None = None) -> Json:
+def filters_of(
+    builder: ConfigBuilder, entry: RouteEntry, targets: Sequence[Frontend], task_selector: Json | None = None
+) -> Json:
     """Returns the route fields for its filters, in the order that requests pass them. Raises NotAvailable.
 
     `task_selector` is a filter that picks the task, in place of canaries and sticky cookies.
@@ -55,7 +57,7 @@ def filters_of(builder: Parts, entry: Entry, targets: Sequence[Frontend], task_s
     filters += rewrite_filters(route.rewrite)
     configs = {"envoy.filters.http.cors": _cors(route.cors)} if route.HasField("cors") else {}
     if route.underscore_headers:
-        filters.insert(0, drop_lookalikes(route, builder.vouched.removed_on(entry.service, route)))
+        filters.insert(0, drop_lookalikes(route, builder.identity_headers.removed_on(entry.service, route)))
         configs |= KEEP_UNDERSCORES
     if route.body_bytes_max:
         backends = zip(targets, route.backends or [route], strict=True)
@@ -78,7 +80,7 @@ def rbac_filter(policies: Sequence[Json]) -> Json:
     )
 
 
-def _response_filters(builder: Parts, route: http.Route) -> Iterator[Json]:
+def _response_filters(builder: ConfigBuilder, route: http.Route) -> Iterator[Json]:
     if route.access_log:
         yield http_filter(
             "set_metadata.v3.Config", metadata=[{"metadata_namespace": syntax.LOGGED, "value": {"on": True}}]
@@ -94,7 +96,7 @@ def _response_filters(builder: Parts, route: http.Route) -> Iterator[Json]:
         yield error_pages(builder, route)
 
 
-def _access_filters(builder: Parts, entry: Entry) -> Iterator[Json]:
+def _access_filters(builder: ConfigBuilder, entry: RouteEntry) -> Iterator[Json]:
     route = entry.route
     if route.allow_from:
         clients = [{"remote_ip": syntax.cidr(cidr)} for cidr in route.allow_from]
@@ -123,7 +125,7 @@ def _cors(cors: http.Cors) -> Json:
     return typed(kind, allow_origin_string_match=origins, forward_not_matching_preflights=False, **allowed)
 
 
-def _request_filters(builder: Parts, entry: Entry, targets: Sequence[Frontend]) -> Iterator[Json]:
+def _request_filters(builder: ConfigBuilder, entry: RouteEntry, targets: Sequence[Frontend]) -> Iterator[Json]:
     route = entry.route
     for fault in builder.desired.faults:
         if fault.service_id == entry.service.service_id:

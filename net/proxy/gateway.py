@@ -16,15 +16,15 @@ from collections.abc import Sequence
 from net.model import GATEWAY_PORT
 from net.policy import Selector
 from net.proxy import routes, syntax
+from net.proxy.builder import ConfigBuilder, NotAvailable
 from net.proxy.clusters import KEEPALIVE, add_tunnel_cluster, cluster_of, tcp_cluster
 from net.proxy.listeners import HANDSHAKE_TIME_MAX, TLS_INSPECTOR, listener, tls_for
-from net.proxy.mesh import host_name_for, passing_chain
+from net.proxy.mesh import host_name_for, service_call_chain
 from net.proxy.model import INGRESS, ROUTES_SUFFIX, Offer, full_name, mesh_port, spiffe_id, takes_streams
-from net.proxy.parts import NotAvailable, Parts
 from net.proxy.peers import ATTEMPTS_MAX, HEALTH_HOST, HTTP2, server_name
 from net.proxy.streamed import with_streamed
 from net.proxy.syntax import Json, header_is, http_filter
-from net.proxy.table import REGIONS_LABEL, Entry
+from net.proxy.table import REGIONS_LABEL, RouteEntry
 from net.proxy.tunnels import THROUGH_TUNNEL, tcp_proxy_chain
 from proto.http_pb2 import Route
 from proto.objects_pb2 import Frontend
@@ -36,7 +36,7 @@ _FORWARD_CALLER_IDENTITY: Json = {
 }
 
 
-def plan_gateway(builder: Parts) -> tuple[list[Json], list[Json]]:
+def plan_gateway(builder: ConfigBuilder) -> tuple[list[Json], list[Json]]:
     """Returns the listeners and their route configurations."""
     chains: list[Json] = []
     virtual_hosts: dict[str, Json] = {}
@@ -79,14 +79,14 @@ def _identities(offer: Offer, callers: Selector) -> str:
 
 
 def _plain_chains(
-    builder: Parts, target: Frontend, port: int, virtual_hosts: dict[str, Json]
+    builder: ConfigBuilder, target: Frontend, port: int, virtual_hosts: dict[str, Json]
 ) -> list[tuple[list[str], Json]]:
     """Returns a port's filter chains without TLS, each with its ALPN protocols. Adds its routes to `virtual_hosts`."""
     host = host_name_for(target.service_id, str(port))
     accepts_tcp = takes_streams(target, port)
     chains: list[tuple[list[str], Json]] = []
     if port == target.http.port:
-        handling = routes.route_handling(builder, Entry(target, Route(), REGIONS_LABEL))
+        handling = routes.route_handling(builder, RouteEntry(target, Route(), REGIONS_LABEL))
         virtual_hosts[host] = {
             "domains": [host],
             "routes": with_streamed(builder, {"match": routes.EVERY_PATH, **handling}),
@@ -106,7 +106,7 @@ def _plain_chains(
         headers=[header_is(":authority", [HEALTH_HOST])],
         cluster_min_healthy_percentages={task_cluster: {"value": 1}},
     )
-    http_filter_chain = passing_chain(builder, GATEWAY, host, [health], **_FORWARD_CALLER_IDENTITY)
+    http_filter_chain = service_call_chain(builder, GATEWAY, host, [health], **_FORWARD_CALLER_IDENTITY)
     http_filter_chain["filters"][0]["typed_config"]["http2_protocol_options"]["allow_connect"] = True  # upgrades
     return [*chains, ([HTTP2] if accepts_tcp else [], http_filter_chain)]
 

@@ -11,15 +11,15 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 
 from net.proxy import forwarded, routes
+from net.proxy.builder import ConfigBuilder, NotAvailable
 from net.proxy.clusters import KEEPALIVE
 from net.proxy.listeners import TLS_INSPECTOR, ingress_chain, listener, tls_for
 from net.proxy.model import INGRESS, SecretName
-from net.proxy.parts import NotAvailable, Parts
 from net.proxy.paths import ambiguous_path_routes, normalizer
 from net.proxy.planned_hosts import PlannedHosts
 from net.proxy.streamed import with_streamed
 from net.proxy.syntax import Json, answer, extension, header, header_is, truthy_fields
-from net.proxy.table import Entry, certified_as, tcp_of, tls_of, withheld_names
+from net.proxy.table import RouteEntry, certified_as, tcp_of, tls_of, withheld_names
 from net.proxy.tcp import MISDIRECTED, tcp_chains
 from proto import http_pb2 as http
 from spec.http.certificates import served_pem
@@ -27,12 +27,12 @@ from spec.http.service import HTTP_PORT, HTTPS_PORT
 
 ACME_PATH = "/.well-known/acme-challenge/"
 ACME_PROTOCOL = "acme-tls/1"
-Table = Mapping[str, Sequence[Entry]]
+Table = Mapping[str, Sequence[RouteEntry]]
 _UNAVAILABLE = answer(503, "this route cannot be served\n")
 _TO_HTTPS = {"redirect": {"https_redirect": True, "response_code": "PERMANENT_REDIRECT"}}
 
 
-def ingress_routes(builder: Parts, table: Table, host_cache: PlannedHosts) -> Json:
+def ingress_routes(builder: ConfigBuilder, table: Table, host_cache: PlannedHosts) -> Json:
     hosts_by_routes: dict[
         tuple[bool, tuple[str, ...]], list[str]
     ] = {}  # host names with the same routes share their rate limits
@@ -55,7 +55,7 @@ def ingress_routes(builder: Parts, table: Table, host_cache: PlannedHosts) -> Js
     )
 
 
-def _virtual_host(builder: Parts, names: Sequence[str], entries: Sequence[Entry], secure: bool) -> Json:
+def _virtual_host(builder: ConfigBuilder, names: Sequence[str], entries: Sequence[RouteEntry], secure: bool) -> Json:
     host_routes = [
         {
             "match": {"path": ACME_PATH + certificate.key_authorization.partition(".")[0]},
@@ -85,7 +85,7 @@ def _virtual_host(builder: Parts, names: Sequence[str], entries: Sequence[Entry]
     return result
 
 
-def ingress_listeners(builder: Parts, table: Table) -> list[Json]:
+def ingress_listeners(builder: ConfigBuilder, table: Table) -> list[Json]:
     settings = builder.settings
     peers = forwarded.peers(settings)
     plain = [ingress_chain(builder, **options) | truthy_fields(filter_chain_match=match) for match, options in peers]
@@ -141,7 +141,7 @@ def _merge_chain(chain: Json, tls_fields: Json) -> Json:
     )
 
 
-def _certificate(builder: Parts, host: str, tls: http.RouteTls) -> list[bytes]:
+def _certificate(builder: ConfigBuilder, host: str, tls: http.RouteTls) -> list[bytes]:
     if not tls.issuer:
         return served_pem(*builder.files(tls.certificate, tls.key))
     certificate = builder.desired.certificates.get(host)
@@ -159,7 +159,7 @@ def _quic_for(host: str, context: Json) -> Json:
     return {"filter_chain_match": {"server_names": [host]}, "transport_socket": transport}
 
 
-def _challenge(builder: Parts, host: str, pem: bytes) -> Json:
+def _challenge(builder: ConfigBuilder, host: str, pem: bytes) -> Json:
     """Returns the chain for a TLS-ALPN-01 challenge, which the handshake alone answers (RFC 8737)."""
     chain = tls_for(host, builder.certificate(pem.decode(), pem) | {"alpn_protocols": [ACME_PROTOCOL]})
     chain["filter_chain_match"]["application_protocols"] = [ACME_PROTOCOL]

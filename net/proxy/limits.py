@@ -11,10 +11,10 @@ from collections.abc import Iterable
 
 from net.model import COUNTER_PORT
 from net.proxy import syntax
+from net.proxy.builder import ConfigBuilder
 from net.proxy.clusters import own_http2
-from net.proxy.parts import Parts
 from net.proxy.syntax import Json, extension, header, http_filter, seconds, share, socket_address, truthy_fields, typed
-from net.proxy.table import Entry
+from net.proxy.table import RouteEntry
 from proto.http_pb2 import RateLimit
 from spec.http.routes import match_of
 
@@ -47,7 +47,7 @@ _HEALTH_CHECK = {
 }
 
 
-def limit_filter(builder: Parts, entry: Entry) -> Json:
+def limit_filter(builder: ConfigBuilder, entry: RouteEntry) -> Json:
     """Returns the filter of a route that has a limit."""
     limit = entry.route.rate_limit
     name = limit.by.partition(":")[2]
@@ -67,7 +67,7 @@ def limit_filter(builder: Parts, entry: Entry) -> Json:
     )
 
 
-def counted_for_all(builder: Parts, entries: Iterable[Entry]) -> list[Json]:
+def cluster_wide_counters(builder: ConfigBuilder, entries: Iterable[RouteEntry]) -> list[Json]:
     """Returns the virtual hosts that count cluster-wide limits. They work without a daemon."""
     hosts = [
         {"domains": [name], "routes": [{"match": _EVERY_PATH, "route": {"cluster": _own_counter(builder, entry)}}]}
@@ -77,14 +77,14 @@ def counted_for_all(builder: Parts, entries: Iterable[Entry]) -> list[Json]:
     return hosts and [*hosts, {"domains": ["*"], "routes": [_ALLOW_ROUTE]}]
 
 
-def limit_listeners(builder: Parts, entries: Iterable[Entry]) -> list[Json]:
+def limit_listeners(builder: ConfigBuilder, entries: Iterable[RouteEntry]) -> list[Json]:
     """Returns the listeners for the limits that this host counts. They must exist before a route queries them."""
     limits = {_name_of(entry): entry.route.rate_limit for entry in entries}
     clients_max = builder.settings.rate_limit_clients_max
     return [_listener(name, limit, clients_max) for name, limit in limits.items() if name in builder.clusters]
 
 
-def _name_of(entry: Entry) -> str:
+def _name_of(entry: RouteEntry) -> str:
     """Returns a stable name for a limit. It ignores the route's index, which depends on the routes before it."""
     route = entry.route
     match = [sorted(value) if isinstance(value, frozenset) else value for value in match_of(route)]
@@ -93,14 +93,14 @@ def _name_of(entry: Entry) -> str:
     return f"limit-{hashlib.sha256(repr(identity).encode()).hexdigest()[:24]}"
 
 
-def _own_counter(builder: Parts, entry: Entry) -> str:
+def _own_counter(builder: ConfigBuilder, entry: RouteEntry) -> str:
     name = _name_of(entry)
     endpoint = {"endpoint": {"address": {"envoy_internal_address": {"server_listener_name": name}}}}
     builder.clusters[name] = own_http2(builder, name, [{"lb_endpoints": [endpoint]}])
     return name
 
 
-def _counters(builder: Parts) -> str:
+def _counters(builder: ConfigBuilder) -> str:
     """Adds Envoy's cluster of the hosts that count cluster-wide limits. Every proxy uses the first healthy one."""
     hosts = [
         {"priority": rank, "lb_endpoints": [{"endpoint": {"address": socket_address(address, COUNTER_PORT)}}]}

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from net.proxy import syntax
+from net.proxy.builder import ConfigBuilder
 from net.proxy.messages import LENGTH_DIGITS_MAX, STREAMED
-from net.proxy.parts import Parts
 from net.proxy.syntax import Json, extension, http_filter, seconds, share, typed
 from proto.http_pb2 import Route
 
@@ -19,7 +19,7 @@ SOCKET = "sockets/pause"
 PAUSE_MS = 500
 SMALL_BYTES_MAX = 16 << 10  # a client has finished writing such a body before the response arrives
 # Matches the requests whose body may be larger, so that the others skip the script.
-MAY_LINGER = {"name": syntax.BODY, "string_match": syntax.pattern(rf"{STREAMED}(\d{{{LENGTH_DIGITS_MAX}}})?")}
+MAY_HAVE_LARGE_BODY = {"name": syntax.BODY, "string_match": syntax.pattern(rf"{STREAMED}(\d{{{LENGTH_DIGITS_MAX}}})?")}
 _REFUSING = ("basic_auth", "jwt_auth", "external_auth", "rate_limit")  # a client can retry after these refusals
 _SCRIPT = f"""
 function envoy_on_request(handle)
@@ -40,18 +40,18 @@ end
 """
 
 
-def delay_filters(builder: Parts, route: Route) -> Iterator[Json]:
+def delay_filters(builder: ConfigBuilder, route: Route) -> Iterator[Json]:
     """Yields the filter that delays refusals, if the route needs it. It must come first."""
     if route.body_bytes_max or any(field.name in _REFUSING for field, _ in route.ListFields()):
         yield pause_filter(builder)
 
 
-def pause_filter(builder: Parts) -> Json:
+def pause_filter(builder: ConfigBuilder) -> Json:
     builder.clusters[PAUSE] = syntax.own_cluster(PAUSE, builder.settings.folder / SOCKET)
     return syntax.script(PAUSE, _SCRIPT)
 
 
-def pause_listeners(builder: Parts) -> list[Json]:
+def pause_listeners(builder: ConfigBuilder) -> list[Json]:
     """Returns the delaying listener if any route uses it. Call this after all routes are planned."""
     wait = http_filter("fault.v3.HTTPFault", delay={"fixed_delay": seconds(PAUSE_MS), "percentage": share(0)})
     manager = extension(

@@ -10,10 +10,10 @@ from typing import Any
 
 from net.proxy import messages, syntax
 from net.proxy.bodies import LIMITER
+from net.proxy.builder import ConfigBuilder
 from net.proxy.filters import CHAIN
 from net.proxy.forwarded import DROP_UNDERSCORES
 from net.proxy.model import INGRESS
-from net.proxy.parts import Parts
 from net.proxy.syntax import Json, extension, http_filter, socket_address, typed
 
 IDLE_TIME_MAX = "3600s"
@@ -88,7 +88,11 @@ def listener(
 
 
 def http_chain(
-    builder: Parts, table: str, shared_filters: Sequence[Json] = (), early: Sequence[Json] = (), **extra_fields: object
+    builder: ConfigBuilder,
+    table: str,
+    shared_filters: Sequence[Json] = (),
+    early: Sequence[Json] = (),
+    **extra_fields: object,
 ) -> Json:
     """Returns a filter chain that serves the routes in the file `table`, with no timeout of its own.
 
@@ -114,7 +118,7 @@ def http_chain(
     }
 
 
-def ingress_chain(builder: Parts, **extra_fields: Any) -> Json:
+def ingress_chain(builder: ConfigBuilder, **extra_fields: Any) -> Json:
     """Returns an HTTP filter chain with the limits for clients from outside."""
     settings = builder.settings
     is_local_reply = _IS_LOCAL_REPLY_TO_DIRECT_CLIENT if extra_fields.get("use_remote_address") else _IS_LOCAL_REPLY

@@ -16,16 +16,16 @@ from collections.abc import Sequence
 
 from net.model import MESH_IN_PORT, MESH_OUT_PORT
 from net.proxy import routes, syntax
+from net.proxy.builder import ConfigBuilder, NotAvailable
 from net.proxy.clusters import ADDRESS, KEEPALIVE, addressed_task, local_task
 from net.proxy.filters import choosing_tasks, filters_of, per_route, rbac_filter
-from net.proxy.lingering import MAY_LINGER, pause_filter
+from net.proxy.lingering import MAY_HAVE_LARGE_BODY, pause_filter
 from net.proxy.listeners import TLS_INSPECTOR, http_chain, listener, tls_for
 from net.proxy.messages import RESTORE_REFERER
 from net.proxy.model import INGRESS, mesh_port, spiffe_id
-from net.proxy.parts import NotAvailable, Parts
 from net.proxy.streamed import with_streamed
 from net.proxy.syntax import Json, answer, extension, header_is
-from net.proxy.table import MESH_LABEL, Entry
+from net.proxy.table import MESH_LABEL, RouteEntry
 from net.proxy.tunnels import ENDS_TUNNEL, outgoing_tunnels
 from proto.http_pb2 import MeshRule
 from proto.objects_pb2 import Frontend
@@ -45,12 +45,12 @@ _SAVED_HEADERS = {
 }
 
 
-def calls_of(target: Frontend) -> Entry:
+def calls_of(target: Frontend) -> RouteEntry:
     """Returns the route that applies to mesh calls to `target`."""
-    return Entry(target, target.http.mesh.calls, MESH_LABEL)
+    return RouteEntry(target, target.http.mesh.calls, MESH_LABEL)
 
 
-def plan_mesh(builder: Parts) -> tuple[list[Json], list[Json]]:
+def plan_mesh(builder: ConfigBuilder) -> tuple[list[Json], list[Json]]:
     """Returns the listeners and their route configurations."""
     members = [service for service in builder.desired.services if service.http.HasField("mesh")]
     local_members = [member for member in members if member.service_id in builder.desired.members]
@@ -59,7 +59,7 @@ def plan_mesh(builder: Parts) -> tuple[list[Json], list[Json]]:
     addresses = builder.both_families(builder.desired.tunnel_address)
     tunnels, chain_matcher = outgoing_tunnels(builder, local_members, members)
     extra_fields: Json = {
-        "default_filter_chain": passing_chain(builder, OUT),
+        "default_filter_chain": service_call_chain(builder, OUT),
         "listener_filters": [ORIGINAL_DESTINATION],
         **chain_matcher,
         **_WITH_KEEPALIVE,
@@ -69,7 +69,7 @@ def plan_mesh(builder: Parts) -> tuple[list[Json], list[Json]]:
         host for target in members if mesh_port(target) for host in _outgoing_hosts(builder, local_members, target)
     ]
     tables = [_table(OUT, outgoing)]
-    chain = passing_chain(
+    chain = service_call_chain(
         builder, IN, forward_client_cert_details="SANITIZE_SET", set_current_client_cert_details={"uri": True}
     )
     any_member = {"prefix": spiffe_id(builder.desired.cluster_id, None).removesuffix(INGRESS)}
@@ -95,8 +95,8 @@ def plan_mesh(builder: Parts) -> tuple[list[Json], list[Json]]:
     return listeners, tables
 
 
-def passing_chain(
-    builder: Parts, table: str, host: str = "", shared_filters: Sequence[Json] = (), **extra_fields: object
+def service_call_chain(
+    builder: ConfigBuilder, table: str, host: str = "", shared_filters: Sequence[Json] = (), **extra_fields: object
 ) -> Json:
     """Returns a chain for calls between services.
 
@@ -124,7 +124,7 @@ def _table(name: str, hosts: Sequence[Json]) -> Json:
     return routes.route_configuration(name, [host for host in hosts if host["domains"]], vhost_header=syntax.TARGET)
 
 
-def _outgoing_hosts(builder: Parts, local_members: Sequence[Frontend], target: Frontend) -> list[Json]:
+def _outgoing_hosts(builder: ConfigBuilder, local_members: Sequence[Frontend], target: Frontend) -> list[Json]:
     vip_routes = []
     task_routes = []
     for caller in local_members:
@@ -146,7 +146,7 @@ def _outgoing_hosts(builder: Parts, local_members: Sequence[Frontend], target: F
     ]
 
 
-def _incoming_host(builder: Parts, members: Sequence[Frontend], target: Frontend) -> Json:
+def _incoming_host(builder: ConfigBuilder, members: Sequence[Frontend], target: Frontend) -> Json:
     """Returns a member's virtual host. It rechecks networks and policies, since the caller's host is not trusted."""
     mesh = target.http.mesh
     reachable_from = [member for member in members if builder.desired.reaches(member, target)]
@@ -165,7 +165,10 @@ def _incoming_host(builder: Parts, members: Sequence[Frontend], target: Frontend
     tunnel = route | {"match": {"connect_matcher": {}}, "route": forward | ENDS_TUNNEL}
     member_routes = with_streamed(builder, route)
     if not target.http.http2:
-        upload = {"match": routes.EVERY_PATH | {"headers": [MAY_LINGER]}, **per_route([pause_filter(builder), guard])}
+        upload = {
+            "match": routes.EVERY_PATH | {"headers": [MAY_HAVE_LARGE_BODY]},
+            **per_route([pause_filter(builder), guard]),
+        }
         member_routes = with_streamed(builder, route | upload) + member_routes
     return {
         "domains": builder.desired.members[target.service_id],
@@ -182,7 +185,7 @@ def _is_named(rule: MeshRule, caller: Frontend, target: Frontend) -> bool:
     return False
 
 
-def _is_routed_to(builder: Parts, target: Frontend) -> bool:
+def _is_routed_to(builder: ConfigBuilder, target: Frontend) -> bool:
     return any(
         name == target.service and port in (0, target.http.port)
         for service in builder.desired.services
@@ -192,7 +195,7 @@ def _is_routed_to(builder: Parts, target: Frontend) -> bool:
     )
 
 
-def _policy(builder: Parts, rule: MeshRule, callers: Sequence[Frontend | None]) -> Json:
+def _policy(builder: ConfigBuilder, rule: MeshRule, callers: Sequence[Frontend | None]) -> Json:
     conditions: list[Json] = [{"any": True}]
     if rule.methods:
         conditions.append({"header": header_is(":method", rule.methods)})

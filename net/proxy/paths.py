@@ -12,10 +12,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from net.proxy import messages, syntax
+from net.proxy.builder import ConfigBuilder
 from net.proxy.filters import per_route
 from net.proxy.forwarded import KEEP_UNDERSCORES
 from net.proxy.listeners import BUFFER_BYTES_MAX, ingress_chain
-from net.proxy.parts import Parts
 from net.proxy.syntax import Json, answer, extension, header, typed
 from proto.http_pb2 import Route
 from spec.http.paths import Spelling, refused_spellings, spellings_to_normalize
@@ -27,7 +27,7 @@ REQUESTS_MAX = 100_000
 _OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
 
 
-def ambiguous_path_routes(builder: Parts, routes: Sequence[Route]) -> list[Json]:
+def ambiguous_path_routes(builder: ConfigBuilder, routes: Sequence[Route]) -> list[Json]:
     """Returns the routes that normalize or refuse ambiguous paths. They must precede the host name's `routes`."""
     normalizing = [
         {
@@ -44,7 +44,7 @@ def ambiguous_path_routes(builder: Parts, routes: Sequence[Route]) -> list[Json]
     ]
 
 
-def normalizer(builder: Parts) -> Json:
+def normalizer(builder: ConfigBuilder) -> Json:
     client = extension("http.original_ip_detection.custom_header.v3.CustomHeaderConfig", header_name=syntax.SOURCE)
     chain = ingress_chain(builder, normalize_path=True, merge_slashes=True, original_ip_detection_extensions=[client])
     return typed(
@@ -64,7 +64,7 @@ def _match(spelling: Spelling, second_pass: bool) -> Json:
     return {"prefix": "/", "headers": headers}
 
 
-def _cluster(builder: Parts) -> str:
+def _cluster(builder: ConfigBuilder) -> str:
     options = typed(
         _OPTIONS,
         use_downstream_protocol_config=messages.TO_SERVERS,

@@ -12,6 +12,7 @@ import hashlib
 from collections.abc import Sequence
 
 from net.model import Import
+from net.proxy.builder import ConfigBuilder, NotAvailable
 from net.proxy.clusters import (
     EJECTION_SETTINGS,
     HTTP_OPTIONS,
@@ -25,7 +26,6 @@ from net.proxy.clusters import (
 )
 from net.proxy.messages import TO_SERVERS
 from net.proxy.model import ROUTES_OF, Remote, full_name, spiffe_id
-from net.proxy.parts import NotAvailable, Parts
 from net.proxy.syntax import extension, socket_address, typed
 from proto.http_pb2 import Http
 from proto.objects_pb2 import Frontend
@@ -57,7 +57,13 @@ def server_name(caller_cluster_id: str, target: Frontend | Import, port: int, ca
 
 
 def remote_cluster(
-    builder: Parts, caller: Frontend, remote: Remote, *, requests: bool, routes: bool = False, checked: bool = False
+    builder: ConfigBuilder,
+    caller: Frontend,
+    remote: Remote,
+    *,
+    requests: bool,
+    routes: bool = False,
+    checked: bool = False,
 ) -> str:
     """Adds the cluster for another region's export, and returns its name. Raises NotAvailable.
 
@@ -94,7 +100,7 @@ def remote_cluster(
     return name
 
 
-def _gateways(builder: Parts, remote: Remote) -> list[tuple[str, int]]:
+def _gateways(builder: ConfigBuilder, remote: Remote) -> list[tuple[str, int]]:
     """Picks this host's gateways by rendezvous hashing, so that adding or removing one changes little."""
     local_address = builder.desired.tunnel_address
     gateways = {(gateway.address, gateway.port) for gateway in remote.peer.gateways}
@@ -105,12 +111,12 @@ def _gateways(builder: Parts, remote: Remote) -> list[tuple[str, int]]:
     )
 
 
-def fails_over(builder: Parts, target: Frontend, port: int, caller: Frontend | None) -> bool:
+def fails_over(builder: ConfigBuilder, target: Frontend, port: int, caller: Frontend | None) -> bool:
     return _key(target, port, caller) in builder.desired.fallbacks
 
 
 def failing_over(
-    builder: Parts,
+    builder: ConfigBuilder,
     local_cluster: str,
     target: Frontend,
     port: int,
@@ -152,7 +158,7 @@ def _key(target: Frontend, port: int, caller: Frontend | None) -> tuple[str, str
     return caller.service_id if caller is not None else "", target.service_id, port or target.http.port
 
 
-def _aggregate(builder: Parts, name: str, clusters: Sequence[str], http: Http) -> None:
+def _aggregate(builder: ConfigBuilder, name: str, clusters: Sequence[str], http: Http) -> None:
     builder.clusters[name] = typed(
         "config.cluster.v3.Cluster",
         name=name,

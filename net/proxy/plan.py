@@ -6,15 +6,15 @@ from dataclasses import dataclass, replace
 
 from net.model import COUNTER_PORT
 from net.proxy import memory, routes, syntax
+from net.proxy.builder import ConfigBuilder
 from net.proxy.crossings import plan_crossings
 from net.proxy.gateway import plan_gateway
 from net.proxy.ingress import ingress_listeners, ingress_routes
-from net.proxy.limits import CAN_COUNT, COUNTERS, INTERNAL_LISTENERS, counted_for_all, limit_listeners
+from net.proxy.limits import CAN_COUNT, COUNTERS, INTERNAL_LISTENERS, cluster_wide_counters, limit_listeners
 from net.proxy.lingering import pause_listeners
 from net.proxy.listeners import http_chain, listener
 from net.proxy.mesh import calls_of, plan_mesh
 from net.proxy.model import DesiredProxy, ProxySettings
-from net.proxy.parts import Parts
 from net.proxy.planned_hosts import PlannedHosts
 from net.proxy.syntax import Json
 from net.proxy.table import route_table
@@ -46,7 +46,7 @@ def plan(desired: DesiredProxy, settings: ProxySettings, host_cache: PlannedHost
 
     `host_cache` holds the virtual hosts of the previous plan, and does not affect the result.
     """
-    builder = Parts(desired, settings)
+    builder = ConfigBuilder(desired, settings)
     table = route_table(desired.services, desired.closed_routes)
     host_cache = host_cache or PlannedHosts()
     host_cache.begin(builder)
@@ -56,7 +56,7 @@ def plan(desired: DesiredProxy, settings: ProxySettings, host_cache: PlannedHost
         tables.append(ingress_routes(builder, table, host_cache))
     entries = [*(entry for host_entries in table.values() for entry in host_entries), *map(calls_of, desired.services)]
     limited = [entry for entry in entries if entry.route.HasField("rate_limit") and not entry.closed]
-    if desired.tunnel_address in desired.counters and (counter_hosts := counted_for_all(builder, limited)):
+    if desired.tunnel_address in desired.counters and (counter_hosts := cluster_wide_counters(builder, limited)):
         listeners.append(listener(COUNTERS, [desired.tunnel_address], COUNTER_PORT, [http_chain(builder, COUNTERS)]))
         counter_table = routes.route_configuration(COUNTERS, counter_hosts, vhost_header=syntax.LIMIT)
         # Keep the proxy's private headers, since a rate limit reads its key from one.
@@ -74,7 +74,7 @@ def _of_regions(desired: DesiredProxy, settings: ProxySettings) -> Configuration
     # Drop the fallbacks of routes. The gateway, which accepts calls from other regions, uses the same identity as
     # routes, and must never fail over.
     task_fallbacks = {key: remotes for key, remotes in desired.fallbacks.items() if key[0]}
-    builder = Parts(replace(desired, fallbacks=task_fallbacks), settings.of_regions())
+    builder = ConfigBuilder(replace(desired, fallbacks=task_fallbacks), settings.of_regions())
     listeners, tables = (
         of_crossings + of_gateway
         for of_crossings, of_gateway in zip(plan_crossings(builder), plan_gateway(builder), strict=True)
@@ -83,7 +83,7 @@ def _of_regions(desired: DesiredProxy, settings: ProxySettings) -> Configuration
 
 
 def bootstrap(settings: ProxySettings) -> Json:
-    builder = Parts(DesiredProxy((), lambda _: None), settings)
+    builder = ConfigBuilder(DesiredProxy((), lambda _: None), settings)
     stat_patterns = [{"prefix": "vhost.all.route."}, {"prefix": "server."}, {"suffix": ".version_text"}]
     stat_patterns.append({"prefix": f"{syntax.ANSWERED}."})
     if settings.for_regions:  # a gateway answers health checks from these statistics

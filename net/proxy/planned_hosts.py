@@ -8,9 +8,9 @@ import hashlib
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Sequence
 
-from net.proxy.parts import Parts, Piece
+from net.proxy.builder import ConfigBuilder, Fragment
 from net.proxy.syntax import Json
-from net.proxy.table import Entry
+from net.proxy.table import RouteEntry
 from proto.http_pb2 import Route
 from proto.objects_pb2 import Frontend
 
@@ -25,10 +25,10 @@ class PlannedHosts:
     def __init__(self) -> None:
         self._shared_inputs: object = None
         self._apps: dict[tuple[str, str], bytes] = {}
-        self._previous: dict[Hashable, Piece] = {}
-        self._current: dict[Hashable, Piece] = {}
+        self._previous: dict[Hashable, Fragment] = {}
+        self._current: dict[Hashable, Fragment] = {}
 
-    def begin(self, builder: Parts) -> None:
+    def begin(self, builder: ConfigBuilder) -> None:
         """Starts a new plan, and clears the cache if the shared inputs have changed."""
         desired = builder.desired
         excluded = ("services", "endpoints", "abortable", "secret", "crossings", "offers", "closed_routes")
@@ -44,23 +44,29 @@ class PlannedHosts:
         apps: dict[tuple[str, str], list[object]] = defaultdict(list)
         for service in desired.services:
             tasks = [endpoint.SerializeToString() for endpoint in desired.endpoints.get(service.service_id, ())]
-            identity_headers = builder.vouched.removed_on(service, Route())
+            identity_headers = builder.identity_headers.removed_on(service, Route())
             apps[service.tenant, service.app].append((_without_routes(service), tasks, identity_headers))
         self._apps = {app: hashlib.sha256(repr(inputs).encode()).digest() for app, inputs in apps.items()}
 
-    def get(self, builder: Parts, extra_key: Hashable, entries: Sequence[Entry], plan: Callable[[Parts], Json]) -> Json:
+    def get(
+        self,
+        builder: ConfigBuilder,
+        extra_key: Hashable,
+        entries: Sequence[RouteEntry],
+        plan: Callable[[ConfigBuilder], Json],
+    ) -> Json:
         """Returns the cached or new result of `plan`, which must not be modified.
 
         `extra_key` stands for the inputs of `plan` other than `entries`.
         """
         key = extra_key, *map(self._identity, entries)
         fragment = self._previous.get(key)
-        if fragment is None or not builder.still_holds(fragment):
-            fragment = builder.apart(plan)
+        if fragment is None or not builder.is_current(fragment):
+            fragment = builder.plan_separately(plan)
         self._current[key] = fragment
-        return builder.take(fragment)
+        return builder.merge(fragment)
 
-    def _identity(self, entry: Entry) -> Hashable:
+    def _identity(self, entry: RouteEntry) -> Hashable:
         service = entry.service
         route = entry.route.SerializeToString(deterministic=True)
         return self._apps.get((service.tenant, service.app)), service.service_id, entry.label, entry.closed, route

@@ -68,7 +68,7 @@ class Proxy:
         is_down = bool(self._files) and (not self.envoy.runs() or self.passwords.is_missing())
         return is_down or (self.regions is not None and self.regions.is_missing())
 
-    def counting(self) -> Envoy | None:
+    def main_envoy(self) -> Envoy | None:
         """Returns the Envoy that serves routes and the mesh, if there is one."""
         return self.envoy if self._files else None
 

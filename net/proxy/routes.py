@@ -7,13 +7,13 @@ from collections.abc import Sequence
 
 from net.proxy import messages, syntax
 from net.proxy.bodies import HTML
-from net.proxy.clusters import Way, cluster_of
+from net.proxy.builder import ConfigBuilder, NotAvailable
+from net.proxy.clusters import BackendSpec, cluster_of
 from net.proxy.filters import filters_of
 from net.proxy.model import INGRESS, full_name
-from net.proxy.parts import NotAvailable, Parts
 from net.proxy.peers import ATTEMPTS_MAX, failing_over
 from net.proxy.syntax import Json, answer, extension, header, header_is, seconds, truthy_fields, typed
-from net.proxy.table import Entry
+from net.proxy.table import RouteEntry
 from proto import http_pb2 as http
 from proto.objects_pb2 import Frontend
 from spec.http.files import PAGE_BYTES_MAX, text_in
@@ -68,7 +68,7 @@ def match(route: http.Route, *extra_headers: Json) -> Json:
     return path | truthy_fields(headers=headers, query_parameters=query)
 
 
-def route_handling(builder: Parts, entry: Entry, caller: Frontend | None = None) -> Json:
+def route_handling(builder: ConfigBuilder, entry: RouteEntry, caller: Frontend | None = None) -> Json:
     """Returns a route without its match. `caller` is None for the ingress."""
     route = entry.route
     caller_name = full_name(caller) if caller is not None else INGRESS
@@ -127,7 +127,7 @@ def _redirect(route: http.Route) -> Json:
     return {"response_code": _REDIRECTS[redirect.status or 302], **target, **_new_path(route, redirect)}
 
 
-def _forward(builder: Parts, entry: Entry, targets: Sequence[Frontend], caller: Frontend | None) -> Json:
+def _forward(builder: ConfigBuilder, entry: RouteEntry, targets: Sequence[Frontend], caller: Frontend | None) -> Json:
     route = entry.route
     weighted = [
         {
@@ -158,7 +158,7 @@ def _forward(builder: Parts, entry: Entry, targets: Sequence[Frontend], caller: 
     )
 
 
-def _cluster(builder: Parts, target: Frontend, caller: Frontend | None, backend: Way) -> str:
+def _cluster(builder: ConfigBuilder, target: Frontend, caller: Frontend | None, backend: BackendSpec) -> str:
     return failing_over(
         builder, cluster_of(builder, target, backend.port, caller, backend), target, backend.port, caller, requests=True
     )

@@ -10,15 +10,15 @@ The proxy's private BODY header holds a number, which equals STREAMED exactly if
 from __future__ import annotations
 
 from net.proxy import syntax
+from net.proxy.builder import ConfigBuilder
 from net.proxy.clusters import single_use_name
 from net.proxy.messages import STREAMED
-from net.proxy.parts import Parts
 from net.proxy.syntax import Json
 
 _OTHER_VALUES = 1 << 31  # the weight that covers all other values of the BODY header
 
 
-def with_streamed(builder: Parts, route: Json) -> list[Json]:
+def with_streamed(builder: ConfigBuilder, route: Json) -> list[Json]:
     """Returns the routes that replace `route`, so that bodies of unknown length use single-use connections."""
     if (
         "route" not in route
@@ -37,7 +37,7 @@ def with_streamed(builder: Parts, route: Json) -> list[Json]:
     return [route | {"match": route["match"] | {"headers": headers}, "route": single_use_action}, route]
 
 
-def _with_single_use_clusters(builder: Parts, action: Json) -> Json:
+def _with_single_use_clusters(builder: ConfigBuilder, action: Json) -> Json:
     def changed(config: Json, key: str) -> Json:
         single_use = single_use_name(config.get(key, ""))
         return config | {key: single_use} if single_use in builder.clusters else config

@@ -21,7 +21,7 @@ REGIONS_LABEL = "(regions)"  # for calls that come from another region, or may g
 
 
 @dataclass(frozen=True)
-class Entry:
+class RouteEntry:
     service: Frontend
     route: Route
     label: str  # identifies the route within its service
@@ -32,27 +32,27 @@ class Entry:
         return f"{full_name(self.service)}/{self.label}"
 
 
-def route_table(services: Iterable[Frontend], closed: Iterable[ClosedRoute] = ()) -> dict[str, list[Entry]]:
-    table: dict[str, list[Entry]] = {}
+def route_table(services: Iterable[Frontend], closed: Iterable[ClosedRoute] = ()) -> dict[str, list[RouteEntry]]:
+    table: dict[str, list[RouteEntry]] = {}
     for closed_route in closed:  # closed routes come first among those of equal precedence
         for host in hosts_of(closed_route.route):
-            table.setdefault(host, []).append(Entry(*closed_route, closed=True))
+            table.setdefault(host, []).append(RouteEntry(*closed_route, closed=True))
     routed = (service for service in services if service.http.routes)
     for service in sorted(routed, key=full_name):
         for index, route in enumerate(service.http.routes):
             for host in hosts_of(route):
-                table.setdefault(host, []).append(Entry(service, route, route_name(route, index)))
+                table.setdefault(host, []).append(RouteEntry(service, route, route_name(route, index)))
     return {host: sorted(table[host], key=lambda entry: precedence(entry.route)) for host in sorted(table)}
 
 
-def tls_of(entries: Sequence[Entry]) -> RouteTls | None:
+def tls_of(entries: Sequence[RouteEntry]) -> RouteTls | None:
     """Returns the TLS settings of the HTTP routes of a host name."""
     return (
         None if tcp_of(entries) else next((entry.route.tls for entry in entries if entry.route.HasField("tls")), None)
     )
 
 
-def tcp_of(entries: Sequence[Entry]) -> Entry | None:
+def tcp_of(entries: Sequence[RouteEntry]) -> RouteEntry | None:
     """Returns the TCP route of a host name.
 
     That route takes the HTTPS port, so any other routes of the name serve only plain HTTP.
@@ -60,7 +60,7 @@ def tcp_of(entries: Sequence[Entry]) -> Entry | None:
     return entries[0] if entries and entries[0].route.HasField("tcp") else None
 
 
-def certified_as(table: Mapping[str, Sequence[Entry]], host: str) -> str:
+def certified_as(table: Mapping[str, Sequence[RouteEntry]], host: str) -> str:
     """Returns the name whose certificate serves `host`: itself, a wildcard, or "" if there is none."""
     if tcp_of(table[host]):
         return ""
@@ -70,7 +70,7 @@ def certified_as(table: Mapping[str, Sequence[Entry]], host: str) -> str:
     return next((name for name in secured if table[name][0].service.tenant in tenants), "")
 
 
-def withheld_names(table: Mapping[str, Sequence[Entry]], domains: Mapping[str, tuple[str, str]]) -> list[str]:
+def withheld_names(table: Mapping[str, Sequence[RouteEntry]], domains: Mapping[str, tuple[str, str]]) -> list[str]:
     """Returns the reserved names that have no route, and that another owner's wildcard or catch-all would serve.
 
     `domains` maps each reserved domain to its owner's tenant and app.

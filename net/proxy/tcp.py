@@ -11,13 +11,13 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 
 from net.proxy import syntax
 from net.proxy.backend_tls import transport_to
-from net.proxy.clusters import Way, tcp_cluster
+from net.proxy.builder import ConfigBuilder, NotAvailable
+from net.proxy.clusters import BackendSpec, tcp_cluster
 from net.proxy.listeners import tls_for
 from net.proxy.model import mesh_port
-from net.proxy.parts import NotAvailable, Parts
 from net.proxy.peers import failing_over, fails_over
 from net.proxy.syntax import Json, answer, extension, header_is, seconds, truthy_fields
-from net.proxy.table import Entry, tcp_of, tls_of
+from net.proxy.table import RouteEntry, tcp_of, tls_of
 from proto.http_pb2 import RouteTls
 from proto.objects_pb2 import Frontend
 from spec.http.backends import passes_through, tcp_tls
@@ -30,7 +30,7 @@ MISDIRECTED = {
     "match": {"prefix": "/", "headers": [header_is("x-forwarded-proto", ["https"])]},
     **answer(421, "this host name needs a connection of its own\n"),
 }
-Table = Mapping[str, Sequence[Entry]]
+Table = Mapping[str, Sequence[RouteEntry]]
 Certify = Callable[[str, RouteTls], Json]  # returns the TLS context of a host name; raises NotAvailable
 _ROUTE = "fairway.route"  # the cluster metadata that holds the route's name
 _LOG_FORMAT = {
@@ -46,7 +46,7 @@ _LOG_FORMAT = {
 _ACCESS_LOG = extension("access_loggers.stream.v3.StdoutAccessLog", log_format={"json_format": _LOG_FORMAT})
 
 
-def tcp_chains(builder: Parts, table: Table, served: Collection[str], certify: Certify) -> list[Json]:
+def tcp_chains(builder: ConfigBuilder, table: Table, served: Collection[str], certify: Certify) -> list[Json]:
     """Returns the filter chains of TCP routes. `served` has the names that have an HTTPS chain."""
     routed = {host: entry for host, entries in table.items() if (entry := tcp_of(entries)) is not None}
     chains = []
@@ -58,7 +58,9 @@ def tcp_chains(builder: Parts, table: Table, served: Collection[str], certify: C
     return chains + [_closing_chain(name) for name in _names_to_block(builder, table, routed, served)] if routed else []
 
 
-def _names_to_block(builder: Parts, table: Table, routed: Mapping[str, Entry], served: Collection[str]) -> list[str]:
+def _names_to_block(
+    builder: ConfigBuilder, table: Table, routed: Mapping[str, RouteEntry], served: Collection[str]
+) -> list[str]:
     """Returns the names that a TCP route's wildcard must not match.
 
     Otherwise the route's service could obtain certificates for them.
@@ -86,7 +88,7 @@ def _closing_chain(name: str) -> Json:
     return {"filter_chain_match": {"server_names": [name]}}
 
 
-def _chain(builder: Parts, host: str, entry: Entry, certify: Certify) -> Json:
+def _chain(builder: ConfigBuilder, host: str, entry: RouteEntry, certify: Certify) -> Json:
     route = entry.route
     chain = _closing_chain(host)
     if not passes_through(route):
@@ -111,10 +113,10 @@ def _ranges(allowed: Sequence[str]) -> list[Json]:
     return [syntax.cidr(cidr) for cidr in sorted({str(ipaddress.ip_network(cidr)) for cidr in allowed})]
 
 
-def _clusters(builder: Parts, entry: Entry) -> list[Json]:
+def _clusters(builder: ConfigBuilder, entry: RouteEntry) -> list[Json]:
     route = entry.route
     weighted = []
-    destinations: list[tuple[Frontend, Way, int]] = [
+    destinations: list[tuple[Frontend, BackendSpec, int]] = [
         (builder.sibling(entry.service, backend.service), backend, backend.weight)
         for backend in route.backends
         if backend.weight

@@ -9,8 +9,8 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Sequence
 
+from net.proxy.builder import ConfigBuilder, NotAvailable
 from net.proxy.clusters import ADDRESS, add_tunnel_cluster, addressed_task, cluster_of
-from net.proxy.parts import NotAvailable, Parts
 from net.proxy.syntax import Json, extension, typed
 from net.proxy.tcp import CONNECT_ATTEMPTS_MAX
 from proto.objects_pb2 import Frontend
@@ -21,7 +21,7 @@ THROUGH_TUNNEL = {"tunneling_config": {"hostname": "task:1"}}
 
 
 def outgoing_tunnels(
-    builder: Parts, local_members: Sequence[Frontend], members: Sequence[Frontend]
+    builder: ConfigBuilder, local_members: Sequence[Frontend], members: Sequence[Frontend]
 ) -> tuple[list[Json], Json]:
     """Returns the filter chains, and the fields of their listener that choose among them."""
     chains: list[Json] = []
@@ -47,7 +47,7 @@ def outgoing_tunnels(
     return (chains, {"filter_chain_matcher": exact_matcher("DestinationIPInput", by_target)}) if by_target else ([], {})
 
 
-def _chains(builder: Parts, target: Frontend, caller: Frontend) -> dict[str, Json]:
+def _chains(builder: ConfigBuilder, target: Frontend, caller: Frontend) -> dict[str, Json]:
     """Returns the tunnel chains by destination address."""
     any_task, one_task = (
         add_tunnel_cluster(builder, cluster)

@@ -150,7 +150,7 @@ class Portal:
             raise
 
 
-def patient(stream: Any) -> Any:
+def with_server_status(stream: Any) -> Any:
     """Makes a client-streaming grpc.aio call end with the server's own status.
 
     If a write hits the end of the call before the status has arrived, grpc.aio (1.85, `_call.py`) invents one:

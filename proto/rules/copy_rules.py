@@ -32,7 +32,7 @@ def printable(text: str) -> str:
 
 
 @dataclass(frozen=True)
-class Goal:
+class ResolvedDestination:
     """Says where a copy goes: into the existing `folder`, with its top entry renamed to `name`.
 
     An empty `name` drops the top entry, and copies only its contents.
@@ -47,14 +47,16 @@ def takes_contents(source: str) -> bool:
     return source == "." or source.endswith("/.")
 
 
-def goal_of(destination: str, present: DestinationState, name: str, folder: bool, contents: bool) -> Goal:
+def resolve_destination(
+    destination: str, present: DestinationState, name: str, folder: bool, contents: bool
+) -> ResolvedDestination:
     """Returns where a copy goes. Raises CopyRefused.
 
     `name` is the source's base name, `folder` says whether it is a folder, and `contents` whether only its contents are
     copied. `present` is what exists at `destination`.
     """
     if present is DestinationState.FOLDER:
-        return Goal(destination, "" if contents and folder else name)
+        return ResolvedDestination(destination, "" if contents and folder else name)
     meant_as_folder = destination.endswith(("/", "/."))
     stripped = destination.rstrip("/").removesuffix("/.") or "/"
     if present is DestinationState.FILE and folder:
@@ -63,7 +65,9 @@ def goal_of(destination: str, present: DestinationState, name: str, folder: bool
         raise CopyRefused(f"{stripped} is no folder; leave the slash out to replace it")
     if present is DestinationState.NOTHING and meant_as_folder and not folder:
         raise CopyRefused(f"there is no folder {stripped}; make it first, or leave the slash out")
-    return Goal(posixpath.dirname(stripped) or ("/" if stripped.startswith("/") else "."), posixpath.basename(stripped))
+    return ResolvedDestination(
+        posixpath.dirname(stripped) or ("/" if stripped.startswith("/") else "."), posixpath.basename(stripped)
+    )
 
 
 def parts_of(name: str) -> list[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from proto.objects_pb2 import HEALTH_HEALTHY, ServiceSpec, Task
 
 TRIES_MAX = 3  # these tries take about two seconds, including the restart delays
-TRIES_WITH_OTHERS_MAX = 6  # for a task that depends on other services; about 15 seconds
+TRIES_WITH_DEPENDENCIES_MAX = 6  # for a task that depends on other services; about 15 seconds
 # How long a new task must stay ready:
 ANSWERING_S = 1.0  # for a task whose TCP ports accept connections
 RUNNING_S = 3.0  # for a task that is only known to be running
@@ -18,7 +18,7 @@ def tries_max(spec: ServiceSpec, unhealthy: bool = False) -> int:
     A task with dependencies gets more tries, because they may still be starting, like a database without a health
     check. An unhealthy task gets fewer, because its health check has already retried.
     """
-    tries = TRIES_WITH_OTHERS_MAX if spec.depends_on else TRIES_MAX
+    tries = TRIES_WITH_DEPENDENCIES_MAX if spec.depends_on else TRIES_MAX
     return tries // TRIES_MAX if unhealthy else tries
 
 

@@ -25,7 +25,7 @@ class Search:
         return not self.filters or log_fields.matches(log_fields.object_of(text), self.filters)
 
 
-def is_asked(search: LogSearch) -> bool:
+def has_search_options(search: LogSearch) -> bool:
     """Returns whether any search option is set."""
     return search != LogSearch()
 

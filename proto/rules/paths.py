@@ -91,12 +91,12 @@ def inner_pool_clash(name: str, address: str) -> str:
     return f"{name} is at {address}, within {pool}, which encryption between hosts uses inside its devices"
 
 
-def public_place(node: objects.Node) -> str:
+def public_endpoint(node: objects.Node) -> str:
     """Formats the host's public address and optional port as users write them."""
     return host_port_text(node.public_address, node.public_port) if node.public_port else node.public_address
 
 
-def read_public_place(text: str) -> tuple[str, int]:
+def parse_public_endpoint(text: str) -> tuple[str, int]:
     """Parses "ADDRESS", "ADDRESS:PORT" or "[IPV6]:PORT" into an IP address and a port or 0. Raises ValueError."""
     match = re.fullmatch(r"(?:\[(.+)\]|([^:]+)):([0-9]{1,5})", text)
     if match is None:

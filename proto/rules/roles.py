@@ -58,7 +58,7 @@ def is_pattern(app: str) -> bool:
     return app.endswith("*")
 
 
-def reach_text(grant: Grant) -> str:
+def grant_scope_text(grant: Grant) -> str:
     """Returns where a grant applies, with its limits."""
     limits = limits_text(grant)
     return scope_text(grant.tenant, grant.app) + f" ({limits})" * bool(limits)

@@ -32,7 +32,7 @@ class ChainClient:
 
     name: str
     events: Events
-    dice: random.Random
+    rng: random.Random
     plan: Plan
     hosts: Hosts
     active: bool = True
@@ -50,8 +50,8 @@ class ChainClient:
         """Proposes the next chain to the last known leader or a random member."""
         if not self.active or self.chain:
             return
-        rng = self.dice
-        register = self.dice.choice(REGISTERS)
+        rng = self.rng
+        register = self.rng.choice(REGISTERS)
         chain = self.chain
         transactions: list[Transaction] = []
         for position in range(rng.randint(2, LENGTH_MAX)):
@@ -101,7 +101,7 @@ class ChainClient:
     def _on_chain_done(self, chain: list[Task]) -> None:
         if chain and chain is self.chain:
             self.chain = []
-            self.events.after(self.dice.expovariate(1 / THINK_SECONDS), self.begin)
+            self.events.after(self.rng.expovariate(1 / THINK_SECONDS), self.begin)
 
 
 def _transaction(request_id: str, register: str, position: int) -> Transaction:

@@ -90,7 +90,7 @@ class Client:
 
     name: str
     events: Events
-    dice: random.Random
+    rng: random.Random
     plan: Plan
     hosts: Hosts
     active: bool = True
@@ -105,7 +105,7 @@ class Client:
         if not self.active or self.task is not None:
             return
         number = len(self.tasks)
-        rng = self.dice
+        rng = self.rng
         register = rng.choice(REGISTERS)
         request_id = f"{self.name}-{number}"
         kind: Kind = rng.choice(("read", "write", "compare-and-set", "compare-and-set"))
@@ -153,7 +153,7 @@ class Client:
             self._on_done(task)
         else:
             self._leader = (outcome.leader_id or "") if isinstance(outcome, NotLeader) else ""
-            self.events.after(self.dice.uniform(0.01, 0.15), self._retry, task, self._attempts)
+            self.events.after(self.rng.uniform(0.01, 0.15), self._retry, task, self._attempts)
 
     def history(self) -> list[tuple[str, Operation]]:
         """Returns the operations with their registers, except unanswered reads and unparsable commands."""
@@ -169,30 +169,30 @@ class Client:
     def _on_done(self, task: Task) -> None:
         task.returned = self.events.now
         self.task = None
-        self.events.after(self.dice.expovariate(1 / THINK_SECONDS), self.begin)
+        self.events.after(self.rng.expovariate(1 / THINK_SECONDS), self.begin)
 
     def _send_attempt(self, task: Task) -> None:
         self._attempts += 1
-        send_twice = self.dice.random() < 0.05
+        send_twice = self.rng.random() < 0.05
         for _ in range(2 if send_twice else 1):
-            member = self._leader if self._leader and self.dice.random() < 0.9 else self.dice.choice(self.plan.names)
+            member = self._leader if self._leader and self.rng.random() < 0.9 else self.rng.choice(self.plan.names)
             attempt = Attempt(task, member)
             request = ReadBarrier(attempt) if task.kind == "read" else Propose(attempt, task.command)
-            self.events.after(self.dice.uniform(0.0005, 0.02), self._arrive, member, request, task, self._attempts)
+            self.events.after(self.rng.uniform(0.0005, 0.02), self._arrive, member, request, task, self._attempts)
         self.events.after(PATIENCE_SECONDS, self._retry, task, self._attempts)
 
     def _arrive(self, member: str, request: Request, task: Task, attempts: int) -> None:
         if not self.hosts.ask(member, request):
             self._leader = ""
-            self.events.after(self.dice.uniform(0.01, 0.1), self._retry, task, attempts)
+            self.events.after(self.rng.uniform(0.01, 0.1), self._retry, task, attempts)
 
     def _retry(self, task: Task, attempts: int) -> None:
         if task is not self.task or attempts != self._attempts:
             return
-        if self.active and self.dice.random() < GIVES_UP_SHARE:
+        if self.active and self.rng.random() < GIVES_UP_SHARE:
             # The abandoned operation may still take effect at any time.
             self.task = None
-            self.events.after(self.dice.expovariate(1 / THINK_SECONDS), self.begin)
+            self.events.after(self.rng.expovariate(1 / THINK_SECONDS), self.begin)
             return
         self._send_attempt(task)
 

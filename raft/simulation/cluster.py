@@ -33,7 +33,7 @@ from raft.simulation.plan import Plan
 TURN_SECONDS = (0.0003, 0.0015)  # how long a turn takes
 RESTART_SECONDS = 0.3  # after an error that a restart may cure
 RECONNECT_SECONDS = (0.005, 0.2)
-STRANGER = "zz"  # the id of a sender that is not a member
+NON_MEMBER_ID = "zz"  # the id of a sender that is not a member
 # The feature level (version of the stored data and commands) of the newer build in a simulated cluster.
 NEWER_LEVEL = FEATURE_LEVEL + 1
 UPGRADE_SHARE = 0.5  # probability that a member is upgraded when it stops because its build is too old
@@ -46,20 +46,20 @@ class Cluster:
         self.plan = plan
         self.events = Events()
         self.trace = show
-        self.dice = random.Random(f"cluster {plan.seed}")
+        self.rng = random.Random(f"cluster {plan.seed}")
         self.calm = False  # fault injection has ended
         self.counts: Counter[str] = Counter()  # occurrences by event name
         self.network = Network(
             self.events,
             random.Random(f"network {plan.seed}"),
-            plan.weather,
+            plan.network_conditions,
             plan.codec,
             self.counts,
             self._arrive,
             self._on_connection_change,
         )
         self.members = {name: self._create_member(name, rules) for name in plan.names}
-        self.checks = Checks(self.members, plan.weather.corruption > 0)
+        self.checks = Checks(self.members, plan.network_conditions.corruption > 0)
         for member in self.members.values():
             self.start(member)
 
@@ -107,7 +107,7 @@ class Cluster:
                 self.connect_soon(other.name, member.name)
 
     def connect_soon(self, sender: str, receiver: str) -> None:
-        self.events.after(self.dice.uniform(*RECONNECT_SECONDS), self._connect, sender, receiver)
+        self.events.after(self.rng.uniform(*RECONNECT_SECONDS), self._connect, sender, receiver)
 
     def _connect(self, sender: str, receiver: str) -> None:
         if self.members[sender].driver is not None and self.members[receiver].driver is not None:
@@ -137,7 +137,7 @@ class Cluster:
         if member.settings.feature_level >= NEWER_LEVEL:
             raise Violation(f"{member.name} stops: {fault}") from fault
         self.counts["stops of older builds"] += 1
-        if self.calm or self.dice.random() < UPGRADE_SHARE:
+        if self.calm or self.rng.random() < UPGRADE_SHARE:
             self.upgrade(member)
         self.stop(member, RESTART_SECONDS, str(fault))
 
@@ -179,7 +179,7 @@ class Cluster:
         """Schedules the member's next turn for when it is due and the member is not busy."""
         if member.driver is None:
             return
-        if member.inbox or member.requests or member.ways:
+        if member.inbox or member.requests or member.connection_changes:
             at = self.events.now
         else:
             at = member.clock.when(member.driver.wake_at(member.clock.read(self.events.now))) + 1e-6
@@ -214,12 +214,12 @@ class Cluster:
         else:
             turn = Turn()
         self.counts["snapshots installed"] += turn.restored
-        duration_s = self.dice.uniform(*TURN_SECONDS)
+        duration_s = self.rng.uniform(*TURN_SECONDS)
         if member.slow_until > now and member.disk.writes > writes:
             duration_s += member.slow_seconds
             self.counts["slow writes"] += 1
-        if member.sluggish_until > now:
-            duration_s += member.sluggish_seconds
+        if member.turns_delayed_until > now:
+            duration_s += member.turn_delay_seconds
             self.counts["slow turns"] += 1
         member.busy_until = now + duration_s
         member.turn_at = NEVER
@@ -232,12 +232,12 @@ class Cluster:
 
     def _run_turn(self, member: SimulatedMember, driver: Driver, local_time: float) -> Turn | None:
         """Runs a turn. Returns None if the delivered messages need none, as in raft/worker.py."""
-        messages_only = not (member.ways or member.requests)
-        for other, up in member.ways:
+        messages_only = not (member.connection_changes or member.requests)
+        for other, up in member.connection_changes:
             driver.connected(other, up)
         inbox = member.inbox
         requests = member.requests
-        member.ways = []
+        member.connection_changes = []
         member.inbox = []
         member.requests = []
         for sender, message in inbox:
@@ -331,7 +331,7 @@ class Cluster:
 
     def _answer(self, member: SimulatedMember, ticket: object, outcome: object, register_state: object) -> None:
         if isinstance(ticket, Attempt):
-            delay = self.dice.uniform(0.0005, 0.02)
+            delay = self.rng.uniform(0.0005, 0.02)
             self.events.after(delay, ticket.task.client.answered, ticket, outcome, register_state)
         else:
             self.note(f"{member.name} to {ticket}: {outcome or 'done'}")
@@ -347,12 +347,12 @@ class Cluster:
     def _on_connection_change(self, sender: str, receiver: str, up: bool) -> None:
         member = self.members[sender]
         if member.driver is not None:
-            member.ways.append((receiver, up))
+            member.connection_changes.append((receiver, up))
             self.schedule(member)
 
     def inject(self, receiver: str, message: Message) -> None:
         """Delivers a message from a non-member that has a cluster certificate."""
-        self._arrive(STRANGER, receiver, message)
+        self._arrive(NON_MEMBER_ID, receiver, message)
 
     def ask(self, name: str, request: AnyRequest) -> bool:
         member = self.members[name]
@@ -384,6 +384,6 @@ class Cluster:
         """Prints the member's role, term and leader if they have changed."""
         consensus = driver.consensus
         state = (consensus.role(), consensus.algorithm.term(), consensus.algorithm.leader_id())
-        if state != member.told:
-            member.told = state
+        if state != member.last_traced_state:
+            member.last_traced_state = state
             self.note(f"{member.name} is {state[0]} in term {state[1]}, leader {state[2] or 'unknown'}")

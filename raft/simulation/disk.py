@@ -79,7 +79,7 @@ class Disk:
         """Returns the terms by index of the entries that a restart would find."""
         return dict(self._connection.execute("select log_index, term from raft_log"))
 
-    def rotten(self, rng: random.Random, cut_off: bool) -> sqlite3.Connection | None:
+    def corrupted_copy(self, rng: random.Random, cut_off: bool) -> sqlite3.Connection | None:
         """Returns a copy with a corrupt row or, with `cut_off`, a truncated log. Returns None if it found no row."""
         copy = _in_memory(self._connection.serialize())
         state = copy.execute("select commit_index from raft_state").fetchone()
@@ -165,11 +165,11 @@ def initial_database(voters: int, name: str = "a") -> bytes:
     """Returns the database of a member whose cluster has the voters "a", "b", ... With 0 voters it has no log."""
     database = open_database(":memory:")
     if voters:
-        form(database, voters, name)
+        write_initial_log(database, voters, name)
     return database.serialize()
 
 
-def form(database: sqlite3.Connection, voters: int, name: str = "a") -> None:
+def write_initial_log(database: sqlite3.Connection, voters: int, name: str = "a") -> None:
     """Writes the log that all members of a new cluster share."""
     journal = Journal(database, new_log_id=lambda: ord(name))
     journal.setCurrentTerm(FIRST_TERM, None)

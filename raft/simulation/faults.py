@@ -23,7 +23,7 @@ from raft.simulation.member import SimulatedMember
 from raft.simulation.plan import Fault
 from raft.transaction import TransactionBuilder
 
-STRANGER_SECONDS = 0.15  # interval of messages from a non-member
+NON_MEMBER_INTERVAL_SECONDS = 0.15  # interval of messages from a non-member
 BURST_REQUESTS = 120
 ECHO_MESSAGES = 200  # old messages that are delivered again
 PROBES = 25  # linearizable reads sent to an isolated leader
@@ -54,8 +54,8 @@ class Faults:
                 self._events.after(FOLLOW_AFTER_SECONDS, self._follow, name)
         if self._plan.older:
             self._events.at(self._plan.newer_at, self._use_newer_level, 0)
-        if self._plan.strangers:
-            self._events.after(STRANGER_SECONDS, self._send_from_non_member)
+        if self._plan.has_non_member:
+            self._events.after(NON_MEMBER_INTERVAL_SECONDS, self._send_from_non_member)
 
     def end(self) -> None:
         """Ends all faults: heals the network, disks and clocks, and starts every host."""
@@ -66,7 +66,7 @@ class Faults:
         for member in cluster.members.values():
             member.disk.full = member.disk.error_next = False
             member.disk.cut_in_statements = 0
-            member.slow_until = member.sluggish_until = 0.0
+            member.slow_until = member.turns_delayed_until = 0.0
             member.cut_in_send = -1
             if member.driver is None:
                 cluster.upgrade(member)
@@ -129,8 +129,8 @@ class Faults:
             case "pause":
                 member.busy_until = max(member.busy_until, self._events.now + fault.seconds)
             case "slow-member":
-                member.sluggish_until = self._events.now + fault.seconds
-                member.sluggish_seconds = fault.number / 1000
+                member.turns_delayed_until = self._events.now + fault.seconds
+                member.turn_delay_seconds = fault.number / 1000
             case "clock-jump":
                 member.clock.jump(fault.seconds)
                 member.turn_at = float("inf")
@@ -234,7 +234,7 @@ class Faults:
 
     def _corrupt_disk(self, member: SimulatedMember, fault: Fault) -> None:
         """Checks that a corrupt copy of the disk is refused, then restarts the member with the intact disk."""
-        corrupt_copy = member.disk.rotten(self._rng, fault.flag)
+        corrupt_copy = member.disk.corrupted_copy(self._rng, fault.flag)
         if corrupt_copy is None:
             return
         self._cluster.counts["damaged disks refused"] += 1
@@ -312,7 +312,7 @@ class Faults:
         if self._ended:
             return
         rng = self._rng
-        self._events.after(rng.expovariate(1 / STRANGER_SECONDS), self._send_from_non_member)
+        self._events.after(rng.expovariate(1 / NON_MEMBER_INTERVAL_SECONDS), self._send_from_non_member)
         member = self._cluster.members[rng.choice(self._plan.names)]
         candidates = [
             host

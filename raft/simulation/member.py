@@ -33,21 +33,23 @@ class SimulatedMember:
     driver: Driver | None = None
     life: int = 0  # incremented at every start and stop
     inbox: list[tuple[str, Message]] = field(default_factory=list)
-    ways: list[tuple[str, bool]] = field(default_factory=list)  # pending connection changes, as (member, is up)
+    connection_changes: list[tuple[str, bool]] = field(
+        default_factory=list
+    )  # pending connection changes, as (member, is up)
     requests: list[AnyRequest] = field(default_factory=list)
     busy_until: float = 0.0
     turn_at: float = NEVER
     slow_until: float = 0.0  # disk writes are slow until then
     slow_seconds: float = 0.0
-    sluggish_until: float = 0.0  # every turn is slow until then
-    sluggish_seconds: float = 0.0
+    turns_delayed_until: float = 0.0  # every turn is slow until then
+    turn_delay_seconds: float = 0.0
     sent_early: int = 0  # messages that this turn sent before its disk write
     cut_in_send: int = -1  # messages until the power is cut; -1: never
     downtime_seconds: float = 0.5  # how long it stays down after a cut in a write
     commit_seen: int = 1
     applied_seen: int = 0
     membership_seen: tuple[Peer, ...] = ()  # the voters at the end of its last turn
-    told: object = None  # the last state printed by --show
+    last_traced_state: object = None  # the last state printed by --show
     log_id: int = 0  # the id of the log on its disk
     lost_logs: dict[int, dict[int, int]] = field(default_factory=dict)  # lost disks' logs: log id -> index -> term
     _log: dict[int, int] = field(default_factory=dict)  # index -> term of the log on disk, while the host is down
@@ -71,7 +73,7 @@ class SimulatedMember:
         self.turn_at = NEVER
         self.cut_in_send = -1
         self.inbox.clear()
-        self.ways.clear()
+        self.connection_changes.clear()
         self.requests.clear()
         self._log = self.disk.log()
 

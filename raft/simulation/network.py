@@ -43,7 +43,7 @@ class Network:
         arrive: Callable[[str, str, Message], None],
         changed: Callable[[str, str, bool], None],
     ) -> None:
-        self.weather = conditions
+        self.network_conditions = conditions
         self._events = events
         self._rng = rng
         self._codec = codec
@@ -88,14 +88,14 @@ class Network:
 
     def heal(self) -> None:
         """Ends all network faults."""
-        self.weather = NetworkConditions()
+        self.network_conditions = NetworkConditions()
         for link in self._links.values():
             link.blocked_until = 0.0
 
     def send(self, sender: str, receiver: str, message: Message) -> None:
         """Sends a message if the connection is up."""
         link = self._link_state(sender, receiver)
-        conditions = self.weather
+        conditions = self.network_conditions
         rng = self._rng
         if not link.up:
             return

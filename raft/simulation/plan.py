@@ -67,11 +67,11 @@ class Plan:
     names: str  # one letter for each member
     voters: int  # how many of `names` vote at the start
     settings: dict[str, int]
-    weather: NetworkConditions
+    network_conditions: NetworkConditions
     drift: dict[str, float]  # clock rate by member
     large_share: float  # the fraction of writes that are large
     poison_share: float  # the fraction of writes whose command cannot be parsed
-    strangers: bool  # whether a non-member sends messages
+    has_non_member: bool  # whether a non-member sends messages
     storm_seconds: float  # the length of the period with faults
     clients: int
     older: str  # the members that run an older build

@@ -102,7 +102,7 @@ class _Scenario:
             rng = random.Random(f"chains {self.plan.seed}")
             self.clients.append(ChainClient("chains", self.events, rng, self.plan, self.cluster))
         for client in self.clients:
-            self.events.after(client.dice.random(), client.begin)
+            self.events.after(client.rng.random(), client.begin)
 
     def _client(self, number: int) -> Client:
         name = f"client{number}"
@@ -132,7 +132,7 @@ class _Scenario:
 
     def check_leader_stays(self) -> None:
         """Checks that neither a campaigning non-member nor a returning member deposes the leader."""
-        if not (self.plan.strangers or self.plan.seed % AWAY_EVERY == 0):
+        if not (self.plan.has_non_member or self.plan.seed % AWAY_EVERY == 0):
             return
         # A member that waits to become a voter again may hear no leader, so a non-member can raise its term. That term
         # would
@@ -145,7 +145,7 @@ class _Scenario:
         if leader is None or leader.driver is None:
             raise Violation("there is no leader in fine weather")
         term = leader.driver.consensus.algorithm.term()
-        if self.plan.strangers:
+        if self.plan.has_non_member:
             for number in range(5):
                 self.events.after(
                     number * VOTE_REQUEST_INTERVAL_SECONDS, self._campaign_as_non_member, term + 1 + number

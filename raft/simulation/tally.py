@@ -71,12 +71,12 @@ GROUPS: dict[str, tuple[str, ...]] = {
 }
 NAMES = frozenset(name for names in GROUPS.values() for name in names)
 # Events that are allowed never to happen.
-NEVER_WANTED = frozenset({"histories too complex to judge", "runs that lost a majority's disks"})
+OPTIONAL_EVENTS = frozenset({"histories too complex to judge", "runs that lost a majority's disks"})
 
 
 def missing_events(counts: Mapping[str, int]) -> list[str]:
     """Returns the names of the expected events that never happened."""
-    return sorted(name for name in NAMES - NEVER_WANTED if not counts.get(name))
+    return sorted(name for name in NAMES - OPTIONAL_EVENTS if not counts.get(name))
 
 
 def table(counts: Mapping[str, int]) -> str:

@@ -12,7 +12,7 @@ from runtime.containerd.connection import Connection
 from runtime.containerd.containers import Containers
 from runtime.errors import RuntimeFailure
 from runtime.exec.exec import ProcessSession
-from runtime.logs.logs import TAP_STALL_S_MAX, VISITOR_STALL_S_MAX, TaskLogs
+from runtime.logs.logs import OBSERVER_STALL_S_MAX, TAP_STALL_S_MAX, TaskLogs
 from runtime.model import EXIT_CODE_UNKNOWN, ContainerExit
 
 log = logging.getLogger(__name__)
@@ -24,16 +24,16 @@ class AttachSession(ProcessSession):
     """Works like ExecSession, but on an existing process that outlives the session."""
 
     def __init__(
-        self, connection: Connection, containers: Containers, logs: TaskLogs, container_id: str, *, visiting: bool
+        self, connection: Connection, containers: Containers, logs: TaskLogs, container_id: str, *, observer: bool
     ) -> None:
         """Attaches to the output, or raises NotFound if there is none.
 
-        A slow reader blocks the process's output for a limited time, and is then disconnected. `visiting` shortens that
+        A slow reader blocks the process's output for a limited time, and is then disconnected. `observer` shortens that
         time, for a reader that must not hold up the process.
         """
         super().__init__(connection, containers, container_id, "")
         self._logs = logs
-        self._output = logs.tap(container_id, VISITOR_STALL_S_MAX if visiting else TAP_STALL_S_MAX)
+        self._output = logs.tap(container_id, OBSERVER_STALL_S_MAX if observer else TAP_STALL_S_MAX)
         path = logs.stdin_path(container_id)
         self._writer = fifo.FifoWriter(path) if path.exists() else None
 

@@ -41,7 +41,7 @@ class ProbeTarget:
     address: str
     connect: Connect
     execute: Execute
-    seats: trio.CapacityLimiter  # limits concurrency; shared by all probes on the host
+    limiter: trio.CapacityLimiter  # limits concurrency; shared by all probes on the host
 
 
 async def run_probe(
@@ -61,7 +61,7 @@ async def run_probe(
     state = state or ProbeState()
     while True:
         try:
-            async with target.seats:
+            async with target.limiter:
                 failure = await probe_once(probe, target, pace.timeout_ms)
         except NotFound:
             return

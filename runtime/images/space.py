@@ -25,7 +25,7 @@ COMMITTED = 3  # SnapshotInfo.kind of an image layer, as opposed to a view or a 
 SIZES_KEPT_MAX = 20_000
 
 
-def layer_part(snapshot: str) -> str:
+def layer_key(snapshot: str) -> str:
     """Returns the key of an unpacked layer (a containerd snapshot) in maps of sizes.
 
     It has a prefix, because the snapshot of an uncompressed first layer has the same name as its blob.
@@ -40,8 +40,8 @@ class HeldImage:
     digest: str  # of the manifest
     names: tuple[str, ...]
     blobs: Mapping[str, int]  # digest -> bytes, for the blobs on this host
-    snapshots: Mapping[str, int]  # layer_part(name) -> bytes, for the unpacked layers
-    came_unix_ms: int  # when the manifest was stored, or 0
+    snapshots: Mapping[str, int]  # layer_key(name) -> bytes, for the unpacked layers
+    stored_unix_ms: int  # when the manifest was stored, or 0
 
 
 @dataclass(frozen=True)
@@ -49,7 +49,7 @@ class ImageSpace:
     images: Sequence[HeldImage]
     loose: Mapping[str, int]  # blobs and layers of no image and no container -> bytes
     loose_since_unix_ms: int  # when the newest loose blob arrived, or 0
-    containers: Mapping[str, int]  # layer_part(name) -> bytes, for layers that containers use
+    containers: Mapping[str, int]  # layer_key(name) -> bytes, for layers that containers use
     writing: bool  # an image is being loaded, pulled or unpacked, and may own the loose data
     idle_leases: Sequence[str]  # ids of Fairway's containerd leases that are no longer in use
 
@@ -87,9 +87,9 @@ class ImageSpaces:
                 blobs.update((info.digest, info) for info in reply.info)
         snapshots = await self._snapshots()
         sizes = await self._sizes([info.name for info in snapshots.values() if info.kind == COMMITTED])
-        layers = {layer_part(name): size for name, size in sizes.items()}
+        layers = {layer_key(name): size for name, size in sizes.items()}
         images = await self._stored_images(blobs, layers)
-        container_layers = {layer_part(name) for name in _ancestors(snapshots)}
+        container_layers = {layer_key(name) for name in _ancestors(snapshots)}
         image_keys = {key for image in images for key in (*image.blobs, *image.snapshots)}
         loose = {digest: info.size for digest, info in blobs.items() if digest not in image_keys}
         loose_since_ms = max((blobs[digest].created_at.ToMilliseconds() for digest in loose), default=0)
@@ -140,8 +140,8 @@ class ImageSpaces:
                 digest=manifest.digest,
                 names=tuple(names[manifest.digest]),
                 blobs={digest: blobs[digest].size for digest in digests if digest in blobs},
-                snapshots={key: layers[key] for key in map(layer_part, chain) if key in layers},
-                came_unix_ms=created_ms,
+                snapshots={key: layers[key] for key in map(layer_key, chain) if key in layers},
+                stored_unix_ms=created_ms,
             )
         return list(images.values())
 

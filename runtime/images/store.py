@@ -99,23 +99,23 @@ class ImageStore:
         fetch: Fetch,
         *,
         layers_at_once: int = 1,
-        in_turn: InTurn | None = None,
+        order_layers: InTurn | None = None,
         on_layer: Callable[[Blob], None] | None = None,
-        keep_part: bool = False,
+        keep_partial: bool = False,
         unpack: bool = False,
         proof: Proof | None = None,
     ) -> LoadedImage:
         """Imports and verifies an image whose blobs come from `fetch(digest)`.
 
         Fetches only missing blobs, unless `proof` is given. Then layers that are present are downloaded and verified
-        too, except those in `proof.proven`. `in_turn` chooses the order in which layers are fetched, and `on_layer` is
-        called as each becomes available. With `unpack`, a layer is unpacked once it and those below it have arrived. A
-        failure to unpack is only logged; the `unpack` method retries and raises it.
+        too, except those in `proof.proven`. `order_layers` chooses the order in which layers are fetched, and
+        `on_layer` is called as each becomes available. With `unpack`, a layer is unpacked once it and those below it
+        have arrived. A failure to unpack is only logged; the `unpack` method retries and raises it.
 
-        Raises InvalidImage or WrongArchitecture, leaving nothing behind. With `keep_part`, if the source becomes
+        Raises InvalidImage or WrongArchitecture, leaving nothing behind. With `keep_partial`, if the source becomes
         unavailable, complete layers stay for the next attempt until their lease expires.
         """
-        async with self._connection.lease(keep_on=Unavailable if keep_part else None) as lease:
+        async with self._connection.lease(keep_on=Unavailable if keep_partial else None) as lease:
             read_document = self._document if proof is None else _fetch_document
             data = await read_document(manifest_digest, fetch)
             manifest = image_model.parse_manifest(data)
@@ -125,7 +125,7 @@ class ImageStore:
             image_model.check_layers(manifest, config)
             labels = image_model.owner_labels(manifest, config)
             layers = list({layer.digest: layer for layer in manifest.layers}.values())
-            ordered_layers = iter(layers) if in_turn is None else await in_turn(layers)
+            ordered_layers = iter(layers) if order_layers is None else await order_layers(layers)
             arrivals = {layer.digest: trio.Event() for layer in layers}
             unproven = claims_of(manifest, config).difference(proof.proven) if proof is not None else set()
 

@@ -14,7 +14,7 @@ from proto.formats.tar_in import Incoming, Unpacking
 from proto.formats.tar_out import Packing
 from proto.hands_pb2 import CopySource, CopyTarget
 from proto.process.umask import usual_umask
-from proto.rules.copy_rules import CopyRefused, DestinationState, Goal, goal_of
+from proto.rules.copy_rules import CopyRefused, DestinationState, ResolvedDestination, resolve_destination
 from runtime.in_root import open_in_root
 from runtime.inside.file_owner import creating_as
 from runtime.oci.id_map import IdMap
@@ -33,7 +33,7 @@ class ContainerFiles:
     root: int
     users: IdMap
     groups: IdMap
-    made_up: frozenset[int]  # st_dev of the virtual file systems, which are skipped when a folder is copied
+    virtual_st_devs: frozenset[int]  # st_dev of the virtual file systems, which are skipped when a folder is copied
 
     def source(self, path: str, follow_link: bool) -> tuple[CopySource, Generator[bytes, None, None]]:
         """Returns a description of `path` and its archive, which must be exhausted or closed. Raises OSError."""
@@ -45,7 +45,9 @@ class ContainerFiles:
             os.close(descriptor)
             raise CopyRefused(f"{path} is neither a file, a folder nor a link")
         name = posixpath.basename(posixpath.normpath(absolute)) or "root"
-        packing = Packing(lambda user, group: (self.users.inside(user), self.groups.inside(group)), self.made_up)
+        packing = Packing(
+            lambda user, group: (self.users.inside(user), self.groups.inside(group)), self.virtual_st_devs
+        )
         return CopySource(name=name, folder=kind == stat.S_IFDIR), packing.pack(descriptor, name)
 
     def unpack(self, target: CopyTarget, incoming: Incoming) -> Unpacking:
@@ -67,15 +69,15 @@ class ContainerFiles:
             unpacking.unpack(incoming, first, goal.name)
         return unpacking
 
-    def _goal(self, target: CopyTarget) -> Goal:
+    def _goal(self, target: CopyTarget) -> ResolvedDestination:
         """Returns the folder to unpack into, and the name that the archive's top entry gets there."""
         path, state = self._follow_links(_absolute(target.path))
         if not target.HasField("source"):
             if state is not DestinationState.FOLDER:
                 raise CopyRefused(f"{target.path} is no folder; an archive is unpacked into one that exists")
-            return Goal(path, "")
+            return ResolvedDestination(path, "")
         source = target.source
-        return goal_of(path, state, source.name, source.folder, target.contents)
+        return resolve_destination(path, state, source.name, source.folder, target.contents)
 
     def _follow_links(self, path: str) -> tuple[str, DestinationState]:
         """Follows symlinks in the last component, and returns the final path and its file type."""

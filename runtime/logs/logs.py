@@ -41,7 +41,7 @@ DRAIN_WAIT_MS_MAX = 2_000
 OUTPUT_NAMES = {"out": "stdout", "err": "stderr"}
 TAP_CHUNKS_MAX = 16  # buffered per tap
 TAP_STALL_S_MAX = 30.0
-VISITOR_STALL_S_MAX = 2.0  # replaces TAP_STALL_S_MAX for a client that must not hold up the task
+OBSERVER_STALL_S_MAX = 2.0  # replaces TAP_STALL_S_MAX for a client that must not hold up the task
 
 
 class TaskLogs:
@@ -130,7 +130,7 @@ class TaskLogs:
         task_id = log_ids.task_of(request.id)
         if (receiver := log_receiver.from_request(request, task_id, socket.gethostname())) is not None:
             log_receiver.keep(self.folder(task_id), receiver)
-            self.shipping.look(task_id, self.folder(task_id))
+            self.shipping.start_if_needed(task_id, self.folder(task_id))
 
     @property
     def shipments(self) -> Sequence[Shipment]:
@@ -177,7 +177,7 @@ class TaskLogs:
         if (hold := self._held.get(log_ids.task_of(task_id))) is not None:
             hold.set()
             self._held[log_ids.task_of(task_id)] = trio.Event()
-        self.shipping.look(log_ids.task_of(task_id), self.folder(task_id))
+        self.shipping.start_if_needed(log_ids.task_of(task_id), self.folder(task_id))
         self._archive_soon(task_id, live)  # an earlier daemon may have left uncompressed files
         self._nursery.start_soon(self._read_all, task_id, live)
 
@@ -203,7 +203,7 @@ class TaskLogs:
 
     async def _resume_shipping(self) -> None:
         for task_id in await self.ids():
-            self.shipping.look(task_id, self.folder(task_id))
+            self.shipping.start_if_needed(task_id, self.folder(task_id))
 
     async def detach(self, task_id: str, *, drain: bool = True) -> None:
         """Stops reading and removes the FIFOs. With `drain`, first waits briefly for EOF."""

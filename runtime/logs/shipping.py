@@ -84,7 +84,7 @@ class LogShipping:
     def shipments(self) -> Sequence[Shipment]:
         return [shipment for shipment, _ in self._shipments.values()]
 
-    def look(self, task_id: str, folder: Path) -> None:
+    def start_if_needed(self, task_id: str, folder: Path) -> None:
         """Starts shipping a log if it has a receiver and is not being shipped already."""
         if task_id in self._shipments or (receiver := log_receiver.load_saved(folder)) is None:
             return

@@ -117,7 +117,7 @@ class Puller:
             read,
             layers_at_once=at_once,
             on_layer=lambda layer: on_progress(layer, layer.size_bytes, True),
-            keep_part=proof is None,
+            keep_partial=proof is None,
             unpack=unpack,
             proof=proof,
         )

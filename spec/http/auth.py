@@ -37,7 +37,7 @@ def key_set_name(auth: JwtAuth) -> str:
     return hashlib.sha256(f"{auth.url} {auth.ca.name}".encode()).hexdigest()[:32]
 
 
-def newer_auth(route: Route, content_of: ContentOf) -> str:
+def auth_needing_newer_build(route: Route, content_of: ContentOf) -> str:
     """Names the route's `auth` settings that older builds would misread, as a plural phrase, or returns "".
 
     These need the cluster to be at feature level 7. It covers only new kinds of values under keys that older builds
@@ -46,7 +46,9 @@ def newer_auth(route: Route, content_of: ContentOf) -> str:
     if any(map(header_prefix, route.external_auth.headers)):
         return "header prefixes in auth.external"
     try:
-        needs_newer_build = route.HasField("basic_auth") and read_users(content_of(route.basic_auth) or b"").newer
+        needs_newer_build = (
+            route.HasField("basic_auth") and read_users(content_of(route.basic_auth) or b"").needs_newer_build
+        )
     except ValueError:  # the content check reports this
         needs_newer_build = False
     return "htpasswd files with more than passwords and {SHA} hashes" if needs_newer_build else ""
@@ -87,7 +89,7 @@ _JWT = CheckedTable(
     Field("issuer", "issuer", Text(), "Required `iss`", needs_value=True),
     Field("audiences", "audiences", TextList(count_max=32), "Accepted `aud`", needs_value=True),
     Field("claims", "claims", HEADERS, "`HEADER: CLAIM` to pass to the service"),
-    apart=(("keys", "url"), ("keys", "ca"), ("keys", "refresh")),
+    exclusive=(("keys", "url"), ("keys", "ca"), ("keys", "refresh")),
     rule=_check_jwt,
 )
 _EXTERNAL = CheckedTable(

@@ -78,18 +78,18 @@ _TLS = CheckedTable(
     ),
     Field("ca", "ca", CONFIG, "Config with the CAs to trust, in PEM; default: the public ones"),
     Field("verify", "unverified", _NegatedFlag(), "`false` accepts any certificate"),
-    apart=(("ca", "verify"),),
+    exclusive=(("ca", "verify"),),
     rule=_check_tls,
 )
 _TLS_DESCRIPTION = "[TLS to the service](backends.md#https)"
-OF_SERVICE = (
+SERVICE_PROTOCOL_FIELDS = (
     Field("protocol", "http2", _Protocol(False, True), "`http` (default), `h2c`, `grpc`, `https` or `h2`"),
     Field("backend_tls", "backend_tls", Part(_TLS), _TLS_DESCRIPTION, needs_value=True),
 )
 _PROTOCOL = _Protocol(PORT_PROTOCOL_HTTP1, PORT_PROTOCOL_HTTP2)
 ROUTE_PROTOCOL_FIELDS = (
     Field("protocol", "protocol", _PROTOCOL, "[What the port speaks](backends.md); default: `http.protocol`"),
-    OF_SERVICE[1],
+    SERVICE_PROTOCOL_FIELDS[1],
 )
 BACKEND_PROTOCOL_FIELDS = (
     Field("protocol", "protocol", _PROTOCOL, "As for a route"),

@@ -33,14 +33,14 @@ class CheckedTable(Table):
         self,
         *fields: Field,
         needs: tuple[str, ...] = (),
-        apart: tuple[tuple[str, ...], ...] = (),
-        guards: tuple[str, ...] = (),
+        exclusive: tuple[tuple[str, ...], ...] = (),
+        restrictions: tuple[str, ...] = (),
         rule: Callable[[Any, KeyPath], None] | None = None,
     ) -> None:
         super().__init__(*fields)
         self._needs = needs
-        self._exclusive = apart
-        self._restrictions = guards
+        self._exclusive = exclusive
+        self._restrictions = restrictions
         self._rule = rule
         self._by_key = {field.key: field for field in fields}
 

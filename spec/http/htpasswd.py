@@ -59,7 +59,7 @@ class Users:
     hashes: dict[str, str] = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
-    newer: bool = False
+    needs_newer_build: bool = False
 
 
 def scheme_of(hashed: str) -> str:
@@ -78,7 +78,7 @@ def read_users(content: bytes) -> Users:
     for number, line in enumerate(decoded(content, len(content)).split("\n"), start=1):
         name, _, rest = line.removesuffix("\r").partition(":")
         user = name.strip().removeprefix("\ufeff")  # the BOM of an appended file
-        users.newer |= user != name and bool(line.strip())
+        users.needs_newer_build |= user != name and bool(line.strip())
         if not line.strip() or user.startswith("#"):
             continue
         if not user or not rest or re.search(r"[\x00-\x1f\x7f]", user):
@@ -97,12 +97,12 @@ def _hash_in(rest: str, line_label: str, users: Users) -> str:
     if "\r" in rest.rstrip():
         users.problems.append(f"{line_label} has a carriage return without a line feed; save the file with LF or CRLF")
     if rest.startswith(PLAIN) and (password := rest.removeprefix(PLAIN)):
-        users.newer = True
+        users.needs_newer_build = True
         return _hash_password(password, line_label, users)
     first_field = rest.partition(":")[0].strip()
     hashed = _unwrapped(first_field)
     if scheme := scheme_of(hashed):
-        users.newer |= hashed != rest or not hashed.startswith(SHA1)
+        users.needs_newer_build |= hashed != rest or not hashed.startswith(SHA1)
         cost_parameters = next(SCHEMES[scheme].finditer(hashed)).groupdict()
         if (
             int(cost_parameters.get("cost") or 0) <= BCRYPT_COST_MAX

@@ -6,7 +6,7 @@ import re
 
 from proto import http_pb2 as http
 from proto.rules.levels import MONITORING_LEVEL, RELEASES_LEVEL
-from spec.cluster_address import HOOK, HOOK_ABOUT, HOOK_ENV, SHIPPED_HOOKS, check_hook_env
+from spec.cluster_address import BUILTIN_HOOKS, HOOK, HOOK_ABOUT, HOOK_ENV, check_hook_env
 from spec.forms import CA_PEM, Form, Sealed
 from spec.http.routes import CLUSTER_ISSUER
 from spec.kinds import Choice, Text, one_of
@@ -28,10 +28,10 @@ def _check(issuer: http.Issuer, at: KeyPath) -> None:
         at["name"].refuse("is that of the cluster's own CA")
     if issuer.challenge == http.CHALLENGE_KIND_DNS and not issuer.dns_hook:
         at["challenge"].refuse("needs dns-hook")
-    if issuer.dns_hook in SHIPPED_HOOKS:
+    if issuer.dns_hook in BUILTIN_HOOKS:
         check_hook_env(issuer.dns_hook, issuer.sealed_env, at)
     elif issuer.sealed_env:
-        at["env"].refuse(f"needs dns-hook {one_of(SHIPPED_HOOKS)}")
+        at["env"].refuse(f"needs dns-hook {one_of(BUILTIN_HOOKS)}")
     if issuer.eab_key_id and not issuer.sealed_eab_key:
         at["eab-kid"].refuse("needs eab-hmac-key")
     if issuer.sealed_eab_key and not issuer.eab_key_id:

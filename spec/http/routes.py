@@ -25,7 +25,20 @@ from spec.http.fields import (
     not_empty,
 )
 from spec.http.patterns import PATH_PATTERN, PATTERN, REDIRECTS, REPLACEMENT, check_replacement
-from spec.kinds import Choice, Duration, Flag, Integer, Pairs, Scaled, Size, Text, TextList, one_of, read_by, text_of
+from spec.kinds import (
+    Choice,
+    Duration,
+    Flag,
+    Integer,
+    Pairs,
+    Scaled,
+    Size,
+    Text,
+    TextList,
+    one_of,
+    rule_from_parser,
+    text_of,
+)
 from spec.problems import KeyPath
 from spec.rollout import MILLION, share_millionths
 from spec.table import Field, Part, Parts, Table
@@ -89,7 +102,7 @@ _TLS = CheckedTable(
     Field("issuer", "issuer", Text(LABEL, what="a name"), "`letsencrypt`, `cluster`, or the name of an issuer"),
     Field("certificate", "certificate", SECRET, "Secret with the chain in PEM"),
     Field("key", "key", SECRET, "Secret with the key, unless it is in `certificate`"),
-    apart=(("issuer", "certificate"), ("issuer", "key")),
+    exclusive=(("issuer", "certificate"), ("issuer", "key")),
     rule=_check_tls,
 )
 _BACKEND = CheckedTable(
@@ -107,13 +120,13 @@ _REDIRECT = CheckedTable(
     *_URL_FIELDS,
     Field("port", "port", PORT, "New port"),
     Field("status", "status", Choice({str(code): code for code in (301, 302, 303, 307, 308)}), "Default: 302"),
-    apart=(("path", "prefix"),),
+    exclusive=(("path", "prefix"),),
 )
 _REWRITE = CheckedTable(
     *_URL_FIELDS,
     Field("pattern", "pattern", PATTERN, "[Regular expression](route-patterns.md) that is searched in the path"),
     Field("replacement", "replacement", REPLACEMENT, "Replaces each match; may end in a query"),
-    apart=(("path", "prefix", "pattern"),),
+    exclusive=(("path", "prefix", "pattern"),),
     rule=_check_rewrite,
 )
 _RESPOND = CheckedTable(
@@ -121,7 +134,7 @@ _RESPOND = CheckedTable(
     Field("text", "text", Text(), "Plain text"),
     Field("page", "page", CONFIG, "Config with an HTML page"),
     needs=("status",),
-    apart=(("text", "page"),),
+    exclusive=(("text", "page"),),
 )
 _RETRIES = Table(
     Field("attempts", "attempts", Integer(0, 10), "Tries after the first; default: 2"),
@@ -278,21 +291,21 @@ ROUTE: CheckedTable = CheckedTable(
     Field("pass_path", "pass_path", _PASS_PATH, "`as-sent` or `normalized`; see [Paths](#paths)"),
     Field("underscore_headers", "underscore_headers", Flag(), "Pass on request headers with `_` in their names"),
     *CALLS,
-    Field("allow_from", "allow_from", TextList(Text(rule=read_by(parse_network))), "Other addresses get 403"),
+    Field("allow_from", "allow_from", TextList(Text(rule=rule_from_parser(parse_network))), "Other addresses get 403"),
     *AUTH,
     Field("cors", "cors", Part(_CORS, short="origins"), "Allow requests from pages of other origins"),
     Field("compress", "compress", Flag(), "Compress text with Brotli or gzip, except event streams"),
     Field("error_pages", "error_pages", Parts(_ERROR_PAGE, count_max=16), "Replace the bodies of errors"),
     Field("grpc_web", "grpc_web", Flag(), "Translate gRPC-Web to gRPC"),
     Field("transcode", "transcode", Part(_TRANSCODE), "Translate JSON requests to gRPC"),
-    apart=(
+    exclusive=(
         ("path", "exact_path", "path_pattern"),
         ("redirect", "respond"),
         *(("backends", key) for key in ("protocol", "backend_tls")),
         ("port", "backends"),
         ("auth.basic", "auth.jwt"),
     ),
-    guards=("auth", "allow_from"),
+    restrictions=("auth", "allow_from"),
     rule=_check_route,
 )
 

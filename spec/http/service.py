@@ -7,7 +7,7 @@ from typing import Any
 
 from proto import control_pb2 as control
 from proto.http_pb2 import Http, Route
-from spec.http.backends import OF_SERVICE, backend_protocol
+from spec.http.backends import SERVICE_PROTOCOL_FIELDS, backend_protocol
 from spec.http.fields import HEADER, PATH, PORT, TOKEN, CheckedTable
 from spec.http.files import check_authorities, check_contents
 from spec.http.routes import CALLS, METHODS, ROUTE, SHARE, TIME, forwards, match_of, match_text
@@ -33,7 +33,7 @@ _RULE = CheckedTable(
     Field("methods", "methods", METHODS, "Default: all"),
     Field("paths", "paths", TextList(PATH, count_max=64), "Path prefixes; default: all"),
     needs=("from",),
-    guards=("methods", "paths"),
+    restrictions=("methods", "paths"),
 )
 MESH = Table(
     Field("allow", "allow", Parts(_RULE, count_max=64, short="from"), "Allowed calls; default: all of members"),
@@ -92,7 +92,7 @@ def _import_key_kind(*types: str) -> Custom:
 
 TABLE = CheckedTable(
     Field("port", "port", PORT, "Port on which the tasks serve HTTP. Only a change of this key replaces them"),
-    *OF_SERVICE,
+    *SERVICE_PROTOCOL_FIELDS,
     Field(
         "routes",
         "routes",

@@ -15,7 +15,7 @@ from proto.rules.cron import parse_zone
 from proto.rules.levels import PATCHING_LEVEL
 from spec.formatting import bytes_text
 from spec.forms import Form
-from spec.kinds import Choice, Duration, Flag, Integer, Text, TextList, read_by
+from spec.kinds import Choice, Duration, Flag, Integer, Text, TextList, rule_from_parser
 from spec.maintenance.windows import parse_blackout, parse_window
 from spec.problems import Diagnostics, KeyPath
 from spec.table import Field, Table
@@ -95,14 +95,16 @@ CALENDAR = Table(
     Field(
         "window",
         "windows",
-        TextList(Text(rule=read_by(parse_window), characters_max=200), count_max=32),
+        TextList(Text(rule=rule_from_parser(parse_window), characters_max=200), count_max=32),
         "when hosts may start, such as 'second Tuesday 02:00-05:00' or 'Mon-Fri 22:00-01:00'",
     ),
-    Field("time-zone", "time_zone", Text(rule=read_by(parse_zone)), "such as Europe/Berlin (default UTC)", "ZONE"),
+    Field(
+        "time-zone", "time_zone", Text(rule=rule_from_parser(parse_zone)), "such as Europe/Berlin (default UTC)", "ZONE"
+    ),
     Field(
         "blackout",
         "blackouts",
-        TextList(Text(rule=read_by(parse_blackout), characters_max=200)),
+        TextList(Text(rule=rule_from_parser(parse_blackout), characters_max=200)),
         "no maintenance on this date or range, such as 2027-12-20..2028-01-03",
         "DATES",
     ),

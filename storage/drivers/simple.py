@@ -14,7 +14,7 @@ import trio
 
 from proto.objects_pb2 import Volume
 from proto.process import durable
-from storage import erase, following, population, volume_import
+from storage import erase, population, project_sync, volume_import
 from storage.drivers.driver import Driver
 from storage.errors import NotFound
 from storage.mount_sources import checked_folder
@@ -33,7 +33,7 @@ _EXTRACT = (
 _WARNINGS_FAIL = ("sh", "-c", 'said=$("$@" 2>&1) && test -z "$said" || { echo "$said" >&2; exit 1; }', "sh")
 _INCOMING = ".incoming"
 _RECEIVED = ".received"
-CONTENT = ("data", following.RECORD, population.FILLED)
+CONTENT = ("data", project_sync.RECORD, population.FILLED)
 
 
 class Local(Driver):

@@ -63,11 +63,11 @@ class Outcome:
     code: int = 0
     errors: list[dict[str, Any]] = field(default_factory=list)  # JSON reports of files that it could not read or write
     errors_dropped: bool = False  # there were more than ERRORS_MAX
-    first: str = ""  # the first error message
-    said: list[str] = field(default_factory=list)  # the last lines of standard error, without the JSON reports
-    of_ssh: str = ""  # the last line of ssh's log
+    first_error: str = ""  # the first error message
+    stderr_lines: list[str] = field(default_factory=list)  # the last lines of standard error, without the JSON reports
+    ssh_message: str = ""  # the last line of ssh's log
     ids: set[str] = field(default_factory=set)  # object ids in the output, up to about ERRORS_MAX
-    complained: trio.Event = field(default_factory=trio.Event)  # set at the first error message
+    error_seen: trio.Event = field(default_factory=trio.Event)  # set at the first error message
 
     async def hear(self, line: bytes) -> None:
         """Records one line of restic's standard error."""
@@ -83,31 +83,35 @@ class Outcome:
             cause = report.get("error")
             text = str(cause.get("message", "")) if isinstance(cause, dict) else ""
         elif text := str(report.get("message") or line.decode(errors="replace")).strip():
-            self.said = [*self.said[-STDERR_LINES_MAX:], text]
-        if text and not self.first and not text.startswith(_SSH_PREFIX):
-            self.first = text
-            self.complained.set()
+            self.stderr_lines = [*self.stderr_lines[-STDERR_LINES_MAX:], text]
+        if text and not self.first_error and not text.startswith(_SSH_PREFIX):
+            self.first_error = text
+            self.error_seen.set()
 
     def read_ssh_log(self, path: str) -> None:
         """Reads the last line of ssh's log file, because restic may exit before it relays why ssh failed."""
         with Path(path).open("rb") as log:
             log.seek(max(0, log.seek(0, os.SEEK_END) - MESSAGE_CHARACTERS_MAX))
-            self.of_ssh = log.read().decode(errors="replace").strip().rpartition("\n")[2]
+            self.ssh_message = log.read().decode(errors="replace").strip().rpartition("\n")[2]
 
     def failure(self, access: BackupAccess, with_first: bool = False) -> ResticFailure:
         """Builds a redacted error. `with_first` adds the first message, for commands that end with only a count."""
-        fatal = [line for line in self.said if line.startswith(("Fatal:", "unable to", "error:"))]
-        ssh = [self.of_ssh] if self.of_ssh else [line for line in self.said if line.startswith(_SSH_PREFIX)]
-        text = "; ".join([*ssh[-1:], *(fatal or self.said)[-1:]]) or f"it ended with exit code {self.code}"
-        if with_first and self.first not in text:
-            text += f"; the first: {self.first}"
+        fatal = [line for line in self.stderr_lines if line.startswith(("Fatal:", "unable to", "error:"))]
+        ssh = (
+            [self.ssh_message]
+            if self.ssh_message
+            else [line for line in self.stderr_lines if line.startswith(_SSH_PREFIX)]
+        )
+        text = "; ".join([*ssh[-1:], *(fatal or self.stderr_lines)[-1:]]) or f"it ended with exit code {self.code}"
+        if with_first and self.first_error not in text:
+            text += f"; the first: {self.first_error}"
         for secret in secrets_of(access):
             text = text.replace(secret, "***")
         text = "".join(char for char in text.replace("Fatal: ", "") if char.isprintable())
         if len(text) > MESSAGE_CHARACTERS_MAX:  # the cause comes last
             text = f"{text[: MESSAGE_CHARACTERS_MAX // 3]} ... {text[-MESSAGE_CHARACTERS_MAX // 2 :]}"
         # Before 0.17, restic has no exit code for a lock.
-        locked = self.code == _LOCKED or any("repository is already locked" in line for line in self.said)
+        locked = self.code == _LOCKED or any("repository is already locked" in line for line in self.stderr_lines)
         return ResticFailure(f"restic: {text}", locked, self.ids)
 
 

@@ -76,7 +76,7 @@ class Repository:
         outcome = Outcome()
 
         async def give_up() -> None:
-            await outcome.complained.wait()
+            await outcome.error_seen.wait()
             await trio.sleep(RETRY_S_MAX)
             retry_scope.cancel()
 
@@ -304,13 +304,13 @@ class Repository:
             Before 0.17, restic retries for about a minute per folder in such a pack. Those versions list these packs
             first, but only as text, so the damage is confirmed against the repository.
             """
-            await outcome.complained.wait()
+            await outcome.error_seen.wait()
             await trio.sleep(CHECK_GRACE_S)
-            pack_id = next((pack for pack in outcome.ids if outcome.first.startswith(f"pack {pack}:")), "")
+            pack_id = next((pack for pack in outcome.ids if outcome.first_error.startswith(f"pack {pack}:")), "")
             if not pack_id or await self._version() >= _REPAIR_SINCE:
                 return
             if pack_id not in await self.packs() or await self._is_corrupt(pack_id):
-                raise Outcome(said=[outcome.first], ids=outcome.ids).failure(self._access)
+                raise Outcome(stderr_lines=[outcome.first_error], ids=outcome.ids).failure(self._access)
 
         await _run_watched(stop_at_lost_packs, lambda: self._maintain(*arguments, outcome=outcome))
 
@@ -424,7 +424,7 @@ class Repository:
         with trio.move_on_after(seconds_max):
             await self._run(arguments, collect, outcome)
             return bytes(output)
-        cause = f" ({outcome.failure(self._access)})" if outcome.said else ""
+        cause = f" ({outcome.failure(self._access)})" if outcome.stderr_lines else ""
         raise ResticFailure(f"the repository has not answered for {seconds_max:.0f} s{cause}")
 
     async def _run(self, arguments: Sequence[str], output: Write, outcome: Outcome | None = None) -> None:

@@ -46,7 +46,7 @@ def _settled_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def every_wait_is_long(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("cli.progress.news.LONG_WAIT_S", 0.0)
+    monkeypatch.setattr("cli.progress.progress_log.LONG_WAIT_S", 0.0)
 
 
 @pytest.fixture

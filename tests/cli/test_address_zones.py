@@ -7,7 +7,7 @@ import pytest
 from cli.compose import policy_file
 from cli.compose.findings import ComposeRefused
 from daemon.node.config import checks
-from proto.rules.paths import read_public_place
+from proto.rules.paths import parse_public_endpoint
 from spec.app import check_app, read_app
 from spec.problems import Diagnostics
 
@@ -53,5 +53,5 @@ def test_a_policy_file_names_the_line_of_a_zone_and_of_too_many_exceptions() -> 
 def test_settings_take_a_zone_only_for_a_name_server() -> None:
     assert checks.address_error(ZONED) and checks.unicast_address_error(ZONED) and checks._address_ranges((ZONED,))
     with pytest.raises(ValueError, match="zone"):
-        read_public_place(f"[{ZONED}]:1")
+        parse_public_endpoint(f"[{ZONED}]:1")
     assert checks._dns_upstreams(("fe80::1%eth0",)) is None

@@ -7,7 +7,7 @@ from functools import partial
 from pathlib import Path
 
 from cli.git import commit_of
-from cli.losses import settle_commit_order
+from cli.losses import correct_commit_warning
 from proto.control_pb2 import PlanAppReply
 from proto.releases_pb2 import GitCommit, Loss
 
@@ -39,7 +39,7 @@ def test_history_overrules_the_dates_of_commits(tmp_path: Path) -> None:
 
     def losses(before: GitCommit, after: GitCommit, by_date: int) -> int:
         plan = PlanAppReply(commit_before=before, commit_after=after, losses=[Loss(kind=Loss.KIND_COMMIT)] * by_date)
-        settle_commit_order(plan, tmp_path)
+        correct_commit_warning(plan, tmp_path)
         return len(plan.losses)
 
     run_git(tmp_path, "init", "-q")

@@ -11,7 +11,7 @@ from typing import Any
 import grpc
 import pytest
 
-from cli import arguments, foreign_words, suggestions
+from cli import arguments, foreign_commands, suggestions
 from cli.catalogue import families as catalogue
 from cli.failure import EXIT_OTHER_PROJECT
 from proto import control_pb2, host_pb2, objects_pb2
@@ -212,14 +212,14 @@ def test_no_dangerous_command_is_proposed_for_a_word_that_is_like_it(fairway: Fa
         assert not suggestions.DANGEROUS & set(suggestions.close_matches(typed, words))
 
 
-@pytest.mark.parametrize("phrase", [*foreign_words.SAME, *foreign_words.HINTS, *foreign_words.REWRITTEN])
+@pytest.mark.parametrize("phrase", [*foreign_commands.SAME, *foreign_commands.HINTS, *foreign_commands.REWRITTEN])
 def test_every_answer_names_a_command_that_exists(phrase: str) -> None:
     ours = {command.path for command in catalogue.COMMANDS}
     if phrase in ours:
         return
     try:
-        words = foreign_words.translate([*phrase.split(), "x"], ours)
-    except foreign_words.Hint as hint:
+        words = foreign_commands.translate([*phrase.split(), "x"], ours)
+    except foreign_commands.Hint as hint:
         words = str(hint).partition("type: fairway ")[2].replace(";", "").replace(",", "").split()
     assert any(" ".join(words[:length]) in ours for length in (1, 2, 3)) or "--help" in words, words
 

@@ -43,7 +43,7 @@ class Run:
         self.process = process
         wait_until(lambda: report.exists() or process.poll() is not None, "the run is under way", SECONDS_MAX)
         self.report = json.loads(report.read_text())
-        self._processes = [processes.mark(each) for each in self.report["processes"]]
+        self._processes = [processes.identify_process(each) for each in self.report["processes"]]
 
     def remains(self) -> set[str]:
         name = Path(self.report["folder"]).name

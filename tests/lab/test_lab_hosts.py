@@ -18,7 +18,7 @@ from lab import cgroups, commands, record, trees
 from lab.cluster import Lab
 from lab.layout import RUN_ROOT, LabError
 from lab.main import default_name, main
-from lab.processes import ProcessMark, alive, mark, namespace_pids
+from lab.processes import ProcessIdentity, alive, identify_process, namespace_pids
 from net.netlink.namespaces import within_namespace
 from tests.control_groups import control_groups
 from tests.lab.lab_fixtures import (
@@ -48,14 +48,14 @@ def whole_lab(lab: Lab) -> Iterator[Lab]:
             lab.start(host)
 
 
-def _init_of(lab: Lab, host: str) -> ProcessMark:
+def _init_of(lab: Lab, host: str) -> ProcessIdentity:
     lab.hosts()
     init = lab._record.hosts[host].init
     assert init is not None
     return init
 
 
-def _all_processes(lab: Lab, host: str) -> list[ProcessMark]:
+def _all_processes(lab: Lab, host: str) -> list[ProcessIdentity]:
     """Of the host's own PID namespace, and of its containers' (found by their control groups). Some, such as those
     that serve one request, end meanwhile."""
     pids = set(namespace_pids(_init_of(lab, host)).values())
@@ -66,7 +66,7 @@ def _all_processes(lab: Lab, host: str) -> list[ProcessMark]:
     found = []
     for pid in pids:
         with contextlib.suppress(LabError):
-            found.append(mark(pid))
+            found.append(identify_process(pid))
     return found
 
 

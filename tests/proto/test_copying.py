@@ -13,7 +13,13 @@ import pytest
 
 from proto.formats.tar_in import Unpacking
 from proto.formats.tar_out import CHUNK_BYTES, DEPTH_MAX, Packing
-from proto.rules.copy_rules import CopyRefused, DestinationState, Goal, goal_of, takes_contents
+from proto.rules.copy_rules import (
+    CopyRefused,
+    DestinationState,
+    ResolvedDestination,
+    resolve_destination,
+    takes_contents,
+)
 from tests.open_files import open_files
 
 NOTHING, FILE, FOLDER = DestinationState.NOTHING, DestinationState.FILE, DestinationState.FOLDER
@@ -22,21 +28,21 @@ NOTHING, FILE, FOLDER = DestinationState.NOTHING, DestinationState.FILE, Destina
 @pytest.mark.parametrize(
     ("destination", "present", "folder", "contents", "goal"),
     [
-        ("/srv/new", NOTHING, False, False, Goal("/srv", "new")),
-        ("/new", NOTHING, True, False, Goal("/", "new")),
-        ("new", NOTHING, True, True, Goal(".", "new")),
-        ("/srv/new/", NOTHING, True, False, Goal("/srv", "new")),
-        ("/srv/old", FILE, False, False, Goal("/srv", "old")),
-        ("/srv", FOLDER, False, False, Goal("/srv", "source")),
-        ("/srv/", FOLDER, True, False, Goal("/srv/", "source")),
-        ("/srv/", FOLDER, True, True, Goal("/srv/", "")),
-        ("/", FOLDER, False, True, Goal("/", "source")),
+        ("/srv/new", NOTHING, False, False, ResolvedDestination("/srv", "new")),
+        ("/new", NOTHING, True, False, ResolvedDestination("/", "new")),
+        ("new", NOTHING, True, True, ResolvedDestination(".", "new")),
+        ("/srv/new/", NOTHING, True, False, ResolvedDestination("/srv", "new")),
+        ("/srv/old", FILE, False, False, ResolvedDestination("/srv", "old")),
+        ("/srv", FOLDER, False, False, ResolvedDestination("/srv", "source")),
+        ("/srv/", FOLDER, True, False, ResolvedDestination("/srv/", "source")),
+        ("/srv/", FOLDER, True, True, ResolvedDestination("/srv/", "")),
+        ("/", FOLDER, False, True, ResolvedDestination("/", "source")),
     ],
 )
 def test_where_a_copy_goes(
-    destination: str, present: DestinationState, folder: bool, contents: bool, goal: Goal
+    destination: str, present: DestinationState, folder: bool, contents: bool, goal: ResolvedDestination
 ) -> None:
-    assert goal_of(destination, present, "source", folder, contents) == goal
+    assert resolve_destination(destination, present, "source", folder, contents) == goal
 
 
 @pytest.mark.parametrize(
@@ -44,7 +50,7 @@ def test_where_a_copy_goes(
 )
 def test_what_cannot_go_anywhere_is_refused(destination: str, present: DestinationState, folder: bool) -> None:
     with pytest.raises(CopyRefused):
-        goal_of(destination, present, "source", folder, False)
+        resolve_destination(destination, present, "source", folder, False)
 
 
 def test_contents_are_asked_for_by_a_dot() -> None:

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from net.proxy import routes
+from net.proxy.builder import ConfigBuilder
 from net.proxy.model import INGRESS, DesiredProxy, ProxySettings, full_name
-from net.proxy.parts import Parts
-from net.proxy.table import Entry
+from net.proxy.table import RouteEntry
 from proto.http_pb2 import Route
 from proto.objects_pb2 import Frontend
 from spec.http.service import HASHING
@@ -27,8 +27,8 @@ def cluster(name, port=80):
 def planned(http=None, **options):
     web = service("web", **(http or {}))
     desired = DesiredProxy([web, service("next")], lambda _: b"<p>closed")
-    parts = Parts(desired, ProxySettings(Path("/nowhere"), Path("/nowhere"), 1, retry_body_bytes_max=123))
-    return routes.route_handling(parts, Entry(web, Route(**options), "1"))
+    parts = ConfigBuilder(desired, ProxySettings(Path("/nowhere"), Path("/nowhere"), 1, retry_body_bytes_max=123))
+    return routes.route_handling(parts, RouteEntry(web, Route(**options), "1"))
 
 
 def exactly(name, value):

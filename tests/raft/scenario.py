@@ -46,7 +46,7 @@ from raft.messages import Message
 from raft.requests import AddVoter, Follow, Propose, ReadBarrier, RemoveVoter, Request
 from raft.rules import ALL_RULES, Rules
 from raft.settings import RaftSettings
-from raft.simulation.disk import NOWHERE, Disk, PowerCut, form, initial_database, peers
+from raft.simulation.disk import NOWHERE, Disk, PowerCut, initial_database, peers, write_initial_log
 from raft.snapshot import Outgoing, Snapshot
 from raft.transaction import TransactionBuilder
 
@@ -99,7 +99,7 @@ class Replay:
                 self.members = tuple(members)
                 with_log = sqlite3.connect(":memory:", isolation_level=None)
                 with_log.deserialize(initial_database(0))
-                form(with_log, len(members), name)
+                write_initial_log(with_log, len(members), name)
                 self.disk = Disk(with_log.serialize())
             case ["build", "level", known]:
                 self.settings = replace(self.settings, feature_level=int(known))
@@ -316,9 +316,9 @@ def _piece(term: int, given: dict[str, str], damaged: bool) -> Message:
     snapshot = Snapshot(index, last_term, index, peers("abc"), list(listing), [])
     size = sum(one.ByteSize() + 20 for one in stored)
     outgoing = Outgoing(snapshot, size // count + 1)
-    pieces = [outgoing.piece]
-    while outgoing.advance(outgoing.piece.offset_bytes + len(outgoing.piece.data)):
-        pieces.append(outgoing.piece)
+    pieces = [outgoing.chunk]
+    while outgoing.advance(outgoing.chunk.offset_bytes + len(outgoing.chunk.data)):
+        pieces.append(outgoing.chunk)
     merged = pieces[number - 1] if number < count else pieces[-1]
     assert len(pieces) == count, f"a snapshot of {len(pieces)} pieces, write so"
     data = merged.data[:-1] + bytes([merged.data[-1] ^ 1]) if damaged else merged.data

@@ -111,9 +111,9 @@ def filled() -> Store:
 def carried(outgoing: snapshots.Outgoing) -> snapshots.Snapshot:
     incoming = snapshots.Incoming(outgoing.index, outgoing.term, 10**6)
     while True:
-        assert incoming.add(outgoing.piece)
-        if outgoing.piece.sha256:
-            return incoming.finish(outgoing.piece.sha256)
+        assert incoming.add(outgoing.chunk)
+        if outgoing.chunk.sha256:
+            return incoming.finish(outgoing.chunk.sha256)
         assert outgoing.advance(incoming.offset_bytes)
 
 
@@ -126,17 +126,17 @@ def test_a_snapshot_arrives_whole_in_pieces(chunk_bytes: int) -> None:
 
 def test_damaged_snapshots_are_refused() -> None:
     outgoing = snapshots.Outgoing(snapshots.take(filled(), 60, 4, ()), 10**6)
-    data = outgoing.piece.data
+    data = outgoing.chunk.data
     for damaged in (data[:-1], data + b"\0", data[:50] + b"\xff" + data[51:], b""):
         with pytest.raises(ValueError, match=r".+"):
             snapshots.decode(damaged)
         incoming = snapshots.Incoming(60, 4, 10**6)
-        incoming.add(snapshots.Piece(0, damaged, b""))
+        incoming.add(snapshots.Chunk(0, damaged, b""))
         with pytest.raises(ValueError, match="checksum"):
-            incoming.finish(outgoing.piece.sha256)
+            incoming.finish(outgoing.chunk.sha256)
     with pytest.raises(ValueError, match="another entry"):
         incoming = snapshots.Incoming(61, 4, 10**6)
-        incoming.add(outgoing.piece)
+        incoming.add(outgoing.chunk)
         incoming.finish(hashlib.sha256(data).digest())
     with pytest.raises(ValueError, match="longer"):
-        snapshots.Incoming(60, 4, 100).add(outgoing.piece)
+        snapshots.Incoming(60, 4, 100).add(outgoing.chunk)

@@ -96,7 +96,7 @@ def test_a_state_of_a_later_level_is_not_opened_and_not_recovered(tmp_path: Path
 def test_a_snapshot_or_backup_of_a_later_level_says_so(tmp_path: Path) -> None:
     store = Store()
     store.apply(TransactionBuilder().create(cluster_at(NEWER)).build("r", "test", 1), 7)
-    piece = snapshots.Outgoing(snapshots.take(store, 7, 1, ()), 1 << 20).piece
+    piece = snapshots.Outgoing(snapshots.take(store, 7, 1, ()), 1 << 20).chunk
     incoming = snapshots.Incoming(7, 1, 1 << 20)
     incoming.add(piece)
     with pytest.raises(LevelUnknown, match=WORDS):

@@ -113,11 +113,14 @@ def _with_much_of_it(rule: str, plan: Plan) -> Plan:
     """More of what the rule guards against, where that seldom comes together by chance."""
     if rule == "count-votes-once" and plan.voters == 5:
         # A vote that comes twice makes a leader only where two of five votes are there and those of the others lost.
-        return replace(plan, weather=replace(plan.weather, delay_seconds=(0.001, 0.3), loss=0.3, repetition=0.5))
+        return replace(
+            plan,
+            network_conditions=replace(plan.network_conditions, delay_seconds=(0.001, 0.3), loss=0.3, repetition=0.5),
+        )
     if rule == "fence-acks-by-term" and plan.voters == 5:
         # Late acknowledgements of a term that it led before must find the same leader again.
         comebacks = tuple(Fault(at, "comeback", plan.names[0], seconds=1.5) for at in (1.0, 4.0, 7.0))
-        return replace(plan, storm_seconds=10.0, weather=NetworkConditions(), faults=comebacks)
+        return replace(plan, storm_seconds=10.0, network_conditions=NetworkConditions(), faults=comebacks)
     return plan
 
 

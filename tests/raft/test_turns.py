@@ -159,7 +159,7 @@ def test_turns_are_taken_at_once_and_never_within_another() -> None:
 
         def turn() -> None:
             taken.append("begins")
-            turns.ring()
+            turns.trigger()
             taken.append("ends")
 
         turns = Turns(turn, lambda: pauses.pop(0) if len(pauses) > 1 else pauses[0])
@@ -167,7 +167,7 @@ def test_turns_are_taken_at_once_and_never_within_another() -> None:
             nursery.start_soon(turns.run)
             await trio.testing.wait_all_tasks_blocked()
             assert taken == ["begins", "ends"] * 2
-            turns.ring()
+            turns.trigger()
             assert taken == ["begins", "ends"] * 3
             nursery.cancel_scope.cancel()
 
@@ -192,8 +192,8 @@ def test_a_turn_that_fails_for_who_rang_ends_the_run() -> None:
             nursery.start_soon(run)
             await trio.testing.wait_all_tasks_blocked()
             broken = True
-            turns.ring()
-            turns.ring()
+            turns.trigger()
+            turns.trigger()
 
     trio.run(main)
 

@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from daemon.monitoring.webhooks import http
-from daemon.monitoring.webhooks.answer import DeliveryResult
+from daemon.monitoring.webhooks.delivery_result import DeliveryResult
 
 
 class Receivers:
@@ -33,7 +33,7 @@ class Receivers:
         self.bodies[name].append(json.loads(body or "null"))
         self.on_taken()
         await trio.sleep(0.05)
-        return DeliveryResult(status="status 200", said="ok")
+        return DeliveryResult(status="status 200", response_text="ok")
 
     def titles(self, name: str) -> list[str]:
         return [each["text"].splitlines()[0].removesuffix(" (simulated)") for each in self.bodies[name]]

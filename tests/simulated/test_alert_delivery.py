@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from daemon.leader.loops import Failure
-from daemon.monitoring.webhooks.answer import DeliveryResult
+from daemon.monitoring.webhooks.delivery_result import DeliveryResult
 from proto.webhooks_pb2 import Notice, Webhook
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.receivers import Receivers, create
@@ -72,7 +72,7 @@ def test_maintenance_of_all_hosts_sends_nothing(cluster: Cluster, receivers: Rec
 def test_the_next_leader_sends_what_is_owed_and_nothing_twice(cluster: Cluster, receivers: Receivers) -> None:
     create(cluster, "chat")
     create(cluster, "busy")
-    receivers.failure["busy"] = DeliveryResult("it answers with status 429", again=True, retry_after_s=20)
+    receivers.failure["busy"] = DeliveryResult("it answers with status 429", may_retry=True, retry_after_s=20)
     fail_a_job(cluster)
     cluster.wait(lambda: len(receivers.tried_s["busy"]) == 2, "it is tried again")
     assert receivers.tried_s["busy"][1] - receivers.tried_s["busy"][0] >= 20
@@ -141,7 +141,7 @@ def test_alert_test_reports_each_answer_and_tenants_keep_to_their_own(single: Cl
     create(single, "gone", "discord")
     create(single, "beat", "heartbeat")
     create(rita, "red", "json", "--event", "alert")
-    receivers.failure["gone"] = DeliveryResult("it answers with status 404", said="Unknown Webhook")
+    receivers.failure["gone"] = DeliveryResult("it answers with status 404", response_text="Unknown Webhook")
     done = single.fairway("alert", "test", ok=False)
     assert done.returncode == 1 and done.stdout.splitlines() == [
         "chat (slack): delivered, status 200: ok",

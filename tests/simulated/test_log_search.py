@@ -24,7 +24,7 @@ services:
     environment: {{ROUND: "%s"}}
     deploy: {{replicas: 3}}
 """
-OLDER_BUILD = SimpleNamespace(is_asked=lambda _: False)
+OLDER_BUILD = SimpleNamespace(has_search_options=lambda _: False)
 
 
 @pytest.fixture

@@ -58,7 +58,7 @@ class Injection:
 
 
 def _has_odd_policy(group: Any, _families: object) -> bool:
-    return any(each.name.startswith("odd") for each in group.deciding.policies)
+    return any(each.name.startswith("odd") for each in group.applicable.policies)
 
 
 INJECTIONS = {

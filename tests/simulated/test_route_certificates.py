@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from daemon.network.ingress.certificates import acme_client
 from daemon.network.ingress.certificates.controller import CertificateController
 from daemon.network.ingress.certificates.order_shares import RateLimited
 from proto.http_pb2 import Certificate, Issuer
@@ -32,12 +33,12 @@ def acme(monkeypatch):
         made = make(host, MIDDLE)
         return made.pem.encode(), made.key().encode()
 
-    async def advice(*_):
+    async def renewal_info(*_):
         return None, 0
 
-    monkeypatch.setattr(
-        CertificateController, "_with_acme", lambda _, work: work(SimpleNamespace(order=order, advice=advice))
-    )
+    monkeypatch.setattr(acme_client, "order", order)
+    monkeypatch.setattr(acme_client, "renewal_info", renewal_info)
+    monkeypatch.setattr(CertificateController, "_in_thread", lambda _, work: work())
     return server
 
 

@@ -61,7 +61,7 @@ def test_crypt_is_refused(rest):
 )
 def test_a_password_stays_as_it_is(password, warning):
     users = read_users(f"ann:{password}\r\n".encode())
-    assert users.hashes == {"ann": sha1_of(password.encode())} and not users.problems and not users.newer
+    assert users.hashes == {"ann": sha1_of(password.encode())} and not users.problems and not users.needs_newer_build
     assert [warning in each for each in users.warnings] == [True] * bool(warning)
 
 
@@ -85,6 +85,6 @@ def test_a_wrong_line_is_named(text, problem):
 
 
 def test_what_older_builds_would_misread_is_known():
-    assert not read_users(f"# staff\r\nann:{SHA}\r\n \r\nbob:secret\n".encode()).newer
+    assert not read_users(f"# staff\r\nann:{SHA}\r\n \r\nbob:secret\n".encode()).needs_newer_build
     for line in (f"a:{BCRYPT}", f"a:{HASHES['label']}", f"a:{SHA} ", f"a:{SHA}:Ann", "a:{PLAIN}b", " # c\na:b"):
-        assert read_users(line.encode()).newer, line
+        assert read_users(line.encode()).needs_newer_build, line

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from proto.shipped_pb2 import KeptFile, ShippedEntry, ShippedTree
-from storage import following
+from storage import project_sync
 from storage.errors import InvalidMount
-from storage.following_plan import plan_update
 from storage.project_files import ProjectFiles, changed_names
+from storage.project_sync_plan import plan_update
 from storage.unchanged import CHANGED_AGAIN_S, Unchanged
 from tests.storage.layers import DIGESTS, USER, layer
 
@@ -82,10 +82,10 @@ class Volume:
         unpacked = self._files.unpack(digest, USER, layer(named), 1_000_000)
         tree = ShippedTree(digest=digest)
         root = os.open(unpacked, os.O_RDONLY)
-        tree.entries.extend(following.read_all(root))
+        tree.entries.extend(project_sync.read_all(root))
         os.close(root)
-        told = following.compare(self.data, tree)
-        kept = following.follow(self.data, unpacked, digest)
+        told = project_sync.compare(self.data, tree)
+        kept = project_sync.update_from_project(self.data, unpacked, digest)
         assert list(told) == list(kept)  # what a plan says is what comes
         return [os.fsdecode(each.path) for each in kept]
 

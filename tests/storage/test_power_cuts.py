@@ -16,7 +16,7 @@ from lab import disk as disks
 from proto.objects_pb2 import Mount, Volume
 from proto.process import durable
 from proto.storage_pb2 import FoundVolume
-from storage import following, mount_plan, trash, volume_import
+from storage import mount_plan, project_sync, trash, volume_import
 from storage.drivers.simple import Local
 from storage.population import populate
 from storage.project_files import ProjectFiles
@@ -140,7 +140,7 @@ def test_first_files_and_project_files(disk, tmp_path):
         trio.run(lambda: volumes.prepare("task", "shop", needs, {"data": "v1"}, files={digest: unpacked}))  # noqa: B023
         disk.cut()
         assert texts(data) == {"sub/first": "of the image", **files}
-        assert following.last_shipped_tree(data).digest == digest
+        assert project_sync.last_shipped_tree(data).digest == digest
 
 
 def test_a_moved_volume(disk, tmp_path):

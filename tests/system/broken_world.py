@@ -13,7 +13,7 @@ from typing import Any
 
 from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_WARNINGS
 from lab.layout import SWITCH_ADDRESS
-from lab.processes import ProcessMark
+from lab.processes import ProcessIdentity
 from tests.system.cluster import Cluster, Failed
 
 SAID_SECONDS_MAX = 60.0
@@ -88,11 +88,11 @@ class Case:
     also: tuple[tuple[str, ...], str] | None = None  # another command and what it says
 
 
-def _switch(cluster: Cluster) -> ProcessMark:
+def _switch(cluster: Cluster) -> ProcessIdentity:
     return cluster.lab._switch()
 
 
-def _in_switch(holder: ProcessMark, command: str) -> None:
+def _in_switch(holder: ProcessIdentity, command: str) -> None:
     subprocess.run(["nsenter", f"--net=/proc/{holder.pid}/ns/net", "--", "sh", "-c", command], check=True, timeout=20)
 
 

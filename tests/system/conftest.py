@@ -122,7 +122,7 @@ def make_lab(
         hosts = sum(site.hosts for site in options["sites"])
     name, names = unique_name(), [f"host-{number + 1}" for number in range(hosts)]
     tables = {host: f"[timing]\n{timing}{(settings or {}).get(host, '')}" for host in names}
-    cgroups.weigh(name, cgroups.CPU_WEIGHT_PER_HOST * hosts)
+    cgroups.set_cpu_weight(name, cgroups.CPU_WEIGHT_PER_HOST * hosts)
     return Lab.make(name, hosts, settings=tables, progress=_log, **options)
 
 

@@ -14,7 +14,7 @@ from proto.accounts_api_pb2 import AccountReply, ChangeGrantRequest
 from proto.accounts_pb2 import Grant, Role
 from proto.formats import tickets
 from proto.rules.levels import ORDER_LEVEL
-from proto.rules.roles import limits_text, reach_text, role_name
+from proto.rules.roles import grant_scope_text, limits_text, role_name
 
 NAME_CHARACTERS_MAX = 63
 
@@ -70,7 +70,7 @@ def _without_limits(options: argparse.Namespace) -> Grant:
 
 def grants_text(grants: Iterable[Grant]) -> str:
     """Formats grants, such as "viewer in the whole cluster, deployer in app web of tenant shop"."""
-    return ", ".join(f"{role_name(grant.role)} in {reach_text(grant)}" for grant in grants) or "no grants"
+    return ", ".join(f"{role_name(grant.role)} in {grant_scope_text(grant)}" for grant in grants) or "no grants"
 
 
 def grants_table(grants: Sequence[Grant]) -> str:

@@ -225,7 +225,7 @@ def _roll_back(waves: Sequence[Wave], exit_code: int, timeout_ms: int, stream: T
         started_rollbacks.append((wave, wave.rollback))
     for wave, rollback in started_rollbacks:
         rollback.wait(timeout_ms)
-        problems = rollback.left
+        problems = rollback.problems
         for problem in problems:
             output.warn(f"{wave.region}: {problem}")
         wave.state = "not fully rolled back" if problems else "rolled back"

@@ -42,7 +42,7 @@ class RegionRollback:
     region: str
     app: str
     stream: TextIO
-    left: list[str] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
         self.before = services_of(self.cluster, self.app)  # the services before the deploy, by name
@@ -58,8 +58,8 @@ class RegionRollback:
             elif deploy_reply.app.release != self._release:
                 self._restore_release(deploy_reply, reason)
         except CommandFailed as failure:
-            self.left.append(str(failure))
-        self.left += [f"volume {name} keeps its new settings" for name in deploy_reply.plan.volumes_changed]
+            self.problems.append(str(failure))
+        self.problems += [f"volume {name} keeps its new settings" for name in deploy_reply.plan.volumes_changed]
 
     def wait(self, timeout_ms: int) -> None:
         """Waits until the services run their earlier versions. Raises KeyboardInterrupt if the wait is interrupted."""
@@ -76,7 +76,7 @@ class RegionRollback:
                 if rollout.follow(self.cluster, timeout_ms, Live(self.stream), success_message) != EXIT_OK:
                     raise KeyboardInterrupt
         except CommandFailed as failure:
-            self.left.append(str(failure))
+            self.problems.append(str(failure))
 
     def _restore_release(self, deploy_reply: control_pb2.DeployAppReply, reason: str) -> None:
         """Rolls the release back, unless the region already has. The region refuses if a newer deploy exists."""
@@ -104,16 +104,18 @@ class RegionRollback:
         current = services_of(self.cluster, self.app)
         # `deployed` is the number of the app's deploy that last changed the service.
         if any(service.deployed > deploy_reply.app.generation for service in current.values()):
-            self.left.append(f"{self.app} has been deployed again since, and stays as it is")
+            self.problems.append(f"{self.app} has been deployed again since, and stays as it is")
             return
         for change in deploy_reply.plan.changes:
             if change.action == Change.REMOVE:
-                self.left.append(f"{self.app}/{change.service} was removed; deploy the earlier files to have it back")
+                self.problems.append(
+                    f"{self.app}/{change.service} was removed; deploy the earlier files to have it back"
+                )
             elif change.action != Change.UNCHANGED and change.service in current:
                 try:
                     self._restore_service(current[change.service])
                 except CommandFailed as failure:
-                    self.left.append(str(failure))
+                    self.problems.append(str(failure))
 
     def _restore_service(self, service: Service) -> None:
         name = service.meta.name
@@ -125,11 +127,11 @@ class RegionRollback:
             )
             print(f"Removing {qualified_name} in {self.region}, where it was new; volumes are kept", file=self.stream)
         elif service.spec.job.once:
-            self.left.append(f"job {qualified_name} stays as it is: a rollback would run its earlier version")
+            self.problems.append(f"job {qualified_name} stays as it is: a rollback would run its earlier version")
         else:
             service, self._restored[name] = _restore(self.cluster, previous, service)
             if unrestored := _differences(previous, service):
-                self.left.append(f"{qualified_name} keeps its new {', '.join(unrestored)}")
+                self.problems.append(f"{qualified_name} keeps its new {', '.join(unrestored)}")
 
 
 def _restore(cluster: Cluster, previous: Service, service: Service) -> tuple[Service, int]:

@@ -39,6 +39,6 @@ def attach(options: argparse.Namespace) -> int:
         detach_keys=keys if at_terminal else b"",
     )
     status = session.run()
-    if at_terminal and session.left:
+    if at_terminal and session.detached:
         print(f"\nDetached from {name}, which keeps running.", file=sys.stderr)
     return status

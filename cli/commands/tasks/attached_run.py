@@ -70,7 +70,7 @@ def attach(options: argparse.Namespace, cluster: Cluster, operation: str, app: s
         return _raise_not_started(operation, latest)
     finally:
         timer.cancel()
-    if session.left and status == EXIT_TIMED_OUT:
+    if session.detached and status == EXIT_TIMED_OUT:
         raise timeout_error
     return status
 

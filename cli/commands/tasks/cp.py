@@ -21,7 +21,13 @@ from proto import control_pb2, hands_pb2
 from proto.formats import tar_by_path
 from proto.formats.tar_in import Unpacking
 from proto.formats.tar_out import CHUNK_BYTES, Packing
-from proto.rules.copy_rules import CopyRefused, DestinationState, Goal, goal_of, takes_contents
+from proto.rules.copy_rules import (
+    CopyRefused,
+    DestinationState,
+    ResolvedDestination,
+    resolve_destination,
+    takes_contents,
+)
 
 STREAM = "-"  # as a path: a tar archive on standard input or output
 
@@ -149,7 +155,7 @@ class _Download:
                 return ""
             if Path(path).is_symlink():
                 path = Path(path).resolve().as_posix()
-            resolved = goal_of(
+            resolved = resolve_destination(
                 path,
                 _destination_state(path),
                 first_reply.source.name,
@@ -162,7 +168,7 @@ class _Download:
             output.warn(f"{name} was skipped: it is a device")
         return f"Copied {_format_amount(unpacker.file_count, unpacker.byte_count)} to {path}"
 
-    def _make_unpacker(self, resolved: Goal) -> Unpacking | tar_by_path.Unpacking:
+    def _make_unpacker(self, resolved: ResolvedDestination) -> Unpacking | tar_by_path.Unpacking:
         if not hasattr(os, "O_PATH"):
             return tar_by_path.Unpacking(Path(resolved.folder))
 

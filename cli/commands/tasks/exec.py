@@ -145,7 +145,7 @@ class Session:
         self._sender_ended = threading.Event()
 
     @property
-    def left(self) -> bool:
+    def detached(self) -> bool:
         """Returns whether the client ended the session, rather than the process exiting."""
         return self._detach.is_set()
 

@@ -21,7 +21,7 @@ from cli.targets import deployed_app_here, resolve_all
 from proto import control_pb2, host_pb2
 from proto.rules import log_fields, log_search
 from proto.rules.log_pattern import LogPattern
-from proto.rules.log_place import LogPlace
+from proto.rules.log_position import LogPosition
 
 if TYPE_CHECKING:
     from proto.control_pb2_grpc import ControlStub
@@ -69,11 +69,11 @@ def read_lines(options: argparse.Namespace, cluster: Cluster, request: control_p
     if options.run_number:
         request.target, *request.targets[:] = task_ids_of_run(cluster, options.targets[0], options.run_number)
     since = request.since_unix_ms
-    positions: dict[str, LogPlace] = {}  # by task ID: how far its log has been read
+    positions: dict[str, LogPosition] = {}  # by task ID: how far its log has been read
 
     def invoke(control: ControlStub) -> Iterator[host_pb2.LogChunk]:
         resume_times = [
-            resume_at for position in positions.values() if (resume_at := position.begin_again()) is not None
+            resume_at for position in positions.values() if (resume_at := position.prepare_resume()) is not None
         ]
         if resume_times:
             request.since_unix_ms = max(since, min(resume_times))
@@ -86,7 +86,7 @@ def read_lines(options: argparse.Namespace, cluster: Cluster, request: control_p
         if request.search.pattern and not chunk.searched:
             raise CommandFailed(operation, "the voter runs an older build, which cannot search logs; upgrade it")
         incomplete |= chunk.incomplete
-        position = positions.setdefault(chunk.task_id, LogPlace(of_tail=request.tail_lines > 0))
+        position = positions.setdefault(chunk.task_id, LogPosition(of_tail=request.tail_lines > 0))
         keeps_all_lines = request.search.newest_first
         yield chunk, [line for line in chunk.lines if line.unix_ns == 0 or keeps_all_lines or position.is_new(line)]
     if incomplete and request.search.pattern:

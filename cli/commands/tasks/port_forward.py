@@ -28,14 +28,14 @@ _POLL_SECONDS = 0.5
 
 
 @dataclass(frozen=True)
-class Forwarded:
+class PortMapping:
     """Maps a local port to a task's port. A `local` of 0 selects any free port."""
 
     local: int
     remote: int
 
     @classmethod
-    def read(cls, text: str) -> Forwarded:
+    def read(cls, text: str) -> PortMapping:
         local, colon, remote = text.partition(":")
         numbers = (local or "0", remote) if colon else (local, local)
         are_ports = all(number.isascii() and number.isdigit() and int(number) < 1 << 16 for number in numbers)
@@ -45,7 +45,7 @@ class Forwarded:
 
 
 def port_forward(options: argparse.Namespace) -> int:
-    ports = [Forwarded.read(text) for text in options.ports]
+    ports = [PortMapping.read(text) for text in options.ports]
     with contextlib.ExitStack() as stack:
         cluster = stack.enter_context(contextlib.closing(connect(options)))
         operation = f"forward to {options.target}"
@@ -78,7 +78,7 @@ def _require_access(cluster: Cluster, operation: str, task_id: str) -> None:
         raise CommandFailed(operation, reply.reason)
 
 
-def _listen(address: str, port: Forwarded) -> socket.socket:
+def _listen(address: str, port: PortMapping) -> socket.socket:
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     try:
         return socket.create_server((address, port.local), family=family, backlog=_BACKLOG)
@@ -97,7 +97,7 @@ class _Connections:
         self._clients: set[socket.socket] = set()
         self.refusal: CommandFailed | None = None  # set when all later connections would be refused too
 
-    def take(self, client: socket.socket, port: Forwarded) -> None:
+    def take(self, client: socket.socket, port: PortMapping) -> None:
         self._slots.acquire()
         with self._lock:
             self._clients.add(client)
@@ -108,7 +108,7 @@ class _Connections:
             for client in self._clients:
                 _shut_down(client)
 
-    def _serve(self, client: socket.socket, port: Forwarded) -> None:
+    def _serve(self, client: socket.socket, port: PortMapping) -> None:
         operation = f"forward to {self._target} port {port.remote}"
         inputs = _inputs(client, hands_pb2.ForwardStart(target=self._target, port=port.remote))
         try:

@@ -12,7 +12,7 @@ from typing import Any
 from cli.commands import standalone
 from cli.commands.inspect import fetch
 from cli.commands.undo import announce_removal, print_undo, warn_unless_kept
-from cli.commands.volumes.schedule_options import NEEDS_LEVEL, policy_from_options
+from cli.commands.volumes.schedule_options import SCHEDULES_FEATURE_NAME, policy_from_options
 from cli.connection import Cluster, connect, feature_level_of
 from cli.durations import option_duration_ms
 from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
@@ -61,7 +61,7 @@ def create(options: argparse.Namespace) -> int:
         raise CommandFailed("create a volume", "name the target of its backups with --backup-to", EXIT_USAGE)
     cluster = connect(options)
     if policy.target:
-        require_level(cluster, "create a volume", RECOVERY_LEVEL, NEEDS_LEVEL)
+        require_level(cluster, "create a volume", RECOVERY_LEVEL, SCHEDULES_FEATURE_NAME)
     if storage.ByteSize() or options.node:
         require_level(cluster, "create a volume", STORAGE_LEVEL, "drivers and pools")
     extra_fields = StandalonePart(

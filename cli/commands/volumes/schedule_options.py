@@ -9,7 +9,9 @@ from proto.backup_policy_pb2 import BackupPolicy
 from spec.problems import Diagnostics, KeyPath
 from spec.volumes.backups import POLICY
 
-NEEDS_LEVEL = "schedules of volumes outside Compose files"  # names the feature in the error for an older cluster
+SCHEDULES_FEATURE_NAME = (
+    "schedules of volumes outside Compose files"  # names the feature in the error for an older cluster
+)
 
 
 def policy_from_options(options: argparse.Namespace, operation: str) -> BackupPolicy:

@@ -6,7 +6,7 @@ import argparse
 
 from cli.commands.inspect import fetch
 from cli.commands.volumes import backups
-from cli.commands.volumes.schedule_options import NEEDS_LEVEL, policy_from_options
+from cli.commands.volumes.schedule_options import SCHEDULES_FEATURE_NAME, policy_from_options
 from cli.connection import connect
 from cli.failure import EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
@@ -33,7 +33,7 @@ def back_up(options: argparse.Namespace) -> int:
     else:
         request.backup.CopyFrom(policy_from_options(options, operation))
     cluster = connect(options)
-    require_level(cluster, operation, RECOVERY_LEVEL, NEEDS_LEVEL)
+    require_level(cluster, operation, RECOVERY_LEVEL, SCHEDULES_FEATURE_NAME)
     (volume,) = fetch(cluster, "volume", cluster.ask(operation).ChangeVolume(request).volume_id).volumes
     return output.print_result(options, volume, f"Volume {options.volume} {_describe_policy(volume.backup)}.")
 

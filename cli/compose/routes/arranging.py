@@ -50,12 +50,12 @@ class Rule:
         return self.service, self.match, to_plain_values(node_of(self.keys, self.at.node.place))
 
     @cached_property
-    def heirs(self) -> Any:
+    def host_regex(self) -> Any:
         """Returns `host_pattern` as a compiled regular expression."""
         return compiled(f"(?i){self.host_pattern}")
 
     @property
-    def only_upgrades(self) -> bool:
+    def only_redirects_to_https(self) -> bool:
         """Returns whether the rule does nothing but redirect to HTTPS."""
         redirect = None if "redirects" in self.keys else self.effect[2].get("redirect")
         return isinstance(redirect, dict) and {"port": 443, **redirect, "status": 0} == {
@@ -114,10 +114,10 @@ def _place_on_host(host: str, ranked: Sequence[Rule]) -> Iterator[Rule]:
     schemes = ([rule for rule in rules if bool(rule.tls) == tls] for tls in (False, True))
     http, https = (_reachable_rules(host, _without_exclusions(scheme_rules)) for scheme_rules in schemes)
     same_for_both_schemes = [rule.effect for rule in http] == [rule.effect for rule in https]
-    if same_for_both_schemes or (https and all(rule.only_upgrades for rule in http)):
+    if same_for_both_schemes or (https and all(rule.only_redirects_to_https for rule in http)):
         http = []
     # A redirect to HTTPS would loop if it also applied to HTTPS.
-    split_schemes = bool(http and https) or any(rule.only_upgrades for rule in http)
+    split_schemes = bool(http and https) or any(rule.only_redirects_to_https for rule in http)
     host_tls = next((rule.tls for rule in rules if rule.tls and rule.host == host), None)
     for rule in (*http, *https):
         tls = rule.tls if rule.host == host else host_tls or rule.tls
@@ -128,7 +128,7 @@ def _place_on_host(host: str, ranked: Sequence[Rule]) -> Iterator[Rule]:
 
 
 def _is_inherited(rule: Rule, host: str) -> bool:
-    return not rule.host_pattern or host.startswith("*") or bool(rule.heirs.search(host))
+    return not rule.host_pattern or host.startswith("*") or bool(rule.host_regex.search(host))
 
 
 def _without_exclusions(rules: Sequence[Rule]) -> list[Rule]:

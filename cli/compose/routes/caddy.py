@@ -43,14 +43,14 @@ class Caddy:
                     if self._site_keys_by_host.setdefault((host, bool(tls)), site_keys) != site_keys:
                         raise site.at.refusal(f"needs the same header and encode labels as the other sites of {host}")
                 handlers = list(_handlers(site, http))
-                if not handlers and not site.left and not site.at.findings.refused:
+                if not handlers and not site.unread and not site.at.findings.refused:
                     raise site.at.refusal("needs reverse_proxy or redir")
                 for source, directive_order, match, keys in handlers:
                     for host, tls in addresses:
                         rank = (directive_order, *precedence(match))
                         yield Rule(source, service, name, host, match, site_keys | keys, rank, tls, inherited=False)
 
-    def warn_of_the_rest(self) -> None:
+    def warn_of_unused_labels(self) -> None:
         """Reports the sites of services that do not set `from_labels`."""
         for service, sites in self._sites.items():
             for site in sites.values():
@@ -80,14 +80,14 @@ def _addresses(site: Labels, options: Source) -> list[tuple[str, Node | None]]:
         if not match or (match[1], match[3]) in (("http", "443"), ("https", "80")):
             raise label.refusal(f"has {address}, which is not a host name for HTTP on port 80 or HTTPS on port 443")
         issuer = CLUSTER_ISSUER if internal or f".{match[2]}".endswith(_LOCAL_SUFFIXES) else LETS_ENCRYPT
-        tls = options["tls"].whole() or Node(issuer, label.node.place)
+        tls = options["tls"].raw_node() or Node(issuer, label.node.place)
         addresses.append((match[2] or ANY_HOST, None if match[1] == "http" or match[3] == "80" else tls))
     return addresses
 
 
 def _directives(labels: Labels, name: str) -> list[Labels]:
     """Takes the directives called `name`. Numeric prefixes and suffixes only order and distinguish them."""
-    keys = dict.fromkeys(key.partition(".")[0] for key in labels.left)
+    keys = dict.fromkeys(key.partition(".")[0] for key in labels.unread)
     return [labels.below(key) for key in keys if re.fullmatch(rf"(\d+_)?{name}(_\d+)?", key)]
 
 
@@ -101,7 +101,7 @@ def _site_keys(site: Labels) -> Keys:
 def _header_changes(labels: Labels, directive: str) -> Keys | None:
     changes: Keys = {}
     for block in _directives(labels, directive):
-        for key, label in block.left.items():
+        for key, label in block.unread.items():
             line = f"{key} {label.text('')}".strip()
             if re.fullmatch(r"-\w[\w-]*", line):
                 changes.setdefault("remove", []).append(line[1:])
@@ -125,7 +125,7 @@ def _handlers(site: Labels, http: Keys) -> Iterator[tuple[Source, int, Route, Ke
                 match = _match(block.take("").text(""), block.at)
                 strip = {"rewrite": {"prefix": "/"}} if name == "handle_path" else {}
                 proxies = list(_proxies(block, http))
-                if not block.left and [inner for _, inner, _ in proxies] != [Route()]:
+                if not block.unread and [inner for _, inner, _ in proxies] != [Route()]:
                     raise block.at.refusal("needs one reverse_proxy, without a path of its own")
                 yield from ((source, 1, match, keys | strip) for source, _, keys in proxies)
     yield from ((source, 2, match, keys) for source, match, keys in _proxies(site, http))

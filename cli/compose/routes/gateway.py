@@ -50,7 +50,7 @@ def gateway_rules(documents: Sequence[Source], service: str, tls: Node | None) -
     objects: dict[str, dict[tuple[str, str], Source]] = {"HTTPRoute": {}, "Gateway": {}}
     for document in documents:
         document["kind"].text()
-        if objects[document["kind"].word(*objects)].setdefault(_identity(document), document) is not document:
+        if objects[document["kind"].choice(*objects)].setdefault(_identity(document), document) is not document:
             raise document["metadata"]["name"].refusal("is the name of an earlier object")
     gateways = {}
     for key, document in objects["Gateway"].items():
@@ -75,23 +75,23 @@ def gateway_rules(documents: Sequence[Source], service: str, tls: Node | None) -
 
 
 def _identity(document: Source) -> tuple[str, str]:
-    document["apiVersion"].word(f"{GROUP}/v1", f"{GROUP}/v1beta1")
+    document["apiVersion"].choice(f"{GROUP}/v1", f"{GROUP}/v1beta1")
     metadata = document["metadata"]
     for field in (document["status"], *(metadata[key] for key in _IGNORED_METADATA)):
-        field.whole()
+        field.raw_node()
     annotations = metadata["annotations"]
     for key in metadata.node.entries("annotations"):  # some controllers configure access control in annotations
         if not key.startswith(("kubectl.kubernetes.io/", "meta.helm.sh/")):
             annotations[key].refusal(NO_EQUIVALENT)
-    annotations.whole()
+    annotations.raw_node()
     return metadata["namespace"].text("default"), metadata["name"].text()
 
 
 def _listener(source: Source, namespace: str, tls: Node | None) -> Listener:
-    if source["protocol"].word("HTTP", "HTTPS") == "HTTP":
+    if source["protocol"].choice("HTTP", "HTTPS") == "HTTP":
         tls = None
     else:
-        source["tls"]["mode"].word("Terminate")
+        source["tls"]["mode"].choice("Terminate")
         secrets = source["tls"]["certificateRefs"]
         names = [local_name(element, "Secret", namespace) for element in secrets.elements()]
         if tls is None and len(names) != 1:
@@ -99,11 +99,11 @@ def _listener(source: Source, namespace: str, tls: Node | None) -> Listener:
         tls = tls or node_of({"certificate": names[0]}, secrets.node.place)
     allowed = source["allowedRoutes"]
     for kind in allowed["kinds"].elements():
-        kind["kind"].word("HTTPRoute")
-        kind["group"].word(GROUP)
-    allowed_namespace = namespace if allowed["namespaces"]["from"].word("Same", "All") == "Same" else ""
+        kind["kind"].choice("HTTPRoute")
+        kind["group"].choice(GROUP)
+    allowed_namespace = namespace if allowed["namespaces"]["from"].choice("Same", "All") == "Same" else ""
     listener = Listener(source["name"].text(), source["hostname"].text(ANY_HOST).lower(), tls, allowed_namespace)
-    source["port"].word(listener.port)
+    source["port"].choice(listener.port)
     return listener
 
 
@@ -189,8 +189,8 @@ def _parent(
     parent: Source, namespace: str, gateways: Gateways, tls: Node | None
 ) -> tuple[Sequence[Listener], Sequence[Listener]]:
     """Returns the listeners that a parent reference selects, and all listeners of their Gateway."""
-    parent["kind"].word("Gateway")
-    parent["group"].word(GROUP)
+    parent["kind"].choice("Gateway")
+    parent["group"].choice(GROUP)
     key = (parent["namespace"].text(namespace), parent["name"].text(""))
     section = parent["sectionName"].text("")
     port = parent["port"].text("")

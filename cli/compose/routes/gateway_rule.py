@@ -22,9 +22,9 @@ def match_of(source: Source) -> Route:
     match = Route(methods=[source["method"].text()] if source["method"] else [])
     if not (path := source["path"]["value"].text("/")):
         raise source["path"]["value"].refusal("is empty")
-    setattr(match, _PATHS[source["path"]["type"].word(*_PATHS)], path)
+    setattr(match, _PATHS[source["path"]["type"].choice(*_PATHS)], path)
     for condition in (*source["headers"].elements(), *source["queryParams"].elements()):
-        condition["type"].word("Exact")
+        condition["type"].choice("Exact")
     match.headers.update(_pairs(source["headers"], str.lower))
     match.query.update(_pairs(source["queryParams"], str))
     return match
@@ -46,15 +46,15 @@ def keys_of(rule: Source, namespace: str) -> Keys:
 
 def local_name(reference: Source, kind: str, namespace: str) -> str:
     """Returns the name of a referenced Service or Secret, which maps to the app's service or secret of that name."""
-    reference["kind"].word(kind)
-    reference["group"].word("", "core")
+    reference["kind"].choice(kind)
+    reference["group"].choice("", "core")
     if reference["namespace"].text(namespace) != namespace:
         raise reference["namespace"].refusal(f"is another namespace; a route can only use a {kind.lower()} of its app")
     return reference["name"].text()
 
 
 def _service(reference: Source, namespace: str) -> Keys:
-    return {"service": local_name(reference, "Service", namespace), "port": reference["port"].whole()}
+    return {"service": local_name(reference, "Service", namespace), "port": reference["port"].raw_node()}
 
 
 def _pairs(source: Source, normalize: Callable[[str], str]) -> dict[str, str]:
@@ -70,7 +70,7 @@ def _filters(owner: Source, namespace: str, *allowed_types: str) -> Keys:
     keys: Keys = {}
     for entry in owner["filters"].elements():
         entry["type"].text()
-        if (kind := entry["type"].word(*allowed_types)) == "RequestMirror":
+        if (kind := entry["type"].choice(*allowed_types)) == "RequestMirror":
             keys.setdefault("mirrors", []).extend(_mirrors(entry["requestMirror"], namespace))
             continue
         field, key, translate = _FILTERS[kind]
@@ -93,32 +93,32 @@ def _mirrors(source: Source, namespace: str) -> list[Keys]:
 
 
 def _header_changes(source: Source) -> Keys:
-    return {"remove": source["remove"].whole(), **{verb: _pairs(source[verb], str.lower) for verb in ("set", "add")}}
+    return {"remove": source["remove"].raw_node(), **{verb: _pairs(source[verb], str.lower) for verb in ("set", "add")}}
 
 
 def _url(source: Source) -> Keys:
-    keys: Keys = {"host": source["hostname"].whole()}
+    keys: Keys = {"host": source["hostname"].raw_node()}
     if path := source["path"]:
-        full = path["type"].word("ReplaceFullPath", "ReplacePrefixMatch") == "ReplaceFullPath"
+        full = path["type"].choice("ReplaceFullPath", "ReplacePrefixMatch") == "ReplaceFullPath"
         keys["path" if full else "prefix"] = path["replaceFullPath" if full else "replacePrefixMatch"].text() or "/"
     return keys
 
 
 def _redirect(source: Source) -> Keys:
     return _url(source) | {
-        "status": source["statusCode"].whole(),
-        **{key: source[key].whole() for key in ("scheme", "port")},
+        "status": source["statusCode"].raw_node(),
+        **{key: source[key].raw_node() for key in ("scheme", "port")},
     }
 
 
 def _cors(source: Source) -> Keys:
     methods = [method.text() for method in source["allowMethods"].elements()]
     return {
-        "origins": source["allowOrigins"].whole(),
+        "origins": source["allowOrigins"].raw_node(),
         "methods": _ALL_METHODS if "*" in methods else methods,
-        "headers": source["allowHeaders"].whole(),
-        "expose": source["exposeHeaders"].whole(),
-        "credentials": source["allowCredentials"].whole(),
+        "headers": source["allowHeaders"].raw_node(),
+        "expose": source["exposeHeaders"].raw_node(),
+        "credentials": source["allowCredentials"].raw_node(),
         "max_age": f"{source['maxAge'].parsed(_NUMBER, '5')}s",
     }
 
@@ -133,7 +133,7 @@ def _timeouts_and_retries(rule: Source) -> Keys:
     names = {"attempts": "attempts", "statuses": "codes", "back_off": "backoff"}
     return {
         "timeout": total_timeout,
-        "retries": {"timeout": try_timeout, **{key: retry[names[key]].whole() for key in names}},
+        "retries": {"timeout": try_timeout, **{key: retry[names[key]].raw_node() for key in names}},
     }
 
 

@@ -143,7 +143,7 @@ def _label_rules(
         settings = option if option.node.is_mapping else option.empty()
         with settings.strictly():
             for key in ("tls", "middlewares", "entrypoints", "backend_tls"):
-                settings[key].whole()
+                settings[key].raw_node()
             rules = [
                 (type(reader).__name__, rule)
                 for reader in readers
@@ -153,14 +153,14 @@ def _label_rules(
                 option.refusal("needs traefik.http.routers or caddy labels on this service")
             yield from rules
     for reader in readers:
-        reader.warn_of_the_rest()
+        reader.warn_of_unused_labels()
 
 
 def _rules_from_gateways(importing_services: Mapping[str, Source], folder: Path) -> Iterator[tuple[str, Rule]]:
     for name, http in importing_services.items():
         if option := http["from_gateway"]:
             with option.strictly():
-                file, tls = (option["file"], option["tls"].whole()) if option.node.is_mapping else (option, None)
+                file, tls = (option["file"], option["tls"].raw_node()) if option.node.is_mapping else (option, None)
                 rules = gateway_rules(_documents(file, folder), name, tls)
                 if not rules and not option.findings.refused:
                     file.refusal("names a file without an HTTPRoute")

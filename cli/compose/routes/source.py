@@ -71,13 +71,13 @@ class Source:
     def flag(self, default: str = "false") -> bool:
         return bool(self.parsed(Flag(), default))
 
-    def word(self, *choices: str) -> str:
+    def choice(self, *choices: str) -> str:
         """Returns the value, which must be one of `choices`. The first is the default."""
         if (value := self.text(choices[0])) not in choices:
             raise self.refusal(f"is {value}; Fairway takes {one_of([word or repr(word) for word in choices])}")
         return value
 
-    def whole(self) -> Node | None:
+    def raw_node(self) -> Node | None:
         """Returns the node and marks all its content as read, leaving validation to `spec/`."""
         self._is_fully_read = True
         return self.node if self else None
@@ -112,12 +112,12 @@ class Labels:
     """Holds unread labels, keyed by their lower-case names without the common prefix."""
 
     def __init__(self, labels: dict[str, Source], at: Source) -> None:
-        self.left = labels  # the labels that have not been read yet
+        self.unread = labels  # the labels that have not been read yet
         self.at = next(iter(labels.values()), at)  # where errors about the whole group are reported
 
     def take(self, name: str) -> Source:
         """Removes and returns a label. The result is falsy if there is none."""
-        return self.left.pop(name, self.at.empty())
+        return self.unread.pop(name, self.at.empty())
 
     def need(self, name: str) -> Source:
         """Removes and returns a label. Raises Refused if it is missing or blank."""
@@ -127,28 +127,28 @@ class Labels:
 
     def below(self, name: str) -> Labels:
         """Removes and returns the labels under `name`. The label `name` itself gets the key ""."""
-        keys = [key for key in self.left if f"{key}.".startswith(f"{name}.")]
-        return Labels({key[len(name) + 1 :]: self.left.pop(key) for key in keys}, self.at)
+        keys = [key for key in self.unread if f"{key}.".startswith(f"{name}.")]
+        return Labels({key[len(name) + 1 :]: self.unread.pop(key) for key in keys}, self.at)
 
-    def pass_over(self, reasons: Mapping[str, str]) -> bool:
+    def discard_with_warning(self, reasons: Mapping[str, str]) -> bool:
         """Discards the labels at or under each pattern with a warning, and returns whether there were any."""
-        count = len(self.left)
+        count = len(self.unread)
         for pattern, reason in reasons.items():
-            if keys := [key for key in self.left if re.match(rf"(?:{pattern})(?:\.|$)", key)]:
-                first, *_ = [self.left.pop(key) for key in keys]
+            if keys := [key for key in self.unread if re.match(rf"(?:{pattern})(?:\.|$)", key)]:
+                first, *_ = [self.unread.pop(key) for key in keys]
                 first.warn(f"has no effect{', nor have the labels like it' if keys[1:] else ''}: {reason}")
-        return len(self.left) < count
+        return len(self.unread) < count
 
     def groups(self) -> dict[str, Labels]:
         """Removes all labels and returns them grouped by the next component of their names."""
-        return {name: self.below(name) for name in dict.fromkeys(key.partition(".")[0] for key in self.left)}
+        return {name: self.below(name) for name in dict.fromkeys(key.partition(".")[0] for key in self.unread)}
 
     @contextlib.contextmanager
     def strictly(self) -> Iterator[None]:
         """Reports the labels that the block did not read, like `Source.strictly`."""
         with contextlib.suppress(Refused):
             yield
-            for label in self.left.values():
+            for label in self.unread.values():
                 label.refusal(NO_EQUIVALENT)
 
 

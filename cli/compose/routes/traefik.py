@@ -16,7 +16,7 @@ from cli.compose.routes.arranging import Keys, Rule, prefix_siblings
 from cli.compose.routes.source import Labels, Source, node_of, split_list
 from cli.compose.routes.traefik_middlewares import Context, keys_of
 from cli.compose.routes.traefik_rule import Match, matches_of
-from cli.compose.routes.traefik_services import balancer, balancer_keys, local, schemes
+from cli.compose.routes.traefik_services import balancer, balancer_keys, schemes, without_provider
 from cli.compose.routes.traefik_tcp import tcp_routes
 from cli.compose.tree import Node, to_plain_values
 from spec.http.routes import FORWARDING_KEYS, MATCHING
@@ -56,17 +56,17 @@ class Traefik:
             local_balancers = {name: balancer(service, group, options, http) for name, group in balancers.items()}
             routers = labels.below("http.routers").groups()
             self.tcp[service] = list(tcp_routes(labels.below("tcp"), options))
-            if udp := labels.below("udp").left:
+            if udp := labels.below("udp").unread:
                 next(iter(udp.values())).refusal("has no equivalent in Fairway's routes; publish the port instead")
             if routers or self.tcp[service]:
-                labels.pass_over(_WITHOUT_EFFECT)
+                labels.discard_with_warning(_WITHOUT_EFFECT)
             for name, router in routers.items():
                 with router.strictly():
                     yield from self._router(
                         service, name, router, options, balancer_keys(router, local_balancers, self._balancers)
                     )
 
-    def warn_of_the_rest(self) -> None:
+    def warn_of_unused_labels(self) -> None:
         for middlewares in self._middlewares.values():
             for name in sorted(middlewares.keys() - self._used):
                 middlewares[name].at.warn("has no effect: no imported router uses this middleware")
@@ -76,7 +76,7 @@ class Traefik:
         middlewares = router.take("middlewares")
         rank = (-(router.take("priority").parsed(Integer(-(1 << 63), 1 << 63), "0") or len(source.text())),)
         router.take("rulesyntax").text("")  # both syntax versions are supported
-        router.pass_over({"observability": "routes have metrics, and a log where access_log is set"})
+        router.discard_with_warning({"observability": "routes have metrics, and a log where access_log is set"})
         try:
             matches = matches_of(source.text())
         except ValueError as error:
@@ -95,9 +95,11 @@ class Traefik:
         for _ in range(MIDDLEWARES_MAX + 1):
             if not pending:
                 return chain
-            name = local(pending.popleft())
+            name = without_provider(pending.popleft())
             self._used.add(name)
-            if override_name := next((key for key in options.node.entries("middlewares") if local(key) == name), None):
+            if override_name := next(
+                (key for key in options.node.entries("middlewares") if without_provider(key) == name), None
+            ):
                 chain.append(_replacement(options["middlewares"][override_name]))
                 continue
             for kind, labels in self._definition(name, names, context.secure).groups().items():
@@ -123,18 +125,18 @@ class Traefik:
                 f"names {name}, which no label of the app defines; define it in from_labels.middlewares"
             )
         variants = {
-            frozenset((key, value.text("")) for key, value in definition.left.items()) for definition in definitions
+            frozenset((key, value.text("")) for key, value in definition.unread.items()) for definition in definitions
         }
         if len(variants) > 1:
             raise source.refusal(f"names {name}, which several services define in different ways")
-        return Labels(dict(definitions[0].left), source)
+        return Labels(dict(definitions[0].unread), source)
 
 
 def _plain_balancers(labels: Mapping[str, Labels]) -> dict[str, Keys]:
     """Returns the load balancers that are defined by a single service, with only a port."""
     labels_by_balancer: dict[str, list[tuple[str, str, Source]]] = {}
     for service, service_labels in labels.items():
-        for key, label in service_labels.left.items():
+        for key, label in service_labels.unread.items():
             if match := re.fullmatch(r"http\.services\.([^.]+)\.(.*)", key):
                 labels_by_balancer.setdefault(match[1], []).append((service, match[2], label))
     return {

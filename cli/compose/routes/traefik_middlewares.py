@@ -90,14 +90,14 @@ def keys_of(name: str, kind: str, options: Labels, context: Context) -> Keys:
     """Returns the route keys for one middleware. Raises Refused."""
     if kind not in _KINDS:
         raise options.at.refusal(f"{NO_EQUIVALENT}; write what replaces it in from_labels.middlewares.{name}")
-    options.pass_over(_WITHOUT_EFFECT.get(kind, {}))
+    options.discard_with_warning(_WITHOUT_EFFECT.get(kind, {}))
     context.name = name
     return _KINDS[kind](options, context)
 
 
 def _redirect_scheme(options: Labels, context: Context) -> Keys:
     port = options.take("port")
-    redirect = {"scheme": options.need("scheme").word("https"), "port": port.parsed(PORT) if port else None}
+    redirect = {"scheme": options.need("scheme").choice("https"), "port": port.parsed(PORT) if port else None}
     status = 308 if options.take("permanent").flag() else 307
     return {} if context.secure else {"redirect": {**redirect, "status": status}}
 
@@ -179,7 +179,7 @@ def _header_changes(headers: dict[str, str]) -> Keys | None:
 
 def _headers(options: Labels, context: Context) -> Keys:
     request, response = (
-        {name: label.text("") for name, label in options.below(f"custom{side}headers").left.items()}
+        {name: label.text("") for name, label in options.below(f"custom{side}headers").unread.items()}
         for side in ("request", "response")
     )
     response.update(pair for key, pair in _FLAG_HEADERS.items() if options.take(key).flag())
@@ -188,7 +188,7 @@ def _headers(options: Labels, context: Context) -> Keys:
     options.take("forcestsheader").flag()  # the header is always sent; browsers honour it only over HTTPS
     if seconds := options.take("stsseconds").parsed(_NUMBER, "0"):
         response["strict-transport-security"] = "; ".join([f"max-age={seconds}", *hsts_flags])
-    options.take("isdevelopment").word("false")
+    options.take("isdevelopment").choice("false")
     host = request.pop("host", "")
     cors: Keys = {key: split_list(options.take(f"accesscontrol{name}")) for key, name in _CORS_LISTS.items()}
     cors["origins"] += split_list(options.take("accesscontrolalloworigin"))  # its name until Traefik 2.5

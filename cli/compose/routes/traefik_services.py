@@ -25,7 +25,7 @@ _BALANCER_WITHOUT_EFFECT = {
 }
 
 
-def local(name: str) -> str:
+def without_provider(name: str) -> str:
     """Returns a Traefik name in lower case, without its @docker or @swarm suffix."""
     return re.sub("@(docker|swarm)$", "", name.lower())
 
@@ -37,7 +37,7 @@ def entry_schemes(entry_points: Source, options: Source) -> set[str]:
     for name in split_list(entry_points):
         override = overrides.get(name.lower())
         if not (
-            scheme := override.word("http", "https") if override else _SCHEMES.get(re.sub("[-_]", "", name.lower()))
+            scheme := override.choice("http", "https") if override else _SCHEMES.get(re.sub("[-_]", "", name.lower()))
         ):
             raise entry_points.refusal(
                 f"names {name}, which may be private, while routes are public on ports 80 and 443; "
@@ -51,9 +51,9 @@ def schemes(router: Labels, options: Source) -> list[Node | None]:
     """Returns one entry per scheme that the router serves: None for HTTP, and the route's `tls` value for HTTPS."""
     entry_point_schemes = entry_schemes(router.take("entrypoints"), options)
     resolver = router.take("tls.certresolver")
-    tls = options["tls"].whole()
+    tls = options["tls"].raw_node()
     secure = {scheme == "https" for scheme in entry_point_schemes} or {tls is not None}
-    domains = router.pass_over({r"tls\.domains\[\d+\]": "each host name gets a certificate of its own"})
+    domains = router.discard_with_warning({r"tls\.domains\[\d+\]": "each host name gets a certificate of its own"})
     if (tls_options := router.take("tls.options")).text("default").partition("@")[0] != "default":
         raise tls_options.refusal("has no equivalent in Fairway's routes, and may require certificates of clients")
     if router.take("tls").flag() or resolver or domains or tls_options:
@@ -78,18 +78,18 @@ def balancer(service: str, labels: Labels, options: Source, http: Keys) -> Keys:
         if not (label := settings.take("passhostheader")).flag("true"):
             label.warn(f"is false, so the service gets {service} as the host name, not the address of its task")
             keys["rewrite"] = {"host": service}
-        settings.take("strategy").word("wrr")
+        settings.take("strategy").choice("wrr")
         sticky_flags = [settings.take("sticky").flag(), settings.take("sticky.cookie").flag()]
-        sticky_flags.append(any(key.startswith("sticky.cookie.") for key in settings.left))
+        sticky_flags.append(any(key.startswith("sticky.cookie.") for key in settings.unread))
         cookie = settings.take("sticky.cookie.name").text("sticky" if any(sticky_flags) else "") or None
-        settings.pass_over(_BALANCER_WITHOUT_EFFECT)
+        settings.discard_with_warning(_BALANCER_WITHOUT_EFFECT)
         if http.setdefault("sticky_cookie", cookie) != cookie:
             labels.at.refusal("needs another sticky_cookie than the service's other ports, which all share one")
-        scheme = (label := settings.take("server.scheme")).word("http", "h2c", "https")
+        scheme = (label := settings.take("server.scheme")).choice("http", "h2c", "https")
         if http.setdefault("protocol", "http" if scheme == "https" else scheme) != scheme:
             keys["protocol"] = scheme
         if scheme == "https":
-            keys["backend_tls"] = options["backend_tls"].whole() or {"verify": False}
+            keys["backend_tls"] = options["backend_tls"].raw_node() or {"verify": False}
             if not options["backend_tls"]:
                 label.warn(
                     "is https, and any certificate of the service is accepted; from_labels.backend_tls checks it"
@@ -104,6 +104,6 @@ def balancer_keys(router: Labels, local_balancers: Mapping[str, Keys], app_balan
             raise router.at.refusal(f"needs a label that names its service: {one_of(list(local_balancers))}")
         return dict(next(iter(local_balancers.values()), {}))
     balancers = {"noop@internal": {"respond": 404}, **app_balancers, **local_balancers}
-    if (name := local(label.text())) not in balancers:
+    if (name := without_provider(label.text())) not in balancers:
         raise label.refusal(f"names {name}, which the labels of this service do not define")
     return dict(balancers[name])

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 
 from cli.compose.routes.arranging import Keys, route_name
 from cli.compose.routes.source import Labels, Source, node_of, split_list
-from cli.compose.routes.traefik_services import balancer_keys, entry_schemes, local, schemes
+from cli.compose.routes.traefik_services import balancer_keys, entry_schemes, schemes, without_provider
 from cli.compose.tree import Node
 from spec.http.fields import PORT
 
@@ -34,7 +34,7 @@ def _service(labels: Labels) -> Keys:
     with labels.strictly():
         keys["port"] = labels.need("loadbalancer.server.port").parsed(PORT)
         version = labels.take("loadbalancer.proxyprotocol.version")
-        keys["tcp"] = {"proxy_protocol": version.word("1", "2") if version else None}
+        keys["tcp"] = {"proxy_protocol": version.choice("1", "2") if version else None}
     return keys
 
 
@@ -47,10 +47,10 @@ def _route(name: str, router: Labels, options: Source, keys: Keys, middlewares: 
     passthrough = router.take("tls.passthrough").flag()
     if passthrough:
         router.take("tls").flag()
-        router.pass_over({r"tls\.(certresolver|domains\[\d+\])": "the service ends TLS"})
+        router.discard_with_warning({r"tls\.(certresolver|domains\[\d+\])": "the service ends TLS"})
         secure = "https" in (entry_schemes(router.take("entrypoints"), options) or {"https"})
     else:
-        secure = any(key.startswith("tls") for key in router.left)
+        secure = any(key.startswith("tls") for key in router.unread)
         keys["tls"] = schemes(router, options)[-1]
     if not secure or not (passthrough or keys["tls"]):
         raise rule.refusal(f"needs tls and an entry point for HTTPS: {_PUBLISH_HINT}")
@@ -62,8 +62,8 @@ def _route(name: str, router: Labels, options: Source, keys: Keys, middlewares: 
 
 
 def _allowed_sources(names: Source, middlewares: Mapping[str, Labels]) -> list[str]:
-    middleware = middlewares.get(local(names.text().strip()))
+    middleware = middlewares.get(without_provider(names.text().strip()))
     supported_keys = ({"ipallowlist.sourcerange"}, {"ipwhitelist.sourcerange"})
-    if middleware is None or middleware.left.keys() not in supported_keys or not split_list(middleware.at):
+    if middleware is None or middleware.unread.keys() not in supported_keys or not split_list(middleware.at):
         raise names.refusal("must name one ipallowlist that the labels of this service define")
     return split_list(middleware.at)

@@ -14,7 +14,7 @@ from daemon.access.audit.details import app_named, describe_changes, describe_ob
 from daemon.access.audit.masking import safe_text
 from daemon.access.audit.recorder import Recorder, is_recording, new_record
 from daemon.access.call import Call
-from daemon.access.history import ASKED_TENANT, record_owner
+from daemon.access.history import REQUESTED_TENANT_KEY, record_owner
 from daemon.node.effects import has_had_effect
 from daemon.node.errors import Kind, NotLeading, Refused
 from daemon.node.rpc.service import Receive
@@ -168,7 +168,7 @@ class _CallAudit:
         record.MergeFrom(description)
         record.details.pop("app.tenant", None)
         if requested_tenant not in ("", ALL_TENANTS, tenant) and call.method.rule.scope is not Scope.CLUSTER:
-            record.details[ASKED_TENANT] = safe_text(requested_tenant)
+            record.details[REQUESTED_TENANT_KEY] = safe_text(requested_tenant)
         if caller.region:
             record.details["region"] = safe_text(caller.region)
         record.app = (

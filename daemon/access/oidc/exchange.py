@@ -46,7 +46,7 @@ class _Attempt:
     actor: str = ANONYMOUS
     target: str = ""  # for the audit log
 
-    def keep(self, account_id: str, tokens: Mapping[str, Any]) -> None:
+    def seal_session(self, account_id: str, tokens: Mapping[str, Any]) -> None:
         """Seals the provider's refresh token, if any, into the reply, as a session for the client to store."""
         if isinstance(token := tokens.get("refresh_token"), str) and token:
             sealed = seal(self.session_key, token.encode(errors="replace"), f"fairway/session/{account_id}")
@@ -141,7 +141,7 @@ class OidcExchange:
             account = await self._admit(attempt, await self._user_claims(attempt, tokens))
         except Refused as refused:  # never retryable: the device code is used up
             raise Refused(refused.message, Kind.DENIED) from refused
-        attempt.keep(account.meta.id, tokens)
+        attempt.seal_session(account.meta.id, tokens)
         return account
 
     async def _refresh(self, attempt: _Attempt, session: OidcSession) -> Account:
@@ -153,7 +153,7 @@ class OidcExchange:
         if account.revoked_unix_ms:
             raise revoked_refusal(attempt.actor)
         tokens = await attempt.issuer.refresh(token)
-        attempt.keep(account.meta.id, tokens)
+        attempt.seal_session(account.meta.id, tokens)
         claims = await self._user_claims(attempt, tokens)
         if claims["sub"] != account.oidc.subject:
             raise Refused("the provider answered for somebody else", Kind.DENIED)

@@ -52,7 +52,7 @@ def image_items(
     items = []
     labels = {image.manifest_digest: _label(image) for image in sorted(known, key=scope_of, reverse=True)}
     for image in space.images:
-        since = unused_unix_ms.get(image.digest, image.came_unix_ms)
+        since = unused_unix_ms.get(image.digest, image.stored_unix_ms)
         name = labels.get(image.digest) or image.names[0]
         task_reason = "needed by a task on this host" if image.digest in needed else "" if sure else UNSURE
         copy_reason = "" if image.digest in spare else "fewer than two other hosts have a copy"

@@ -336,8 +336,8 @@ class ImageAgent:
                     digest,
                     partial(self._read_counted, sources, digest),
                     layers_at_once=LAYERS_AT_ONCE_MAX,
-                    in_turn=sources.order,
-                    keep_part=True,
+                    order_layers=sources.order,
+                    keep_partial=True,
                     unpack=limiter is self._needed_slots and not project_files,
                 )
             finally:

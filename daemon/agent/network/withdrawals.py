@@ -19,7 +19,7 @@ class Withdrawals:
     of_services: Mapping[str, int] = field(default_factory=dict)
 
     @classmethod
-    def told_by(cls, instruction: HostInstruction) -> Withdrawals:
+    def from_instruction(cls, instruction: HostInstruction) -> Withdrawals:
         """Reads the revisions from a message of the leader."""
         return cls(instruction.cluster_network_revision, dict(instruction.service_revisions))
 

@@ -117,7 +117,7 @@ class LeaderConnection:
         host: SessionHost,
         node_id: str,
         peers: Peers,
-        open_line: Callable[[Leader], Transport],
+        open_transport: Callable[[Leader], Transport],
         known_leader: Callable[[], Leader | None],
         candidates: Callable[[], list[Leader]],
         leader_changed: Callable[[], Awaitable[None]],
@@ -139,7 +139,7 @@ class LeaderConnection:
         self._host = host
         self._node_id = node_id
         self._peers = peers
-        self._open_transport = open_line
+        self._open_transport = open_transport
         self._scope = trio.CancelScope()  # of the session
         self._known_leader = known_leader
         self._candidates = candidates
@@ -441,7 +441,7 @@ class LeaderConnection:
         session.datagram_number += 1
         datagram = heartbeats.HeartbeatDatagram(session.datagram_number, session.sequence, session.instruction_count)
         data = heartbeats.write_heartbeat(session.datagram_key, self._node_id, datagram)
-        reply = await session.transport.pulse(data, self._heartbeat_s * ANSWER_HEARTBEATS_MAX)
+        reply = await session.transport.send_heartbeat(data, self._heartbeat_s * ANSWER_HEARTBEATS_MAX)
         answer = heartbeats.read_answer(session.datagram_key, reply or b"")
         if answer == heartbeats.STUCK:
             self._fell_silent = True

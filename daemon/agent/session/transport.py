@@ -35,7 +35,7 @@ class Transport(Protocol):
 
     async def write(self, report: HostReport) -> None: ...
 
-    async def pulse(self, data: bytes, seconds_max: float) -> bytes | None:
+    async def send_heartbeat(self, data: bytes, seconds_max: float) -> bytes | None:
         """Sends a heartbeat datagram (daemon/node/rpc/heartbeats.py), and returns the answer, or None on timeout."""
 
 
@@ -60,7 +60,7 @@ class RemoteTransport:
     async def write(self, report: HostReport) -> None:
         await call(self._stream.write(report))
 
-    async def pulse(self, data: bytes, seconds_max: float) -> bytes | None:
+    async def send_heartbeat(self, data: bytes, seconds_max: float) -> bytes | None:
         return await self._datagrams.tell(self._address, data, seconds_max)
 
 
@@ -95,5 +95,5 @@ class LocalTransport:
     async def write(self, report: HostReport) -> None:
         await self._reports_in.send(report)
 
-    async def pulse(self, data: bytes, seconds_max: float) -> bytes | None:
+    async def send_heartbeat(self, data: bytes, seconds_max: float) -> bytes | None:
         return self._answer(data)

@@ -49,7 +49,7 @@ class Ipv6Servers:
         preferred_at: int | None = None
         while True:
             changed = self._network.ipv6_needs_changed.next
-            repair_count = self._network.mend_count
+            repair_count = self._network.repair_count
             if preferred_at != repair_count and await self._prefer_ipv6_if_needed(task):
                 preferred_at = repair_count
             if task.runs_nginx:

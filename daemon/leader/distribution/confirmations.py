@@ -50,7 +50,7 @@ class Confirmations:
     def is_clean(self) -> bool:
         return not self._open
 
-    def standing(self, node_id: str) -> int:
+    def confirmed_revision(self, node_id: str) -> int:
         """Returns the revision up to which one host has applied the changes of all topics."""
         if node_id not in self._waits:
             return self._confirmed.get(node_id, 0)
@@ -71,7 +71,7 @@ class Confirmations:
         for node_id in list(hosts):
             self._waits[node_id].append(wait)
             if len(self._waits[node_id]) > WAITS_OF_HOST_MAX:
-                applied_revision = self.standing(node_id)
+                applied_revision = self.confirmed_revision(node_id)
                 self._release(node_id, self.revision)
                 self.expect([ANY], [node_id], applied_revision)
 

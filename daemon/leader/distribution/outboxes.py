@@ -149,9 +149,9 @@ class Outboxes:
         """Returns the revision up to which every host that is up has confirmed the state that all hosts share."""
         return self._plan.confirmations.settled(COMMON)
 
-    def standing(self, node_id: str) -> int:
+    def confirmed_revision(self, node_id: str) -> int:
         """Returns the revision up to which one host has applied all changes that need confirming."""
-        return self._plan.confirmations.standing(node_id)
+        return self._plan.confirmations.confirmed_revision(node_id)
 
     def withdrawn_revision(self, node_id: str) -> int:
         """Returns the revision up to which all hosts have stopped sending traffic to this host's unready tasks.

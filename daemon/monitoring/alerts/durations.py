@@ -42,7 +42,7 @@ class Durations:
             self.last_s[key] = now_s
         for key in [key for key, last_s in self.last_s.items() if now_s - last_s > GAP_S_MAX]:
             self._past.setdefault(key, []).append((self.since_s.pop(key), self.last_s.pop(key)))
-        gone = (key for key, alert in stored.items() if key not in problems or not problems[key].holds(alert))
+        gone = (key for key, alert in stored.items() if key not in problems or not problems[key].keeps_open(alert))
         self.gone_s = {key: self.gone_s.get(key, now_s) for key in gone}
         for key in list(self._past):
             # Past episodes are kept until the problem's alert resolves.

@@ -120,7 +120,7 @@ class Problem:
         if self.rule is not None:
             alert.rule.CopyFrom(self.rule)
 
-    def holds(self, alert: Alert) -> bool:
+    def keeps_open(self, alert: Alert) -> bool:
         """Returns whether this problem keeps the alert open.
 
         An excused problem keeps only a firing alert open, and only if the alert's rule has not changed.

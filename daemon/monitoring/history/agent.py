@@ -96,7 +96,7 @@ class HistoryAgent:
 
     async def _send(self, replica: Node, extracts: dict[Span, history.HistoryExtract]) -> int:
         """Sends until the replica host is up to date, and returns the tick at which its summary ends."""
-        first, until = await self._archive.with_own(
+        first, until = await self._archive.with_local_store(
             lambda local_store: (local_store.first_tick() or 0, local_store.until_tick())
         )
         kept_until = self._kept_until.get(replica.meta.id, -1)
@@ -107,7 +107,7 @@ class HistoryAgent:
                     break
                 if span not in extracts:
                     extracts.clear()
-                    extracts[span] = await self._archive.with_own(partial(_summary, span))
+                    extracts[span] = await self._archive.with_local_store(partial(_summary, span))
                 request.extract.CopyFrom(extracts[span])
             # Get the stub only now: a channel may be closed during any wait.
             stub = self._peers.host(replica.meta.id, replica.address, replica.api_port)

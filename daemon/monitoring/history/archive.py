@@ -48,7 +48,7 @@ class Archive:
         for store in (self._local_store, *(self._summaries or {}).values()):
             store.close()
 
-    async def with_own(self, work: Callable[[HistoryStore], T]) -> T:
+    async def with_local_store(self, work: Callable[[HistoryStore], T]) -> T:
         return await self._in_thread(lambda: work(self._local_store))
 
     async def write(self, span: Span, lines: Lines) -> None:

@@ -164,7 +164,7 @@ class _Gathering:
         if span != self._span:
             raise ValueError("another span")
         for key, line in lines.items():
-            if not self._query.takes(key):
+            if not self._query.matches(key):
                 continue
             if key not in self._lines and len(self._lines) >= self._query.lines_max:
                 self._truncated = True

@@ -96,7 +96,7 @@ class HistoryQuery:
                     return Span(span.start, width, cells)
         return span
 
-    def takes(self, key: Key) -> bool:
+    def matches(self, key: Key) -> bool:
         owner = self.owners.get(key.owner_id)
         return key.kind == self.kind and owner is not None and (not owner.parts or key.part in owner.parts)
 

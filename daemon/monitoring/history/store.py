@@ -81,7 +81,7 @@ class LineFilter:
     lines_max: int = LINES_MAX
     until_tick: int = 0
 
-    def takes(self, key: Key) -> bool:
+    def matches(self, key: Key) -> bool:
         return (
             self.kind in (None, key.kind)
             and (not self.owner_ids or key.owner_id in self.owner_ids)
@@ -191,7 +191,7 @@ class HistoryStore:
         coarse = self.layout.coarse
         keys = "SELECT DISTINCT kind, owner, part FROM lines WHERE width = ? AND start >= ? AND start < ?"
         stored = self._select(keys, coarse.width, coarse.period(span.start).start, span.end)
-        return any(map(line_filter.takes, self._open_lines)) or any(line_filter.takes(Key(*row)) for row in stored)
+        return any(map(line_filter.matches, self._open_lines)) or any(line_filter.matches(Key(*row)) for row in stored)
 
     def _pieces(self, span: Span, until: int, line_filter: LineFilter) -> Iterator[tuple[Key, Line]]:
         """Yields pieces of lines that cover each moment once, from the fine tier where it is needed and available."""
@@ -212,7 +212,7 @@ class HistoryStore:
             lines = dict(self._stored(period, line_filter))
             if period == self._period:
                 for key, line in self._open_lines.items():
-                    if line_filter.takes(key):
+                    if line_filter.matches(key):
                         newer = {
                             metric: series
                             for metric, series in line.items()
@@ -245,7 +245,7 @@ class HistoryStore:
                 query = f"{query} AND owner = ?"
                 values = [*values, *line_filter.owner_ids]
         for kind, owner_id, part, packed in self._select(query, *values):
-            if line_filter.takes(key := Key(kind, owner_id, part)):
+            if line_filter.matches(key := Key(kind, owner_id, part)):
                 yield key, _unpacked(packed, period, line_filter.metrics)
 
     # ---- the file ------------------------------------------------------------------------------------

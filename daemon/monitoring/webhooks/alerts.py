@@ -12,8 +12,8 @@ import trio
 from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop, changes_to
 from daemon.monitoring.webhooks.alerts_plan import due_messages, plan_delivered, plan_notices
-from daemon.monitoring.webhooks.answer import DeliveryResult
 from daemon.monitoring.webhooks.delivery import deliver, record_outcome, webhook_loop
+from daemon.monitoring.webhooks.delivery_result import DeliveryResult
 from daemon.monitoring.webhooks.formats import ALERTMANAGER_REPEAT_S
 from daemon.monitoring.webhooks.message import Message
 from daemon.node.errors import Refused
@@ -83,11 +83,11 @@ class AlertSender:
         context = self._context
         tried_alert_ids = set[str]()
         failures = list[DeliveryResult]()
-        while len(failures) < REFUSALS_MAX and not any(failure.again for failure in failures):
+        while len(failures) < REFUSALS_MAX and not any(failure.may_retry for failure in failures):
             try:
                 store = await context.current_store()  # fails on a deposed leader, which must not send as well
             except Refused as refused:
-                return DeliveryResult(refused.message, again=True)
+                return DeliveryResult(refused.message, may_retry=True)
             pending = due_messages(store, webhook, clock.unix_ms(), repeat).messages
             message = next(
                 (
@@ -101,12 +101,12 @@ class AlertSender:
                 break
             tried_alert_ids.update(alert.meta.id for alert in message.alerts)
             result = await deliver(context, webhook, message)
-            if result.taken:
+            if result.accepted:
                 await self._record_delivery(webhook, message)
             else:
                 failures.append(result)
             await record_outcome(context, webhook, (failures[-1] if failures else result).problem)
-            await trio.sleep(0 if result.again else PACE_S)
+            await trio.sleep(0 if result.may_retry else PACE_S)
         return failures[-1] if failures else None
 
     async def _record_delivery(self, webhook: Webhook, message: Message) -> None:
@@ -125,7 +125,7 @@ class AlertSender:
             return {notice.meta.id for notice in self._context.store.table(Notice).by("webhook", webhook.meta.id)}
 
         known_ids = notices()
-        with trio.move_on_after(failure.wait_s(RETRY_WAITS_S if failure.again else REFUSED_WAITS_S, failures)):
+        with trio.move_on_after(failure.wait_s(RETRY_WAITS_S if failure.may_retry else REFUSED_WAITS_S, failures)):
             await trio.sleep(max(failure.retry_after_s, PACE_S))
             while notices() <= known_ids:
                 await self._changed.next.wait()

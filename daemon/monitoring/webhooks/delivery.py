@@ -19,7 +19,7 @@ import trio
 from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop, changes_to, for_each
 from daemon.monitoring.webhooks import http
-from daemon.monitoring.webhooks.answer import DeliveryResult
+from daemon.monitoring.webhooks.delivery_result import DeliveryResult
 from daemon.monitoring.webhooks.formats import Envelope, mail_text, request_for
 from daemon.monitoring.webhooks.message import Message, one_line
 from daemon.node.errors import Refused
@@ -50,7 +50,7 @@ async def deliver(context: VoterContext, webhook: Webhook, message: Message) -> 
     The result quotes no secret. For a tenant's webhook, it also quotes no response from a private network.
     """
     if is_rehearsal(context.store):
-        return DeliveryResult(HELD_BACK, again=True)
+        return DeliveryResult(HELD_BACK, may_retry=True)
     try:
         unsealed = {name: unseal_field(context.identity, webhook, name) for name in kind_of_message(Webhook).secret}
     except Refused as refused:
@@ -73,11 +73,11 @@ async def deliver(context: VoterContext, webhook: Webhook, message: Message) -> 
     else:
         result = await _request(message, envelope, unsealed["sealed_secret"], login, guard)
     if webhook.confined and not all(map(is_public, addresses)):
-        return replace(result, said="")
+        return replace(result, response_text="")
     path = urlsplit(url)._replace(scheme="", netloc="").geturl()
     keys = _KEY.findall(" ".join((path, template, *envelope.headers.values())))
     secrets = [path if len(path) > 1 else "", login, password.decode(errors="replace"), *keys]
-    return replace(result, said=_redact(secrets, result.said))
+    return replace(result, response_text=_redact(secrets, result.response_text))
 
 
 async def _request(message: Message, envelope: Envelope, secret: bytes, login: str, guard: Guard) -> DeliveryResult:

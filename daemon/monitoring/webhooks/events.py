@@ -104,7 +104,7 @@ class WebhookSender:
             result = await deliver(self._context, webhook, Message(events=events))
             await record_outcome(self._context, webhook, result.problem)
             store = self._context.store
-            if not result.again or is_rehearsal(store) or store.get(Webhook, webhook.meta.id) is None:
+            if not result.may_retry or is_rehearsal(store) or store.get(Webhook, webhook.meta.id) is None:
                 return
             await trio.sleep(max(wait_s, result.retry_after_s))
 

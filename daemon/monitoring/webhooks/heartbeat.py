@@ -7,8 +7,8 @@ import trio
 from daemon.leader.context import VoterContext
 from daemon.leader.loops import Loop
 from daemon.monitoring.webhooks.alerts_plan import why_no_heartbeat
-from daemon.monitoring.webhooks.answer import DeliveryResult
 from daemon.monitoring.webhooks.delivery import deliver, record_outcome, webhook_loop
+from daemon.monitoring.webhooks.delivery_result import DeliveryResult
 from daemon.monitoring.webhooks.message import Message
 from daemon.node.errors import Refused
 from proto.process import clock
@@ -33,18 +33,18 @@ class Heartbeats:
             result = await self._beat(webhook)
             if result.problem != webhook.problem:
                 await record_outcome(self._context, webhook, result.problem)
-            await trio.sleep_until(began_s + (result.wait_s([RETRY_S], 0) if result.again else interval_s))
+            await trio.sleep_until(began_s + (result.wait_s([RETRY_S], 0) if result.may_retry else interval_s))
 
     async def _beat(self, webhook: Webhook) -> DeliveryResult:
         try:
             store = await self._context.current_store()  # fails unless a majority confirms the leader
             failing = self._context.leading().failing
         except Refused as refused:
-            return DeliveryResult(refused.message, again=True)
+            return DeliveryResult(refused.message, may_retry=True)
         now_unix_ms = clock.unix_ms()
         for name, failure in failing.items():  # a failing loop may be the one that would raise an alert
             if now_unix_ms - failure.since_unix_ms >= FAILING_MS_MAX:
-                return DeliveryResult(f"held back while the leader's loop {name!r} fails", again=True)
+                return DeliveryResult(f"held back while the leader's loop {name!r} fails", may_retry=True)
         if reason := why_no_heartbeat(store, webhook, now_unix_ms):
-            return DeliveryResult(reason, again=True)
+            return DeliveryResult(reason, may_retry=True)
         return await deliver(self._context, webhook, Message())

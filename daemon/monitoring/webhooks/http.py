@@ -10,7 +10,7 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from daemon.monitoring.webhooks.answer import DeliveryResult
+from daemon.monitoring.webhooks.delivery_result import DeliveryResult
 from daemon.node import http_client
 from daemon.node.outgoing import AddressRefused, Guard
 from proto.process import clock
@@ -59,11 +59,13 @@ async def post(
     except http_client.BadUrl as error:
         return DeliveryResult(f"{error}; create the webhook again")
     except (AddressRefused, http_client.NoResponse) as error:
-        return DeliveryResult(str(error), again=isinstance(error, http_client.NoResponse))
+        return DeliveryResult(str(error), may_retry=isinstance(error, http_client.NoResponse))
     is_retryable = response.status in (408, 429) or response.status >= 500
     text = response.body.decode(errors="replace")
     wait_s = retry_after_s(response.retry_after, text, clock.unix_ms()) if is_retryable else 0.0
-    return DeliveryResult(response.problem, is_retryable, wait_s, status=f"status {response.status}", said=text)
+    return DeliveryResult(
+        response.problem, is_retryable, wait_s, status=f"status {response.status}", response_text=text
+    )
 
 
 def retry_after_s(header: str, body: str, now_unix_ms: int) -> float:

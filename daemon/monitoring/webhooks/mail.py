@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 
 import trio
 
-from daemon.monitoring.webhooks.answer import DeliveryResult
+from daemon.monitoring.webhooks.delivery_result import DeliveryResult
 from daemon.node.outgoing import CONNECT_S_MAX, AddressRefused, Guard, addresses_of, describe_failure, trust
 from spec.webhooks import IMPLICIT_TLS, PLAIN_SMTP, STARTTLS, port_of
 
@@ -80,9 +80,9 @@ async def send(server: Server, mail: Mail, guard: Guard) -> DeliveryResult:
     except AddressRefused as error:
         return DeliveryResult(str(error))
     except (trio.TooSlowError, TimeoutError):
-        return DeliveryResult(f"{host} does not answer within {TRY_S_MAX:.0f} s", again=True)
+        return DeliveryResult(f"{host} does not answer within {TRY_S_MAX:.0f} s", may_retry=True)
     except (OSError, UnicodeError) as error:
-        return DeliveryResult(describe_failure(host, error), again=True)
+        return DeliveryResult(describe_failure(host, error), may_retry=True)
 
 
 async def _connect(addresses: Sequence[str], port: int) -> trio.socket.SocketType:
@@ -162,7 +162,7 @@ def _declined_result(host: str, step: str, code: int, reply_text: bytes | str, p
     text = reply_text if isinstance(reply_text, str) else reply_text.decode(errors="replace")
     problem = f"{host} refuses {step} with status {code}" if code > 0 else f"{host} does not speak SMTP"
     return DeliveryResult(
-        problem, again=400 <= code < 500 and not partly, partly=partly, status=f"status {code}", said=text
+        problem, may_retry=400 <= code < 500 and not partly, partly=partly, status=f"status {code}", response_text=text
     )
 
 
@@ -200,4 +200,4 @@ def _submit(session: _Session, host: str, mail: Mail) -> DeliveryResult:
         session.quit()
     if declined:
         return _declined_result(host, ", ".join(declined), *min(declined.values()), partly=True)
-    return DeliveryResult(status=f"status {code}", said=reply_text.decode(errors="replace"))
+    return DeliveryResult(status=f"status {code}", response_text=reply_text.decode(errors="replace"))

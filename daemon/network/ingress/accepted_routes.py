@@ -7,8 +7,8 @@ import threading
 from collections import OrderedDict
 from collections.abc import Iterable, Mapping, Sequence
 
+from net.proxy.identity_headers import identity_headers_of
 from net.proxy.model import ProxySettings, full_name
-from net.proxy.vouched import vouched_by
 from proto.http_pb2 import Http, Route
 from proto.objects_pb2 import Frontend
 from spec.http.files import proxy_files
@@ -66,7 +66,9 @@ def digests_of(
     if any(route.underscore_headers for _, route in routes):
         # A route that allows underscores in header names has a filter with a pattern. The pattern covers the headers
         # that other routes' authentication sets, so it can grow too large because of those routes.
-        dependent = [index for index, (_, route) in enumerate(routes) if route.underscore_headers or vouched_by(route)]
+        dependent = [
+            index for index, (_, route) in enumerate(routes) if route.underscore_headers or identity_headers_of(route)
+        ]
         combined = _digest(*(digests[index] for index in dependent))
         for index in dependent:
             digests[index] = _digest(digests[index], combined)

@@ -203,7 +203,7 @@ class ProxyAgent:
         self._reports.proxy(revision if desired is not None else None)
         self._reconciled.set()
         with contextlib.suppress(NetworkError, OSError):
-            await self.traffic.sample(self._proxy.counting() if self._proxy is not None else None)
+            await self.traffic.sample(self._proxy.main_envoy() if self._proxy is not None else None)
         return desired is not None or bool(error)
 
     async def _apply(self, desired: DesiredProxy | None, retry: bool) -> None:

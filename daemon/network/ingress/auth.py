@@ -16,7 +16,7 @@ from proto.key_sets_pb2 import KeySet
 from proto.rules.levels import MONITORING_LEVEL
 from raft.store import Store
 from raft.view import unfiltered
-from spec.http.auth import REFRESH_MS, key_set_name, newer_auth
+from spec.http.auth import REFRESH_MS, auth_needing_newer_build, key_set_name
 from spec.http.files import ContentOf
 from spec.webhooks import address_problem
 
@@ -35,7 +35,7 @@ def check_auth(store: Store, tenant: str, app: str, http_by_service: Mapping[str
     store = unfiltered(store)
     names = set()
     for route in (route for http in http_by_service.values() for route in http.routes):
-        if new_settings := newer_auth(route, content_of):
+        if new_settings := auth_needing_newer_build(route, content_of):
             require_level(store, MONITORING_LEVEL, new_settings)
         if route.jwt_auth.url:
             names.add(key_set_name(route.jwt_auth))

@@ -9,7 +9,7 @@ from daemon.network.ingress.auth import key_set_problem
 from daemon.network.ingress.route_names import RouteNames
 from daemon.state.endpoints import endpoint_of, frontend_of
 from daemon.state.transitions import as_published
-from net.proxy.table import Entry, certified_as, route_table, tls_of, withheld_names
+from net.proxy.table import RouteEntry, certified_as, route_table, tls_of, withheld_names
 from net.proxy.web_page import WEB_PAGE, page_endpoints, page_frontends
 from proto import http_pb2 as http
 from proto import objects_pb2 as objects
@@ -70,7 +70,7 @@ def is_served_by_others(store: Store, host: str) -> bool:
     return apparent_match != next(name for name in names if name in table or name in withheld)
 
 
-def _table(store: Store) -> dict[str, list[Entry]]:
+def _table(store: Store) -> dict[str, list[RouteEntry]]:
     routed = (
         frontend_of(store, service)
         for service in store.table(objects.Service)
@@ -82,7 +82,7 @@ def _table(store: Store) -> dict[str, list[Entry]]:
     )
 
 
-def _backends(store: Store, entry: Entry) -> list[http.BackendView]:
+def _backends(store: Store, entry: RouteEntry) -> list[http.BackendView]:
     route = entry.route
     views = []
     if entry.service.service_id == WEB_PAGE:

@@ -12,7 +12,7 @@ from proto.rules.addresses import parse_address, parse_network
 from proto.rules.container_rules import runtime_problem
 from proto.rules.device_rules import is_kind, split_name
 from proto.rules.join_addresses import entries_error
-from proto.rules.paths import AUTOMATIC, read_public_place
+from proto.rules.paths import AUTOMATIC, parse_public_endpoint
 from spec.volumes.storage import DEFAULT_POOL, POOL_NAME
 
 CHECK = "check"  # key of the check in a dataclass field's metadata
@@ -51,7 +51,7 @@ def public_address_error(text: str) -> str | None:
     if text == AUTOMATIC:
         return None
     try:
-        address, _ = read_public_place(text)
+        address, _ = parse_public_endpoint(text)
     except ValueError:
         return f"{text!r} is not an IP address, with or without a port, such as 203.0.113.7 or 203.0.113.7:51900"
     value = parse_address(address)
@@ -150,7 +150,7 @@ address_or_empty = _as_metadata(lambda text: address_error(text) if text else No
 unicast_address_or_empty = _as_metadata(lambda text: unicast_address_error(text) if text else None)
 public_address_or_empty = _as_metadata(lambda text: public_address_error(text) if text else None)
 node_name_or_empty = _as_metadata(lambda text: node_name_error(text) if text else None)
-either = _as_metadata(lambda _value: None)  # accepts any value of the field's type
+any_value = _as_metadata(lambda _value: None)  # accepts any value of the field's type
 port = between(1, 65_535)
 absolute_path = _as_metadata(_absolute)
 absolute_path_or_empty = _as_metadata(lambda text: _absolute(text) if text else None)

@@ -75,7 +75,7 @@ class JoinConfig:
     labels: tuple[str, ...] = _setting(
         (), check.own_labels, "labels that this host has when it joins or creates a cluster, as `NAME=VALUE`"
     )
-    announce: bool = _setting(False, check.either, "on a voter, answer hosts that use `lan`; opens 5353/udp (mDNS)")
+    announce: bool = _setting(False, check.any_value, "on a voter, answer hosts that use `lan`; opens 5353/udp (mDNS)")
 
 
 @dataclass(frozen=True)
@@ -85,7 +85,7 @@ class MetricsConfig:
         7446, check.between(0, 65_535), "port for [metrics](metrics.md) and service discovery; 0: none"
     )
     open_to_tasks: bool = _setting(
-        False, check.either, "let tasks, such as a Prometheus in the cluster, reach that port"
+        False, check.any_value, "let tasks, such as a Prometheus in the cluster, reach that port"
     )
 
 
@@ -120,10 +120,10 @@ class NetworkConfig:
     )
     interface_prefix: str = _setting("fw", check.interface_prefix, "prefix of Fairway's network interfaces")
     host_network_allowed: bool = _setting(
-        False, check.either, "allow `network_mode: host` on this host, like [`fairway allow`](permissions.md)"
+        False, check.any_value, "allow `network_mode: host` on this host, like [`fairway allow`](permissions.md)"
     )
     metadata_service_allowed: bool = _setting(
-        False, check.either, "allow tasks to use the [cloud metadata service](networking.md#cloud-metadata-service)"
+        False, check.any_value, "allow tasks to use the [cloud metadata service](networking.md#cloud-metadata-service)"
     )
 
 
@@ -131,7 +131,7 @@ class NetworkConfig:
 class ProxyConfig:
     listen_address: str = _setting("::", check.address, "address for [ingress](ingress.md) on ports 80 and 443")
     proxy_protocol: bool = _setting(
-        False, check.either, "require the PROXY protocol (1 or 2) on these ports; turns HTTP/3 off"
+        False, check.any_value, "require the PROXY protocol (1 or 2) on these ports; turns HTTP/3 off"
     )
     trusted_hops: int = _setting(
         0, check.between(0, 10), "HTTP proxies in front whose `X-Forwarded-For` and `X-Forwarded-Proto` count"
@@ -186,7 +186,7 @@ class ProxyConfig:
 class PoolConfig:
     name: str = field(metadata=check.pool_name)
     path: Path = field(metadata=check.absolute_path)
-    classes: tuple[str, ...] = field(default=(), metadata=check.either)
+    classes: tuple[str, ...] = field(default=(), metadata=check.any_value)
     size_bytes: int = field(default=0, metadata=check.between(0, 1 << 60))
 
 
@@ -208,7 +208,7 @@ class StorageConfig:
         (), check.absolute_paths, "host folders that tasks may mount, in addition to [permissions](permissions.md)"
     )
     pools: tuple[PoolConfig, ...] = _setting((), check.pools, "further [disk pools](storage.md#disk-pools)")
-    csi: tuple[CsiConfig, ...] = _setting((), check.either, "[CSI drivers](csi.md) of this host")
+    csi: tuple[CsiConfig, ...] = _setting((), check.any_value, "[CSI drivers](csi.md) of this host")
     watchdog: str = _setting(
         "",
         check.absolute_path_or_empty,
@@ -262,7 +262,7 @@ class ResourcesConfig:
 
 @dataclass(frozen=True)
 class ZoneTimingConfig:
-    name: str = field(metadata=check.either)
+    name: str = field(metadata=check.any_value)
     host_down_ms: int = field(metadata=check.between(500, 86_400_000))
 
 
@@ -283,7 +283,7 @@ class TimingConfig:
         "gets no new ones",
     )
     zones: tuple[ZoneTimingConfig, ...] = _setting(
-        (), check.either, "a longer `host_down_ms` [for the hosts of a zone](sites.md#a-site-that-is-cut-off)"
+        (), check.any_value, "a longer `host_down_ms` [for the hosts of a zone](sites.md#a-site-that-is-cut-off)"
     )
     host_return_s: int = _setting(
         60,
@@ -329,7 +329,7 @@ class BackupConfig:
     passphrase_file: str = _setting(
         "", check.absolute_path_or_empty, "file whose first line is the passphrase; readable only by root"
     )
-    encrypt: bool = _setting(False, check.either, "encrypt the whole file with the passphrase")
+    encrypt: bool = _setting(False, check.any_value, "encrypt the whole file with the passphrase")
 
 
 @dataclass(frozen=True)

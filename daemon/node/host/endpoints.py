@@ -20,8 +20,8 @@ class Endpoints:
     """
 
     def __init__(self) -> None:
-        self.told: dict[str, HostItem] = {}  # by key, as the leader sent them
-        self.shown: dict[str, HostItem] = {}  # the same, with the readiness that holds on this host
+        self.received: dict[str, HostItem] = {}  # by key, as the leader sent them
+        self.effective: dict[str, HostItem] = {}  # the same, with the readiness that holds on this host
         self.is_ready: Callable[[Endpoint], bool] | None = None  # overrides the leader's readiness
         self._keys_by_service: dict[str, set[str]] = {}  # by service id
         self._unreachable: set[str] = set()  # the keys of the endpoints on unreachable hosts
@@ -30,7 +30,7 @@ class Endpoints:
 
     def put(self, item: HostItem) -> None:
         self._forget(item.key)
-        self.told[item.key] = self.shown[item.key] = item
+        self.received[item.key] = self.effective[item.key] = item
         self._keys_by_service.setdefault(item.endpoint.service_id, set()).add(item.key)
         if item.endpoint.unreachable:
             self._unreachable.add(item.key)
@@ -39,8 +39,8 @@ class Endpoints:
 
     def remove(self, key: str) -> None:
         self._forget(key)
-        self.told.pop(key, None)
-        self.shown.pop(key, None)
+        self.received.pop(key, None)
+        self.effective.pop(key, None)
 
     def override(self, is_ready: Callable[[Endpoint], bool] | None) -> None:
         if self.is_ready is not None:
@@ -52,7 +52,7 @@ class Endpoints:
         preferred = local_keys if any(map(self._is_reported_ready, local_keys & self._unreachable)) else set()
         derive_all = self.is_ready is not None or bool(preferred) != bool(self._preferred)
         self._stale_service_ids.update(
-            self.told[key].endpoint.service_id for key in preferred ^ self._preferred if key in self.told
+            self.received[key].endpoint.service_id for key in preferred ^ self._preferred if key in self.received
         )
         service_ids = self._keys_by_service if derive_all else self._stale_service_ids
         self._stale_service_ids = set()
@@ -63,19 +63,19 @@ class Endpoints:
         keys = self._keys_by_service.get(service_id, set())
         ready_keys = set(filter(self._is_reported_ready, keys))
         usable = (ready_keys & self._preferred if self._preferred else ready_keys - self._unreachable) or ready_keys
-        changed = [key for key in keys if self.shown[key].endpoint.ready != (key in usable)]
+        changed = [key for key in keys if self.effective[key].endpoint.ready != (key in usable)]
         for key in changed:
-            self.shown[key] = HostItem(key=key, endpoint=self.told[key].endpoint)
-            self.shown[key].endpoint.ready = key in usable
-            self.shown[key].endpoint.suspended &= key not in usable
+            self.effective[key] = HostItem(key=key, endpoint=self.received[key].endpoint)
+            self.effective[key].endpoint.ready = key in usable
+            self.effective[key].endpoint.suspended &= key not in usable
         return changed
 
     def _is_reported_ready(self, key: str) -> bool:
-        endpoint = self.told[key].endpoint
+        endpoint = self.received[key].endpoint
         return endpoint.ready if self.is_ready is None else self.is_ready(endpoint)
 
     def _forget(self, key: str) -> None:
-        if (item := self.told.get(key)) is None:
+        if (item := self.received.get(key)) is None:
             return
         service_id = item.endpoint.service_id
         if self._unreachable:

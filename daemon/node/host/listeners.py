@@ -24,7 +24,7 @@ class HostListeners:
     def scan(self) -> frozenset[Listener]:
         """Returns the sockets that are listening now."""
         ports = HostPorts()
-        ports.look()
+        ports.scan()
         return ports.listeners
 
     def describe(self, listeners: Iterable[Listener], own_addresses: Iterable[str] = ()) -> list[objects.HostListener]:

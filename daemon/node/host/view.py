@@ -37,7 +37,7 @@ class HostView:
         self.position = 0  # counts all changes, as a cursor for `changed_since`
         self._changed_keys: deque[str] = deque(maxlen=CHANGED_KEYS_MAX)  # changed keys, the latest last
         self._endpoints = Endpoints()
-        self._items: dict[str, dict[str, HostItem]] = {"endpoint": self._endpoints.shown}  # kind -> key -> item
+        self._items: dict[str, dict[str, HostItem]] = {"endpoint": self._endpoints.effective}  # kind -> key -> item
         self._by_app: dict[tuple[str, str], list[Frontend]] = {}
         self._by_app_version = -1
         self._versions: dict[str, int] = {}  # kind -> number of its changes
@@ -120,7 +120,7 @@ class HostView:
         tasks = {task.meta.id for task in self.tasks}
         for task_id in tasks:
             key = f"endpoint/{task_id}"
-            item = self._endpoints.told.get(key)
+            item = self._endpoints.received.get(key)
             if item is not None and item.endpoint.ready:
                 self._withdrawn_at.pop(task_id, None)
             elif changed_keys is None or key in changed_keys or task_id not in self._withdrawn_at:
@@ -258,7 +258,7 @@ class HostView:
 
     def to_state(self) -> HostState:
         """Returns the view as one complete state, with the endpoints as the leader sent them."""
-        put = (self._endpoints.told.get(key, item) for items in self._items.values() for key, item in items.items())
+        put = (self._endpoints.received.get(key, item) for items in self._items.values() for key, item in items.items())
         return HostState(
             complete=True, revision=self.revision, put=put, names_logs=self.names_logs, digests=self.digests
         )

@@ -8,14 +8,14 @@ import trio
 
 FIRST_S = 3.0  # after startup, whose imports and first plans free the most memory
 EVERY_S = 60.0
-HEAPS_MAX = 2
+ARENAS_MAX = 2
 _M_ARENA_MAX = -8  # malloc.h
 
 
 def limit_arenas() -> None:
     """Limits malloc arenas, so that threads reuse each other's freed memory. Call it before threads start."""
     if (configure := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
-        configure(_M_ARENA_MAX, HEAPS_MAX)
+        configure(_M_ARENA_MAX, ARENAS_MAX)
 
 
 async def trim_periodically() -> None:

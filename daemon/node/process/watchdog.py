@@ -18,7 +18,7 @@ from daemon.node.process.systemd import notify
 
 logger = logging.getLogger(__name__)
 
-ROUND_S_MAX = 180.0  # the time limit of one iteration; longer than any call that an iteration waits for
+ITERATION_S_MAX = 180.0  # the time limit of one iteration; longer than any call that an iteration waits for
 FEEDS_PER_LIMIT = 6  # notifications within one watchdog timeout
 
 _iterations: dict[object, tuple[str, float]] = {}  # running iterations, one per loop: name and start time
@@ -44,9 +44,11 @@ async def feed(consensus_stalled_s: Callable[[], float]) -> None:
     faulthandler.enable()  # systemd's SIGABRT then leaves the stack of every thread in the journal
     while True:
         ages_s = [(name, trio.current_time() - began_s) for name, began_s in _iterations.values()]
-        stuck = [name for name, age_s in (*ages_s, ("consensus", consensus_stalled_s())) if age_s > ROUND_S_MAX]
+        stuck = [name for name, age_s in (*ages_s, ("consensus", consensus_stalled_s())) if age_s > ITERATION_S_MAX]
         if stuck:
-            logger.critical("stuck for more than %g s: %s; systemd restarts fairwayd", ROUND_S_MAX, ", ".join(stuck))
+            logger.critical(
+                "stuck for more than %g s: %s; systemd restarts fairwayd", ITERATION_S_MAX, ", ".join(stuck)
+            )
         else:
             notify("WATCHDOG=1")
         await trio.sleep(int(limit_us) / 1e6 / FEEDS_PER_LIMIT)

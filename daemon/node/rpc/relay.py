@@ -9,7 +9,7 @@ import trio
 
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.service import HOST, Method, Receive, Send
-from proto.process.grpc_trio import call, patient
+from proto.process.grpc_trio import call, with_server_status
 
 GONE = "the other host no longer answers"
 _STREAM = {False: "unary", True: "stream"}
@@ -46,7 +46,7 @@ async def relay(
             request_serializer=lambda message: message.SerializeToString(),
             response_deserializer=method.reply_class.FromString,
         )
-        call_object: Any = patient(make(**options)) if client_streaming else make(request, **options)
+        call_object: Any = with_server_status(make(**options)) if client_streaming else make(request, **options)
     except grpc.aio.UsageError as error:  # the channel to a host is closed when that host is removed
         raise Refused(GONE, Kind.UNAVAILABLE) from error
     reply = None

@@ -12,7 +12,7 @@ from daemon.access.call import Call
 from daemon.leader.context import VoterContext
 from daemon.node.errors import Kind, Refused
 from daemon.node.rpc.service import Send
-from daemon.operations.chaos.plan import choose, over_budget, standing_without
+from daemon.operations.chaos.plan import budget_status_without, choose, over_budget
 from daemon.state.lookup import find_service
 from daemon.state.tenants import isolated_tenant
 from proto import objects_pb2 as objects
@@ -59,7 +59,7 @@ class _Experiment:
         self._not_serving_ids: set[str] = set()  # killed or partitioned tasks, whose status may still say ready
         self._failure = ""
         self._began_s = trio.current_time()
-        ready = standing_without(context.store, service, ()).available
+        ready = budget_status_without(context.store, service, ()).available
         name = f"{service.app}/{service.meta.name}"
         self._report = ChaosReport(service=name, fault=request.fault, ready_before=ready, ready_min=ready, ready=ready)
 
@@ -101,7 +101,7 @@ class _Experiment:
         if report.ready < report.ready_before:
             report.degraded_ms += elapsed_ms - report.elapsed_ms
         report.elapsed_ms = elapsed_ms
-        report.ready = standing_without(self._context.store, self._service, self._not_serving_ids).available
+        report.ready = budget_status_without(self._context.store, self._service, self._not_serving_ids).available
         report.ready_min = min(report.ready_min, report.ready)
 
     def _abort_reason(self) -> str:

@@ -84,7 +84,7 @@ def _why_unbounded(tasks: Collection[objects.Task], fault: TaskFault) -> str:
     return ""
 
 
-def standing_without(store: Store, service: objects.Service, task_ids: Collection[str]) -> BudgetStatus:
+def budget_status_without(store: Store, service: objects.Service, task_ids: Collection[str]) -> BudgetStatus:
     """Returns the service's availability as if these tasks were not ready."""
     tasks = list(store.table(objects.Task).by("service", service.meta.id))
     for index, task in enumerate(tasks):
@@ -97,7 +97,7 @@ def standing_without(store: Store, service: objects.Service, task_ids: Collectio
 
 def over_budget(store: Store, service: objects.Service, task_ids: Collection[str]) -> str:
     """Returns why the service cannot spare these tasks, or "" if it can."""
-    status = standing_without(store, service, task_ids)
+    status = budget_status_without(store, service, task_ids)
     if status.room >= 0:
         return ""
     return (

@@ -18,7 +18,7 @@ class Obstacle:
     `message` is for the operator, and `permanent` means that waiting does not help.
     """
 
-    words: str
+    message: str
     permanent: bool = False
 
 

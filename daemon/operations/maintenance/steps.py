@@ -213,10 +213,10 @@ class HostStepper:
         worst = max(obstacles, key=lambda obstacle: obstacle.permanent, default=None)
         if worst is None or (self.others and waits_for_others):  # the obstacle may go when the others return
             host.blocked_since_unix_ms = 0
-            return Outcome(worst.words) if worst is not None else None
+            return Outcome(worst.message) if worst is not None else None
         host.blocked_since_unix_ms = host.blocked_since_unix_ms or now
         is_late = now - host.blocked_since_unix_ms >= min(BLOCKED_MS_MAX, self.run.spec.deadline_ms or DEADLINE_MS)
-        return Outcome(worst.words, failed=worst.permanent or is_late)
+        return Outcome(worst.message, failed=worst.permanent or is_late)
 
     # ---- the steps: each returns None when it has succeeded ------------------------------------------
 

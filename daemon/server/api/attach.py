@@ -66,7 +66,7 @@ async def serve_attach(
 async def serve_observer(runtime: Runtime, start: ExecStart, receive: Receive, send: Send) -> None:
     """Attaches to a running task, which continues when the caller leaves. Its stdin stays open for other clients."""
     try:
-        session = runtime.attach(start.task_id, visiting=True)
+        session = runtime.attach(start.task_id, observer=True)
     except NotFound as error:
         raise Refused("the task is no longer running on its host", Kind.NOT_FOUND) from error
 

@@ -1,6 +1,6 @@
 """Relays task logs from their hosts to an operator: existing lines in time order, then new ones as they arrive.
 
-A `LogPlace` is the position up to which a task's log was relayed. The `Meter` applies the caller's rate limits.
+A `LogPosition` is the position up to which a task's log was relayed. The `Meter` applies the caller's rate limits.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from proto import objects_pb2 as objects
 from proto.process import clock
 from proto.process.grpc_trio import call
 from proto.rules import log_search
-from proto.rules.log_place import LogPlace
+from proto.rules.log_position import LogPosition
 from raft.store import Store
 
 logger = logging.getLogger(__name__)
@@ -55,7 +55,7 @@ class LogRelay:
         self._request = request
         self._send = send
         self._lock = trio.Lock()
-        self._positions: dict[str, LogPlace] = {}  # by task: where following resumes after the merge
+        self._positions: dict[str, LogPosition] = {}  # by task: where following resumes after the merge
         self._search: log_search.Search | None = None
         self._scanned_ns: dict[str, int] = {}  # by task
         self._missing_logs: list[objects.Task] = []  # ended tasks whose logs are gone
@@ -69,7 +69,7 @@ class LogRelay:
         targets = [_target(self._store, name) for name in names]
         matches = self._find_tasks(targets)
         tasks = matches[-TASKS_MAX:]
-        if log_search.is_asked(self._request.search):
+        if log_search.has_search_options(self._request.search):
             self._search = await _compile_search(self._request)
             if len(matches) > TASKS_MAX:
                 message = f"only the newest {TASKS_MAX} of {len(matches)} tasks are searched; name fewer services"
@@ -155,7 +155,7 @@ class LogRelay:
         await self._send(chunk)
 
     def _record_position(self, chunk: host.LogChunk) -> None:
-        position = self._positions.setdefault(chunk.task_id, LogPlace(of_tail=self._request.tail_lines > 0))
+        position = self._positions.setdefault(chunk.task_id, LogPosition(of_tail=self._request.tail_lines > 0))
         for line in chunk.lines:
             if line.unix_ns:
                 position.is_new(line)
@@ -168,7 +168,7 @@ class LogRelay:
     async def _relay_log(self, task: objects.Task, tail_lines: int, forward_to: SendChunk, *, follow: bool) -> None:
         """Relays one task's log until it ends. When following, reconnects after restarts of its host's daemon."""
         request = self._request
-        position = self._positions.pop(task.meta.id, None) or LogPlace(of_tail=tail_lines > 0)
+        position = self._positions.pop(task.meta.id, None) or LogPosition(of_tail=tail_lines > 0)
         host_request = host.ReadLogRequest(
             task_id=task.meta.id,
             follow=follow,
@@ -207,9 +207,9 @@ class LogRelay:
             outage_s += FOLLOW_POLL_S
             self._resume(host_request, position)
 
-    def _resume(self, host_request: host.ReadLogRequest, position: LogPlace) -> None:
+    def _resume(self, host_request: host.ReadLogRequest, position: LogPosition) -> None:
         """Updates the request to resume after `position`, if anything was read or searched before."""
-        read_unix_ms = position.begin_again()
+        read_unix_ms = position.prepare_resume()
         if read_unix_ms is None and (scanned_ns := self._scanned_ns.get(host_request.task_id)):
             # If only the last lines were requested, skip that millisecond: it may have lines from before them.
             read_unix_ms = scanned_ns // 1_000_000 + (self._request.tail_lines >= 0)
@@ -231,7 +231,7 @@ class LogRelay:
         return refused.kind is Kind.NOT_FOUND or self._store.get(objects.Node, task.node_id) is None
 
     async def _read(
-        self, task: objects.Task, host_request: host.ReadLogRequest, position: LogPlace, forward_to: SendChunk
+        self, task: objects.Task, host_request: host.ReadLogRequest, position: LogPosition, forward_to: SendChunk
     ) -> tuple[Refused | None, bool]:
         """Relays one ReadLog call. Returns the error that cut it short, if any, and whether the host answered."""
         host_answered = False

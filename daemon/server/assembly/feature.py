@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from daemon.access.dispatch import Around
+from daemon.access.dispatch import Interceptor
 from daemon.access.exchange import Exchange
 from daemon.leader.leadership import TermLoops
 from daemon.node.metrics import Collector
@@ -20,10 +20,10 @@ class Feature:
     # By name. These are restarted after an error.
     background_loops: Mapping[str, Callable[[], Awaitable[None]]] = field(default_factory=dict)
     leader_loops: TermLoops = lambda _: ()  # run while this host leads
-    followers: Sequence[Callable[[], None]] = ()  # called whenever the host's local copy of the state changes
+    view_listeners: Sequence[Callable[[], None]] = ()  # called whenever the host's local copy of the state changes
     host_handlers: Sequence[object] = ()
     control_handlers: Sequence[object] = ()
-    interceptors: Sequence[Around] = ()  # of the control API; the first feature's is the outermost
+    interceptors: Sequence[Interceptor] = ()  # of the control API; the first feature's is the outermost
     # Handlers that exchange a credential for a certificate, by the kind of credential in ExchangeRequest.
     exchanges: Mapping[str, Exchange] = field(default_factory=dict)
     metrics: Sequence[Collector] = ()

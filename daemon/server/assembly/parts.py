@@ -119,7 +119,7 @@ class Parts:
         machine: Machine,
         identity: Identity,
         view: HostView,
-        places: VoterDirectory,
+        voter_directory: VoterDirectory,
         peers: Peers,
         voter: VoterContext | None,
         tunnel: TunnelAgent,
@@ -128,7 +128,7 @@ class Parts:
         self.machine = machine
         self.identity = identity
         self.view = view
-        self.places = places
+        self.voter_directory = voter_directory
         self.peers = peers
         self.voter = voter
         self.tunnel = tunnel
@@ -175,21 +175,23 @@ class Parts:
             reports,
             SavedView(config.host.state_folder, view_cipher(identity.key)),
             SavedTaskState(self.task_folders.notes),
-            places.own_address,
+            voter_directory.own_address,
             clock.unix_ms,
             config.timing.withdraw_wait_ms_max,
             self.contact,
             self.boot,
         )
-        self.link = link = LeaderLink(config, node_id, agent, peers, network.probes, places, voter, self.peer_addresses)
+        self.link = link = LeaderLink(
+            config, node_id, agent, peers, network.probes, voter_directory, voter, self.peer_addresses
+        )
         self.address_search = AddressSearch(
             identity,
             view,
             peers,
             voter,
-            lambda: (places.own_address(), config.api.port),
-            places.voters,
-            places.voter_found,
+            lambda: (voter_directory.own_address(), config.api.port),
+            voter_directory.voters,
+            voter_directory.voter_found,
             lambda: link.connection.connected,
         )
         self.roster_client = RosterClient(
@@ -206,7 +208,7 @@ class Parts:
         self.file_archives = FileArchives(images, runtime.images, config.host.state_folder / "incoming")
         self.voter_parts = self._build_voter_parts(voter, image_space) if voter is not None else None
 
-        self.subject = host_context = HostContext(
+        self.host_context = host_context = HostContext(
             identity,
             machine.system,
             runtime,
@@ -217,7 +219,7 @@ class Parts:
             self.voter_parts.backups if self.voter_parts is not None else None,
             voter.member if voter is not None else None,
             voter.leadership if voter is not None else None,
-            places.own_address,
+            voter_directory.own_address,
             lambda: link.connection.connected,
             lambda: self.usage.latest.volumes if self.usage.latest is not None else (),
             tunnel,
@@ -229,7 +231,7 @@ class Parts:
         )
         self.doctor = DoctorAgent(host_context, machine.sockets, reports, self.metrics, self.garbage.cleanup_advice)
 
-        sources = partial(secret_sources, voter, peers, link.leader, places.voters)
+        sources = partial(secret_sources, voter, peers, link.leader, voter_directory.voters)
         self.proxy = ProxyAgent(
             proxy_settings(config),
             node_id,
@@ -273,7 +275,7 @@ class Parts:
                 self.machine.secret_files(),
                 view,
                 self.peers,
-                self.places.voters,
+                self.voter_directory.voters,
                 read_files_locally,
                 self._secret_cache("tasks"),
             ),

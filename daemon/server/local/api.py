@@ -458,7 +458,7 @@ def _still_a_member(parts: Parts) -> Refused:
     """Returns the refusal for a restore that would discard a state in use."""
     membership = parts.identity.membership
     raft = parts.config.host.state_folder / "raft"
-    if parts.voter is not None and not parts.places.voters():
+    if parts.voter is not None and not parts.voter_directory.voters():
         advice = (
             f"To discard its present state, stop fairwayd, rename {raft}, start fairwayd and restore again; its "
             "volumes stay"
@@ -520,9 +520,9 @@ def _describe_member(reply: control.LocalStatusReply, parts: Parts) -> None:
     }
     reply.not_working.extend(part for part, is_healthy in health.items() if not is_healthy)
     problems = [reply.message, parts.link.connection.error, parts.runtime.error, parts.renewal.problem]
-    if not (parts.link.connection.connected or parts.link.connection.is_copy) and parts.places.voters():
+    if not (parts.link.connection.connected or parts.link.connection.is_copy) and parts.voter_directory.voters():
         problems.insert(2, "if the other hosts have new addresses, run `fairway reconnect ADDRESS...` here")
     problems.append(parts.agent.network_error())
-    if parts.subject.backups is not None:
-        problems.append(parts.subject.backups.problem)
+    if parts.host_context.backups is not None:
+        problems.append(parts.host_context.backups.problem)
     reply.message = "; ".join(problem for problem in problems if problem)

@@ -118,7 +118,7 @@ class LocalDisaster:
         if parts is not None:
             silent_voters = await require_no_other_state(parts, "restore")
             membership = parts.identity.membership
-            request.address = request.address or parts.places.own_address()
+            request.address = request.address or parts.voter_directory.own_address()
             former_node = await trio.to_thread.run_sync(
                 find_former_node, request, backup, membership.node_name, membership.cluster_id
             )

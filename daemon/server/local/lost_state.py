@@ -99,7 +99,9 @@ async def require_no_other_state(parts: Parts, action: str) -> list[str]:
             f"run `fairway raft recover` on {best}",
             Kind.NOT_POSSIBLE,
         )
-    return sorted(_name(parts, voter.node_id) for voter in parts.places.voters() if voter.node_id not in answers)
+    return sorted(
+        _name(parts, voter.node_id) for voter in parts.voter_directory.voters() if voter.node_id not in answers
+    )
 
 
 def silent_voters_warning(names: list[str]) -> str:
@@ -129,5 +131,5 @@ async def _ask_voters(parts: Parts) -> dict[str, RaftMember]:
             read = stub.ReadRaft(ReadRaftRequest(), timeout=CALL_S_MAX, wait_for_ready=True)
             answers[voter.node_id] = await call(read)  # type: ignore[arg-type]
 
-    await ask_each(parts.places.voters(), ask)
+    await ask_each(parts.voter_directory.voters(), ask)
     return answers

@@ -40,7 +40,7 @@ async def describe_outage(parts: Parts) -> Outage:
                 outage.silent_voters.append(names[voter.node_id])
 
     async with trio.open_nursery() as nursery:
-        for voter in parts.places.voters():
+        for voter in parts.voter_directory.voters():
             if voter.node_id in names:
                 nursery.start_soon(ask, voter)
     outage.silent_voters.sort()

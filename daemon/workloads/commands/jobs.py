@@ -20,7 +20,7 @@ from daemon.state.migrations import is_cancelled, is_migration
 from daemon.state.releases import is_released
 from daemon.state.services import ONCE_SUFFIX, has_own_volumes, is_job
 from daemon.state.tasks import ended, named_volumes, next_restart, succeeded, wanted
-from daemon.state.transitions import drop_kept_version, kept_version
+from daemon.state.transitions import drop_previous_job_version, previous_job_version
 from daemon.state.variables import owner_of_variables
 from daemon.state.volumes import spec_of_slot
 from proto import control_pb2 as control
@@ -78,7 +78,7 @@ def plan_trigger(draft: Draft, service: objects.Service) -> objects.Service:
     after = draft.edit(service)
     version = _version_to_run(draft, service, waits=bool(service.spec.depends_on))
     if version is service and not service.transition.retiring:
-        drop_kept_version(after)
+        drop_previous_job_version(after)
     begin_run(after, draft.now_unix_ms).generation = version.generation
     return after
 
@@ -101,7 +101,7 @@ def _version_to_run(draft: Draft, service: objects.Service, *, waits: bool = Fal
         {other.meta.name: other for other in app_services if is_released(other)}, draft.tasks_of
     )
     if (migrations or service.transition.retiring) and (
-        previous_version := kept_version(draft.store, service)
+        previous_version := previous_job_version(draft.store, service)
     ) is not None:
         return previous_version
     if migrations and not waits and (is_job(service.spec) or all_dependencies(service)):

@@ -28,7 +28,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.formats.shipped_files import is_project_files
 from proto.http_pb2 import Certificate
-from proto.rules.paths import public_place, zone_of
+from proto.rules.paths import public_endpoint, zone_of
 from raft.store import Store
 from spec.formatting import names_text
 from spec.volumes.trash import in_trash, is_evictable, is_named, whole_entry
@@ -56,7 +56,7 @@ def plan_update_node(draft: Draft, request: control.UpdateNodeRequest, actor: st
     if request.HasField("public_address"):
         rules.set_public_address(after, request.public_address)
     cluster = cluster_of(store)
-    if (zone_of(after), public_place(after)) != (zone_of(before), public_place(before)):
+    if (zone_of(after), public_endpoint(after)) != (zone_of(before), public_endpoint(before)):
         cluster = rules.with_node(store, cluster, after)
         if not request.force:
             rules.check_zone_change(store, before, after)
@@ -206,7 +206,7 @@ def _with_wait_for_restore(volume: objects.Volume) -> objects.Volume:
 
 def _taken_over(group: Group, volume: objects.Volume) -> bool:
     """Returns whether another host takes the volume over. Copies do not help tasks that are pinned to their host."""
-    return outlives_host(volume) and not (volume.copies and group.why_pinned(by_itself=False))
+    return outlives_host(volume) and not (volume.copies and group.why_pinned(automatic=False))
 
 
 def _check_removable(node: objects.Node, tasks: list[objects.Task], volumes: list[objects.Volume]) -> None:
@@ -245,7 +245,7 @@ def _check_none_set_aside(node: objects.Node, volumes: list[objects.Volume]) -> 
         )
 
 
-def unclaimed_data(store: Store, node: objects.Node) -> list[objects.Volume]:
+def unremoved_data(store: Store, node: objects.Node) -> list[objects.Volume]:
     """Returns the host's anonymous volumes and trash entries that nobody has asked to remove.
 
     If the host is down, only those that are known to hold data count.
@@ -266,7 +266,7 @@ def _check_no_unremoved_data(store: Store, node: objects.Node) -> None:
     def describe(volume: objects.Volume) -> str:
         return whole_entry(volume).origin + (f" (entry {volume.trash.id})" if in_trash(volume) else "")
 
-    if names := sorted(map(describe, unclaimed_data(store, node))):
+    if names := sorted(map(describe, unremoved_data(store, node))):
         raise Refused(
             f"{node.meta.name} holds data that nobody has removed: {names_text(names, 'volumes', 10)}. Bring an entry "
             "to its task with `fairway trash restore ID`, save a volume with `fairway volume export` and then remove "

@@ -10,7 +10,7 @@ from daemon.state.draft import Draft
 from daemon.state.lookup import find_app
 from daemon.state.migrations import is_migrating
 from daemon.state.routes import losing_https
-from daemon.state.services import Part, external_ids, external_name, is_global, is_job
+from daemon.state.services import NetworkOrVolume, external_ids, external_name, is_global, is_job
 from daemon.state.stop_order import needs_of
 from daemon.state.trash import Cause, added_entry_id, mark_removed, removal_of
 from daemon.workloads.commands.stopping import start_with_dependencies
@@ -149,7 +149,7 @@ def mark_removing(draft: Draft, services: Sequence[objects.Service]) -> list[obj
     return marked
 
 
-def check_removable(store: Store, app: objects.App, resources: Iterable[Part]) -> None:
+def check_removable(store: Store, app: objects.App, resources: Iterable[NetworkOrVolume]) -> None:
     """Raises Refused (NOT_POSSIBLE) if another app uses one of these networks or volumes."""
     users: dict[str, str] | None = None
     for resource in resources:

@@ -10,7 +10,7 @@ from daemon.state.allocator import LeasePool, leases_held_by
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_node
 from daemon.state.quota import check_volumes
-from daemon.state.services import Part, external_ids, external_name
+from daemon.state.services import NetworkOrVolume, external_ids, external_name
 from daemon.state.storage_changes import require_level
 from daemon.state.trash import mark_removed
 from daemon.state.volumes import bind
@@ -118,7 +118,7 @@ def plan_remove_part(draft: Draft, request: StandalonePart) -> None:
     draft.delete(part)
 
 
-def _parts(store: Store, request: StandalonePart) -> list[Part]:
+def _parts(store: Store, request: StandalonePart) -> list[NetworkOrVolume]:
     return [*store.table(objects.Network)] if request.network else [*store.table(objects.Volume).where(is_named)]
 
 

@@ -247,7 +247,7 @@ def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
     group = Group(draft, volume, nodes)
     host_fails = group.home is None or group.home.state != objects.NODE_STATE_READY or bool(volume.problem)
     host_fails = host_fails or volume.search.restored
-    if reason := group.why_pinned(by_itself=host_fails) or ("" if host_fails else why_busy(draft, group)):
+    if reason := group.why_pinned(automatic=host_fails) or ("" if host_fails else why_busy(draft, group)):
         raise _refusal(volume, f"cannot move{' while its host fails' if host_fails else ''}: {reason}")
     if host_fails and not group.has_data(target.meta.id):
         raise _refusal(volume, f"cannot move: its host fails, and {name} has no complete copy")
@@ -366,7 +366,7 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
         yield f"Last failure: {volume.failure.message}."
     if volume.HasField("anonymous"):
         yield "It is anonymous: a task that has to start on another host gets an empty one, and this goes to the trash."
-    elif reason := group.why_pinned(by_itself=True):
+    elif reason := group.why_pinned(automatic=True):
         yield f"Its tasks wait when its host is down or drained: {reason}."
     elif fails_over(volume.storage):
         refusals = VolumePlacement(draft, nodes).refusals(group, failover=True)

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, TypeVar
 
 from daemon.node.errors import Kind, Refused
-from daemon.state.services import Part, external_name
+from daemon.state.services import NetworkOrVolume, external_name
 from daemon.state.tasks import named_volumes
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -73,7 +73,7 @@ def _set_external_ids(
             spec.external_volumes[volume] = volumes[volume].meta.id
 
 
-def _check_exist(store: Store, tenant: str, *kinds: tuple[str, type[Part], Mapping[str, str]]) -> None:
+def _check_exist(store: Store, tenant: str, *kinds: tuple[str, type[NetworkOrVolume], Mapping[str, str]]) -> None:
     """Checks that the external networks and volumes exist. Raises Refused with the commands that create them."""
     problems = []
     commands = []
@@ -119,7 +119,7 @@ def _find_part(parts: Iterable[AnyPart], tenant: str, kind_name: str, name: str,
     return matching[0]
 
 
-def check_shared_name(parts: Iterable[Part], tenant: str, app: str, name: str, shared_name: str) -> None:
+def check_shared_name(parts: Iterable[NetworkOrVolume], tenant: str, app: str, name: str, shared_name: str) -> None:
     """Checks that no other network or volume of the tenant has this shared name. Raises Refused (CONFLICT)."""
     if not shared_name:
         return

@@ -26,7 +26,13 @@ from daemon.state.services import is_job
 from daemon.state.stop_order import dependencies_of, needs_of
 from daemon.state.task_spec import named_mounts
 from daemon.state.tasks import assigned, data_mounts, ended, is_completed, serving, wanted
-from daemon.state.transitions import as_published, drop_empty_transition, drop_kept_version, in_transition, is_balanced
+from daemon.state.transitions import (
+    as_published,
+    drop_empty_transition,
+    drop_previous_job_version,
+    in_transition,
+    is_balanced,
+)
 from daemon.workloads.commands.services import mark_removing
 from daemon.workloads.deploy.switch import hold_ports, hold_routes
 from proto.objects_pb2 import UPDATE_ORDER_STOP_FIRST, App, Dependency, Service, ServiceSpec
@@ -168,9 +174,9 @@ class Order:
         is_scheduled = service.spec.HasField("schedule")
         waits = self._starting if is_scheduled else self._unfinished_migrations and not is_job(service.spec)
         if not (self._delays_new_code and waits) or name in self._needed_to_migrate:
-            drop_kept_version(service)
+            drop_previous_job_version(service)
         elif before.generation and before.spec.HasField("schedule") != is_scheduled:
-            drop_kept_version(service)
+            drop_previous_job_version(service)
             transition.kept_generation = 0
         elif self._has_new_version(service):
             if not transition.HasField("kept_generation"):

@@ -15,7 +15,7 @@ from raft.view import caller_view
 from spec.app import DEFAULT_TENANT
 
 
-def check_held(store: Store, app: control.AppSpec) -> None:
+def check_project_files_stored(store: Store, app: control.AppSpec) -> None:
     """Checks that the caller can access each mounted project file, or the app already mounts it. Raises Refused."""
     tenant = app.tenant or DEFAULT_TENANT
     scopes = app_scopes(store, tenant, app.name)

@@ -30,7 +30,7 @@ class Bandwidth:
         self._bytes_per_second = bytes_per_second
         self._free_at_s = 0.0
 
-    async def passed(self, count: int) -> None:
+    async def wait_to_send(self, count: int) -> None:
         """Returns when `count` further bytes may be sent."""
         if not self._bytes_per_second:
             return
@@ -75,7 +75,7 @@ class BlobSender:
                 contextlib.aclosing(self._images.read_blob(request.digest, request.offset_bytes)) as chunks,
             ):
                 async for data in chunks:
-                    await self._bandwidth.passed(len(data))
+                    await self._bandwidth.wait_to_send(len(data))
                     await send(host.ReadBlobReply(data=data))
         except RuntimeFailure as error:
             raise as_refusal(error) from error

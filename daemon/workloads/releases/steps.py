@@ -17,7 +17,7 @@ from daemon.state.draft import Draft
 from daemon.state.migrations import dependent_migration, is_migrating
 from daemon.state.releases import current_release, key_of, services_of
 from daemon.state.tasks import age_key, assigned, ended, pending, succeeded
-from daemon.state.transitions import drop_empty_transition, drop_kept_version, in_transition
+from daemon.state.transitions import drop_empty_transition, drop_previous_job_version, in_transition
 from daemon.workloads.commands.services import mark_removing
 from daemon.workloads.deploy.switch import awaited_by_routes
 from daemon.workloads.releases.outcome import unstarted_services
@@ -88,7 +88,7 @@ def _switch(
         if not routes_wait:
             transition.ClearField("kept_http")
         if not (unstarted if service.spec.HasField("schedule") else migrations_wait or transition.retiring):
-            drop_kept_version(service)
+            drop_previous_job_version(service)
         drop_empty_transition(service)
 
 

@@ -40,7 +40,7 @@ class UsersFile:
         self.hashes = {user.encode(): hashed for user, hashed in hashes.items()}
         # The hash to check for an unknown user, so that it takes as long as for a known one.
         self.decoy = next((hashed for hashed in hashes.values() if not hashed.startswith(SHA1)), SHA1)
-        self.right: dict[bytes, tuple[bytes, float]] = {}  # user -> (digest of the correct login, expiry time)
+        self.correct: dict[bytes, tuple[bytes, float]] = {}  # user -> (digest of the correct login, expiry time)
         self.wrong: dict[bytes, float] = {}  # digest of a wrong login -> expiry time; oldest first
         self.checks: dict[bytes, _Check] = {}  # by login
         self.waiting: Counter[str] = Counter()  # by client
@@ -57,7 +57,7 @@ class Checker:
             return HTTPStatus.UNAUTHORIZED
         login = hmac.digest(self._key, user + b":" + password, "sha256")
         now_s = trio.current_time()
-        cached_login, expires_s = file.right.get(user, (b"", 0.0))
+        cached_login, expires_s = file.correct.get(user, (b"", 0.0))
         if hmac.compare_digest(cached_login, login) and now_s < expires_s:
             return HTTPStatus.OK
         if hmac.compare_digest(file.hashes.get(user, ""), sha1_of(password)):
@@ -78,7 +78,7 @@ class Checker:
             file.waiting -= Counter([client])
             check.done.set()
         if check.status == HTTPStatus.OK:
-            file.right[user] = login, trio.current_time() + REMEMBERED_S
+            file.correct[user] = login, trio.current_time() + REMEMBERED_S
         elif check.status == HTTPStatus.UNAUTHORIZED:
             file.wrong[login] = trio.current_time() + REMEMBERED_S
             if len(file.wrong) > WRONG_REMEMBERED_MAX:

@@ -27,5 +27,5 @@ def test_docker_exports_one_tag(tmp_path: Path, kind: Kind, name: str, exported:
     program.write_text(DOCKER)
     program.chmod(0o755)
     builder = Builder(kind=kind, program=str(program))
-    built = images.build(builder, images.Order(name, str(tmp_path), ()), io.StringIO())
+    built = images.build(builder, images.BuildSpec(name, str(tmp_path), ()), io.StringIO())
     assert b"".join(images._archive(builder, built, "load")).decode().split() == [exported]

@@ -9,7 +9,7 @@ import pytest
 from cli.progress.settling import SettleTimer
 from cli.progress.stages import deploy_progress
 from proto import control_pb2, host_pb2, objects_pb2
-from proto.rules.deploy_outcome import TRIES_MAX, TRIES_WITH_OTHERS_MAX
+from proto.rules.deploy_outcome import TRIES_MAX, TRIES_WITH_DEPENDENCIES_MAX
 from tests.cli.conftest import Ended
 from tests.cli.control_server import ControlServer, stream_of
 from tests.cli.listings import EXITED, FAILED, PENDING, listing, never_restarted, service, task
@@ -60,7 +60,7 @@ def test_a_program_that_crashes_again_and_again_is_no_success(deploy: Callable[.
 def test_a_service_that_needs_others_may_fail_more_often_before_it_is_given_up() -> None:
     web, waiting = service("web", 1), task("web", 1, PENDING)
     web.spec.depends_on.add(service="db")
-    for attempt, mark in ((TRIES_MAX, "going"), (TRIES_WITH_OTHERS_MAX, "failed")):
+    for attempt, mark in ((TRIES_MAX, "going"), (TRIES_WITH_DEPENDENCIES_MAX, "failed")):
         waiting.attempt = attempt
         assert deploy_progress(listing([web], [waiting])).lines[0].mark == mark
 

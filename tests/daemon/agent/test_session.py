@@ -50,12 +50,12 @@ class Path(LocalTransport):
         if not self._world.stream_stuck:
             await super().write(report)
 
-    async def pulse(self, data: bytes, seconds_max: float) -> bytes | None:
+    async def send_heartbeat(self, data: bytes, seconds_max: float) -> bytes | None:
         self._world.pulses.append(data)
         await trio.sleep(min(self._world.delay_s, seconds_max))
         if self._world.delay_s > seconds_max:
             return None
-        answer = await super().pulse(data, seconds_max) if self._world.datagrams_pass else None
+        answer = await super().send_heartbeat(data, seconds_max) if self._world.datagrams_pass else None
         if answer is None:
             await trio.sleep(seconds_max)
         return answer

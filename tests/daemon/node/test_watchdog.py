@@ -26,10 +26,10 @@ def test_a_round_that_does_not_end_starves_it(monkeypatch: pytest.MonkeyPatch) -
         async with trio.open_nursery() as nursery:
             nursery.start_soon(watchdog.feed, lambda: stalled_s)
             with watchdog.watched("network"):
-                assert await fed_within(watchdog.ROUND_S_MAX + 2)
+                assert await fed_within(watchdog.ITERATION_S_MAX + 2)
                 assert not await fed_within(30)
             assert await fed_within(10)
-            stalled_s = watchdog.ROUND_S_MAX + 1
+            stalled_s = watchdog.ITERATION_S_MAX + 1
             assert not await fed_within(30)
             nursery.cancel_scope.cancel()
 

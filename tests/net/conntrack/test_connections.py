@@ -40,7 +40,7 @@ def left_after_forgetting() -> set[tuple[str, int]]:
             connect(address, held)
         assert len(netlink.dump(listing())) == 12
         assert held.enter_context(contextlib.closing(connections.Connections())).forget(WITHDRAWN, GONE) == []
-        return {(each.answers, each.protocol) for each in read_entries(netlink.dump(listing()))}
+        return {(each.destination, each.protocol) for each in read_entries(netlink.dump(listing()))}
 
 
 @pytest.mark.parametrize("way", ["by filter", "listed", "filter refused"])
@@ -65,7 +65,7 @@ def test_the_peers_of_gone_tasks_are_found(entries_max: int, monkeypatch: pytest
                 connect(address, held)
             for gone, local, peers in ((WITHDRAWN, [], GONE), (GONE, GONE, []), (GONE, [], OTHERS), (GONE, [], [])):
                 assert table.end([], gone, local) == []
-                assert sorted(end.address for end in table.take_ends()) == peers
+                assert sorted(end.address for end in table.take_ends_to_challenge()) == peers
 
     with HeldNamespaces() as namespaces:
         namespace = namespaces.new()

@@ -275,17 +275,17 @@ def test_ready_answers_are_of_one_asker_and_of_now() -> None:
     answers.advance(index, DESIRED)
     key = message.write_query(7, "web", A)[2:]
     packets(answers, "web")
-    ready, mine = answers.ready_for(WEB)
+    ready, mine = answers.cache_for(WEB)
     assert mine is not None
     assert key in mine
-    _, theirs = answers.ready_for(BLOG)
+    _, theirs = answers.cache_for(BLOG)
     assert theirs is not None
     assert key not in theirs
-    assert answers.ready_for(STRANGER)[1] is None
+    assert answers.cache_for(STRANGER)[1] is None
     changed = replace(DESIRED, frontends=())
     answers.advance(index, changed)
     assert answers.ready is not ready
-    assert not answers.ready.of_asker
+    assert not answers.ready.by_client
 
 
 def test_a_policy_that_comes_or_goes_changes_what_was_ready() -> None:
@@ -300,20 +300,20 @@ def test_a_policy_that_comes_or_goes_changes_what_was_ready() -> None:
 
 def test_an_asker_over_its_limit_waits_for_time_to_pass() -> None:
     limits, asker = Limits(), ClientState(WEB)
-    limits.askers[0x0B01700A] = asker
-    limits.turn(100.0)
-    assert sum(limits.may_make(asker) for _ in range(POINTS_MAX)) == POINTS_MAX // UNCACHED_POINTS
-    limits.turn(100.0 + WINDOW_SECONDS / 2)
-    assert not limits.may_make(asker)
-    limits.turn(100.0 + 1.5 * WINDOW_SECONDS)
+    limits.clients[0x0B01700A] = asker
+    limits.refill(100.0)
+    assert sum(limits.charge_uncached(asker) for _ in range(POINTS_MAX)) == POINTS_MAX // UNCACHED_POINTS
+    limits.refill(100.0 + WINDOW_SECONDS / 2)
+    assert not limits.charge_uncached(asker)
+    limits.refill(100.0 + 1.5 * WINDOW_SECONDS)
     assert asker.points == POINTS_PER_WINDOW
-    assert limits.may_make(asker)
+    assert limits.charge_uncached(asker)
 
 
 def test_all_askers_together_have_a_share_of_the_time() -> None:
     limits = Limits()
-    limits.turn(100.0)
-    limits.made(UNCACHED_CPU_SECONDS_MAX + 0.01)
-    assert not limits.may_make(ClientState(WEB))
-    limits.turn(100.0 + 1.5 * WINDOW_SECONDS)
-    assert limits.may_make(ClientState(WEB))
+    limits.refill(100.0)
+    limits.charge_cpu(UNCACHED_CPU_SECONDS_MAX + 0.01)
+    assert not limits.charge_uncached(ClientState(WEB))
+    limits.refill(100.0 + 1.5 * WINDOW_SECONDS)
+    assert limits.charge_uncached(ClientState(WEB))

@@ -276,7 +276,7 @@ def test_resolv_conf_names_both_servers_and_the_app(world: World) -> None:
 def test_a_service_with_name_servers_of_its_own_asks_this_host_only() -> None:
     """Others do not know those servers, and musl takes whoever answers first."""
     assert PEER_DNS_ADDRESS in write_resolv_conf("shop", "fairway.internal", ())
-    text = write_resolv_conf("shop", "fairway.internal", (), others_answer=False)
+    text = write_resolv_conf("shop", "fairway.internal", (), with_fallback=False)
     assert text.count("nameserver") == 1 and GATEWAY_ADDRESS in text
 
 

@@ -49,8 +49,8 @@ class Setting:
         passed = question(name, **settings)
         return self.read(passed, await self.upstream.ask(passed, asker))
 
-    def kept(self, name: str = "example.com") -> responses.Response | None:
-        answer = self.upstream.kept(question(name))
+    def cached_answer(self, name: str = "example.com") -> responses.Response | None:
+        answer = self.upstream.cached_answer(question(name))
         return None if answer is None else self.read(question(name), answer)
 
     def read(self, passed: ForwardedQuery, answer: bytes) -> responses.Response:
@@ -112,14 +112,14 @@ def test_many_askers_share_one_question_and_later_ones_its_answer() -> None:
                     nursery.start_soon(one, number)
             assert found == ["203.0.113.7"] * 50
             assert len(there.first.asked) == 1
-            kept = there.kept("EXAMPLE.com")
+            kept = there.cached_answer("EXAMPLE.com")
             assert kept is not None
             there.clock.now += 59
-            kept = there.kept()
+            kept = there.cached_answer()
             assert kept is not None
             assert [seconds for _, seconds in kept.ttls] == [1]
             there.clock.now += 1
-            assert there.kept() is None
+            assert there.cached_answer() is None
 
     run(body)
 
@@ -253,11 +253,11 @@ def test_a_name_that_does_not_exist_is_kept_as_long_as_its_authority_says() -> N
         async with setting(missing) as there:
             assert (await there.ask()).code == 3
             there.clock.now += 29
-            kept = there.kept()
+            kept = there.cached_answer()
             assert kept is not None
             assert kept.code == 3
             there.clock.now += 1
-            assert there.kept() is None
+            assert there.cached_answer() is None
 
     run(body)
 
@@ -274,7 +274,7 @@ def test_beyond_its_time_an_answer_serves_while_nobody_answers() -> None:
             assert (stale.code, address_of(stale)) == (0, "203.0.113.7")
             assert [seconds for _, seconds in stale.ttls] == [30]
             await trio.sleep(0.5)
-            assert there.kept() is not None, "for a while nobody is asked again"
+            assert there.cached_answer() is not None, "for a while nobody is asked again"
             assert there.counters.dns_stale_count >= 1
             there.clock.now += RETRY_SECONDS
             there.first.reply = addresses("203.0.113.8")

@@ -54,7 +54,7 @@ def resolve(names: NameIndex, name: str, asker: str, kind: int = TYPE_A) -> Reso
 
 
 def addresses(names: NameIndex, name: str, asker: str) -> list[str]:
-    return sorted(place.address for place in resolve(names, name, asker).places)
+    return sorted(place.address for place in resolve(names, name, asker).destinations)
 
 
 @pytest.mark.parametrize(
@@ -136,9 +136,9 @@ def test_not_found(asker: str, name: str, outcome: Outcome) -> None:
 
 def test_a_name_below_an_app_that_nobody_outside_knows_does_not_exist() -> None:
     names = names_of(DESIRED)
-    assert resolve(names, "nobody.shop", WEB).ours_if_unanswered
-    assert not resolve(names, "web.shop", BLOG).ours_if_unanswered
-    assert not resolve(names, "example.com", WEB).ours_if_unanswered
+    assert resolve(names, "nobody.shop", WEB).nxdomain_if_unanswered
+    assert not resolve(names, "web.shop", BLOG).nxdomain_if_unanswered
+    assert not resolve(names, "example.com", WEB).nxdomain_if_unanswered
 
 
 def test_a_type_that_no_host_asks_for_goes_to_those_who_know_the_top_of_dns() -> None:
@@ -209,13 +209,13 @@ def test_reverse_names_of_our_pools_are_ours(name: str, outcome: Outcome) -> Non
 
 def test_ipv6_addresses_come_with_the_network_that_is_shared() -> None:
     names = names_of(DESIRED)
-    assert resolve(names, "web", WEB).places[0].address_ipv6 == "fd00:f00d::a78:1"
-    assert resolve(names, "both", WEB).places[0].address_ipv6 == "fd00:f00d::a78:9"
-    assert resolve(names, "both", BACK).places[0].address_ipv6 == ""
-    assert resolve(names, "both.shop", HOST).places[0].address_ipv6 == "fd00:f00d::a78:9"
+    assert resolve(names, "web", WEB).destinations[0].address_ipv6 == "fd00:f00d::a78:1"
+    assert resolve(names, "both", WEB).destinations[0].address_ipv6 == "fd00:f00d::a78:9"
+    assert resolve(names, "both", BACK).destinations[0].address_ipv6 == ""
+    assert resolve(names, "both.shop", HOST).destinations[0].address_ipv6 == "fd00:f00d::a78:9"
     assert resolve(names, pointer("fd00:f00d::10.120.0.9"), BACK).outcome is Outcome.MISSING
     without = names_of(replace(DESIRED, config=replace(CONFIG_6, ipv6_prefix="")))
-    assert resolve(without, "web", WEB).places[0].address_ipv6 == ""
+    assert resolve(without, "web", WEB).destinations[0].address_ipv6 == ""
 
 
 def test_a_name_moves_with_its_service_and_goes_with_it() -> None:
@@ -290,7 +290,7 @@ def test_who_may_reach_a_service_by_a_policy_knows_its_names(asker: str, name: s
     found = resolve(names, name, asker)
     assert found.outcome is Outcome.FOUND
     assert addresses(names, name, asker) == expected
-    for place in found.places:
+    for place in found.destinations:
         assert place.address_ipv6 == ipv6_of("fd00:f00d::/96", place.address)
         if asker != HOST:
             assert place.address in addresses(names, place.name, asker), "its complete name leads to it, too"
@@ -304,7 +304,7 @@ def test_a_policy_tells_nobody_else_and_no_other_name() -> None:
         assert resolve(names, missing, asker).outcome is Outcome.MISSING, (asker, name)
     for name in ("many.shop.default", "www.shop.default", "many.shop", "www"):
         assert resolve(names, f"{name}.fairway.internal", "10.112.1.60").outcome is Outcome.MISSING, name
-    assert resolve(names, "nobody.shop.default", "10.112.1.60").ours_if_unanswered
+    assert resolve(names, "nobody.shop.default", "10.112.1.60").nxdomain_if_unanswered
     assert resolve(names, pointer("10.120.0.1"), BLOG).outcome is Outcome.MISSING
     assert resolve(names, pointer("10.112.1.101"), "10.112.1.60").outcome is Outcome.MISSING
 

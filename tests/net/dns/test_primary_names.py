@@ -40,4 +40,4 @@ def test_names(name: str, expected: list[str]) -> None:
     index, names = DesiredIndex(), NameIndex()
     desired = replace(DESIRED, frontends=(*DESIRED.frontends, DB, OF_APP_WEB), endpoints=(*DESIRED.endpoints, *MEMBERS))
     names.advance(desired, index, index.advance(desired))
-    assert [place.address for place in names.resolve(name, TYPE_A, names.asker(WEB)).places] == expected
+    assert [place.address for place in names.resolve(name, TYPE_A, names.asker(WEB)).destinations] == expected

@@ -41,7 +41,7 @@ def names_with(*policies: Policy, servers: tuple[str, ...] = ()) -> NameIndex:
 def found(names: NameIndex, name: str, asker: str, kind: int = TYPE_A) -> set[str]:
     answer = names.resolve(name, kind, names.asker(asker))
     answer = answer.otherwise or answer
-    return {place.address for place in (*answer.places, *(place for place, _ in answer.services))}
+    return {place.address for place in (*answer.destinations, *(place for place, _ in answer.services))}
 
 
 @pytest.mark.parametrize(("own", "other"), BOTH_WAYS)

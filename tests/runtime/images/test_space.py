@@ -23,7 +23,7 @@ from proto import garbage_pb2 as messages
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState
 from runtime.errors import Unavailable
-from runtime.images.space import layer_part
+from runtime.images.space import layer_key
 from runtime.model import LoadedImage, RuntimeSettings
 from runtime.runtime import Runtime
 from storage.volumes import LocalVolumes
@@ -88,7 +88,7 @@ def test_layers_are_packed_again_unless_another_image_or_a_container_has_them(
     async def still_there(runtime: Runtime) -> None:
         assert await runtime.images.has(other_digest)
         held = next(image for image in (await runtime.spaces.look()).images if image.digest == other_digest)
-        assert layer_part(other_top) in held.snapshots
+        assert layer_key(other_top) in held.snapshots
         await runtime.images.remove(other_digest)
 
     drive(foreign, still_there)
@@ -118,7 +118,7 @@ def test_parts_of_a_pull_are_dropped_only_when_it_is_over(settings: RuntimeSetti
 
         async def pull() -> None:
             with pytest.raises(Unavailable):
-                await runtime.images.import_blobs("parts", image.manifest_digest, fetch, keep_part=True)
+                await runtime.images.import_blobs("parts", image.manifest_digest, fetch, keep_partial=True)
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(pull)

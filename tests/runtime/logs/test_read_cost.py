@@ -14,7 +14,7 @@ from runtime.logs.format import LINE_BYTES_MAX, LineSplitter
 from runtime.logs.lines import LogLines
 from runtime.logs.read_pace import BURST_S, LINES_PER_READ, READS_PER_S_MAX, ReadPace
 from runtime.logs.reader import BATCH_BYTES_MAX, LogReader
-from tests.runtime.logs.test_files import SECOND_NS, START_NS, names, read, records
+from tests.runtime.logs.numbered_lines import SECOND_NS, START_NS, names, read, records
 
 
 def write(folder: Path, data: bytes) -> None:

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from daemon.monitoring.webhooks import http
-from daemon.monitoring.webhooks.answer import DeliveryResult
+from daemon.monitoring.webhooks.delivery_result import DeliveryResult
 from daemon.node.http_client import STATUS_S_MAX
 from daemon.state.webhooks import TENANT_WEBHOOKS_MAX
 from tests.simulated.access.accounts import add_account, add_tenant, grant
@@ -29,7 +29,7 @@ class Receivers:
         name = url.removeprefix("https://").removesuffix(".invalid")
         await trio.sleep(STATUS_S_MAX if name == "silent" else 0.01)
         if name in (*self.down, "silent"):
-            return DeliveryResult(f"{name} answers with status 400", again=name == "silent")
+            return DeliveryResult(f"{name} answers with status 400", may_retry=name == "silent")
         self.bodies[name].append(json.loads(body))
         return DeliveryResult()
 

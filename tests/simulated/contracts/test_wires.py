@@ -39,7 +39,7 @@ from proto.host_pb2 import (
 )
 from proto.host_pb2_grpc import HostStub
 from proto.process import clock
-from proto.process.grpc_trio import Aborted, Portal, call, patient
+from proto.process.grpc_trio import Aborted, Portal, call, with_server_status
 from proto.process.sockets import PROBE_BYTES, Sockets
 from proto.rules.metadata import REFUSAL_CODE
 from tests.daemon.small_cluster import SmallCluster
@@ -206,7 +206,7 @@ async def test_write_after_the_end_fails_and_the_status_is_the_servers(hosts: Tw
         raise Refused("full", Kind.EXHAUSTED)
 
     async with hosts.serving(copy_to=refuse):
-        stream = patient(hosts.stub.CopyTo())
+        stream = with_server_status(hosts.stub.CopyTo())
         assert (await failure(stream)).code() is Code.RESOURCE_EXHAUSTED
         with pytest.raises(ConnectionAbortedError):
             await call(stream.write(CopyToRequest()))

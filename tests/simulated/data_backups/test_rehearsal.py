@@ -6,12 +6,12 @@ import re
 import shutil
 from collections.abc import Callable
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from cli.failure import EXIT_USAGE
+from daemon.network.ingress.certificates import acme_client
 from daemon.network.ingress.certificates.controller import CertificateController
 from daemon.node.config.sections import BackupConfig, JoinConfig
 from daemon.node.errors import Refused
@@ -274,7 +274,8 @@ def test_it_orders_no_certificate(world: World, monkeypatch: pytest.MonkeyPatch)
         asked.append(arguments)
         raise Refused("the server is down")
 
-    monkeypatch.setattr(CertificateController, "_with_acme", lambda _, work: work(SimpleNamespace(order=order)))
+    monkeypatch.setattr(acme_client, "order", order)
+    monkeypatch.setattr(CertificateController, "_in_thread", lambda _, work: work())
     world["prod"].load_image()
     world["prod"].fairway("issuer", "create", "acme", "--directory", "https://acme.example/dir")
     drill = rehearse(world)

@@ -1,6 +1,6 @@
 """Every command and the page's calls show the same problems, whichever voter is asked."""
 
-from daemon.monitoring.webhooks.answer import DeliveryResult
+from daemon.monitoring.webhooks.delivery_result import DeliveryResult
 from proto.alerts_pb2 import HEALTH_STATE_DOWN, HEALTH_STATE_HEALTHY, HEALTH_STATE_STARTING, HEALTH_STATE_WARNING
 from proto.summaries_pb2 import GetOverviewRequest, Problem, SummaryQuery
 from tests.simulated.access.accounts import add_account, add_tenant, create_token, grant

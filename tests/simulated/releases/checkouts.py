@@ -42,7 +42,7 @@ class FakeBuilder:
         monkeypatch.setattr(images, "_archive", self._archive)
         return self
 
-    def _build(self, _builder: builders.Builder, order: images.Order, _stream: object) -> str:
+    def _build(self, _builder: builders.Builder, order: images.BuildSpec, _stream: object) -> str:
         self.built.append(version := Path(order.context, "version").read_text())
         with tarfile.open(write_archive(self.folder / "built.tar", order.image, version)) as tar:
             digest = json.load(tar.extractfile("index.json"))["manifests"][0]["digest"]

@@ -53,7 +53,7 @@ class SimulatedProxy:
     def is_missing(self) -> bool:
         return False
 
-    def counting(self) -> None:
+    def main_envoy(self) -> None:
         return None
 
     def call(self, source: str, name: str, port: int) -> Host | None:

@@ -30,8 +30,8 @@ from daemon.state.allocator import host_ports
 from daemon.state.budget import budget_status, has_budget
 from daemon.state.companions import format_shared, is_companion, owner_name, sharing_services
 from daemon.state.draft import Draft
-from daemon.state.migration import READY_MS_MAX, begin_move, is_move, is_rebalancing_enabled
 from daemon.state.services import is_global, is_job
+from daemon.state.task_moves import READY_MS_MAX, begin_move, is_move, is_rebalancing_enabled
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import (
     age_key,

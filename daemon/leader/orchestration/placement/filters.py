@@ -47,12 +47,12 @@ class Filter:
     refuses: Flags
     free: Numbers | None = None
     room: bool = False
-    told: Callable[[int], Refusal] | None = None  # gives a more detailed refusal for one host
+    refusal_for_host: Callable[[int], Refusal] | None = None  # gives a more detailed refusal for one host
 
     def of(self, host: int) -> Refusal:
         """Returns the refusal with the details of one host."""
-        if self.told is not None:
-            return self.told(host)
+        if self.refusal_for_host is not None:
+            return self.refusal_for_host(host)
         if self.free is None:
             return self.refusal
         return self.refusal.with_amount(max(int(self.free[host]), 0))
@@ -286,7 +286,9 @@ def device_filters(hosts: Hosts, requests: Requests, tenant: str) -> Iterator[Fi
         held[row] = not is_missing[row] and hosts.devices.allot(row, requests) is None
     reason = f"have {_format_requests(requests)} left, as tasks hold them"
     refusal = Refusal("devices held", f"does not {reason}", f"do not {reason}", _REMEDY, hindrance=DEVICES_HELD)
-    yield Filter(refusal, held, room=True, told=lambda row: _with_holders(hosts, row, requests, refusal, tenant))
+    yield Filter(
+        refusal, held, room=True, refusal_for_host=lambda row: _with_holders(hosts, row, requests, refusal, tenant)
+    )
 
 
 _REMEDY = "stop a task that uses one, request fewer, or add another to {host}"

@@ -35,9 +35,9 @@ from daemon.state.budget import budget_status, has_budget
 from daemon.state.companions import sharing_services
 from daemon.state.dependencies import dependency_wait, started_generations
 from daemon.state.draft import ATOMIC_BYTES_MAX, Draft
-from daemon.state.migration import is_move
 from daemon.state.pending_reasons import Obstacles
 from daemon.state.services import takes_tasks
+from daemon.state.task_moves import is_move
 from daemon.state.task_spec import size_with_spec, spec_of
 from daemon.state.task_steps import stop_task
 from daemon.state.tasks import assigned, ended, gone, serving, wanted

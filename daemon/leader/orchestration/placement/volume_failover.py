@@ -196,7 +196,7 @@ class VolumePlacement:
         elif (
             drains
             and not any(map(in_trash, volumes))
-            and not group.why_pinned(by_itself=True)
+            and not group.why_pinned(automatic=True)
             and not why_busy(self._draft, group)
         ):
             retry_unix_ms = max(volume.failure.unix_ms for volume in volumes) + MOVE_RETRY_MS
@@ -257,7 +257,7 @@ class VolumePlacement:
         revoked = any(volume.claim.revoked for volume in volumes)
         if current_host is None:
             lost = [volume for volume in volumes if not _survives_host_loss(volume)]
-            if not lost and group.why_pinned(by_itself=False):
+            if not lost and group.why_pinned(automatic=False):
                 lost = [volume for volume in volumes if volume.copies]
             for volume in map(draft.edit, lost if leases_ended else ()):
                 volume.ClearField("copies")  # forgotten, not deleted: they may be all that is left
@@ -384,7 +384,7 @@ def _is_needed(group: Group) -> bool:
     detached = any(
         volume.removing and DriverCapability.ATTACH in capabilities(volume.storage) for volume in group.volumes
     )
-    return (detached or any(map(alive, group.tasks))) and not group.why_pinned(by_itself=True)
+    return (detached or any(map(alive, group.tasks))) and not group.why_pinned(automatic=True)
 
 
 def _has_caught_up(volume: Volume, copy: VolumeCopy) -> bool:

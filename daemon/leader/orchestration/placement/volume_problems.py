@@ -60,7 +60,7 @@ class VolumeContext:
         table = self.draft.store.table(Volume)
         volumes = [
             *table.where(_is_suspect),
-            *filter(None, map(table.get, (*self.fence_kills, *self.unused, *self.newer, *self.left_behind))),
+            *filter(None, map(table.get, (*self.fence_kills, *self.unused, *self.newer_copies, *self.left_behind))),
         ]
         volumes += (
             volume for node in store.table(Node).where(_is_troubled) for volume in table.by("node", node.meta.id)
@@ -89,7 +89,7 @@ class VolumeContext:
         return unused_data.by_volume(self.draft.store)
 
     @cached_property
-    def newer(self) -> dict[str, Entry]:
+    def newer_copies(self) -> dict[str, Entry]:
         """Returns, by volume id, a copy in the trash that was ahead of that volume's present data."""
         table = self.draft.store.table(Volume)
         entries = {}
@@ -235,7 +235,7 @@ def _takeover(volume: Volume, context: VolumeContext) -> Iterator[VolumeProblem]
 def _why_no_takeover(volume: Volume, context: VolumeContext) -> str:
     """Returns why the volume would not fail over if its host were lost now; empty if it would."""
     group = Group(context.draft, volume, context.nodes)
-    if why := group.why_pinned(by_itself=True) or why_no_majority_without(volume.node_id, context.nodes):
+    if why := group.why_pinned(automatic=True) or why_no_majority_without(volume.node_id, context.nodes):
         return why
     hosts = [copy.node_id for copy in claims.complete_copies(volume)]
     refusals = context.placement.refusals(group, failover=True, among=hosts)
@@ -261,7 +261,7 @@ def _setback(volume: Volume, context: VolumeContext) -> Iterator[VolumeProblem]:
     home = context.name_of(volume.node_id)
     is_on_disk = is_in_default_pool(volume) and not volume.storage.copies
     is_recent = context.draft.now_unix_ms < setback.noticed_unix_ms + SETBACK_MS
-    if (entry := context.newer.get(volume.meta.id)) is not None:
+    if (entry := context.newer_copies.get(volume.meta.id)) is not None:
         yield VolumeProblem(
             kind="went-back",
             level=ERROR,

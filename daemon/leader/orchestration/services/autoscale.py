@@ -37,16 +37,18 @@ class History:
     """Holds the recent recommendations for one service, in the leader's memory only."""
 
     began_ms: int
-    asked: deque[tuple[int, int]] = field(default_factory=deque)  # recommendations as (time, tasks), oldest first
+    recommendations: deque[tuple[int, int]] = field(
+        default_factory=deque
+    )  # recommendations as (time, tasks), oldest first
 
     def note(self, now_ms: int, tasks: int, keep_ms: int) -> None:
-        self.asked.append((now_ms, tasks))
-        while self.asked[0][0] < now_ms - keep_ms:
-            self.asked.popleft()
+        self.recommendations.append((now_ms, tasks))
+        while self.recommendations[0][0] < now_ms - keep_ms:
+            self.recommendations.popleft()
 
     def within(self, now_ms: int, window_ms: int, initial_count: int, choose: Callable[[Sequence[int]], int]) -> int:
         """Applies `choose` to the recommendations in the window, with `initial_count` for times before `began_ms`."""
-        counts = [tasks for at_ms, tasks in self.asked if at_ms >= now_ms - window_ms]
+        counts = [tasks for at_ms, tasks in self.recommendations if at_ms >= now_ms - window_ms]
         if self.began_ms > now_ms - window_ms:
             counts.append(initial_count)
         return choose(counts) if counts else initial_count

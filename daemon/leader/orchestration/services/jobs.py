@@ -27,7 +27,7 @@ from daemon.state.rehearsal import is_rehearsal
 from daemon.state.services import has_own_volumes, is_global, slots_of
 from daemon.state.task_steps import HISTORY_PER_SLOT_MAX, create_task, mark_lost_tasks, stop_task
 from daemon.state.tasks import age_key, alive, ended, gone, resumable, wanted
-from daemon.state.transitions import kept_version
+from daemon.state.transitions import previous_job_version
 from proto import objects_pb2 as objects
 from spec.formatting import duration_text
 
@@ -40,7 +40,7 @@ _RUN_FIELDS = FieldMask(paths=["runs", "run_count", "scheduled_to_unix_ms", "nex
 class Run:
     """Holds one run with its tasks, oldest first."""
 
-    of: objects.JobRun  # the run's stored record
+    record: objects.JobRun  # the run's stored record
     tasks: list[objects.Task] = field(default_factory=list)
     clean: Collection[int] = ()  # slots that are done, and whose tasks are left out
 
@@ -62,7 +62,7 @@ class Run:
 def plan_job(draft: Draft, stored: objects.Service, nodes: Mapping[str, objects.Node]) -> None:
     """Plans all steps for one job that is not being removed."""
     service = draft.edit(stored)
-    if not service.spec.HasField("schedule") or (old_version := kept_version(draft.store, service)) is None:
+    if not service.spec.HasField("schedule") or (old_version := previous_job_version(draft.store, service)) is None:
         _plan_version(draft, service, nodes)
         return
     _plan_version(draft, old_version, nodes)
@@ -138,7 +138,7 @@ def _is_suspended_for_disk_use(draft: Draft, service: objects.Service) -> bool:
 def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[str, objects.Node]) -> None:
     deadline_ms = service.spec.job.deadline_ms
     if deadline_ms:
-        deadline_unix_ms = run.of.started_unix_ms + deadline_ms
+        deadline_unix_ms = run.record.started_unix_ms + deadline_ms
         if deadline_unix_ms <= draft.now_unix_ms:
             why = f"it did not finish within its deadline of {duration_text(deadline_ms)}"
             _end(draft, run, objects.JobRun.OUTCOME_FAILED, why)
@@ -146,8 +146,8 @@ def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[s
         draft.wake_at(deadline_unix_ms)
     done = {task.slot for task in run.tasks if job_runs.completed(task)}.union(run.clean)
     slots = _slots(service, run, nodes, done)
-    run.of.wanted = len(slots)
-    run.of.succeeded = len(done)
+    run.record.wanted = len(slots)
+    run.record.succeeded = len(done)
     if len(done) == len(slots) and (slots or not is_global(service.spec)):
         _end(draft, run, objects.JobRun.OUTCOME_SUCCEEDED, "")
         return
@@ -191,7 +191,7 @@ def _is_rolled_back(draft: Draft, service: objects.Service, run: Run) -> bool:
         task.status.state == objects.TASK_STATE_RUNNING or is_migrating(draft, task)
         for task in filter(alive, run.tasks)
     )
-    return service.skipped and run.of.generation != service.generation and not any(is_working)
+    return service.skipped and run.record.generation != service.generation and not any(is_working)
 
 
 def _is_about_to_report(task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
@@ -231,7 +231,7 @@ def _plan_slot(
         not_before_unix_ms=restart.not_before_unix_ms,
         attempt=restart.attempt,
         message=restart.message,
-        run=run.of.number,
+        run=run.record.number,
     )
     return 1
 
@@ -242,13 +242,13 @@ def _slots(
     """Returns the run's slots. A global job has one for each host that may have a task now or has completed one."""
     if is_global(service.spec):
         return {*slots_of(service, nodes, run.tasks), *done}
-    is_outdated = run.of.wanted and run.of.generation != service.generation
-    return range(1, (run.of.wanted if is_outdated else service.spec.replicas) + 1)
+    is_outdated = run.record.wanted and run.record.generation != service.generation
+    return range(1, (run.record.wanted if is_outdated else service.spec.replicas) + 1)
 
 
 def _template_task(service: objects.Service, run: Run, slot: int) -> objects.Task | None:
     """Returns a task to copy if the run is of an older version than the service, since a run has only one version."""
-    if run.of.generation == service.generation:
+    if run.record.generation == service.generation:
         return None
     candidates = run.of_slot(slot) if has_own_volumes(service.spec) else run.tasks
     return candidates[-1] if candidates else None
@@ -258,7 +258,7 @@ def _end(draft: Draft, run: Run, outcome: objects.JobRun.Outcome.ValueType, why:
     for task in run.tasks:
         if alive(task):
             stop_task(draft, task, why or "the job is done")
-    job_runs.end_run(run.of, outcome, why, draft.now_unix_ms)
+    job_runs.end_run(run.record, outcome, why, draft.now_unix_ms)
 
 
 def _forget_tasks(draft: Draft, service: objects.Service, slots: Collection[int] | None) -> None:

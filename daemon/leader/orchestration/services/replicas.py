@@ -67,7 +67,6 @@ from daemon.state.disconnected import kept_slots
 from daemon.state.draft import CHANGES_MAX, Draft
 from daemon.state.images import is_fetching_images
 from daemon.state.layers import created_generation, give_up_layers, waits_for_scan
-from daemon.state.migration import abandon_failed_move, is_move
 from daemon.state.migrations import is_migrating, must_not_rerun
 from daemon.state.pending_reasons import DEVICES_HELD, PORT_TAKEN, hindered_by
 from daemon.state.primaries import claims_role, expire_hand_overs, hand_over_first
@@ -82,6 +81,7 @@ from daemon.state.services import (
     zone_of_slot,
 )
 from daemon.state.succession import remember_hostnames
+from daemon.state.task_moves import abandon_failed_move, is_move
 from daemon.state.task_spec import spec_of
 from daemon.state.task_steps import create_task, mark_lost_tasks, prune_tasks, stop_task
 from daemon.state.tasks import (
@@ -129,7 +129,7 @@ def plan_service(
     slots.held_back = is_held_back
     slots.misfits = reasons_to_move(slots.tasks, nodes)
     hosts = nodes if only is None or not is_global(service.spec) else hosts_of_slots(draft.store, only, nodes)
-    clean = slots.rest.clean
+    clean = slots.partition.clean
     desired_slots = slots_of(service, hosts, [*slots.tasks, *(clean_slot.task for clean_slot in clean.values())])
     mark_dirty(draft, slots, [slot for slot in clean if slot not in desired_slots])
     if only is not None:
@@ -424,7 +424,7 @@ def _waits_for_scans(draft: Draft, slots: Slots, due: Iterable[int]) -> bool:
 def _mark_next_to_update_dirty(draft: Draft, slots: Slots, closed: Mapping[int, str]) -> None:
     """Marks dirty as many clean slots as can be updated at once, plus those that are closed or wait for an image."""
     service = slots.service
-    clean = slots.rest.clean
+    clean = slots.partition.clean
     if slots.clean_fresh == len(clean):
         return
     generation = service.generation
@@ -469,7 +469,7 @@ def _counts(
     return RolloutProgress(
         slots=slot_count,
         fresh=len(newest) - outdated + slots.clean_fresh,
-        outdated=outdated + len(slots.rest.clean) - slots.clean_fresh,
+        outdated=outdated + len(slots.partition.clean) - slots.clean_fresh,
         unsettled=unsettled,
         replacing=sum(
             len(tasks) > 1 and slots.current(tasks[-1]) and slot not in skipped_slots and not slots.kept_until_unix_ms

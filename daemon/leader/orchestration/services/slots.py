@@ -41,7 +41,7 @@ class Slots:
     misfits: Mapping[str, str] = field(default_factory=dict)  # id of a task that must move -> the reason
     last_started: dict[int, objects.Task] = field(default_factory=dict)  # by slot: the last that was started
     # Holds the clean slots, which the fields above leave out.
-    rest: SlotPartition[ServingTask] = field(default_factory=SlotPartition)
+    partition: SlotPartition[ServingTask] = field(default_factory=SlotPartition)
     clean_fresh: int = 0  # how many of the clean slots have the newest version
 
     @property
@@ -78,7 +78,7 @@ class Slots:
     @cached_property
     def clean_template(self) -> list[objects.Task]:
         """Returns a list with the oldest outdated task of the clean slots, or an empty one."""
-        old = (slot.task for slot in self.rest.clean.values() if slot.generation != self.service.generation)
+        old = (slot.task for slot in self.partition.clean.values() if slot.generation != self.service.generation)
         return heapq.nsmallest(1, old, key=age_key)
 
     def current(self, task: objects.Task) -> bool:
@@ -86,21 +86,21 @@ class Slots:
 
 
 def observe_slots(
-    draft: Draft, service: objects.Service, only: Set[int] | None, rest: SlotPartition[ServingTask]
+    draft: Draft, service: objects.Service, only: Set[int] | None, partition: SlotPartition[ServingTask]
 ) -> Slots:
     """Returns the slots in `only`, or all of them. `partition` has the clean ones."""
-    slots = Slots(service, [], rest=rest)
+    slots = Slots(service, [], partition=partition)
     slots.kept_until_unix_ms = kept_until_unix_ms(service) if service.HasField("traffic") else None
-    slots.clean_fresh = [clean_slot.generation for clean_slot in rest.clean.values()].count(service.generation)
-    slots.has_older = slots.clean_fresh < len(rest.clean)
+    slots.clean_fresh = [clean_slot.generation for clean_slot in partition.clean.values()].count(service.generation)
+    slots.has_older = slots.clean_fresh < len(partition.clean)
     _add_tasks(draft, slots, draft.tasks_of(service.meta.id, only))
     return slots
 
 
 def mark_dirty(draft: Draft, slots: Slots, clean: list[int]) -> None:
     """Adds these clean slots to those that are planned."""
-    slots.clean_fresh -= sum(slots.current(slots.rest.clean[slot].task) for slot in clean)
-    slots.rest.mark_dirty(clean)
+    slots.clean_fresh -= sum(slots.current(slots.partition.clean[slot].task) for slot in clean)
+    slots.partition.mark_dirty(clean)
     _add_tasks(draft, slots, draft.tasks_of(slots.service.meta.id, clean))
 
 

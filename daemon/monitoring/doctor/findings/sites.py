@@ -14,7 +14,7 @@ from daemon.monitoring.doctor.findings.cluster import CLUSTER
 from net.ipv6_support import IPV6_MTU_BYTES_MIN
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import Finding
-from proto.rules.paths import AUTOMATIC, SITE_PORT, Path, path_between, public_place, read_public_place, zone_of
+from proto.rules.paths import AUTOMATIC, SITE_PORT, Path, parse_public_endpoint, path_between, public_endpoint, zone_of
 from spec.formatting import names_text
 
 CHECK = "sites"
@@ -24,7 +24,7 @@ CHECK = "sites"
 class SiteFacts:
     """Holds what one host knows about its paths to other sites."""
 
-    own: objects.Node
+    local_node: objects.Node
     nodes: Collection[objects.Node]
     relay: objects.Node | None
     mtu_bytes: Mapping[str, int]  # overlay MTU by node id; 0 if not known yet
@@ -39,9 +39,9 @@ def format_path(source: objects.Node, destination: objects.Node, relay: objects.
         case Path.DIRECT:
             return f"directly at {destination.address}, in the same zone"
         case Path.PUBLIC:
-            return f"through WireGuard to its public address {public_place(destination)}"
+            return f"through WireGuard to its public address {public_endpoint(destination)}"
         case Path.DIALLED_IN:
-            return f"through the WireGuard tunnel kept open to {public_place(source)}"
+            return f"through the WireGuard tunnel kept open to {public_endpoint(source)}"
         case Path.RELAYED:
             return f"through WireGuard, relayed by {relay.meta.name if relay is not None else 'no host'}"
 
@@ -58,7 +58,7 @@ def path_advice(source: objects.Node, destination: objects.Node, relay: objects.
 
 
 def site_findings(facts: SiteFacts) -> Iterator[Finding]:
-    local = facts.own
+    local = facts.local_node
     if facts.problem:
         advice = "fix the reported problem; fairwayd retries automatically"
         yield error(CHECK, f"this host reaches no other site: {facts.problem}", advice)
@@ -94,7 +94,7 @@ def _voters_first(node: objects.Node) -> tuple[bool, str]:
 
 def _format_shared_path(facts: SiteFacts, nodes: list[objects.Node]) -> str:
     """Describes the path to hosts that are all reached in the same way."""
-    path_text = format_path(facts.own, nodes[0], facts.relay)
+    path_text = format_path(facts.local_node, nodes[0], facts.relay)
     if len(nodes) > 1 and nodes[0].public_address:
         path_text = "through WireGuard to their public addresses"
     sizes = sorted({size for node in nodes if (size := facts.mtu_bytes.get(node.meta.id))})
@@ -106,10 +106,11 @@ def configured_findings(configured: str, local_node: objects.Node | None) -> Ite
     """Warns if `public_address` in fairwayd.toml, which applies only on joining, differs from the cluster's."""
     if local_node is None or configured in ("", AUTOMATIC):
         return
-    if read_public_place(configured) != (local_node.public_address, local_node.public_port):
+    if parse_public_endpoint(configured) != (local_node.public_address, local_node.public_port):
         yield warning(
             CHECK,
-            f"fairwayd.toml has the public address {configured}, the cluster has {public_place(local_node) or 'none'}",
+            f"fairwayd.toml has the public address {configured}, "
+            f"the cluster has {public_endpoint(local_node) or 'none'}",
             f"correct the file, or run `fairway host public-address {local_node.meta.name} {configured}`",
         )
 

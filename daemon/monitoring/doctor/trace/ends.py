@@ -76,7 +76,7 @@ class Target:
     ipv6_prefix: str = ""  # the cluster's prefix, if the path uses IPv6
     exported: Exported | None = None
 
-    def over(self, address: str) -> str:
+    def in_path_family(self, address: str) -> str:
         """Returns a cluster IPv4 address unchanged, or its IPv6 counterpart if the path uses IPv6."""
         return ipv6_of(self.ipv6_prefix, address) if self.ipv6_prefix and ":" not in address else address
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from daemon.monitoring.doctor.findings.regions import gateway_advice
 from daemon.monitoring.doctor.trace.ends import Exported, Target
-from daemon.monitoring.doctor.trace.walk import HopRecorder, milliseconds
+from daemon.monitoring.doctor.trace.hop_recorder import HopRecorder, milliseconds
 from proto.doctor_pb2 import PathObservation
 from proto.rules.addresses import host_port_text
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from daemon.monitoring.doctor.findings.builders import format_list
 from daemon.monitoring.doctor.findings.sites import format_path, path_advice
 from daemon.monitoring.doctor.trace.ends import Source, Target
-from daemon.monitoring.doctor.trace.walk import REPAIRED, HopRecorder, format_filters, milliseconds
+from daemon.monitoring.doctor.trace.hop_recorder import REPAIRED, HopRecorder, format_filters, milliseconds
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import PathObservation, PeerObservation
 from proto.rules.paths import zone_of
@@ -77,8 +77,8 @@ def route(
     """Checks how the source host routes packets to one task."""
     if source.task is not None and not at_source.forwarding:
         _no_forwarding(recorder, location)
-    address = target.over(task.address)
-    gateway = target.over(node.network.tunnel_address)
+    address = target.in_path_family(task.address)
+    gateway = target.in_path_family(node.network.tunnel_address)
     lookup = next((route for route in at_source.routes if route.address == address), None)
     if lookup is None:
         recorder.skip("route", location, f"the route to {address} was not looked up")

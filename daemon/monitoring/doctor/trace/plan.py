@@ -12,8 +12,8 @@ from daemon.monitoring.doctor.trace import end_hops as hops
 from daemon.monitoring.doctor.trace import path_hops as path
 from daemon.monitoring.doctor.trace.ends import HOST, NAME, OUTSIDE, SERVICE, UNASSIGNED, Source, Target
 from daemon.monitoring.doctor.trace.export_hops import to_export
+from daemon.monitoring.doctor.trace.hop_recorder import HopRecorder
 from daemon.monitoring.doctor.trace.isolation import Verdict
-from daemon.monitoring.doctor.trace.walk import HopRecorder
 from daemon.state.endpoints import ALL, ENDPOINTS_LABEL
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import HOP_OUTCOME_FAILED, HOP_OUTCOME_NOTE, PathObservation, TracePathReply
@@ -27,8 +27,8 @@ class Evidence:
     source: Source
     target: Target
     policy: Verdict
-    here: PathObservation | str  # as observed on the source's host
-    there: Mapping[str, PathObservation | str]  # as observed at the destination, by task id or host id
+    at_source: PathObservation | str  # as observed on the source's host
+    at_destinations: Mapping[str, PathObservation | str]  # as observed at the destination, by task id or host id
     nodes: Mapping[str, objects.Node]
     tunnel_ports: str  # the underlay's UDP ports, formatted for messages
     partial: bool = False  # the source's host knows only the services that its tasks and ports need
@@ -69,7 +69,7 @@ def _label(target: Target) -> str:
 def _record_hops(evidence: Evidence, recorder: HopRecorder) -> None:
     source = evidence.source
     target = evidence.target
-    at_source = evidence.here
+    at_source = evidence.at_source
     name = source.node.meta.name
     if isinstance(at_source, str):
         recorder.fail(
@@ -110,7 +110,7 @@ def _to_host(evidence: Evidence, recorder: HopRecorder, at_source: PathObservati
     assert node is not None
     if node.meta.id == evidence.source.node.meta.id:
         return
-    at_destination = evidence.there.get(node.meta.id, "was not asked")
+    at_destination = evidence.at_destinations.get(node.meta.id, "was not asked")
     if node.state == objects.NODE_STATE_DOWN:
         recorder.fail(
             "host",
@@ -129,7 +129,7 @@ def _to_task(evidence: Evidence, recorder: HopRecorder, at_source: PathObservati
         recorder.fail("peer", "", f"the host of {task.meta.name} is not known", "`fairway ps` shows where it is")
         return
     name = source.node.meta.name
-    at_destination = evidence.there.get(task.meta.id, "was not asked")
+    at_destination = evidence.at_destinations.get(task.meta.id, "was not asked")
     is_local = node.meta.id == source.node.meta.id
     path.route(recorder, name, evidence.target, source, node, task, at_source, at_destination)
     if not is_local:
@@ -168,7 +168,7 @@ def _trace_overlay(
 def _destination_filters(evidence: Evidence) -> list[str]:
     filters: dict[str, None] = {}
     node_ids_by_task = {task.meta.id: task.node_id for task in evidence.target.backends}
-    for key, at_destination in evidence.there.items():
+    for key, at_destination in evidence.at_destinations.items():
         node = evidence.nodes.get(node_ids_by_task.get(key, key))
         if not isinstance(at_destination, str) and node is not None and node.meta.id != evidence.source.node.meta.id:
             filters |= dict.fromkeys(

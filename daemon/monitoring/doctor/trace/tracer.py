@@ -124,7 +124,7 @@ class PathTracer:
         request = doctor.ObservePathRequest(
             task_id=source.task.meta.id if source.task is not None else "",
             name=target.name,
-            addresses=[target.over(task.address) for task in target.backends],
+            addresses=[target.in_path_family(task.address) for task in target.backends],
             node_ids=sorted({task.node_id for task in target.backends} - {source.node.meta.id}),
             protocol=target.protocol,
         )
@@ -136,7 +136,7 @@ class PathTracer:
             request.vips.append(target.service.vip)
         if target.port:
             # Try the service's address, then each task: differing results locate the fault.
-            addresses = [*target.addresses, *(target.over(task.address) for task in target.backends)]
+            addresses = [*target.addresses, *(target.in_path_family(task.address) for task in target.backends)]
             for address in list(dict.fromkeys(addresses))[:CONNECTS_MAX]:
                 request.connects.add(address=address, port=target.port)
         return request
@@ -147,7 +147,7 @@ class PathTracer:
         """Builds the observation requests for the destination hosts."""
         source_node_ids = [source.node.meta.id]
         if target.kind == HOST and target.node is not None and target.node.meta.id != source.node.meta.id:
-            address = target.over(source.node.network.tunnel_address)
+            address = target.in_path_family(source.node.network.tunnel_address)
             return [(target.node, doctor.ObservePathRequest(addresses=[address], node_ids=source_node_ids))]
         requests = []
         for task in target.backends:
@@ -155,7 +155,7 @@ class PathTracer:
             if node is not None:
                 request = doctor.ObservePathRequest(
                     task_id=task.meta.id,
-                    addresses=[target.over(source.address)] if node.meta.id != source.node.meta.id else [],
+                    addresses=[target.in_path_family(source.address)] if node.meta.id != source.node.meta.id else [],
                     node_ids=[node_id for node_id in source_node_ids if node_id != node.meta.id],
                     listen_port=target.port,
                     protocol=target.protocol,

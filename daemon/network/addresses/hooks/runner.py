@@ -16,7 +16,7 @@ from pathlib import Path
 import trio
 
 from proto.process.child_program import python_command
-from spec.cluster_address import SHIPPED_HOOKS
+from spec.cluster_address import BUILTIN_HOOKS
 
 OUTPUT_BYTES_MAX = 16_384
 REASON_CHARACTERS_MAX = 300
@@ -29,7 +29,7 @@ class HookFailed(Exception):
 async def run_hook(hook: str, arguments: Sequence[str], variables: Mapping[str, str], seconds_max: float) -> str:
     """Runs an address hook, given as a built-in name or a path, and returns its output. Raises HookFailed."""
     variables = {"PATH": os.environ.get("PATH", os.defpath), **variables}
-    if hook not in SHIPPED_HOOKS:
+    if hook not in BUILTIN_HOOKS:
         _check_owner(hook)
         return await run_program([hook], arguments, variables, seconds_max)
     command = python_command("fairway-hook", "daemon.network.addresses.hooks.main", hook)

@@ -29,7 +29,7 @@ from daemon.node.identity.keys import load_private_key, new_private_key, private
 from proto.http_pb2 import CHALLENGE_KIND_DNS, ChallengeKind, Issuer
 from proto.process import clock
 from proto.process.tls import client_context
-from spec.cluster_address import SHIPPED_HOOKS, parse_env_file
+from spec.cluster_address import BUILTIN_HOOKS, parse_env_file
 from spec.http.issuers import CHALLENGES, binding_key
 
 logger = logging.getLogger(__name__)
@@ -268,7 +268,7 @@ def _txt_record(hook: str, env: bytes, host: str, key_authorization: str) -> Ite
 def _run_hook(hook: str, env: bytes, arguments: list[str]) -> str:
     """Runs the DNS hook and returns its error, or "". Tenants see the error, so it does not name the program."""
     try:
-        if hook in SHIPPED_HOOKS:
+        if hook in BUILTIN_HOOKS:
             trio.run(run_hook, hook, arguments, parse_env_file(env.decode()), HOOK_S_MAX)
         else:
             trio.run(run_program, [hook], arguments, None, HOOK_S_MAX)

@@ -139,7 +139,7 @@ def guard(store: Store, tenant: str, url: str, address: str, *, served_before: b
     if isolated_tenant(store, tenant) is not None:
         return address_guards.tenant_refusal(store, address) and plan.CLOSED_TO_TENANTS.format(address)
     if tenant in Strictness(store) and not served_before:
-        return address_guards.limited_refusal(store, tenant, url, address)
+        return address_guards.non_admin_refusal(store, tenant, url, address)
     return address_guards.refusal(store, url, address)
 
 

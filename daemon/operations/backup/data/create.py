@@ -68,7 +68,7 @@ class BackupMaker:
         if context.job.awaits_service:
             await self._wait_for_start(context)
         job = context.job
-        task_hooks = context.hooked()
+        task_hooks = context.task_hooks()
         if (dump_hook := next((pair for pair in task_hooks if pair[1].HasField("dump")), None)) is None:
             advice = (
                 f"scale it to 0 and run `fairway volume backup {full_name(context.volume)}` to copy its files at rest"
@@ -114,7 +114,7 @@ class BackupMaker:
                     user for user in context.users() if user.status.ready or user.status.health == HEALTH_UNHEALTHY
                 )
                 started = {user.task.meta.id for user in users}
-                for task_id, hooks in context.hooked():
+                for task_id, hooks in context.task_hooks():
                     if task_id in started and hooks.HasField("dump"):
                         await self.hooks.check(task_id, hooks, drill=False)
                         return
@@ -143,7 +143,7 @@ class BackupMaker:
             if job.refuse_empty and await trio.to_thread.run_sync(is_empty, path):
                 advice = f"restore it, or confirm that with `fairway volume backup {full_name(volume)} --accept-size`"
                 raise StorageFailure(f"the volume is empty, and was not at its last backup; {advice}")
-            hooks_context = self.hooks.around(context.hooked(), problems)
+            hooks_context = self.hooks.around(context.task_hooks(), problems)
             if _has_snapshots(volume):
                 async with hooks_context:
                     path = await stack.enter_async_context(self._snapshot(volume))

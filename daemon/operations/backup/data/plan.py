@@ -14,7 +14,7 @@ from copy import deepcopy
 from daemon.node.errors import Kind, Refused
 from daemon.operations.backup.data.drills import needs_first_drill, plan_drill_end
 from daemon.operations.backup.data.jobs import restart_mounters, restart_users
-from daemon.operations.backup.data.replicated import dumped_volume, pass_on_debt, without_standbys
+from daemon.operations.backup.data.replicated import dumped_volume, transfer_due_dump, without_standbys
 from daemon.operations.backup.data.verification_plan import plan_recheck
 from daemon.state.backup_age import accept_present
 from daemon.state.backup_retention import has_shrunk, remember
@@ -132,7 +132,7 @@ def _plan_schedule(draft: Draft, subject: Subject, has_room: bool) -> bool:
     dump_source = dumped_volume(draft.store, subject) if isinstance(subject, Volume) else subject
     if isinstance(subject, Volume) and isinstance(dump_source, Volume) and dump_source.meta.id != subject.meta.id:
         if not is_running(subject):
-            pass_on_debt(draft, subject, dump_source)
+            transfer_due_dump(draft, subject, dump_source)
             _mark_up_to_date(status_of(draft.edit(subject)), _next_due_unix_ms(subject, draft.now_unix_ms))
         return False
     if not status.owed_since_unix_ms:

@@ -56,7 +56,7 @@ def check_alone(store: Store, volume: Volume) -> None:
         )
 
 
-def pass_on_debt(draft: Draft, standby: Volume, primary: Volume) -> None:
+def transfer_due_dump(draft: Draft, standby: Volume, primary: Volume) -> None:
     """Makes the primary's backup due if a scheduled dump of the standby's volume has not been made.
 
     That happens when the primary changes during a dump.

@@ -151,7 +151,7 @@ class Restorer:
         The load would overwrite the anonymous volume, whose old data, unlike the named volume's, are not kept.
         """
         run = context.job.run
-        task_ids = {task_id for task_id, hooks in context.hooked() if hooks.HasField("load")}
+        task_ids = {task_id for task_id, hooks in context.task_hooks() if hooks.HasField("load")}
         if not run.load or context.volume.backup_status.loading:
             return
         for anonymous_volume in [volume for volume in self.view.volumes if volume.anonymous.task_id in task_ids]:
@@ -221,7 +221,7 @@ class Restorer:
                 if has_failed():
                     raise StorageFailure("its service has ended on the restored data")
                 ready = {user.task.meta.id for user in context.users() if user.status.ready} | self.gate.held
-                for task_id, hooks in context.hooked():
+                for task_id, hooks in context.task_hooks():
                     if task_id in ready and is_candidate(task_id) and _takes_part(context.job.run, hooks):
                         return task_id, hooks
                 await trio.sleep(POLL_S)

@@ -30,7 +30,7 @@ class BackupContext:
         runners = (user for user in self.running() if uses(user.task, self.volume))
         return sorted(runners, key=lambda user: user.task.meta.id)
 
-    def hooked(self) -> list[TaskHooks]:
+    def task_hooks(self) -> list[TaskHooks]:
         """Returns the id and the hooks of each running task that uses the volume and has backup hooks."""
         tasks = (user.task for user in self.users())
         hooks = self.job.hooks

@@ -7,7 +7,7 @@ from daemon.state.claims import complete_copies
 from daemon.state.cordons import is_temporarily_cordoned
 from daemon.state.disconnected import disconnected_hosts
 from daemon.state.draft import Draft
-from daemon.workloads.commands.nodes import plan_remove_node, unclaimed_data
+from daemon.workloads.commands.nodes import plan_remove_node, unremoved_data
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from raft.store import Store
@@ -26,7 +26,7 @@ def why_kept(store: Store, node: objects.Node) -> str:
     if node.voter or node.role != objects.NODE_ROLE_WORKER:
         return "it is a voter"
     volumes = store.table(objects.Volume)
-    if volumes.by("node", node.meta.id) or unclaimed_data(store, node):
+    if volumes.by("node", node.meta.id) or unremoved_data(store, node):
         return "it holds a volume"
     for volume in volumes.grouped(_hosts_of_copies, node.meta.id):
         volume_node = store.get(objects.Node, volume.node_id)

@@ -24,7 +24,7 @@ from daemon.workloads.commands.services import (
     service_trash_id,
 )
 from daemon.workloads.commands.stopping import plan_start, plan_stop
-from daemon.workloads.deploy.project_files import check_held
+from daemon.workloads.deploy.project_files import check_project_files_stored
 from daemon.workloads.deploy.repeated import original_reply
 from daemon.workloads.releases.listing import unproven_services, verdict_on
 from daemon.workloads.releases.record import close_before_stop
@@ -83,7 +83,9 @@ class ControlApps:
                 is_admin=call.access.rights.is_admin,
             )
             changes, app = plan_request(draft, request, deployer)
-            check_held(draft.store, request.app)  # the caller must have access to the project files that it mounts
+            check_project_files_stored(
+                draft.store, request.app
+            )  # the caller must have access to the project files that it mounts
             if changes.other_project and not request.take_over:  # another Compose project deployed this app
                 draft.discard()
             return (changes, app)

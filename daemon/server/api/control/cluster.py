@@ -21,7 +21,7 @@ from daemon.server.api.control import views
 from daemon.state import lookup
 from daemon.state.draft import Draft
 from daemon.state.images import images_only_on
-from daemon.workloads.commands.nodes import plan_remove_node, plan_update_node, unclaimed_data
+from daemon.workloads.commands.nodes import plan_remove_node, plan_update_node, unremoved_data
 from daemon.workloads.commands.tokens import token_terms
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
@@ -49,7 +49,7 @@ async def _wait_drained(context: VoterContext, node: objects.Node) -> None:
     """
 
     def is_pending() -> bool:
-        is_measured = all(volume.trash.HasField("size_bytes") for volume in unclaimed_data(context.store, node))
+        is_measured = all(volume.trash.HasField("size_bytes") for volume in unremoved_data(context.store, node))
         is_up = node.state != objects.NODE_STATE_DOWN
         return not is_measured or (is_up and bool(images_only_on(context.store, node.meta.id)))
 

@@ -84,7 +84,7 @@ class ControlMaintenance:
                     moved_count=forecast.moved_count,
                     interruptions=forecast.interruptions,
                     obstacles=[
-                        obstacle.words
+                        obstacle.message
                         for obstacle in (
                             *host_obstacles(node, spec, nodes, consensus, (), disconnected),
                             *forecast.obstacles,

@@ -80,5 +80,5 @@ async def _send_test_alert(call: Call, webhook: Webhook, result: webhooks_pb2.Te
         resolved.resolved_unix_ms = clock.unix_ms()
         answer = await deliver(call, webhook, Message(resolved=[resolved]))
     result.delivered = not answer.problem
-    result.answer = ": ".join(filter(None, (answer.problem or answer.status, answer.said)))
+    result.answer = ": ".join(filter(None, (answer.problem or answer.status, answer.response_text)))
     await record_outcome(call, webhook, answer.problem)

@@ -44,7 +44,7 @@ class TasksApi:
         task = next((t for t in self._view.tasks if t.meta.id == request.task_id), None)
         name = task.meta.name if task is not None else request.task_id
         log = await self._open_log(request)
-        if log_search.is_asked(request.search):
+        if log_search.has_search_options(request.search):
             await serve_search(self._searches, log, request, send)
             return
         chunk = host.LogChunk(task_id=request.task_id, task_name=name)

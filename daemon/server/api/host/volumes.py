@@ -16,7 +16,7 @@ from proto import shipped_pb2 as shipped
 from proto import storage_pb2 as storage
 from proto import volume_data_pb2 as volume_data
 from storage.errors import StorageFailure
-from storage.following import KEPT_REPORTED_MAX
+from storage.project_sync import KEPT_REPORTED_MAX
 from storage.volumes import LocalVolumes
 
 

@@ -18,7 +18,13 @@ from daemon.node.ids import new_id
 from daemon.state.draft import Draft, Plan
 from daemon.state.images import Importer
 from daemon.state.usage import check_quota
-from daemon.workloads.images.missing.plan import RETRY_S_MAX, PullAttempt, next_due, settings_version, wanted_images
+from daemon.workloads.images.missing.plan import (
+    RETRY_S_MAX,
+    PullAttempt,
+    images_to_pull_by_importer,
+    next_due,
+    settings_version,
+)
 from daemon.workloads.images.pulls import ImagePulls, Progress
 from proto import objects_pb2 as objects
 from proto.process import clock
@@ -63,7 +69,7 @@ class MissingImageController:
     def _start_due(self, nursery: trio.Nursery) -> float:
         store = self._voter.store
         waits_s = []
-        missing = wanted_images(store)
+        missing = images_to_pull_by_importer(store)
         self._queues = {importer: queue for importer, queue in self._queues.items() if importer in missing}
         for importer, names in missing.items():
             if importer in self._busy:
@@ -112,7 +118,7 @@ class _LeaderWrites:
     def _run_checked_plan(self, plan: Plan[R], draft: Draft) -> R:
         store = draft.store
         # Meanwhile the image may have been loaded, or its tenant removed or isolated.
-        if self.name not in wanted_images(store).get(self.importer, ()):
+        if self.name not in images_to_pull_by_importer(store).get(self.importer, ()):
             raise Refused("no service waits for it now", Kind.CONFLICT)
         value = plan(draft)
         if owner := store.table(objects.Tenant).unique("name", self.importer.owner):

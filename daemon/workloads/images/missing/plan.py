@@ -33,7 +33,7 @@ class PullAttempt:
         return cls(now_s + wait_s, wait_s, failure)
 
 
-def wanted_images(store: Store) -> dict[Importer, list[str]]:
+def images_to_pull_by_importer(store: Store) -> dict[Importer, list[str]]:
     """Returns the sorted, distinct names of missing images that may be pulled, by importer."""
     by_app: dict[ImageScope, set[str]] = {}
     for service in store.table(objects.Service).where(_lacks_image):

@@ -14,7 +14,7 @@ from typing import IO, Any
 import grpc
 import pytest
 
-from cli.commands.tasks.port_forward import Forwarded
+from cli.commands.tasks.port_forward import PortMapping
 from cli.failure import CommandFailed
 from proto import hands_pb2
 from proto.rules.metadata import REFUSAL_CODE, REVOKED
@@ -140,12 +140,12 @@ def test_a_client_that_hangs_up_ends_its_stream(server: ControlServer, forwardin
 
 
 def test_ports_as_they_are_written(fairway: Callable[..., Ended], server: ControlServer) -> None:
-    assert Forwarded.read("8080:80") == Forwarded(8080, 80)
-    assert Forwarded.read("80") == Forwarded(80, 80)
-    assert Forwarded.read(":80") == Forwarded(0, 80)
+    assert PortMapping.read("8080:80") == PortMapping(8080, 80)
+    assert PortMapping.read("80") == PortMapping(80, 80)
+    assert PortMapping.read(":80") == PortMapping(0, 80)
     for text in ("", ":", "0", "80:", "a:1", "1:2:3", "70000:1", "1:70000"):
         with pytest.raises(CommandFailed):
-            Forwarded.read(text)
+            PortMapping.read(text)
     server.on("ListTasks", listing([], []))
     assert "no such task or service" in fairway("port-forward", "nope", ":80").err
     server.on("ListTasks", listing([], [task("web", 1, ready=True)]))

@@ -143,10 +143,10 @@ def test_all_that_is_sent_together_keeps_to_the_bandwidth() -> None:
 
                 async def send() -> None:
                     for _ in range(10):
-                        await bandwidth.passed(100_000)
+                        await bandwidth.wait_to_send(100_000)
 
                 nursery.start_soon(send)
         assert trio.current_time() - began == pytest.approx(2.9)  # the last chunk may go at once
-        await Bandwidth(0).passed(1 << 40)
+        await Bandwidth(0).wait_to_send(1 << 40)
 
     trio.run(body, clock=trio.testing.MockClock(autojump_threshold=0))

@@ -123,7 +123,7 @@ class Host:
         return [item.endpoint for _, item in self.view.items_of("endpoint")]
 
     def may_stop(self, task: objects.Task) -> bool:
-        return Withdrawals.told_by(self.last).cover(task.service_id, self.view.withdrawn_at(task.meta.id))
+        return Withdrawals.from_instruction(self.last).cover(task.service_id, self.view.withdrawn_at(task.meta.id))
 
 
 class ReleasedHost(Host):

@@ -16,7 +16,7 @@ def test_an_archive_closes_its_file_when_the_daemon_stops(tmp_path: Path) -> Non
     async def main() -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(archive.close_on_cancel)
-            await archive.with_own(HistoryStore.first_tick)
+            await archive.with_local_store(HistoryStore.first_tick)
             assert write_ahead_log.exists()
             nursery.cancel_scope.cancel()
 

@@ -15,7 +15,7 @@ import trio.testing
 
 from daemon.monitoring.events.log import EventLog
 from daemon.monitoring.events.plan import events_of
-from daemon.monitoring.webhooks.answer import DeliveryResult
+from daemon.monitoring.webhooks.delivery_result import DeliveryResult
 from daemon.monitoring.webhooks.events import WebhookSender, wants
 from daemon.monitoring.webhooks.formats import Envelope, request_for
 from daemon.monitoring.webhooks.http import post
@@ -153,7 +153,7 @@ def test_a_tenants_webhook_reaches_nothing_of_the_cluster(receiver: Receiver) ->
 def test_redirects_are_not_followed_and_refused_addresses_get_nothing(receiver: Receiver) -> None:
     receiver.statuses = [302]
     answer = trio.run(post, receiver.url, b"{}", b"")
-    assert "redirects (status 302), which is not followed" in answer.problem and not answer.again
+    assert "redirects (status 302), which is not followed" in answer.problem and not answer.may_retry
     assert len(receiver.got) == 1
     assert trio.run(post, receiver.url, b"{}", b"", "not {}".format) in (
         DeliveryResult("not 127.0.0.1"),

@@ -138,19 +138,21 @@ def test_login_headers_and_a_private_ca_are_used_and_never_quoted(tmp_path: Path
         answer_got = leader.deliver(leader.webhook(f"{url}/topic", ca_pem=pem, **fields))
     assert got[0].headers["Authorization"] == f"Basic {base64.b64encode(b'me:pw').decode()}"
     assert (answer_got.problem, answer_got.retry_after_s) == ("127.0.0.1 answers with status 429", 12)
-    assert answer_got.said.startswith("slow down *** *** Basic *** xx") and len(answer_got.said) == 200
+    assert (
+        answer_got.response_text.startswith("slow down *** *** Basic *** xx") and len(answer_got.response_text) == 200
+    )
 
 
 def test_a_tenant_reads_nothing_from_a_private_server(monkeypatch: pytest.MonkeyPatch) -> None:
     leader = Leader()
     with http_server(lambda got: (200, {}, got.method.encode())) as url:
         webhook = Webhook.FromString(leader.webhook(url, type="TYPE_HEARTBEAT").SerializeToString())
-        assert leader.deliver(webhook).said == "GET"
+        assert leader.deliver(webhook).response_text == "GET"
         webhook.confined = True
         assert "an address of the cluster itself" in leader.deliver(webhook).problem
         monkeypatch.setattr("daemon.monitoring.webhooks.delivery.tenant_refusal", lambda *_: "")
         answer = leader.deliver(webhook)
-    assert (answer.status, answer.said) == ("status 200", "")
+    assert (answer.status, answer.response_text) == ("status 200", "")
 
 
 MAIL = {"type": "TYPE_EMAIL", "sealed_url": b"smtp://x", "sender": "a@x", "recipients": ["b@x"]}

@@ -40,7 +40,7 @@ def test_mail_arrives_over_tls_with_a_login(tls: Tls, scheme: str, mechanism: st
     with smtp_server(Mailbox(), auth_exclude_mechanism={"PLAIN", "LOGIN"} - {mechanism}, **options) as box:
         webhook = mailer(leader, scheme, box.port, ca_pem=tls[1], **LOGIN)
         answer = leader.deliver(webhook)
-    assert (answer.problem, answer.status, answer.said) == ("", "status 250", "queued as 1")
+    assert (answer.problem, answer.status, answer.response_text) == ("", "status 250", "queued as 1")
     assert box.logins == [(mechanism, PASSWORD.encode())] and PASSWORD.encode() not in webhook.SerializeToString()
     (got,) = box.mails
     assert got.recipients == ["a@example.com", "b+x@example.org"] and got["Date"] and got["Message-ID"]
@@ -52,7 +52,7 @@ def test_names_and_log_lines_stay_text() -> None:
     nasty = alert(subject="a\r\nBcc: x@example.net =?utf-8?q?=0ABcc:_y?= é", log_lines=logs)
     with smtp_server(Mailbox()) as box:
         webhook = mailer(leader, "smtp+insecure", box.port)
-        assert leader.deliver(webhook, Message([nasty])).taken and leader.deliver(webhook, Message([nasty])).taken
+        assert leader.deliver(webhook, Message([nasty])).accepted and leader.deliver(webhook, Message([nasty])).accepted
     got, again = box.mails
     assert got["Bcc"] is None and "\n" not in got["Subject"] and "=0ABcc" in got["Subject"]
     assert got.raw.isascii() and all(len(line) < 998 and b"\n" not in line for line in got.raw.split(b"\r\n"))
@@ -78,11 +78,18 @@ def test_refusals_are_reported_with_the_servers_words(tls: Tls) -> None:
             return leader.deliver(mailer(leader, "smtp", box.port, ca_pem=tls[1], **fields))
 
         wrong = sent(user=USER, sealed_password=b"wrong")
-        assert wrong.problem.endswith("refuses the login with status 535") and not wrong.again and len(box.logins) == 1
+        assert (
+            wrong.problem.endswith("refuses the login with status 535") and not wrong.may_retry and len(box.logins) == 1
+        )
         later, nobody = sent(recipients=["later@example.com"]), sent(recipients=["nobody@example.com"])
-        assert (later.again, later.taken, nobody.again, nobody.said) == (True, False, False, "5.1.1 no such user")
+        assert (later.may_retry, later.accepted, nobody.may_retry, nobody.response_text) == (
+            True,
+            False,
+            False,
+            "5.1.1 no such user",
+        )
         some = sent(recipients=["nobody@example.com", "a@example.com"])
-        assert some.taken and "refuses nobody@example.com" in some.problem
+        assert some.accepted and "refuses nobody@example.com" in some.problem
     assert [each.recipients for each in box.mails] == [["a@example.com"]]
 
 
@@ -97,7 +104,7 @@ def test_the_guards_of_addresses_hold_for_mail() -> None:
         make_strict(leader.model)
         assert f"allow log-receiver tcp://127.0.0.1:{box.port}`" in leader.deliver(webhook).problem and not box.mails
         allow(leader.model, kind="KIND_LOG_RECEIVER", value=f"tcp://127.0.0.1:{box.port}")
-        assert leader.deliver(webhook).taken
+        assert leader.deliver(webhook).accepted
 
 
 @contextlib.contextmanager
@@ -120,7 +127,7 @@ def test_a_silent_or_endless_server_is_given_up(monkeypatch: pytest.MonkeyPatch)
         assert "its answer does not end" in leader.deliver(mailer(leader, "smtp", port)).problem
     monkeypatch.setattr(mail, "TRY_S_MAX", 0.2)
     with raw_server(lambda connection: connection.recv(1)) as port:
-        assert leader.deliver(mailer(leader, "smtp", port)).again
+        assert leader.deliver(mailer(leader, "smtp", port)).may_retry
 
 
 @pytest.mark.parametrize(

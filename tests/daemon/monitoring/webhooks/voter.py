@@ -8,8 +8,8 @@ from typing import Any
 import trio
 
 from daemon.monitoring.webhooks.alerts_plan import due_messages, plan_delivered, plan_notices
-from daemon.monitoring.webhooks.answer import DeliveryResult
 from daemon.monitoring.webhooks.delivery import deliver
+from daemon.monitoring.webhooks.delivery_result import DeliveryResult
 from daemon.monitoring.webhooks.message import Message
 from daemon.server.api.control.objects import ControlObjects
 from daemon.state.draft import Draft, Plan

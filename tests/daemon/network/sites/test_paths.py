@@ -26,7 +26,7 @@ from net.firewall.sites import CHAINS
 from net.overlay.plan import overlay_of
 from proto import objects_pb2 as objects
 from proto.host_pb2 import HostItem, HostState
-from proto.rules.paths import Path, address_from, path_between, read_public_place, site_address
+from proto.rules.paths import Path, address_from, parse_public_endpoint, path_between, site_address
 from tests.work import counted
 
 
@@ -153,10 +153,10 @@ def test_a_host_whose_node_is_gone_keeps_its_tunnel_until_it_leaves(tmp_path) ->
     ],
 )
 def test_a_public_address_may_have_a_port(text: str, place: tuple[str, int]) -> None:
-    assert read_public_place(text) == place
+    assert parse_public_endpoint(text) == place
 
 
 @pytest.mark.parametrize("text", ["", "host.example", "203.0.113.7:0", "203.0.113.7:65536", "203.0.113.7/24", "[::1]"])
 def test_other_texts_are_no_public_address(text: str) -> None:
     with pytest.raises(ValueError, match=r"port|address"):
-        read_public_place(text)
+        parse_public_endpoint(text)

@@ -157,7 +157,7 @@ class Served:
             handlers = [service_handler(service, Answers(service), portal) for service in OWN]
             names = [service.full_name for service in OWN]
             credentials = NodeTls(self.cluster.identity).server_credentials()
-            gate = Gate(self.daemon.standing)
+            gate = Gate(self.daemon.port_access_context)
             async with (
                 port_server("127.0.0.1", self.port, credentials, gate, handlers, names),
                 unix_server(self.folder / "run" / "socket", Gate(self.daemon.local_access_context), handlers, names),

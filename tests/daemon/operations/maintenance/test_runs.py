@@ -229,9 +229,9 @@ def test_a_budget_that_can_never_be_met_is_named_and_nothing_is_touched() -> Non
     model = cluster_with(db=database(1, available_min=1))
     (host,), tasks = model.hosts("db"), model.tasks()
     (obstacle,) = forecast(model, host, allow_downtime=True).obstacles
-    assert "shop/db (min_available 1) can never be met" in obstacle.words
+    assert "shop/db (min_available 1) can never be met" in obstacle.message
     model.start(hosts=[host], reboot=True)
-    assert (model.finish().message, model.tasks()) == (f"{host}: preflight: {obstacle.words}", tasks)
+    assert (model.finish().message, model.tasks()) == (f"{host}: preflight: {obstacle.message}", tasks)
 
 
 @pytest.mark.parametrize(

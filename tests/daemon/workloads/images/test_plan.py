@@ -8,7 +8,13 @@ from daemon.node.errors import Refused
 from daemon.state.draft import Draft
 from daemon.state.images import SHARED, find_image
 from daemon.workloads.images import plan as image_plan
-from daemon.workloads.images.missing.plan import RETRY_S_MAX, RETRY_S_MIN, PullAttempt, next_due, wanted_images
+from daemon.workloads.images.missing.plan import (
+    RETRY_S_MAX,
+    RETRY_S_MIN,
+    PullAttempt,
+    images_to_pull_by_importer,
+    next_due,
+)
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from tests.daemon.plans import run_plan
@@ -87,9 +93,9 @@ def test_prune_leaves_what_services_are_made_of_or_name_and_what_came_just_now(i
 
 def test_what_services_lack_is_pulled_unless_they_say_never(images: Images) -> None:
     images.serve("redis:7")
-    assert wanted_images(images.store) == {ADMIN: ["redis:7"]}
+    assert images_to_pull_by_importer(images.store) == {ADMIN: ["redis:7"]}
     images.arrive(REDIS, "a")
-    assert wanted_images(images.store) == {}
+    assert images_to_pull_by_importer(images.store) == {}
 
 
 def test_an_image_that_does_not_come_is_asked_for_ever_more_rarely() -> None:

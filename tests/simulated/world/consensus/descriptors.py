@@ -36,7 +36,7 @@ class FakeBell(Descriptor):
         self._owner, self._dice = owner, dice
         self._rung = False
 
-    def ring(self) -> None:
+    def trigger(self) -> None:
         self._rung = True
         self._owner.later(self._dice.uniform(*WAKE_S), self.notify)
 

@@ -119,7 +119,7 @@ class FakeSystem:
     def reserve(self, database: sqlite3.Connection, path: Path) -> Callable[[float], None]:
         return lambda now_s: None  # `RaftDisk.full` stands for a reserve that is used up
 
-    def bell(self) -> FakeBell:
+    def waker(self) -> FakeBell:
         return FakeBell(self._thread, self._raft.dice)
 
     def readiness(self) -> FakeReadiness:
@@ -131,27 +131,27 @@ class FakeSystem:
     async def connect(self, address: str, port: int) -> FakeLine:
         return await connect(self._thread, address, port)
 
-    async def secure(self, plain: FakeLine, tls: NodeTls, settings: RaftSettings, server_side: bool) -> FakeLine:
+    async def secure(self, stream: FakeLine, tls: NodeTls, settings: RaftSettings, server_side: bool) -> FakeLine:
         """The three messages of a TLS 1.3 handshake. Each side checks the other's certificate by its own clock."""
         identity = tls._identity
         own = identity.certificate.public_bytes(Encoding.DER)
-        plain.silence_s_max = settings.connection_silence_ms_max / 1000
+        stream.silence_s_max = settings.connection_silence_ms_max / 1000
         try:
             if server_side:
-                await _receive(plain)
-            _send(plain, own if server_side else b"hello")
-            plain.certificate = await _receive(plain)
+                await _receive(stream)
+            _send(stream, own if server_side else b"hello")
+            stream.certificate = await _receive(stream)
             try:
-                shown = x509.load_der_x509_certificate(plain.certificate)
+                shown = x509.load_der_x509_certificate(stream.certificate)
                 check_issued_by(shown, identity.issuer_of(shown) or identity.ca_certificate, clock.unix_ms())
             except ValueError as error:
                 raise _ssl_error("CERTIFICATE_VERIFY_FAILED") from error
             if not server_side:
-                _send(plain, own)
+                _send(stream, own)
         except BaseException:
-            plain.close()
+            stream.close()
             raise
-        return plain
+        return stream
 
 
 def _send(line: FakeLine, content: bytes) -> None:

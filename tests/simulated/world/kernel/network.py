@@ -73,7 +73,7 @@ class SimulatedNetwork(Network):
     def resolve(self, name: str, asker: str) -> list[str]:
         names = self._names._names
         found = names.resolve(name, TYPE_A, names.asker(asker or self._tunnel_address or GATEWAY_ADDRESS))
-        return sorted(place.address for place in found.places)
+        return sorted(place.address for place in found.destinations)
 
     async def local_dns_answers(self) -> bool:
         await trio.lowlevel.checkpoint()

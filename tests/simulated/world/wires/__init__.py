@@ -133,13 +133,13 @@ class SimulatedPeers(Peers):
         return AsyncChannel(self._owner, where, self._credentials(), options)
 
     def foreign_channel(
-        self, where: str, ca_pem: bytes, certificate_pem: bytes, key_pem: bytes, connect_s_max: float
+        self, target: str, ca_pem: bytes, certificate_pem: bytes, key_pem: bytes, connect_s_max: float
     ) -> AsyncChannel:
-        return AsyncChannel(self._owner, where, Credentials(ca_pem, certificate_pem), foreign_options(connect_s_max))
+        return AsyncChannel(self._owner, target, Credentials(ca_pem, certificate_pem), foreign_options(connect_s_max))
 
     def blocking_channel(self, node_id: str, address: str, port: int) -> BlockingChannel:
         thread = Owner(self._owner.host, current_process())  # it gets its answers while the main loop is stalled
-        where, options = self._way(node_id, address, port)
+        where, options = self._target_and_options(node_id, address, port)
         return BlockingChannel(thread, where, self._credentials(), options)
 
 

@@ -83,8 +83,8 @@ class SimulatedSockets:
     def is_own_address(self, address: str) -> bool:
         return address == self._host.address or ipaddress.ip_address(address).is_loopback
 
-    def address_towards(self, place: str) -> str | None:
-        wanted, own = ipaddress.ip_address(place), ipaddress.ip_address(self._host.address)
+    def address_towards(self, destination: str) -> str | None:
+        wanted, own = ipaddress.ip_address(destination), ipaddress.ip_address(self._host.address)
         return self._host.address if wanted.version == own.version and not wanted.is_loopback else None
 
     async def _dial(self, address: str, port: int, ends: list[End | None]) -> None:

@@ -339,7 +339,8 @@ def test_ends_are_found_by_what_people_say(world: World) -> None:
     assert target("192.0.2.2") == (HOST, B, "")
     assert target(ipv6_of(PREFIX, world.vip)) == (SERVICE, "shop/db", "")
     assert (
-        find_target(store, ipv6_of(PREFIX, world.db.address), web, 0, "tcp").over("10.112.2.1") == "fd00:f00d::a70:201"
+        find_target(store, ipv6_of(PREFIX, world.db.address), web, 0, "tcp").in_path_family("10.112.2.1")
+        == "fd00:f00d::a70:201"
     )
     assert target("fd00:f00d::a70:2fa") == (UNASSIGNED, "fd00:f00d::a70:2fa", "")
     assert target("2001:db8::1") == (OUTSIDE, "2001:db8::1", "")

@@ -26,7 +26,7 @@ MARK = (
 )
 
 
-def vouch(families: Iterable[Family], tunnel: str, veths: str, wireguard: str) -> Chain:
+def accept_mark_chain(families: Iterable[Family], tunnel: str, veths: str, wireguard: str) -> Chain:
     """Returns the chain that marks DNS queries and traffic between the cluster's hosts."""
     to_dns_port = nft.destination_port(nft.FIRST) + nft.compare(struct.pack(">H", PORT_BEHIND_RULES))
     to_own_port = nft.meta(nft.META_L4PROTO, nft.WORD_0) + nft.destination_port(nft.WORD_1) + nft.lookup(OWN_PORTS)

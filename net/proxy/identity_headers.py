@@ -16,7 +16,7 @@ from proto.objects_pb2 import Frontend
 from spec.http.routes import forwards
 
 
-class VouchedHeaders:
+class IdentityHeaders:
     def __init__(self, services: Iterable[Frontend], closed: Iterable[ClosedRoute] = ()) -> None:
         """Indexes the headers by service.
 
@@ -25,17 +25,17 @@ class VouchedHeaders:
         self._by_service: dict[tuple[str, str, str], set[str]] = defaultdict(set)
         routes = [(service, route) for service in services for route in service.http.routes]
         for service, route in (*routes, *((closed_route.service, closed_route.route) for closed_route in closed)):
-            if names := vouched_by(route):
+            if names := identity_headers_of(route):
                 for receiver in _receivers(service, route):
                     self._by_service[receiver] |= names
 
     def removed_on(self, service: Frontend, route: Route) -> list[str]:
         """Returns the headers to remove from client requests on one of the service's routes."""
         others = (self._by_service.get(receiver, ()) for receiver in _receivers(service, route))
-        return sorted(vouched_by(route).union(*others))
+        return sorted(identity_headers_of(route).union(*others))
 
 
-def vouched_by(route: Route) -> set[str]:
+def identity_headers_of(route: Route) -> set[str]:
     """Returns the identity headers that the route's authentication sets."""
     names = {name.lower() for name in (*route.jwt_auth.claims, *route.external_auth.headers)}
     if route.HasField("basic_auth"):

@@ -11,7 +11,7 @@ STREAMS_APART_MS_MAX = 60_000  # stdout and stderr are never this far out of ord
 LINES_MAX = 1 << 62  # more than any log has
 
 
-class LogPlace:
+class LogPosition:
     """Tracks the newest timestamp of stdout and of stderr.
 
     Lines that the host read from the container together share a timestamp, so it also counts the lines that have the
@@ -31,7 +31,7 @@ class LogPlace:
         # By stream: lines read again that have the timestamp in `_seen`.
         self._repeated_counts: Counter[bool] = Counter()
 
-    def begin_again(self) -> int | None:
+    def prepare_resume(self) -> int | None:
         """Returns the Unix time in milliseconds from which to read the log again, or None if nothing was read."""
         self._seen = {
             stream: (newest_ns, LINES_MAX if self._of_tail and newest_ns == self._oldest_ns[stream] else lines)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from cli.migration.app import App, Part, name_of
+from cli.migration.app import App, JsonObject, name_of
 
 NAMESPACES = ("com.docker.stack.namespace", "com.docker.compose.project")
 
 
 @dataclass
-class Parts:
+class ResourceOwners:
     """Tracks either networks or volumes. `users` maps each Docker name to the apps that use it."""
 
     users: dict[str, set[str]] = field(default_factory=dict)
@@ -35,7 +35,7 @@ class Parts:
         owner = self.owner(name)
         return name_of(name.removeprefix(f"{owner}_")) if owner == app else name_of(name)
 
-    def define(self, app: App, name: str, section: dict[str, Part], definition: Part) -> str:
+    def define(self, app: App, name: str, section: dict[str, JsonObject], definition: JsonObject) -> str:
         """Adds the resource to `section`, as external if another app owns it, and returns its key."""
         key = self.key(name, app.name)
         owner = self.owner(name)

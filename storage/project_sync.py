@@ -22,8 +22,8 @@ from proto.shipped_pb2 import KeptFile, ShippedEntry, ShippedTree
 from storage import erase
 from storage.beneath import opened_folder, opened_top, split, temporary_name
 from storage.errors import InvalidMount, NotFound, VolumeFull
-from storage.following_plan import Update, entries_of, plan_update, spare_paths, while_rewriting
 from storage.mount_sources import checked_source
+from storage.project_sync_plan import Update, entries_of, plan_update, spare_paths, while_rewriting
 from storage.trees import CHUNK_BYTES, is_empty, read_all, read_at
 
 log = logging.getLogger(__name__)
@@ -41,7 +41,7 @@ def compare(data: Path, tree: ShippedTree) -> list[KeptFile]:
         return _plan(root, last_tree, tree).kept
 
 
-def follow(data: Path, files: Path, digest: str, mounted: Collection[bytes] = ()) -> list[KeptFile]:
+def update_from_project(data: Path, files: Path, digest: str, mounted: Collection[bytes] = ()) -> list[KeptFile]:
     """Updates the volume from the folder `files`, and returns the conflicting files that it keeps.
 
     `mounted` lists the subpaths that tasks have mounted. They are never removed or replaced, or a later task would get

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Collection
 
-from cli.migration.app import App, Part, duration, escaped, put
+from cli.migration.app import App, JsonObject, duration, escaped, put_non_empty
 from spec.templates import placeholders_in
 
 LOG_DRIVERS = frozenset({"json-file", "local", "none", "journald", "syslog", "fluentd"})
@@ -22,18 +22,18 @@ def image_of(image: str, as_typed: str = "", *, digest: str = "") -> str:
     return f"{name}@{digest}" if digest else name
 
 
-def healthcheck(config: Part | None) -> Part | None:
+def healthcheck(config: JsonObject | None) -> JsonObject | None:
     if not config or not (config.get("Test") or any(config.values())):
         return None
     test = config.get("Test") or []
     if test[:1] == ["NONE"]:
         return {"disable": True}
-    section: Part = {}
+    section: JsonObject = {}
     if test[:1] == ["CMD-SHELL"] and len(test) == 2:
         section["test"] = escaped(test[1])
     elif test:
         section["test"] = [escaped(word) for word in test]
-    put(
+    put_non_empty(
         section,
         interval=duration(config.get("Interval")),
         timeout=duration(config.get("Timeout")),
@@ -44,7 +44,7 @@ def healthcheck(config: Part | None) -> Part | None:
     return section
 
 
-def logging(app: App, service: str, driver: Part | None) -> Part | None:
+def logging(app: App, service: str, driver: JsonObject | None) -> JsonObject | None:
     """Returns the `logging` section, or None for default settings and unsupported drivers.
 
     `driver` has the keys Name and Options (Swarm), or Type and Config (containers).
@@ -66,7 +66,7 @@ def logging(app: App, service: str, driver: Part | None) -> Part | None:
     return {"driver": name} | ({"options": options} if options else {})
 
 
-def ulimits(limits: list[Part] | None) -> dict[str, int | Part]:
+def ulimits(limits: list[JsonObject] | None) -> dict[str, int | JsonObject]:
     return {
         limit["Name"]: limit["Hard"]
         if limit["Soft"] == limit["Hard"]
@@ -75,14 +75,14 @@ def ulimits(limits: list[Part] | None) -> dict[str, int | Part]:
     }
 
 
-def unknown(app: App, service: str, settings: Part, handled_keys: Collection[str]) -> None:
+def note_unhandled_settings(app: App, service: str, settings: JsonObject, handled_keys: Collection[str]) -> None:
     """Adds a note for every non-empty setting that is not in `handled_keys`, and so is not migrated."""
     for name, value in settings.items():
         if name not in handled_keys and value not in (None, "", [], {}, 0, False):
             app.note(f"Docker's setting {name} ({json.dumps(value)[:80]}) of {service} is not carried over.")
 
 
-def check_templates(app: App, service: str, container: Part) -> None:
+def check_templates(app: App, service: str, container: JsonObject) -> None:
     mounts = container.get("Mounts") or ()
     paths = [*(mount["Target"] for mount in mounts), *(mount["Source"] for mount in mounts if mount["Type"] == "bind")]
     if any(map(placeholders_in, paths)):

@@ -8,9 +8,9 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from net.addresses import ipv6_of
+from net.proxy.identity_headers import IdentityHeaders
 from net.proxy.model import INGRESS, DesiredProxy, ProxySettings, SecretName
 from net.proxy.syntax import Json, typed
-from net.proxy.vouched import VouchedHeaders
 from proto.exports_pb2 import PeerRegion
 from proto.http_pb2 import ProxySecret
 from proto.objects_pb2 import FileMount, Frontend
@@ -25,17 +25,17 @@ class NotAvailable(Exception):
     """Signals that a secret or service is not known here yet. Routes that need it refuse requests meanwhile."""
 
 
-class Piece(NamedTuple):
+class Fragment(NamedTuple):
     """Holds a planned result with the clusters, keys, users and secrets that it uses."""
 
-    made: Json
+    result: Json
     clusters: dict[str, Json]
     keys: dict[str, Json]
     users: dict[str, str]
     secrets: dict[SecretName, bytes | None]
 
 
-class Parts:
+class ConfigBuilder:
     """Collects the clusters, keys and users files that one Envoy configuration needs, while it is planned."""
 
     def __init__(self, desired: DesiredProxy, settings: ProxySettings) -> None:
@@ -44,12 +44,12 @@ class Parts:
         self.clusters: dict[str, Json] = {}
         self.keys: dict[str, Json] = {}  # by the name of their file
         self.users: dict[str, str] = {}  # files for the password checker, by name
-        self.vouched = VouchedHeaders(desired.services, desired.closed_routes)
+        self.identity_headers = IdentityHeaders(desired.services, desired.closed_routes)
         self._services = {(service.tenant, service.app, service.service): service for service in desired.services}
         self._requested_secrets: dict[SecretName, bytes | None] = {}
-        self._shared_clusters: dict[str, Piece] = {}
+        self._shared_clusters: dict[str, Fragment] = {}
 
-    def apart(self, plan: Callable[[Parts], Json]) -> Piece:
+    def plan_separately(self, plan: Callable[[ConfigBuilder], Json]) -> Fragment:
         """Runs `plan` with empty clusters, keys and users, and returns what it adds.
 
         `merge` adds that to this builder.
@@ -60,27 +60,27 @@ class Parts:
         scratch.users = {}
         scratch._requested_secrets = {}
         try:
-            return Piece(plan(scratch), scratch.clusters, scratch.keys, scratch.users, scratch._requested_secrets)
+            return Fragment(plan(scratch), scratch.clusters, scratch.keys, scratch.users, scratch._requested_secrets)
         finally:
             self._requested_secrets |= scratch._requested_secrets  # including missing secrets
 
-    def take(self, fragment: Piece) -> Json:
+    def merge(self, fragment: Fragment) -> Json:
         """Merges a fragment's clusters, keys, users and secrets, and returns its result."""
         self.clusters |= fragment.clusters
         self.keys |= fragment.keys
         self.users |= fragment.users
         self._requested_secrets |= fragment.secrets
-        return fragment.made
+        return fragment.result
 
-    def still_holds(self, fragment: Piece) -> bool:
+    def is_current(self, fragment: Fragment) -> bool:
         """Returns whether the fragment's secrets are unchanged. Requesting them also keeps them cached."""
         return all(self.desired.secret(name) == content for name, content in fragment.secrets.items())
 
-    def shared_cluster(self, name: str, plan: Callable[[Parts], Json]) -> None:
+    def shared_cluster(self, name: str, plan: Callable[[ConfigBuilder], Json]) -> None:
         """Adds a cluster that many routes may use, planning it only once."""
         if name not in self._shared_clusters:
-            self._shared_clusters[name] = self.apart(plan)
-        self.clusters[name] = self.take(self._shared_clusters[name])
+            self._shared_clusters[name] = self.plan_separately(plan)
+        self.clusters[name] = self.merge(self._shared_clusters[name])
 
     def sibling(self, service: Frontend, name: str) -> Frontend:
         """Returns the named service of the same app. Raises NotAvailable."""

@@ -15,14 +15,14 @@ class DeliveryResult:
     """
 
     problem: str = ""
-    again: bool = False
+    may_retry: bool = False
     retry_after_s: float = 0.0
     partly: bool = False
     status: str = field(default="", compare=False)
-    said: str = field(default="", compare=False)
+    response_text: str = field(default="", compare=False)
 
     @property
-    def taken(self) -> bool:
+    def accepted(self) -> bool:
         return self.partly or not self.problem
 
     def wait_s(self, waits_s: Sequence[float], failures: int) -> float:
