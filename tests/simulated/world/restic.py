@@ -105,7 +105,7 @@ class FakeRepository:
         folder: Path,
         labels: BackupSnapshot,
         zone: str,
-        tell: Progress,
+        on_progress: Progress,
         exclude: Sequence[str] = (),
         reread: bool = False,
     ) -> BackupResult:
@@ -113,11 +113,11 @@ class FakeRepository:
         files = (each for each in sorted(folder.rglob("*")) if each.is_file())
         kept = (each for each in files if not _matches(str(each.relative_to(folder)), exclude))
         contents = {f"/{each.relative_to(folder.parent)}": each.read_bytes() for each in kept}
-        tell(0, sum(map(len, contents.values())))
+        on_progress(0, sum(map(len, contents.values())))
         return await self._store(labels, contents)
 
     async def back_up_stream(
-        self, name: str, feed: Feed, labels: BackupSnapshot, zone: str, tell: Progress
+        self, name: str, feed: Feed, labels: BackupSnapshot, zone: str, on_progress: Progress
     ) -> BackupResult:
         await self._open(locks=True)
         content = bytearray()
@@ -148,7 +148,7 @@ class FakeRepository:
         return content
 
     async def restore(
-        self, snapshot_id: str, into: Path, tell: Progress, exclude: Sequence[str] = (), only: str = ""
+        self, snapshot_id: str, into: Path, on_progress: Progress, exclude: Sequence[str] = (), only: str = ""
     ) -> None:
         files = await self._files(snapshot_id)
         (into if "/dump" in files else into / "data").mkdir(parents=True, exist_ok=True)
@@ -164,9 +164,9 @@ class FakeRepository:
         for content in files.values() if path == "/" else [files[path]]:
             await write(self._read(content))
 
-    async def files(self, snapshot_id: str, take: Callable[[str, int], None]) -> None:
+    async def files(self, snapshot_id: str, on_file: Callable[[str, int], None]) -> None:
         for name, content in (await self._files(snapshot_id)).items():
-            take(name, len(content))
+            on_file(name, len(content))
 
     async def unlock(self) -> None:
         await self._open()
