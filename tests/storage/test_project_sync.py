@@ -155,30 +155,30 @@ def test_an_update_that_was_interrupted_is_made_again(volume: Volume) -> None:
 def test_a_volume_is_unchanged_until_its_app_writes_something(volume: Volume) -> None:
     unchanged, now_s = Unchanged(), 0.0
 
-    def look(after_s: float = CHANGED_AGAIN_S) -> bool:
+    def is_unchanged(after_s: float = CHANGED_AGAIN_S) -> bool:
         nonlocal now_s
         now_s += after_s
-        return unchanged.look(volume.data, now_s)
+        return unchanged.is_unchanged(volume.data, now_s)
 
-    assert not look()  # it was given nothing yet
+    assert not is_unchanged()  # it was given nothing yet
     volume.follow(a="1", sub__="", sub__b="2")
-    assert look(1)
+    assert is_unchanged(1)
     os.chown(volume.data / "a", 7, 7)  # as many apps do when they start
-    assert look(1) and look(1)
+    assert is_unchanged(1) and is_unchanged(1)
     (volume.data / "a").write_text("9")
-    assert not look(1)
+    assert not is_unchanged(1)
     (volume.data / "a").write_text("1")
-    assert not look(1), "it is looked at more rarely"
-    assert look()
+    assert not is_unchanged(1), "it is checked more rarely"
+    assert is_unchanged()
     (volume.data / "a").write_text("9")
-    assert not look(1)
+    assert not is_unchanged(1)
     volume.follow(a="9", sub__="", sub__b="2")
-    assert look(1), "there is a new version of it"
+    assert is_unchanged(1), "there is a new version of it"
     (volume.data / "sub/new").touch()
-    assert not look(1)
+    assert not is_unchanged(1)
     (volume.data / "sub/new").unlink()
     (volume.data / "sub/b").unlink()
-    assert not look()
+    assert not is_unchanged()
 
 
 def test_a_copy_of_a_tasks_own_is_compared_with_what_was_shipped(tmp_path: Path) -> None:
