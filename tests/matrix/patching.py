@@ -20,7 +20,6 @@ from typing import Any
 
 from lab import trees
 from lab.cluster import Lab
-from lab.layout import LabError
 from tests.matrix import builds, tutorial_images
 from tests.matrix.booted import APT, STEP_SECONDS_MAX, Booted
 from tests.matrix.tutorial_pages import File, sections
@@ -30,9 +29,15 @@ from tests.system.cluster import Cluster, steady_load
 
 RELEASE = "12"
 RATE = 3  # requests a second through each host; each opens a connection to PostgreSQL
+PLAIN_PORT = 8080  # of a replicated service that needs no database
 CONFIG = "etc/containerd/config.toml"
 EDIT = "# edited by the operator"
 NEW_KERNEL = re.sub(r"^\d+", "99", platform.release())
+_PLAIN = f"""
+name: plain
+services:
+  web: {{image: "plain:1", ports: ["{PLAIN_PORT}:8000"], deploy: {{replicas: 2}}}}
+"""
 _PREPARATION = f"""set -e
 rm -f /etc/apt/sources.list.d/*
 echo 'APT::Sandbox::User "root";' >/etc/apt/apt.conf.d/private-source
@@ -69,29 +74,35 @@ class Patched(Booted):
         name = f"run-{len(self.json('maintenance ls')) + 1}"
         visits = self.visit()
         with contextlib.ExitStack() as stack:
-            urls = {host: f"http://{self.lab.address(host)}/" for host in self.hosts}
-            loads = {host: stack.enter_context(steady_load(cluster, url, rate=RATE)) for host, url in urls.items()}
+            urls = {
+                (host, port): f"http://{self.lab.address(host)}:{port}/"
+                for host in self.hosts
+                for port in (80, PLAIN_PORT)
+            }
+            loads = {target: stack.enter_context(steady_load(cluster, url, rate=RATE)) for target, url in urls.items()}
             window = "-".join(time.strftime("%H:%M", time.gmtime(time.time() + ahead_s)) for ahead_s in (75, 3600))
             print(self.shell("host-1", f"fairway maintenance schedule set weekly --window {window} --patch"), end="")
-            cluster.wait(lambda: self._has_stopped(name), f"{name} has stopped", STEP_SECONDS_MAX)
-            results = {host: finish() for host, finish in loads.items()}
+            cluster.wait(lambda: self._has_stopped(cluster, name), f"{name} has stopped", STEP_SECONDS_MAX)
+            results = {target: finish() for target, finish in loads.items()}
         print(self.shell("host-1", f"fairway maintenance show {name}"), end="")
         run = dict(self.json(f"maintenance show {name}"))
-        for host, result in results.items():
+        for (host, port), result in results.items():
             reasons = Counter(failure["reason"] for failure in result["failures"])
-            print(f"  {what}: of {result['sent']} requests through {host}, these failed: {dict(reasons)}", flush=True)
-            stray = [failure for failure in result["failures"] if not self._is_excused(failure, host, run)]
-            assert not stray and result["failed"] == len(result["failures"]), (host, stray, run, result["reasons"])
-        assert self.visit() > visits + sum(result["ok"] for result in results.values())
+            print(f"  {what}: of {result['sent']} requests to {host}:{port}, these failed: {dict(reasons)}", flush=True)
+        for (host, port), result in results.items():
+            stray = [failure for failure in result["failures"] if not self._is_excused(failure, host, port, run)]
+            assert not stray and result["failed"] == len(result["failures"]), (host, port, stray, run)
+        assert self.visit() > visits + sum(results[host, 80]["ok"] for host in self.hosts)
         return run
 
     def visit(self) -> int:
         """Visits the app, and returns its count of visits."""
         return int(re.findall(r"visit (\d+)", self.fetch("host-1", 80))[0])
 
-    def _is_excused(self, failure: dict[str, Any], host: str, run: dict[str, Any]) -> bool:
-        """Excuses a request that was sent to a rebooting host, or that `web` answered while its database was away.
+    def _is_excused(self, failure: dict[str, Any], host: str, port: int, run: dict[str, Any]) -> bool:
+        """Excuses a request that was sent to a rebooting host, or that needed the database while its host rebooted.
 
+        The app then answers with an error, after up to 3 s, which is longer than a request waits.
         The only host serves nothing while it is drained.
         """
         turns = {turn["name"]: turn for turn in run["hosts"]}
@@ -99,20 +110,18 @@ class Patched(Booted):
         lacks_database = _is_during(failure, home, "drain", "uncordon")
         if len(self.hosts) == 1:
             return lacks_database
-        is_answered = failure["reason"] == "status 500"
-        return _is_during(failure, turns[host], "reboot", "verify") or (lacks_database and is_answered)
+        reached_app = port != PLAIN_PORT and failure["reason"] in ("status 500", "no answer in 2 s")
+        return _is_during(failure, turns[host], "reboot", "verify") or (lacks_database and reached_app)
 
-    def _has_stopped(self, name: str) -> bool:
+    def _has_stopped(self, cluster: Cluster, name: str) -> bool:
+        """Asks from outside, since systemd's shutdown waits 90 s for a process in the host that is not its child."""
         for host in self.hosts:
             if not self.lab.is_on(host):
                 self.reboots.append(host)
                 self.lab.start(host)
         time.sleep(1)  # a command takes CPU time from the hosts
-        with contextlib.suppress(LabError, subprocess.TimeoutExpired):
-            return (
-                json.loads(self.shell("host-1", f"fairway maintenance show {name} -o json", 20))["state"] != "running"
-            )
-        return False
+        shown = cluster.fairway("maintenance", "show", name, "-o", "json", ok=False).stdout
+        return bool(shown) and json.loads(shown)["state"] != "running"
 
     def offer_kernel(self, version: int, release: str) -> None:
         name = f"linux-image-9.1.0-{version}-amd64"
@@ -156,10 +165,17 @@ def install(hosts: Patched) -> None:
 
 
 def _deploy_app(hosts: Patched) -> None:
-    """Deploys the tutorial's app as its first two sections leave it: two replicas of `web`, and PostgreSQL."""
+    """Deploys the tutorial's app as its first two sections leave it: two replicas of `web`, and PostgreSQL.
+
+    The app of the first section, which has no database, runs beside it at PLAIN_PORT.
+    """
     first, second, *_ = sections("tutorial.md").values()
     files = {step.name: step.text for step in (*first, *second) if isinstance(step, File)}
     folder = builds.folder()
+    plain_code = next(step.text for step in first if isinstance(step, File) and step.name == "app.py")
+    plain = tutorial_images.write_app("plain:1", plain_code, files["Dockerfile"], folder)
+    hosts.shell("host-1", f"fairway image load {plain}")
+    hosts.deploy(_PLAIN)
     app = tutorial_images.write_app("hello:1", files["app.py"], files["Dockerfile"], folder)
     (database,) = re.findall(r"image: (\S+)", files["compose.yaml"])
     for archive in (app, tutorial_images.write(database, folder)):
