@@ -63,13 +63,24 @@ def service_state(view: control_pb2.ServiceView, reply: ListProblemsReply | None
 
 
 def print_problems(problems: Sequence[CurrentProblem]) -> None:
-    """Prints each problem with its causes, and the advice for the root cause."""
-    for number, problem in enumerate(_without_causes(problems)):
-        print(("\n" if number else "") + _summary(problem))
-        for cause in problem.causes:
-            prefix = "" if cause.subject_id == problem.subject_id else f"{_subject(cause)}: "
-            print(f"  because {prefix}{cause.reason}")
-        if advice := next(filter(None, (entry.advice for entry in (*reversed(problem.causes), problem))), ""):
+    """Prints each problem with its causes, and the advice for the root cause.
+
+    Problems that have the same root cause stand together, and share its advice.
+    """
+    groups: dict[tuple[str, str, str], list[CurrentProblem]] = {}
+    for problem in _without_causes(problems):
+        root_first = (*reversed(problem.causes), problem)
+        advice = next(filter(None, (entry.advice for entry in root_first)), "")
+        groups.setdefault((root_first[0].subject_id, root_first[0].name, advice), []).append(problem)
+    for number, ((*_, advice), group) in enumerate(groups.items()):
+        if number:
+            print()
+        for problem in group:
+            print(_summary(problem))
+            for cause in problem.causes:
+                prefix = "" if cause.subject_id == problem.subject_id else f"{_subject(cause)}: "
+                print(f"  because {prefix}{cause.reason}")
+        if advice:
             print(f"  What to do: {advice}")
 
 

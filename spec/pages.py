@@ -13,13 +13,17 @@ _DEBIAN = Path("/usr/share/doc/fairway")  # packaging/install.sh links it to DOC
 class Page(enum.Enum):
     """Names a page of the manual, and formats as its path: f"see {Page.UPGRADE}"."""
 
+    ADDRESSES = "reference/addresses"
     CERTIFICATES = "reference/certificates"
     DEVICES = "reference/devices"
     INGRESS = "reference/ingress"
     MAINTENANCE = "reference/maintenance"
     OPERATIONS = "reference/operations"
     NETWORK_CHECKS = "reference/network-checks"
+    REGIONS = "reference/regions"
     ROTATION = "reference/rotation"
+    TRASH = "reference/trash"
+    TROUBLESHOOTING = "guides/troubleshooting"
     UPGRADE = "reference/upgrade"
     WEB = "reference/web"
 

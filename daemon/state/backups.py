@@ -118,7 +118,7 @@ def is_staging(volume: Volume) -> bool:
 
 
 def _restore_advice(name: str) -> str:
-    return f"run `fairway volume restore {name}`, or start empty with `fairway volume reset {name}`"
+    return f"run `fairway volume restore {name}`; `fairway volume why {name}` has the other choices"
 
 
 def needs_attention(status: BackupStatus) -> bool:

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from daemon.state.history import owner_of_event
+from proto.formats.shipped_files import is_project_files
 from proto.objects_pb2 import Event
 from raft.schema import Owner
 from spec.app import DEFAULT_TENANT
@@ -50,7 +51,9 @@ def tenant_of_event(event: Event) -> str:
 
 
 def is_notable(event: Event) -> bool:
-    """Returns whether the event is anything but a routine step in a task's lifecycle."""
+    """Returns whether the event is anything but a routine step of a task, or of a deploy's project files."""
+    if event.kind == "image" and is_project_files(event.subject):
+        return False
     return event.kind != "task" or bool(event.actor)
 
 

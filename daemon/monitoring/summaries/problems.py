@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from functools import cached_property
 from typing import Any
 
+from daemon.monitoring.alerts.states import is_open
 from daemon.monitoring.health.listing import VisibleProblems
-from daemon.monitoring.health.problems import Health, Problem
+from daemon.monitoring.health.problems import Health, Key, Problem, key_of
 from daemon.state.tenants import app_of
 from proto import objects_pb2 as objects
-from proto.alerts_pb2 import HEALTH_STATE_HEALTHY, HealthState
+from proto.alerts_pb2 import HEALTH_STATE_HEALTHY, Alert, HealthState
 from proto.summaries_pb2 import Problem as Entry
 from raft.store import Store
 from spec import alerts as names
@@ -56,6 +58,16 @@ class RowProblems:
             elif self._store.get(type(first.subject), subject_id) and (worst := self.worst(first.subject)):
                 yield worst
 
+    def since_unix_ms(self, problem: Problem) -> int:
+        """Returns when the problem began, or 0. Its alert may be older than the ended tasks in the store."""
+        times = (problem.since_unix_ms, self._alert_times.get(problem.key, 0))
+        return min(filter(None, times), default=0)
+
+    @cached_property
+    def _alert_times(self) -> dict[Key, int]:
+        alerts = self._store.table(Alert)
+        return {key_of(alert): alert.since_unix_ms for alert in alerts if is_open(alert)}
+
     def entry(self, problem: Problem) -> Entry:
         subject = problem.subject
         task = problem.task or objects.Task()
@@ -66,7 +78,7 @@ class RowProblems:
             tenant=problem.tenant,
             app=app_of(subject),
             message=problem.one_line_reason,
-            since_unix_ms=problem.since_unix_ms,
+            since_unix_ms=self.since_unix_ms(problem),
             task_id=task.meta.id,
             task_name=task.meta.name,
             current=self._visible.with_causes(problem) if self._visible.without_causes(problem) else None,

@@ -286,10 +286,7 @@ def _waits_for_predecessor(draft: Draft, task: objects.Task, nodes: Mapping[str,
             continue
         down = node.state == objects.NODE_STATE_DOWN
         if stateful and down:
-            return (
-                f"waits for {node.meta.name}, which is down and may still run the previous task of {task.meta.name}; "
-                f"if the host will not come back: fairway host rm --force {node.meta.name}"
-            )
+            return f"waits for {node.meta.name}, which is down and may still run the previous task of {task.meta.name}"
         if shared and not down:
             return (
                 f"waits until the previous task of {task.meta.name} has ended on {node.meta.name}: both use "

@@ -26,6 +26,7 @@ from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
 from proto.storage_pb2 import Claim, Trashed, VolumeProblem
 from raft.store import Store
 from spec.formatting import bytes_text, duration_text, utc_text
+from spec.pages import Page
 from spec.volumes.anonymous import LAYER_TARGET
 from spec.volumes.storage import DEFAULT_POOL, IMAGE, INTERVAL_MS_DEFAULT, LOCAL, driver_of, full_name, lag_ms
 from spec.volumes.trash import Entry, in_trash, is_in_default_pool, is_left_behind, is_listed, undo_command, whole_entry
@@ -176,10 +177,10 @@ def _space(volume: Volume, context: VolumeContext) -> Iterator[VolumeProblem]:
     if volume.full:
         overhead = ", which include snapshots and the file system's overhead" * (driver_of(volume.storage) == IMAGE)
         message = f"no space left in its {bytes_text(volume.size_bytes)}{overhead}"
-        remedy = "delete files or snapshots, or enlarge it"
+        remedy = "enlarge it"
         if volume.out_of_inodes:
             message = "no inodes left: it has space, but cannot hold more files"
-            remedy = "delete files, or enlarge it by 128 MiB or more"  # ext4 adds inodes with each group of blocks
+            remedy = "enlarge it by 128 MiB or more"  # ext4 adds inodes with each group of blocks
         yield VolumeProblem(
             kind="full",
             level=ERROR,
@@ -267,8 +268,7 @@ def _setback(volume: Volume, context: VolumeContext) -> Iterator[VolumeProblem]:
             level=ERROR,
             message=f"its data have gone back in time; its copy on {context.name_of(entry.volume.node_id)} had newer "
             "ones, which are in the trash",
-            advice=f"to use the newer data: `{undo_command(entry.id)}`; to keep the present ones: "
-            f"`fairway trash rm {entry.id}`",
+            advice=f"to use the newer data, run `{undo_command(entry.id)}`; to keep the present ones, see {Page.TRASH}",
         )
     elif is_recent and is_on_disk and volume.meta.created_unix_ms < setback.noticed_unix_ms:
         yield VolumeProblem(
@@ -287,8 +287,7 @@ def _started_without_data(volume: Volume, context: VolumeContext) -> Iterator[Vo
             level=WARNING,
             message=f"its service runs without these files, which a task on {context.name_of(volume.node_id)} had "
             "written outside volumes",
-            advice=f"save them with `fairway volume export {full_name(volume)} files.tar`, and then run "
-            f"`fairway volume rm {full_name(volume)}`. A named volume keeps a task with its data",
+            advice=f"save them with `fairway volume export {full_name(volume)} files.tar`; then see {Page.TRASH}",
         )
     elif (entry := context.left_behind.get(volume.meta.id)) is not None:
         yield VolumeProblem(
@@ -296,8 +295,7 @@ def _started_without_data(volume: Volume, context: VolumeContext) -> Iterator[Vo
             level=WARNING,
             message=f"its task has left {context.name_of(entry.volume.node_id)} and started without its data, "
             "which are in the trash there",
-            advice=f"to get them back: `{undo_command(entry.id)}`; if they are not needed: "
-            f"`fairway trash rm {entry.id}`. A named volume keeps a task with its data",
+            advice=f"to get them back, run `{undo_command(entry.id)}`; if they are not needed, see {Page.TRASH}",
         )
 
 

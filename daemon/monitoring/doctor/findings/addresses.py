@@ -19,6 +19,7 @@ from proto import objects_pb2 as objects
 from proto.cluster_address_pb2 import ClusterAddress
 from proto.doctor_pb2 import Finding
 from raft.store import Store
+from spec.pages import Page
 
 CHECK = "cluster addresses"
 
@@ -77,8 +78,7 @@ def address_failures(address: ClusterAddress) -> Iterator[Finding]:
         yield error(
             CHECK,
             f"the hook of {subject} fails: {status.hook_problem}",
-            f"it is tried again; to change its settings, run `fairway network address rm {address.meta.name}` and "
-            "create it again. A program must be on every voter",
+            f"it is tried again; check its credentials, and that its program is on every voter; see {Page.ADDRESSES}",
         )
     is_suppressed_by_rehearsal = status.held
     if address.HasField("status") and not (status.hosts or is_suppressed_by_rehearsal):

@@ -53,13 +53,9 @@ CLOCK_SKEW_MS_WARN = 500
 CLOCK_SKEW_MS_ERROR = 5_000
 CA_LEFT_MS_WARN = 90 * 86_400_000
 SERVICES_MAX = 20
-MOVED_ADVICE = "if it and the voters have new addresses, run `fairway reconnect ITS-ADDRESS` on a voter"
-DOWN_ADVICE = (
-    "look at its power and its network, and at `systemctl status fairwayd` and `fairway status` there; "
-    f"{MOVED_ADVICE}; only if it is lost with its volumes: `fairway host rm --force`"
-)
+DOWN_ADVICE = f"check that it is on and reachable, and run `fairway status` there; see {Page.TROUBLESHOOTING}"
 # For a host that still answers on the network while its fairwayd does not.
-SILENT_ADVICE = "look at `systemctl status fairwayd`, `fairway status` and `journalctl -u fairwayd` there"
+SILENT_ADVICE = "see why in `journalctl -u fairwayd` on that host"
 # For a down host whose tasks are not replaced, because their services have `on_disconnect: keep`.
 KEPT_ADVICE = "look at the link to its site; if the host is lost, `fairway host drain` replaces the tasks that it keeps"
 CLUSTER = "cluster"
@@ -212,13 +208,12 @@ def _consensus(facts: ClusterFacts) -> Iterator[Finding]:
     if not raft.quorum:
         advice = (
             f"first free space on the disk of {names_text(full_disk_hosts, 'hosts')}: "
-            "`fairway df -v` and `fairway prune` work on "
-            "the host itself without a majority. It then rejoins without a restart. Its containers keep running"
+            "`fairway df -v` and `fairway prune` work there without a majority. Its containers keep running"
             if full_disk_hosts
             else "this host has lost the cluster's state: see its finding `consensus`"
             if facts.lacks_state
             else "start the voters that are down, or repair their network; `fairway raft status` lists them. "
-            "Containers keep running. Only when a majority is lost for good: `fairway raft recover`"
+            f"Containers keep running. If the voters are lost for good, see {Page.TROUBLESHOOTING}"
         )
         yield error("quorum", raft.summary or "no leader", advice)
     elif is_majority_at_risk(raft.voter_count, raft.voters_up):
@@ -257,8 +252,7 @@ def _hosts(facts: ClusterFacts) -> Iterator[Finding]:
                 "hosts",
                 f"the host {reason}: {waiting_counts[node.meta.id]} of its tasks wait for it, "
                 f"and start elsewhere in {left_ms // 1000 + 1} s",
-                f"switch it on; {MOVED_ADVICE}; if it is lost, `fairway host rm --force` ends the wait "
-                f"(`timing.{'host_hold_s' if node.held else 'host_return_s'}` in fairwayd.toml)",
+                DOWN_ADVICE,
             )
         elif node.state == objects.NODE_STATE_DOWN:
             silent_s = max(0, facts.now_unix_ms - node.state_since_unix_ms) // 1000

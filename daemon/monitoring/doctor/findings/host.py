@@ -201,7 +201,7 @@ def _resources(facts: HostFacts) -> Iterator[Finding]:
                 "disk",
                 f"{disk.path} ({disk.what}) has {free:.1%} free, {disk.free_bytes >> 20} MiB",
                 facts.cleanup_advice.get(disk.device)
-                or "remove images and volumes that nobody needs (`fairway df -v`), or give it a larger disk",
+                or "`fairway df -v` shows what takes the space, and what is unused",
             )
         inodes = disk.free_inodes / disk.inodes if disk.inodes else 1.0
         if inodes < INODES_FREE_FRACTION_WARN:
@@ -246,7 +246,7 @@ def _resources(facts: HostFacts) -> Iterator[Finding]:
 def volume_findings(volume: VolumeSample) -> Iterator[Finding]:
     """Yields findings for a volume whose own file system is low on space or inodes."""
     name = f"{volume.app}/{volume.name}".removeprefix("/")
-    advice = advice_in(volume.tenant, f"delete files or snapshots, or enlarge it: `fairway volume grow {name} SIZE`")
+    advice = advice_in(volume.tenant, f"enlarge it: `fairway volume grow {name} SIZE`")
     for free, total, resource in (
         (volume.size_bytes - volume.used_bytes, volume.size_bytes, bytes_text(volume.size_bytes)),
         (volume.free_inodes, volume.inodes, "inodes"),

@@ -8,6 +8,7 @@ from daemon.monitoring.doctor.findings.builders import warning
 from daemon.monitoring.doctor.findings.cluster import CLUSTER
 from proto.doctor_pb2 import Finding
 from proto.regions_pb2 import Region
+from spec.pages import Page
 
 _CHECK = "regions"
 
@@ -28,11 +29,11 @@ def region_finding(region: Region) -> Finding | None:
         )
         return warning(_CHECK, f"region {name} does not answer{detail}", advice)
     if region.state == Region.STATE_REFUSING:
-        advice = f"run `fairway region rm {name}`, or pair them again"
+        advice = f"pair them again; see {Page.REGIONS}"
         return warning(_CHECK, f"region {name} no longer accepts this one", advice)
     # Pairing is the handshake that links two regions.
     if region.state == Region.STATE_PAIRING and region.problem:
-        advice = f"it is tried again until `fairway region rm {name}`"
+        advice = f"it is tried again; run `fairway doctor` in {name}"
         return warning(_CHECK, f"region {name} has not confirmed the pairing{detail}", advice)
     # A gateway is a host of the other region that accepts calls to the services which that region exports.
     if region.gateway_problem:

@@ -342,7 +342,7 @@ def _end_unix_ms(task: objects.Task) -> int:
 
 
 def _why_unready(task: objects.Task) -> str:
-    reason = task.status.message
+    reason = task.status.message.removeprefix("running; ")
     if is_disk_stopped(task):
         return "it was stopped for what it wrote to the disk"
     if task.status.health == objects.HEALTH_UNHEALTHY:

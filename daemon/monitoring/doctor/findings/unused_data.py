@@ -15,6 +15,7 @@ from proto.doctor_pb2 import Finding
 from proto.objects_pb2 import Volume
 from proto.storage_pb2 import Trashed
 from raft.store import Store
+from spec.pages import Page
 from spec.volumes.storage import full_name
 from spec.volumes.trash import undo_command
 
@@ -27,7 +28,7 @@ def unused_findings(store: Store) -> Iterator[Finding]:
         )
     for entry in all_entries(store):
         if entry.record.cause == Trashed.CAUSE_DIVERGED and not entry.is_being_deleted:
-            advice = f"to use them: `{undo_command(entry.id)}`; to delete them: `fairway trash rm {entry.id}`"
+            advice = f"to use them, run `{undo_command(entry.id)}`; if they are not needed, see {Page.TRASH}"
             message = f"other data of volume {entry.origin} were set aside, and stay in the trash until you decide"
             note = shown_note("volumes", message, advice_on(entry.volume, advice))
             note.where = "cluster"

@@ -156,7 +156,7 @@ def test_the_task_of_a_lost_host_is_not_replaced_until_that_host_is_back_or_remo
     (waiting,) = (task for task in model.alive() if not task.node_id)
     assert waiting.slot == lost.slot
     assert "waits for host-2, which is down" in waiting.status.message
-    assert "fairway host rm --force host-2" in waiting.status.message
+    assert "--force" not in waiting.status.message
     model.change_node("host-2", state=objects.NODE_STATE_READY)
     rest(model)
     assert len(model.serving()) == 3
