@@ -57,11 +57,13 @@ def set_up(laptop: Laptop) -> None:
     says("init root@host-1 --name prod", "the context prod")
     says(f"node add anna@host-2 --from {package} --name host-1", "host-1", 1)
     shell("host-2", "test ! -e /usr/lib/fairway")
-    shell("host-3", f"curl -so /root/f.deb {REPOSITORY}/pool/{package.name} && dpkg --unpack /root/f.deb")
-    says(f"node add anna@host-2 --from {package} --label disk=ssd", "anna@host-2 joined")
+    shell("host-1", "ufw delete allow 7445/tcp")
+    print(laptop.type(f"! fairway node add anna@host-2 --from {package} --no-port-check"))  # installs, but cannot join
     assert shell("host-2", "dpkg-query -W -f '${Version}' restic") == "1"
-    says(f"node add anna@host-2 root@host-3 --from {source}", "root@host-3 joined as a voter")
     assert "revoked" in laptop.type("fairway host token ls")
+    shell("host-1", "ufw allow 7445/tcp")
+    shell("host-3", f"curl -so /root/f.deb {REPOSITORY}/pool/{package.name} && dpkg --unpack /root/f.deb")
+    says(f"node add anna@host-2 root@host-3 --from {source} --label disk=ssd", "root@host-3 joined as a voter")
     says("node add root@host-2 root@host-3", "root@host-3 is already in the cluster")
     laptop.servers.wait_whole()
     assert len(json.loads(laptop.type("fairway status -o json"))["voters"]) == 3
