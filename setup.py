@@ -11,7 +11,7 @@ from setuptools import find_packages, setup
 from setuptools.command.build_py import build_py
 from setuptools.command.editable_wheel import editable_wheel
 
-CODE = ("proto", "spec", "raft", "net", "storage", "runtime", "daemon", "cli", "lab", "web")
+CODE = ("proto", "spec", "raft", "net", "storage", "runtime", "daemon", "connection", "cli", "lab", "web")
 DATA = ("docs", "examples", "packaging")
 
 

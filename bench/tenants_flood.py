@@ -14,8 +14,9 @@ import threading
 from collections.abc import Callable, Iterator
 
 from bench.fairway_side import IMAGE
-from cli.connection import Cluster, connect
-from cli.failure import CommandFailed
+from cli.connection import connect
+from connection.cluster import Cluster
+from connection.failure import CommandFailed
 from proto import control_pb2 as control
 
 FIRST_ANSWER_SECONDS_MAX = 120.0

@@ -16,8 +16,8 @@ from cli.catalogue import families as catalogue
 from cli.catalogue import overview
 from cli.catalogue.command import COMPOSE, Command, OneName, Option
 from cli.catalogue.form_options import options_of
-from cli.failure import EXIT_OK, EXIT_USAGE
 from cli.suggestions import close_matches
+from connection.failure import EXIT_OK, EXIT_USAGE
 
 _FIRST_WORDS = frozenset(command.path.partition(" ")[0] for command in catalogue.COMMANDS)
 # Compose options that may come before the command, with the same meaning as after it.

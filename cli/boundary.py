@@ -14,7 +14,7 @@ import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
-from cli import contexts
+from connection import contexts
 
 DAEMON_SETTINGS = Path("/etc/fairway/fairwayd.toml")
 _DAEMON_FOLDERS = {"state_folder": "/var/lib/fairway", "run_folder": "/run/fairway"}

@@ -8,7 +8,7 @@ import shlex
 import textwrap
 from collections.abc import Sequence
 
-from cli.failure import EXIT_USAGE, CommandFailed
+from connection.failure import EXIT_USAGE, CommandFailed
 from proto.rules.join_addresses import LAN, TOKEN_FILE_DEFAULT
 from proto.rules.paths import AUTOMATIC
 

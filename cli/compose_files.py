@@ -12,7 +12,7 @@ from typing import TypeVar
 from cli.chosen_project import CHOSEN_PROJECT
 from cli.compose import finding, model, project
 from cli.compose.problems import ComposeRefused
-from cli.failure import EXIT_USAGE, CommandFailed
+from connection.failure import EXIT_USAGE, CommandFailed
 
 T = TypeVar("T")
 

@@ -15,10 +15,10 @@ from typing import Any
 
 import grpc
 
-from cli.failure import CommandFailed
 from cli.image_names import full_names
-from cli.system import user_id
-from cli.transport.interrupts import close_channel, interruptible
+from connection.failure import CommandFailed
+from connection.system import user_id
+from connection.transport.interrupts import close_channel, interruptible
 from proto import containerd_pb2 as api
 from proto.formats.shipped_files import tar_header
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime
 import re
 
-from cli.failure import EXIT_USAGE, CommandFailed
+from connection.failure import EXIT_USAGE, CommandFailed
 from spec.values import duration_ms
 
 _DAYS = {"d": 1, "w": 7, "y": 365}

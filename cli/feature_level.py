@@ -5,8 +5,8 @@ The feature level is a version number that says which features all hosts of the 
 
 from __future__ import annotations
 
-from cli.connection import Cluster, require_levels
-from cli.failure import CommandFailed
+from connection.cluster import Cluster, require_levels
+from connection.failure import CommandFailed
 from proto import control_pb2
 from proto.rules.levels import SITES_LEVEL
 

@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterator
 
 import grpc
 
-from cli.connection import Cluster
-from cli.failure import EXIT_UNREACHABLE, CommandFailed
+from connection.cluster import Cluster
+from connection.failure import EXIT_UNREACHABLE, CommandFailed
 from proto import control_pb2
 
 LOAD_SECONDS_MAX = 3600.0

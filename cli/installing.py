@@ -12,13 +12,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from cli.failure import EXIT_USAGE, CommandFailed, raise_all
 from cli.printing import humanize, output
 from cli.servers import requirements
 from cli.shipping.own_wheel import own_wheel, require_current, version_of
-from cli.transport import ssh
-from cli.transport.addresses import SOCKET_DEFAULT
-from cli.transport.ssh_scripts import POLL_S, Script, report
+from connection.failure import EXIT_USAGE, CommandFailed, raise_all
+from connection.transport import ssh
+from connection.transport.addresses import SOCKET_DEFAULT
+from connection.transport.ssh_scripts import POLL_S, Script, report
 from proto.formats.packages import BUILD_SCRIPT, BUILT_ON_HOST, DEB_MAGIC
 from proto.rules.addresses import address_in
 from proto.rules.apt_repository import COMPONENT, KEY_FILE, SUITE

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
-from cli.connection import Cluster
-from cli.failure import EXIT_UNREACHABLE, CommandFailed
 from cli.printing import output
+from connection.cluster import Cluster
+from connection.failure import EXIT_UNREACHABLE, CommandFailed
 
 if TYPE_CHECKING:
     from proto.control_pb2_grpc import ControlStub, LocalStub

@@ -10,10 +10,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from cli.failure import EXIT_WOULD_LOSE, CommandFailed
 from cli.git import common_ancestor
 from cli.printing import output
 from cli.questions import agrees, asks_first
+from connection.failure import EXIT_WOULD_LOSE, CommandFailed
 from proto.control_pb2 import PlanAppReply
 from proto.releases_pb2 import Loss
 from spec.commits import commit_loss

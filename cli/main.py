@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from types import ModuleType
 from typing import NoReturn
 
-from cli.failure import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, CommandFailed
 from cli.printing import hints
-from cli.printing.plain_text import escape_controls, escaped_streams
+from connection.failure import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, CommandFailed
+from connection.plain_text import escape_controls, escaped_streams
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -79,8 +79,10 @@ def _run(argv: list[str]) -> int:
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     from cli import arguments
     from cli.chosen_project import CHOSEN_PROJECT
+    from cli.printing.notices import print_notices
 
     options = arguments.parse(argv)
+    print_notices()
     hints.TENANT.set(options.tenant or "")
     CHOSEN_PROJECT.set(options.chosen_project)
     module, _, function = str(options.run).partition(":")

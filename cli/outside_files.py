@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from cli.boundary import Boundary
-from cli.connection import Cluster
-from cli.failure import CommandFailed
 from cli.printing import output
+from connection.cluster import Cluster
+from connection.failure import CommandFailed
 from proto import control_pb2
 
 

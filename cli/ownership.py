@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from cli.failure import EXIT_OTHER_PROJECT, CommandFailed
 from cli.printing import humanize
 from cli.questions import agrees, has_terminal
+from connection.failure import EXIT_OTHER_PROJECT, CommandFailed
 from proto import control_pb2
 
 Change = control_pb2.ServiceChange

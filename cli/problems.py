@@ -7,9 +7,9 @@ from typing import Any, cast
 
 import grpc
 
-from cli.connection import Cluster
-from cli.failure import CommandFailed
 from cli.printing import humanize, output
+from connection.cluster import Cluster
+from connection.failure import CommandFailed
 from proto import control_pb2, objects_pb2
 from proto.alerts_pb2 import HEALTH_STATE_STARTING, CurrentProblem, HealthState, ListProblemsReply, ListProblemsRequest
 from spec.formatting import in_tenant

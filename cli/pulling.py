@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import TextIO
 
-from cli.connection import Cluster
-from cli.failure import CommandFailed
 from cli.printing import humanize, output
 from cli.progress.live import Live
 from cli.progress.stages import Line, Progress
-from cli.transport.call_errors import is_unimplemented
+from connection.cluster import Cluster
+from connection.failure import CommandFailed
+from connection.transport.call_errors import is_unimplemented
 from proto import control_pb2, objects_pb2
 from spec.container import PULL_POLICIES
 

@@ -6,9 +6,9 @@ import argparse
 import sys
 from collections.abc import Sequence
 
-from cli.failure import CommandFailed
 from cli.printing import humanize
-from cli.printing.plain_text import escape_controls
+from connection.failure import CommandFailed
+from connection.plain_text import escape_controls
 from proto.objects_pb2 import Volume
 
 

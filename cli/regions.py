@@ -8,11 +8,11 @@ from collections.abc import Iterator
 
 import grpc
 
-from cli import contexts
-from cli.connection import Cluster
-from cli.failure import EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
-from cli.transport.call_errors import is_unimplemented
-from cli.transport.targets import stored_target
+from connection import contexts
+from connection.cluster import Cluster
+from connection.failure import EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
+from connection.transport.call_errors import is_unimplemented
+from connection.transport.targets import stored_target
 from proto.regions_api_pb2 import ListRegionsReply, ListRegionsRequest
 from proto.regions_pb2 import Region
 

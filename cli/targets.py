@@ -9,8 +9,8 @@ import contextlib
 from collections.abc import Sequence
 
 from cli.chosen_project import CHOSEN_PROJECT
-from cli.connection import Cluster
-from cli.failure import EXIT_USAGE, CommandFailed
+from connection.cluster import Cluster
+from connection.failure import EXIT_USAGE, CommandFailed
 from proto import control_pb2, objects_pb2
 from spec.formatting import several_apps_text
 

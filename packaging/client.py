@@ -14,7 +14,7 @@ from pathlib import Path
 from building import SOURCE, build_full_wheel, report_step, settings, wheel_of
 
 PACKAGE = "fairway_client"
-FOLDERS = ("cli", "spec", "proto", "web", "docs")
+FOLDERS = ("cli", "connection", "spec", "proto", "web", "docs")
 LEFT_OUT = ("__pycache__", "node_modules", "src", "tools", "package*.json", "tsconfig*.json", "*.pyi", "development")
 LIBRARIES = ("grpcio", "protobuf", "cryptography", "ruamel.yaml", "trio", "hypercorn")  # as setup.cfg has them
 # RE2 has no build for musl, and a requirement cannot tell that from other Linux: there it is an extra.

@@ -9,8 +9,9 @@ import pytest
 
 import cli.main
 from cli import connection, regions
+from connection.cluster import Cluster
 
-_CHOOSE, _MAKE = connection.choose_target, connection.Cluster.__init__
+_CHOOSE, _MAKE = connection.choose_target, Cluster.__init__
 
 
 def direct(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
@@ -18,12 +19,12 @@ def direct(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     blocks = []
 
     def chosen(*arguments: Any) -> Any:
-        monkeypatch.setattr(connection.Cluster, "__init__", redirected)
+        monkeypatch.setattr(Cluster, "__init__", redirected)
         return _CHOOSE(*arguments)
 
-    def redirected(self: connection.Cluster, *arguments: Any, **options: Any) -> None:
-        monkeypatch.setattr(connection.Cluster, "__init__", _MAKE)
-        blocks.append(regions.in_region(connection.Cluster(*arguments, **options), name))
+    def redirected(self: Cluster, *arguments: Any, **options: Any) -> None:
+        monkeypatch.setattr(Cluster, "__init__", _MAKE)
+        blocks.append(regions.in_region(Cluster(*arguments, **options), name))
         vars(self).update(vars(blocks[-1].__enter__()))
 
     monkeypatch.setattr(connection, "choose_target", chosen if name else _CHOOSE)

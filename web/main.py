@@ -17,13 +17,13 @@ from functools import partial
 import cryptography.hazmat.backends.openssl.backend  # noqa: F401
 import trio
 
-from cli.commands.ui.connections import ClusterConnection, with_token
-from cli.commands.ui.logins import BrowserLogin
-from cli.failure import CommandFailed
+from connection.failure import CommandFailed
 from proto.accounts_api_pb2 import Ticket
 from proto.web_page_pb2 import WebPageOrder
 from web import server
+from web.connections import ClusterConnection, with_token
 from web.files import Files
+from web.logins import BrowserLogin
 from web.team import TeamSite
 
 IP_FREEBIND = 15  # a Linux socket option that allows binding to an address that the host does not have yet

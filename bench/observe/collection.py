@@ -33,7 +33,20 @@ RESTART_SECONDS_MAX = 60.0
 WATCH_SECONDS = sized(60.0, 1.0)
 CPU_PERCENT_MAX = 1.0
 MEMORY_MB_MAX = 10.0
-_PACKAGES = ("fairway", "proto", "spec", "raft", "net", "storage", "runtime", "daemon", "cli", "lab", "web")
+_PACKAGES = (
+    "fairway",
+    "proto",
+    "spec",
+    "raft",
+    "net",
+    "storage",
+    "runtime",
+    "daemon",
+    "connection",
+    "cli",
+    "lab",
+    "web",
+)
 # Appended to features.py of the baseline build, to turn off the metrics and history loops.
 _DISABLE_COLLECTION = """
 def _idle(feature):

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from cli.failure import EXIT_USAGE, CommandFailed
+from connection.failure import EXIT_USAGE, CommandFailed
 
 VARIABLE = "FAIRWAY_BUILDER"
 ANSWER_SECONDS_MAX = 20.0

@@ -15,13 +15,13 @@ from cli.building.choice import Choice, KnownImages, choose, is_from_other_sourc
 from cli.building.project import BuildFlags, build, describe_build, image_of, sections
 from cli.building.sources import options_fingerprint
 from cli.compose.model import Model
-from cli.connection import Cluster
-from cli.failure import CommandFailed
 from cli.image_names import full_names
 from cli.printing import output
 from cli.progress.releases import list_releases
 from cli.regions import is_not_found
 from cli.targets import list_services
+from connection.cluster import Cluster
+from connection.failure import CommandFailed
 from proto import control_pb2
 from proto.objects_pb2 import Image
 

@@ -17,10 +17,10 @@ import grpc
 from cli import image_archives
 from cli.boundary import without_tokens
 from cli.building.builders import Builder
-from cli.connection import Cluster
-from cli.failure import CommandFailed
 from cli.image_names import full_names, with_tag
 from cli.printing import humanize
+from connection.cluster import Cluster
+from connection.failure import CommandFailed
 from proto import control_pb2
 from proto.control_pb2 import LoadImageRequest
 from proto.objects_pb2 import ImageBuild

@@ -16,10 +16,10 @@ from cli.building.options import BuildReferences, NotSupported, is_remote, local
 from cli.building.sources import dockerfile_of, fingerprint, options_fingerprint
 from cli.compose.model import Model
 from cli.compose.problems import ComposeRefused
-from cli.connection import Cluster
-from cli.failure import CommandFailed
 from cli.git import commit_of
 from cli.outside_files import report_outside_reads
+from connection.cluster import Cluster
+from connection.failure import CommandFailed
 from proto import control_pb2
 from proto.objects_pb2 import ImageBuild
 from proto.releases_pb2 import GitCommit

@@ -6,7 +6,7 @@ import textwrap
 from collections.abc import Iterable, Iterator
 
 from cli.catalogue.families import LISTED
-from cli.failure import EXIT_STATUSES, OWN_EXIT_STATUS
+from connection.failure import EXIT_STATUSES, OWN_EXIT_STATUS
 
 _USAGE = "usage: fairway [--context NAME | --socket PATH] [--tenant NAME] COMMAND ..."
 _EVERYDAY_COMMANDS = "init deploy plan ls ps logs exec scale restart rollback down status why doctor ui"

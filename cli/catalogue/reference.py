@@ -12,7 +12,7 @@ from cli.catalogue.command import Command, Option
 from cli.catalogue.families import COMMANDS, LISTED, family_help
 from cli.catalogue.form_options import options_of
 from cli.catalogue.overview import GROUPS, paths_below
-from cli.failure import EXIT_STATUSES, OWN_EXIT_STATUS
+from connection.failure import EXIT_STATUSES, OWN_EXIT_STATUS
 from spec.pages import DOCS
 from spec.reference import pages, write
 

@@ -9,7 +9,7 @@ import importlib.util
 from collections.abc import Sequence
 from types import ModuleType
 
-from cli.failure import EXIT_OK, CommandFailed
+from connection.failure import EXIT_OK, CommandFailed
 
 
 def version(options: argparse.Namespace) -> int:

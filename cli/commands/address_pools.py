@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 
 from cli.connection import connect
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto.address_pools_pb2 import GrowPoolsRequest
 
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 import argparse
 from collections.abc import Sequence
 
-from cli.connection import Cluster, connect
+from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import humanize, output
 from cli.printing.output import details_text
-from cli.printing.plain_text import escape_controls
+from connection.cluster import Cluster
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from connection.plain_text import escape_controls
 from proto.alerts_pb2 import (
     Alert,
     CreateSilenceRequest,

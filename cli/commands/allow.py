@@ -6,8 +6,8 @@ import argparse
 
 from cli.catalogue.permissions import LIMITED
 from cli.connection import connect
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import humanize, output
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import control_pb2, permissions_pb2
 from proto.permissions_pb2 import Permission, PermissionView
 

@@ -10,13 +10,14 @@ from itertools import groupby
 from typing import NamedTuple
 
 from cli.commands.long_lists import SUMMARY_ROWS_MAX, TASKS_PER_PAGE, format_counts, pages, wants_summary
-from cli.connection import Cluster, chosen_tenant, connect
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.connection import chosen_tenant, connect
 from cli.printing import humanize, output
 from cli.problems import app_state, problems_if_known, summaries, warn_of_causes
 from cli.progress.stages import ended, restarts_always
 from cli.regions import about_region, is_not_found, peers_if_known, reading_region, region_names
 from cli.targets import list_apps, resolve, resolve_all
+from connection.cluster import Cluster
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import control_pb2, objects_pb2
 from proto.faults_pb2 import PlannerFault
 from proto.releases_pb2 import Release

@@ -9,9 +9,9 @@ import time
 
 from cli.connection import connect
 from cli.durations import option_duration_ms, since_unix_ms
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import humanize, output
 from cli.progress.streams import follow
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import audit_pb2
 from spec.audit import BYTES_MAX, record_fields, record_line, retention_problem
 from spec.formatting import bytes_text, duration_text

@@ -16,11 +16,11 @@ from typing import BinaryIO, TextIO
 from cli.commands import backup_targets
 from cli.commands.cluster import labels_of, store_context
 from cli.connection import connect, connect_local
-from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_public_addresses
 from cli.printing import humanize, output
 from cli.printing.output import details_text
-from cli.system import open_flags
+from connection.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
+from connection.system import open_flags
 from proto import control_pb2
 from proto.backup_pb2 import BackupSeal
 from proto.formats import backup_envelope, backup_file, passphrase

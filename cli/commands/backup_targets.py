@@ -9,11 +9,12 @@ import time
 from pathlib import Path
 
 from cli.commands.volumes.backups import at_unix_ms, connected, follow
-from cli.connection import Cluster, connect
-from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.connection import connect
 from cli.feature_level import require_level
 from cli.printing import humanize, output
-from cli.transport.call_errors import is_denied
+from connection.cluster import Cluster
+from connection.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
+from connection.transport.call_errors import is_denied
 from proto import data_backups_pb2 as messages
 from proto.backup_policy_pb2 import BackupPolicy
 from proto.control_pb2 import RestoreRequest

@@ -10,8 +10,8 @@ from cli.building import builders, project
 from cli.compose.model import ALL_PROFILES, Choices
 from cli.compose_files import is_file_name, read_model
 from cli.connection import connect
-from cli.failure import EXIT_OK, CommandFailed
 from cli.printing import humanize
+from connection.failure import EXIT_OK, CommandFailed
 
 
 def build(options: argparse.Namespace) -> int:

@@ -6,22 +6,23 @@ import argparse
 import os
 import sys
 
-from cli import contexts
 from cli.commands.alerts import firing_alerts, print_firing
 from cli.commands.doctor import warn_about_host
 from cli.commands.encryption import ENCRYPTIONS
 from cli.commands.long_lists import SUMMARY_ROWS_MAX, wants_summary
 from cli.commands.nodes import all_nodes, print_nodes, summarise_nodes
-from cli.connection import Cluster, connect, connect_local
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.connection import connect, connect_local
 from cli.feature_level import require_public_addresses
 from cli.printing import humanize, output
 from cli.printing.output import details_text
-from cli.printing.plain_text import escape_controls
 from cli.printing.regions import print_peers
 from cli.problems import problems_if_known, summaries
 from cli.progress.waiting import waiting
 from cli.regions import peers_if_known
+from connection import contexts
+from connection.cluster import Cluster
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from connection.plain_text import escape_controls
 from proto import control_pb2, leaving_pb2, objects_pb2
 from proto.alerts_pb2 import Alert
 from proto.rules.addresses import is_on_internet

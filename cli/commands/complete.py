@@ -7,11 +7,12 @@ import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 
-from cli import contexts
 from cli.commands.inspect import fetch
-from cli.connection import Cluster, connect
-from cli.failure import EXIT_OK, CommandFailed
+from cli.connection import connect
 from cli.printing.jobs import is_job
+from connection import contexts
+from connection.cluster import Cluster
+from connection.failure import EXIT_OK, CommandFailed
 from proto import control_pb2, objects_pb2
 from spec.stored import STORED, Stored
 

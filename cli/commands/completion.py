@@ -12,7 +12,7 @@ import argparse
 import shlex
 
 from cli.completion_facts import Facts, facts
-from cli.failure import EXIT_OK
+from connection.failure import EXIT_OK
 
 WORD = "__complete"  # the hidden command that lists names: fairway [--context NAME | --socket PATH] WORD KINDS
 

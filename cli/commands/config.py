@@ -15,7 +15,7 @@ from cli.compose import mentioned, project
 from cli.compose.model import Choices, Model
 from cli.compose.printing import as_json, as_yaml
 from cli.compose_files import is_file_name, read_model
-from cli.failure import EXIT_OK, CommandFailed
+from connection.failure import EXIT_OK, CommandFailed
 
 FORMATS = ("yaml", "json")
 

@@ -15,9 +15,8 @@ from typing import TextIO
 from cli.building.deploying import BuildPolicy, built_images, plan_images, provide_images, warn_of_other_options
 from cli.compose.project import Project
 from cli.compose_files import NoFile, is_file_name, read_project
-from cli.connection import Cluster, connect, require_levels
+from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.git import commit_of
 from cli.losses import Warnings, confirm_losses, correct_commit_warning, may_stop
 from cli.origin import origin_of
@@ -29,7 +28,9 @@ from cli.progress.rollouts import FollowedRollout
 from cli.pulling import pull_for
 from cli.shipping.sending import ship
 from cli.targets import release_number
-from cli.transport.call_errors import refused_key
+from connection.cluster import Cluster, require_levels
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from connection.transport.call_errors import refused_key
 from proto import control_pb2
 from proto.releases_pb2 import Release
 from proto.rules.levels import (

@@ -7,12 +7,13 @@ import os
 import sys
 from collections import Counter
 
-from cli import contexts
-from cli.connection import Cluster, connect, connect_local
-from cli.credentials import expiry
-from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, EXIT_WARNINGS, CommandFailed
+from cli.connection import connect, connect_local
 from cli.printing import humanize, output
 from cli.targets import resolve
+from connection import contexts
+from connection.cluster import Cluster
+from connection.credentials import expiry
+from connection.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, EXIT_WARNINGS, CommandFailed
 from proto import control_pb2, doctor_pb2
 
 # The name of the check for security updates. Its findings are always shown, but never affect the exit status, since the

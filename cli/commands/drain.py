@@ -8,15 +8,16 @@ import time
 from collections.abc import Sequence
 
 from cli.commands.inspect import fetch
-from cli.connection import Cluster, connect
+from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_OK, EXIT_TASKS_FAILED, CommandFailed
 from cli.printing import output
 from cli.progress.live import Live
 from cli.progress.stages import Progress, drain_progress, successor_line
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from cli.progress.waiting import Wait, waiting
 from cli.regions import is_not_found
+from connection.cluster import Cluster
+from connection.failure import EXIT_OK, EXIT_TASKS_FAILED, CommandFailed
 from proto import control_pb2, objects_pb2
 from proto.rules.voters import wanted_count
 

@@ -13,12 +13,13 @@ import time
 from collections.abc import Callable
 from itertools import chain
 
-from cli.connection import Cluster, connect
+from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_OK, CommandFailed
 from cli.printing import humanize, output
 from cli.printing.output import print_details
 from cli.progress.waiting import waiting
+from connection.cluster import Cluster
+from connection.failure import EXIT_OK, CommandFailed
 from proto import control_pb2, objects_pb2
 from proto.rules.paths import inner_pool_clash
 

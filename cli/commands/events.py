@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING
 
 from cli.connection import connect
 from cli.durations import since_unix_ms
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import humanize, output
-from cli.printing.plain_text import escape_controls
 from cli.progress.streams import follow
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from connection.plain_text import escape_controls
 from proto import control_pb2, objects_pb2
 
 if TYPE_CHECKING:

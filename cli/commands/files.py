@@ -12,10 +12,10 @@ from pathlib import Path
 
 from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import humanize, output
 from cli.progress.live import Live
 from cli.progress.rollouts import FollowedRollout
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import control_pb2, objects_pb2
 from spec.files import FILE_BYTES_MAX, content_problem, file_name_problem
 

@@ -7,10 +7,11 @@ import sys
 import time
 from collections.abc import Iterable, Sequence
 
-from cli.connection import CALL_SECONDS_MAX, connect
-from cli.failure import EXIT_FAILED, EXIT_OK
+from cli.connection import connect
 from cli.local_fallback import call_with_local_fallback
 from cli.printing import humanize, output
+from connection.cluster import CALL_SECONDS_MAX
+from connection.failure import EXIT_FAILED, EXIT_OK
 from proto import control_pb2, garbage_pb2
 
 PRUNE_SECONDS_MAX = 330.0

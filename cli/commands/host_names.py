@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from cli.failure import EXIT_USAGE, CommandFailed, raise_all
 from cli.installing import Server
+from connection.failure import EXIT_USAGE, CommandFailed, raise_all
 from proto.objects_pb2 import Node
 
 

@@ -13,13 +13,14 @@ from typing import Any, BinaryIO
 
 from cli import image_archives, pulling
 from cli.catalogue.images import CONTAINERD_NAMESPACE, CONTAINERD_SOCKET
-from cli.connection import CALL_SECONDS_MAX, connect
+from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.file_chunks import file_chunks
 from cli.local_fallback import call_with_local_fallback
 from cli.printing import humanize, output
 from cli.printing.output import print_details
+from connection.cluster import CALL_SECONDS_MAX
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import control_pb2, objects_pb2
 
 

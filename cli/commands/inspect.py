@@ -7,10 +7,11 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from cli.catalogue.tasks import INSPECTED
-from cli.connection import Cluster, connect
-from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.connection import connect
 from cli.printing import output
 from cli.targets import resolve
+from connection.cluster import Cluster
+from connection.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import control_pb2
 from spec.stored import STORED_BY_NAME
 

@@ -12,17 +12,8 @@ from cli.commands.tasks import attached_run
 from cli.commands.tasks.attached_run import EXIT_NOT_STARTED
 from cli.commands.tasks.exec import parse_environment
 from cli.commands.tasks.standard_input import is_given as has_input_to_forward
-from cli.connection import Cluster, connect
+from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import (
-    EXIT_FAILED,
-    EXIT_INTERRUPTED,
-    EXIT_OK,
-    EXIT_REMOVED,
-    EXIT_TASKS_FAILED,
-    EXIT_USAGE,
-    CommandFailed,
-)
 from cli.feature_level import require_level
 from cli.printing import output
 from cli.progress.live import REFRESH_INTERVAL_S, Live
@@ -31,6 +22,16 @@ from cli.progress.tasks import watch_tasks
 from cli.progress.waiting import waiting
 from cli.pulling import pull_for
 from cli.targets import resolve
+from connection.cluster import Cluster
+from connection.failure import (
+    EXIT_FAILED,
+    EXIT_INTERRUPTED,
+    EXIT_OK,
+    EXIT_REMOVED,
+    EXIT_TASKS_FAILED,
+    EXIT_USAGE,
+    CommandFailed,
+)
 from proto import control_pb2, objects_pb2
 from proto.rules.levels import ORDER_LEVEL, SLOT_RUNS_LEVEL, WORKLOADS_LEVEL
 from spec import values

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from cli.failure import EXIT_USAGE, CommandFailed
+from connection.failure import EXIT_USAGE, CommandFailed
 
 TASKS_PER_PAGE = 1_000
 NODES_PER_PAGE = 250

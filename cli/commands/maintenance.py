@@ -17,8 +17,7 @@ from pathlib import Path
 from google.protobuf.message import Message
 
 from cli.commands.inspect import fetch
-from cli.connection import Cluster, connect, require_levels
-from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_PAUSED, EXIT_USAGE, CommandFailed
+from cli.connection import connect
 from cli.printing import humanize, output
 from cli.printing.forecasts import dry_run_ending, forecast_lines, warn_of_forecast
 from cli.progress import maintenance as progress
@@ -26,6 +25,8 @@ from cli.progress.paused_runs import advice
 from cli.progress.waiting import Wait, waiting
 from cli.upgrading.install import Retry, install
 from cli.upgrading.open_runs import skip_newer_hosts
+from connection.cluster import Cluster, require_levels
+from connection.failure import EXIT_FAILED, EXIT_OK, EXIT_PAUSED, EXIT_USAGE, CommandFailed
 from proto import maintenance_pb2 as maintenance
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, SteerMaintenanceRequest
 from spec.encodings import NotText, read_text

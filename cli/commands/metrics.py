@@ -10,8 +10,8 @@ from pathlib import Path, PurePosixPath
 
 from cli import prometheus
 from cli.connection import connect
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import control_pb2, doctor_pb2
 from proto import objects_pb2 as objects
 from proto.contexts_pb2 import GetContextRequest

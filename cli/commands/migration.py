@@ -10,7 +10,6 @@ from pathlib import Path
 
 from cli.compose import project
 from cli.compose.problems import ComposeRefused
-from cli.failure import EXIT_OK, CommandFailed
 from cli.migration import containers, move_plan
 from cli.migration import swarm as swarm_services
 from cli.migration.app import App, name_of
@@ -18,6 +17,7 @@ from cli.migration.compose_text import text_of
 from cli.migration.docker_api import Docker
 from cli.migration.hidden_values import dotenv
 from cli.printing import humanize, output
+from connection.failure import EXIT_OK, CommandFailed
 from proto.process import durable
 
 COMPOSE_FILE = "compose.yaml"

@@ -9,13 +9,14 @@ from collections.abc import Sequence
 from cli.commands.long_lists import NODES_PER_PAGE, SUMMARY_ROWS_MAX, format_counts, pages, wants_summary
 from cli.commands.path_changes import confirm_path_change
 from cli.commands.ssh_context import forgetting_host
-from cli.connection import Cluster, connect
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.connection import connect
 from cli.feature_level import require_level
 from cli.printing import devices as device_lines
 from cli.printing import humanize, output
 from cli.printing.output import print_details
 from cli.problems import problems_if_known
+from connection.cluster import Cluster
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import control_pb2, objects_pb2
 from proto.rules.levels import SITES_LEVEL
 from proto.rules.paths import UNREACHABLE, ZONE_LABEL, is_stretched, public_endpoint

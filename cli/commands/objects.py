@@ -14,9 +14,9 @@ from google.protobuf.descriptor import FieldDescriptor
 
 from cli.commands.inspect import fetch, print_objects
 from cli.connection import connect
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import output
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import control_pb2
 from spec.forms import Sealed, form_of
 from spec.kinds import Amount, Choice

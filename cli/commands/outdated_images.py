@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 
 from cli.connection import connect
-from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_WARNINGS
 from cli.printing import humanize, output
+from connection.failure import EXIT_FAILED, EXIT_OK, EXIT_WARNINGS
 from proto.image_updates_pb2 import CheckImagesRequest, ImageUpdate
 from spec.formatting import in_tenant, names_text
 

@@ -12,7 +12,7 @@ import os
 from collections.abc import Sequence
 from typing import Any
 
-from cli import contexts, installing
+from cli import installing
 from cli.commands import port_check, preflight
 from cli.commands.cluster import (
     MEMBERSHIP_SECONDS_MAX,
@@ -28,15 +28,17 @@ from cli.commands.doctor import warn_about_host
 from cli.commands.host_names import require_name_applies
 from cli.commands.setup_checks import cluster_differences, node_differences, wait_for_votes
 from cli.commands.tokens import ROLES, join_addresses
-from cli.connection import Cluster, connect, feature_level_of
-from cli.failure import EXIT_OK, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed, raise_all
+from cli.connection import connect
 from cli.feature_level import require_level, require_public_addresses
 from cli.printing import output
 from cli.servers import reaching
-from cli.transport import ssh
-from cli.transport.addresses import API_PORT_DEFAULT, host_port
-from cli.transport.call_errors import refusal_code
-from cli.transport.targets import stored_target
+from connection import contexts
+from connection.cluster import Cluster, feature_level_of
+from connection.failure import EXIT_OK, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed, raise_all
+from connection.transport import ssh
+from connection.transport.addresses import API_PORT_DEFAULT, host_port
+from connection.transport.call_errors import refusal_code
+from connection.transport.targets import stored_target
 from proto import control_pb2, objects_pb2
 from proto.accounts_api_pb2 import GetCallerRequest
 from proto.contexts_pb2 import CreateContextRequest

@@ -8,10 +8,10 @@ from __future__ import annotations
 from copy import deepcopy
 
 from cli import questions
-from cli.connection import Cluster
-from cli.failure import CommandFailed
 from cli.printing import output
-from cli.transport.call_errors import is_unimplemented
+from connection.cluster import Cluster
+from connection.failure import CommandFailed
+from connection.transport.call_errors import is_unimplemented
 from proto.control_pb2 import GetClusterReply, GetClusterRequest, ProbePathsRequest, UpdateNodeRequest
 from proto.rules.paths import (
     SITE_PORT,

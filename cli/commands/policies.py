@@ -9,13 +9,14 @@ from pathlib import Path
 
 from cli.compose import policy_file
 from cli.compose.problems import ComposeRefused
-from cli.connection import Cluster, connect
-from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.connection import connect
 from cli.feature_level import require_level
 from cli.printing import humanize, output
 from cli.printing.output import details_text
 from cli.targets import resolve_all
-from cli.transport.call_errors import refused_key
+from connection.cluster import Cluster
+from connection.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
+from connection.transport.call_errors import refused_key
 from proto import control_pb2, objects_pb2
 from proto.rules.levels import SITES_LEVEL
 from spec.exports import names_regions

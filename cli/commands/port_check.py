@@ -14,13 +14,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from cli.commands.doctor import FIREWALL
-from cli.connection import Cluster
-from cli.failure import EXIT_UNREACHABLE, CommandFailed, raise_all
 from cli.installing import Server
 from cli.printing import output
 from cli.servers import port_plan
 from cli.servers.port_plan import Contact, Need, Path, Peer
 from cli.servers.port_probe import Probes
+from connection.cluster import Cluster
+from connection.failure import EXIT_UNREACHABLE, CommandFailed, raise_all
 from proto import control_pb2, doctor_pb2, objects_pb2
 from proto.rules import ports
 from proto.rules.addresses import ANYWHERE, address_in, is_loopback, is_metadata

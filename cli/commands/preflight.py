@@ -11,13 +11,14 @@ import contextlib
 import os
 from collections.abc import Callable, Sequence
 
-from cli import contexts, installing
+from cli import installing
 from cli.commands import port_check
 from cli.commands.cluster import initialise_request
 from cli.commands.host_names import require_free_names, require_name_applies
-from cli.connection import Cluster
-from cli.failure import CommandFailed, raise_all
-from cli.transport.targets import Target
+from connection import contexts
+from connection.cluster import Cluster
+from connection.failure import CommandFailed, raise_all
+from connection.transport.targets import Target
 from proto import control_pb2, objects_pb2
 from proto.rules.voters import COUNTS
 

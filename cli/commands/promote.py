@@ -8,10 +8,10 @@ import time
 
 from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_UNREACHABLE, CommandFailed
 from cli.printing import humanize, output
 from cli.progress.tasks import WaitedTooLong
 from cli.progress.waiting import Wait, waiting
+from connection.failure import EXIT_UNREACHABLE, CommandFailed
 from proto.promotion_pb2 import PromoteNodeReply, PromoteNodeRequest
 
 POLL_SECONDS = 0.5

@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 
 from cli.connection import connect
-from cli.failure import EXIT_OK, EXIT_UNREACHABLE
 from cli.printing import humanize, output
+from connection.failure import EXIT_OK, EXIT_UNREACHABLE
 from proto import control_pb2
 
 

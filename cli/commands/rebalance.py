@@ -5,12 +5,13 @@ from __future__ import annotations
 import argparse
 import time
 
-from cli.connection import Cluster, connect
+from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import humanize, output
 from cli.progress.waiting import waiting
 from cli.targets import resolve
+from connection.cluster import Cluster
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import control_pb2
 
 POLL_SECONDS = 0.5

@@ -5,10 +5,10 @@ from __future__ import annotations
 import argparse
 
 from cli.connection import connect_local
-from cli.failure import EXIT_TIMED_OUT, CommandFailed
 from cli.printing import output
-from cli.transport.addresses import records_of
-from cli.transport.call_errors import is_unimplemented
+from connection.failure import EXIT_TIMED_OUT, CommandFailed
+from connection.transport.addresses import records_of
+from connection.transport.call_errors import is_unimplemented
 from proto.control_pb2 import ReconnectRequest
 from proto.rules.addresses import address_in, split_host_port
 

@@ -8,13 +8,14 @@ from collections.abc import Iterable
 from typing import Any
 
 from cli.commands.auth.grants import grants_text
-from cli.connection import Cluster, connect
-from cli.credentials.exchange import api_address_text, parse_address
+from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import humanize, output
 from cli.printing.output import details_text
 from cli.regions import list_regions, region_names
+from connection.cluster import Cluster
+from connection.credentials.exchange import api_address_text, parse_address
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import regions_api_pb2 as api
 from proto.accounts_pb2 import Grant, Role
 from proto.control_pb2 import GetClusterRequest

@@ -8,8 +8,8 @@ import sys
 from pathlib import Path
 
 from cli.connection import connect
-from cli.failure import EXIT_USAGE, CommandFailed
 from cli.printing import output
+from connection.failure import EXIT_USAGE, CommandFailed
 from proto import control_pb2
 from spec.registries import check_update
 

@@ -8,16 +8,17 @@ import sys
 import time
 
 from cli.commands.deploy import counts, render_plan
-from cli.connection import Cluster, connect
+from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.ownership import removed_services
 from cli.printing import humanize, output
-from cli.printing.plain_text import escape_controls
 from cli.printing.releases import describe_change, describe_running, format_commit, format_state, rollback_notes
 from cli.progress.releases import follow_rollback, list_releases
 from cli.targets import or_app_here, release_number
+from connection.cluster import Cluster
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from connection.plain_text import escape_controls
 from proto.releases_pb2 import CompareReleasesRequest, ListReleasesReply, RollBackAppRequest
 from proto.rules.levels import RELEASES_LEVEL
 

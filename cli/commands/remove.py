@@ -12,21 +12,22 @@ from cli.commands.stored import list_nodes
 from cli.commands.undo import announce_removal, list_trash, print_undo
 from cli.compose.project import Project
 from cli.compose_files import read_project
-from cli.connection import Cluster, connect, feature_level_of
+from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import (
-    EXIT_FAILED,
-    EXIT_OK,
-    EXIT_OTHER_PROJECT,
-    EXIT_USAGE,
-    CommandFailed,
-)
 from cli.origin import origin_of
 from cli.printing import output
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from cli.progress.waiting import Wait, waiting
 from cli.shipping.names import is_path_volume_name
 from cli.targets import full_name, list_apps, list_services, resolve_all
+from connection.cluster import Cluster, feature_level_of
+from connection.failure import (
+    EXIT_FAILED,
+    EXIT_OK,
+    EXIT_OTHER_PROJECT,
+    EXIT_USAGE,
+    CommandFailed,
+)
 from proto import control_pb2, objects_pb2
 from proto.rules.levels import LAYER_LEVEL
 from spec.formatting import names_text

@@ -12,10 +12,9 @@ from dataclasses import dataclass, field
 from cli.commands.inspect import fetch
 from cli.commands.stopping import by_app, follow_change, start_services, stop_app
 from cli.commands.stopping import stop as stop_services
-from cli.connection import Cluster, connect, feature_level_of
+from cli.connection import connect
 from cli.durations import option_duration_ms
 from cli.edited_files import EditedFiles
-from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_REMOVED, EXIT_TASKS_FAILED, EXIT_USAGE, CommandFailed
 from cli.printing import output
 from cli.printing.jobs import is_job
 from cli.progress.live import Live
@@ -24,6 +23,8 @@ from cli.progress.tasks import watch_tasks
 from cli.progress.waiting import waiting
 from cli.questions import agrees, has_terminal
 from cli.targets import deployed_app_here, full_name, list_services, resolve_all
+from connection.cluster import Cluster, feature_level_of
+from connection.failure import EXIT_FAILED, EXIT_OK, EXIT_REMOVED, EXIT_TASKS_FAILED, EXIT_USAGE, CommandFailed
 from proto import control_pb2, objects_pb2
 from proto.control_pb2 import RestartRequest
 from proto.rules.levels import ORDER_LEVEL

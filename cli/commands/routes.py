@@ -10,8 +10,8 @@ from urllib.parse import parse_qsl, urlsplit
 
 from cli.commands.inspect import fetch
 from cli.connection import connect
-from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output
+from connection.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import http_pb2 as http
 from proto.route_ca_pb2 import GetRouteCaRequest, RotateRouteCaRequest, RouteCa, RouteCaReply
 from proto.rules.levels import ACCESS_LEVEL

@@ -6,15 +6,16 @@ import argparse
 import re
 
 from cli.commands.long_lists import TASKS_PER_PAGE, pages
-from cli.connection import Cluster, connect
+from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import output
 from cli.progress.stages import ended
 from cli.progress.tasks import watch_tasks
 from cli.progress.waiting import waiting
 from cli.targets import one_service, resolve
+from connection.cluster import Cluster
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto.control_pb2 import ListTasksRequest, SteerRolloutRequest
 from proto.rules.levels import ORDER_LEVEL
 from proto.rules.runs import run_number

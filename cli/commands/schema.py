@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from cli.failure import EXIT_OK
+from connection.failure import EXIT_OK
 from spec.schema import text
 
 

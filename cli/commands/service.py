@@ -9,7 +9,6 @@ import time
 from cli.commands.long_lists import TASKS_PER_PAGE, pages
 from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_OK, CommandFailed
 from cli.printing import humanize, output
 from cli.printing.jobs import is_job
 from cli.printing.services import format_desired_count, format_port, format_rollout
@@ -17,6 +16,7 @@ from cli.progress.live import Live
 from cli.progress.rollouts import FollowedRollout
 from cli.progress.stages import ended, reason
 from cli.targets import full_name, list_services, one_service, resolve
+from connection.failure import EXIT_OK, CommandFailed
 from proto import control_pb2, objects_pb2
 
 _Request = control_pb2.SteerRolloutRequest

@@ -7,9 +7,9 @@ from collections.abc import Iterator, Mapping
 
 from cli.commands.encryption import ENCRYPTIONS
 from cli.commands.tokens import ROLES
-from cli.connection import Cluster
 from cli.printing import output
 from cli.progress.waiting import waiting
+from connection.cluster import Cluster
 from proto import control_pb2, objects_pb2
 from proto.rules.voters import wanted_count
 from spec.formatting import names_text

@@ -7,8 +7,7 @@ import time
 from collections.abc import Mapping
 
 from cli.commands.apps import print_tasks
-from cli.connection import Cluster, connect
-from cli.failure import EXIT_FAILED, EXIT_OK, CommandFailed
+from cli.connection import connect
 from cli.printing import containers as container_text
 from cli.printing import humanize, output
 from cli.printing import jobs as job_lines
@@ -19,6 +18,8 @@ from cli.printing.services import format_desired_count, format_port, format_roll
 from cli.problems import print_problems, problems_if_known, service_state
 from cli.progress.releases import list_releases
 from cli.targets import deployed_app_here, list_apps, one_service
+from connection.cluster import Cluster
+from connection.failure import EXIT_FAILED, EXIT_OK, CommandFailed
 from proto import control_pb2, objects_pb2
 
 

@@ -9,11 +9,11 @@ import contextlib
 import os
 from collections.abc import Iterator
 
-from cli import contexts
-from cli.connection import Cluster
-from cli.failure import CommandFailed
 from cli.printing import output
-from cli.transport.targets import Target
+from connection import contexts
+from connection.cluster import Cluster
+from connection.failure import CommandFailed
+from connection.transport.targets import Target
 from proto.control_pb2 import ListNodesRequest, LocalStatusRequest
 
 

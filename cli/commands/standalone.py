@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import argparse
 
-from cli.connection import CALL_SECONDS_MAX, connect
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.connection import connect
+from connection.cluster import CALL_SECONDS_MAX
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import control_pb2, standalone_pb2
 
 

@@ -6,13 +6,14 @@ import argparse
 import sys
 from collections.abc import Iterable, Sequence
 
-from cli.connection import Cluster, connect
+from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import output
 from cli.progress.live import Live
 from cli.progress.rollouts import FollowedRollout
 from cli.targets import chosen_app, deployed_app_here, list_apps, one_service, resolve_all
+from connection.cluster import Cluster
+from connection.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from proto.control_pb2 import ListTasksRequest, ServicesRequest
 from proto.objects_pb2 import Service
 

@@ -8,9 +8,10 @@ from collections.abc import Iterator, Sequence
 from typing import TypeVar
 
 from cli.commands.inspect import fetch, print_objects
-from cli.connection import Cluster, connect
+from cli.connection import connect
 from cli.printing import humanize, output
 from cli.targets import list_services
+from connection.cluster import Cluster
 from proto import control_pb2, objects_pb2
 from proto.storage_pb2 import VolumeProblem
 from spec.formatting import advice_in, bytes_text

@@ -6,11 +6,12 @@ import argparse
 import sys
 
 from cli import questions
-from cli.connection import Cluster, connect
-from cli.failure import CommandFailed
+from cli.connection import connect
 from cli.printing import output
-from cli.printing.plain_text import escape_controls
-from cli.transport.call_errors import is_unimplemented
+from connection.cluster import Cluster
+from connection.failure import CommandFailed
+from connection.plain_text import escape_controls
+from connection.transport.call_errors import is_unimplemented
 from proto.permissions_pb2 import MakeStrictReply, MakeStrictRequest
 
 _OPERATION = "make the cluster strict"

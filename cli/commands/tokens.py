@@ -10,11 +10,12 @@ from collections.abc import Iterable
 
 from cli.cloud_init import cloud_config, install_steps
 from cli.commands.cluster import labels_of
-from cli.connection import Cluster, connect
+from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import humanize, output
+from connection.cluster import Cluster
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import control_pb2, objects_pb2
 from proto.rules.addresses import host_port_text
 from proto.rules.join_addresses import entries_error

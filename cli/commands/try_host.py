@@ -16,13 +16,13 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from cli import system
-from cli.connection import Cluster
-from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import humanize, output
-from cli.printing.plain_text import escape_controls
 from cli.pulling import pull
 from cli.shipping.own_wheel import ROOT
+from connection import system
+from connection.cluster import Cluster
+from connection.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE, CommandFailed
+from connection.plain_text import escape_controls
 from proto import control_pb2, doctor_pb2
 
 IMAGE = "busybox:stable"

@@ -9,11 +9,11 @@ from collections.abc import Sequence
 
 from cli.commands.inspect import fetch
 from cli.commands.stored import list_nodes
-from cli.connection import Cluster, feature_level_of
-from cli.failure import CommandFailed
 from cli.printing import output
 from cli.printing.hints import with_tenant
 from cli.questions import asks_first, confirm_deleting
+from connection.cluster import Cluster, feature_level_of
+from connection.failure import CommandFailed
 from proto.objects_pb2 import Volume
 from proto.rules.levels import TRASH_LEVEL
 from proto.trash_pb2 import ListTrashRequest, TrashEntry

@@ -7,10 +7,10 @@ import hashlib
 
 from cli.commands.maintenance import follow, read_options
 from cli.connection import connect
-from cli.failure import EXIT_USAGE, CommandFailed
 from cli.shipping.own_wheel import own_wheel
 from cli.shipping.package import OPERATION
 from cli.upgrading.install import install
+from connection.failure import EXIT_USAGE, CommandFailed
 from proto.maintenance_pb2 import MaintenanceSpec
 from spec.maintenance.runs import UPGRADE
 

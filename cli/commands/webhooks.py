@@ -5,9 +5,9 @@ from __future__ import annotations
 import argparse
 
 from cli.connection import connect
-from cli.failure import EXIT_FAILED, EXIT_OK
 from cli.feature_level import require_level
 from cli.printing import output
+from connection.failure import EXIT_FAILED, EXIT_OK
 from proto import webhooks_pb2
 from proto.rules.levels import MONITORING_LEVEL
 from spec.webhooks import TYPES

@@ -8,13 +8,14 @@ import time
 from collections.abc import Sequence
 
 from cli.commands.undo import list_trash, origin_of
-from cli.connection import Cluster, connect
-from cli.failure import EXIT_OK, CommandFailed
+from cli.connection import connect
 from cli.printing import humanize, output
 from cli.printing.hints import with_tenant
 from cli.printing.scaling import format_scaling
 from cli.problems import print_problems, read_problems
 from cli.targets import resolve
+from connection.cluster import Cluster
+from connection.failure import EXIT_OK, CommandFailed
 from proto import objects_pb2, why_pb2
 from proto.storage_pb2 import Trashed
 from proto.trash_pb2 import TrashEntry

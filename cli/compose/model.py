@@ -21,7 +21,7 @@ from cli.compose.loading import FILE_BYTES_MAX, File, Level, Loader
 from cli.compose.paths import join_path, working_folder
 from cli.compose.tree import Node, Path, Place, nearest, paths_written, to_plain_values
 from cli.compose.variables import VariableError, interpolate
-from cli.contexts import home_folder
+from connection.contexts import home_folder
 from spec import encodings
 
 STANDARD_INPUT = "standard input"

@@ -10,8 +10,8 @@ import json
 import urllib.parse
 from typing import Any
 
-from cli.failure import EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
-from cli.system import unix_socket
+from connection.failure import EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
+from connection.system import unix_socket
 
 ANSWER_SECONDS_MAX = 60.0
 ANSWER_BYTES_MAX = 256 << 20

@@ -12,10 +12,10 @@ from typing import Any, TextIO, TypeVar
 
 from google.protobuf.message import Message
 
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import humanize
 from cli.printing.hints import with_tenant
-from cli.printing.plain_text import escape_controls
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from connection.plain_text import escape_controls
 from proto.formats.fields import is_map
 from proto.rules.metadata import ALL_TENANTS
 

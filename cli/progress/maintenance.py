@@ -10,12 +10,12 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import TextIO
 
-from cli.connection import Cluster
-from cli.failure import CommandFailed
 from cli.printing import humanize, output
-from cli.printing.plain_text import escape_controls
 from cli.progress.live import Live
 from cli.progress.waiting import Wait
+from connection.cluster import Cluster
+from connection.failure import CommandFailed
+from connection.plain_text import escape_controls
 from proto import control_pb2
 from proto import maintenance_pb2 as maintenance
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.connection import Cluster
+from connection.cluster import Cluster
 from proto.control_pb2 import GetClusterRequest
 from proto.maintenance_pb2 import MAINTENANCE_STEP_ACTION, Maintenance, MaintenanceHost
 from proto.objects_pb2 import NODE_STATE_READY

@@ -10,8 +10,13 @@ import secrets
 from dataclasses import replace
 from typing import TextIO
 
-from cli.connection import Cluster
-from cli.failure import (
+from cli.printing import output
+from cli.printing.releases import describe_running, rollback_notes
+from cli.progress.live import Live
+from cli.progress.rollouts import FollowedRollout, ServicesFailed
+from cli.progress.waiting import Wait
+from connection.cluster import Cluster
+from connection.failure import (
     EXIT_INTERRUPTED,
     EXIT_OK,
     EXIT_OVERTAKEN,
@@ -21,12 +26,7 @@ from cli.failure import (
     EXIT_TIMED_OUT,
     CommandFailed,
 )
-from cli.printing import output
-from cli.printing.plain_text import escape_controls
-from cli.printing.releases import describe_running, rollback_notes
-from cli.progress.live import Live
-from cli.progress.rollouts import FollowedRollout, ServicesFailed
-from cli.progress.waiting import Wait
+from connection.plain_text import escape_controls
 from proto import control_pb2
 from proto.releases_pb2 import ListReleasesReply, ListReleasesRequest, Release, RollBackAppRequest
 

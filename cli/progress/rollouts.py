@@ -14,8 +14,17 @@ import time
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field, replace
 
-from cli.connection import Cluster
-from cli.failure import (
+from cli.printing import output
+from cli.problems import problems_if_known, warn_of_causes
+from cli.progress.live import REFRESH_INTERVAL_S, Live
+from cli.progress.serving import check_serving
+from cli.progress.settling import SettleTimer
+from cli.progress.stages import Line, Progress, deploy_progress, ended, reason
+from cli.progress.tasks import WaitedTooLong, watch_tasks
+from cli.progress.verdict import Verdict
+from cli.progress.waiting import Wait, waiting
+from connection.cluster import Cluster
+from connection.failure import (
     EXIT_INTERRUPTED,
     EXIT_OK,
     EXIT_OVERTAKEN,
@@ -25,16 +34,7 @@ from cli.failure import (
     EXIT_TASKS_FAILED,
     CommandFailed,
 )
-from cli.printing import output
-from cli.printing.plain_text import escape_controls
-from cli.problems import problems_if_known, warn_of_causes
-from cli.progress.live import REFRESH_INTERVAL_S, Live
-from cli.progress.serving import check_serving
-from cli.progress.settling import SettleTimer
-from cli.progress.stages import Line, Progress, deploy_progress, ended, reason
-from cli.progress.tasks import WaitedTooLong, watch_tasks
-from cli.progress.verdict import Verdict
-from cli.progress.waiting import Wait, waiting
+from connection.plain_text import escape_controls
 from proto import control_pb2, host_pb2, objects_pb2
 from proto.faults_pb2 import CheckServingReply
 from proto.releases_pb2 import Release

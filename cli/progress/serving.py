@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from cli.connection import Cluster
-from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
-from cli.transport.call_errors import is_unimplemented
+from connection.cluster import Cluster
+from connection.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
+from connection.transport.call_errors import is_unimplemented
 from proto.faults_pb2 import CheckServingReply, CheckServingRequest
 
 

@@ -7,8 +7,8 @@ import time
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, TypeVar
 
-from cli.connection import Cluster
-from cli.failure import EXIT_UNREACHABLE, CommandFailed
+from connection.cluster import Cluster
+from connection.failure import EXIT_UNREACHABLE, CommandFailed
 from proto.process.backoff import Backoff
 
 if TYPE_CHECKING:

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from copy import deepcopy
 from operator import methodcaller
 
-from cli.connection import Cluster
-from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
 from cli.progress.streams import OUTAGE_SECONDS_MAX
+from connection.cluster import Cluster
+from connection.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
 from proto import control_pb2
 from proto.process.backoff import Backoff
 from proto.rules.task_listings import full_listings

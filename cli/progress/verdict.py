@@ -5,9 +5,9 @@ from __future__ import annotations
 import math
 import time
 
-from cli.connection import Cluster
-from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
 from cli.regions import is_not_found
+from connection.cluster import Cluster
+from connection.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
 from proto.faults_pb2 import CheckServingRequest
 from proto.releases_pb2 import Release
 

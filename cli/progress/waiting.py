@@ -10,12 +10,12 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import TypeVar
 
-from cli.connection import Cluster
-from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
 from cli.printing import humanize
 from cli.printing.hints import with_tenant
 from cli.progress.streams import OUTAGE_SECONDS_MAX
 from cli.progress.tasks import WaitedTooLong
+from connection.cluster import Cluster
+from connection.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
 
 T = TypeVar("T")
 

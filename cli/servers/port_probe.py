@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 
 from cli.servers.port_plan import Need, Path
-from cli.transport import ssh_scripts
+from connection.transport import ssh_scripts
 
 ROUNDS = 25  # 0.2 s each; TCP repeats a lost SYN after 1 s and 3 s
 STEP_S_MAX = 30.0

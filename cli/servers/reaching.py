@@ -11,13 +11,13 @@ import contextlib
 from collections.abc import Sequence
 from copy import deepcopy
 
-from cli import contexts
-from cli.connection import Cluster
-from cli.failure import CommandFailed
 from cli.printing import output
-from cli.transport import ssh
-from cli.transport.addresses import host_port, records_of
-from cli.transport.targets import Target
+from connection import contexts
+from connection.cluster import Cluster
+from connection.failure import CommandFailed
+from connection.transport import ssh
+from connection.transport.addresses import host_port, records_of
+from connection.transport.targets import Target
 from proto import control_pb2, objects_pb2
 from proto.accounts_api_pb2 import Ticket, VoterAddress
 from proto.formats import tickets

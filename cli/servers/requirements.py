@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 
-from cli.transport.ssh_scripts import report
+from connection.transport.ssh_scripts import report
 
 # packaging/on_host.sh and packaging/debian/control enforce the same limits during the installation.
 ARCHITECTURES = ("amd64", "arm64")

@@ -14,7 +14,7 @@ import zipfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from cli.failure import CommandFailed
+from connection.failure import CommandFailed
 from proto.formats.builds import is_newer, version_numbers
 
 # The installed package, or the source tree.

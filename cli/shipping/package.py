@@ -6,9 +6,9 @@ import contextlib
 from collections.abc import Sequence
 from pathlib import Path
 
-from cli.failure import EXIT_USAGE, CommandFailed
 from cli.printing import humanize
 from cli.shipping.packing import CannotPack, PackedFiles, pack_file
+from connection.failure import EXIT_USAGE, CommandFailed
 from proto import objects_pb2
 from proto.formats.builds import identify
 from proto.formats.packages import DEB_MAGIC, OLDER_HOST_PACKAGE_BYTES_MAX, PACKAGE_BYTES_MAX, WHEEL_MAGIC

@@ -17,9 +17,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
 
-from cli import system
 from cli.file_chunks import file_chunks
 from cli.printing import humanize
+from connection import system
 from proto.formats.shipped_files import (
     MOUNT_BYTES_MAX,
     MOUNT_FILES_MAX,

@@ -12,13 +12,13 @@ from pathlib import Path
 
 from cli import image_archives
 from cli.boundary import Boundary
-from cli.connection import Cluster
-from cli.failure import CommandFailed
 from cli.feature_level import require_level
 from cli.outside_files import report_outside_reads
 from cli.printing import humanize
 from cli.shipping.mounts import LocalMount, ResolvedMounts, ShippingRefused, resolve_mounts
 from cli.shipping.packing import PackedFiles
+from connection.cluster import Cluster
+from connection.failure import CommandFailed
 from proto import control_pb2, shipped_pb2
 from proto.rules.levels import COMPOSE_LEVEL
 

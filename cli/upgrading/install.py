@@ -12,8 +12,6 @@ import uuid
 from collections.abc import Callable
 from pathlib import Path
 
-from cli.connection import Cluster
-from cli.failure import EXIT_FAILED, EXIT_OK, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import humanize, output
 from cli.printing.forecasts import warn_of_forecast
@@ -23,6 +21,8 @@ from cli.shipping.sending import send_if_missing
 from cli.upgrading.forecast import print_forecast, versions_text
 from cli.upgrading.open_runs import steer, take_hosts
 from cli.upgrading.plan import UpgradePlan, interrupted_hosts, plan_upgrade
+from connection.cluster import Cluster
+from connection.failure import EXIT_FAILED, EXIT_OK, CommandFailed
 from proto.control_pb2 import GetClusterRequest, InspectRequest
 from proto.formats.builds import is_newer
 from proto.maintenance_pb2 import (

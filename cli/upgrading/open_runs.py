@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from cli.connection import Cluster
-from cli.failure import CommandFailed
 from cli.printing import output
+from connection.cluster import Cluster
+from connection.failure import CommandFailed
 from proto.control_pb2 import GetClusterRequest
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, SteerMaintenanceRequest
 from spec.formatting import names_text

@@ -11,7 +11,7 @@ import pytest
 from cli import arguments
 
 ROOT = Path(arguments.__file__).parents[1]
-PACKAGES = ("cli", "daemon", "net", "proto", "raft", "runtime", "spec", "storage")
+PACKAGES = ("cli", "connection", "daemon", "net", "proto", "raft", "runtime", "spec", "storage")
 VALUE = "1"  # stands for what a message fills in; options for numbers take it too
 ADVICE = re.compile(r"`fairway ([^`]+)`|'fairway ([^']+)'|(?:: |^ +)fairway ([a-z][^;,()`\n]*)")
 NOT_FOR_THE_PARSER = ("lab", "COMMAND", "is not installed")  # `fairway lab` has its own

@@ -9,7 +9,7 @@ import pytest
 from ruamel.yaml import YAML
 
 from cli.cloud_init import cloud_config, install_steps
-from cli.failure import CommandFailed
+from connection.failure import CommandFailed
 from daemon.node.config.file import load
 from lab.debian_packages import unpack_packages
 

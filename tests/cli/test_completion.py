@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from cli import contexts
 from cli.main import main
+from connection import contexts
 from proto import control_pb2, objects_pb2
 from tests.cli.control_server import ControlServer
 from tests.cli.listings import service, task

@@ -7,7 +7,7 @@ from typing import Any
 import grpc
 import pytest
 
-from cli.transport.call_errors import explain
+from connection.transport.call_errors import explain
 from proto.rules.metadata import REFUSAL_CODE
 
 REGISTRY = "registry r.example shows a certificate that is not trusted (self-signed): give the cluster its CA"

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from cli import contexts
 from cli.servers import reaching
-from cli.transport.targets import Target
+from connection import contexts
+from connection.transport.targets import Target
 from proto import objects_pb2 as objects
 from proto.accounts_api_pb2 import Ticket, VoterAddress
 from proto.formats import tickets

@@ -13,7 +13,7 @@ import pytest
 
 from cli import arguments, foreign_commands, suggestions
 from cli.catalogue import families as catalogue
-from cli.failure import EXIT_OTHER_PROJECT
+from connection.failure import EXIT_OTHER_PROJECT
 from proto import control_pb2, host_pb2, objects_pb2
 from proto.rules.levels import ORDER_LEVEL
 from tests.cli.conftest import Ended

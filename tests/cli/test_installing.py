@@ -13,10 +13,10 @@ import pytest
 
 from cli import installing
 from cli.commands.host_names import require_free_names
-from cli.failure import CommandFailed
 from cli.main import main
 from cli.servers import requirements
-from cli.transport.ssh_scripts import one_line
+from connection.failure import CommandFailed
+from connection.transport.ssh_scripts import one_line
 from proto.formats.packages import DEB_MAGIC
 from proto.objects_pb2 import Meta, Node
 from tests.cli.conftest import Ended

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from cli.commands import port_check
-from cli.failure import CommandFailed
 from cli.installing import Server
+from connection.failure import CommandFailed
 from proto import control_pb2
 
 pytestmark = pytest.mark.root

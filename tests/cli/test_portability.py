@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.transport.windows_tunnel import Gate
+from connection.transport.windows_tunnel import Gate
 from proto.rules.log_pattern import LogPattern
 from spec import values
 from spec.http.patterns import pieces
@@ -35,8 +35,8 @@ for module in (os, select, signal, socket, time):
     for name in [*vars(module)]:
         if name in linux_only.split() or (name.startswith(("O_", "SIG")) and name not in on_windows.split()):
             delattr(module, name)
-import cli
-names = [each.name for each in pkgutil.walk_packages(cli.__path__, "cli.")]
+import cli, connection
+names = [each.name for top in (cli, connection) for each in pkgutil.walk_packages(top.__path__, f"{top.__name__}.")]
 for name in names:
     __import__(name)
 print(len(names))
@@ -56,7 +56,7 @@ def python(code: str) -> str:
 
 
 def test_every_module_loads_without_what_only_linux_and_the_daemon_have() -> None:
-    assert int(python(IMPORT_ALL)) == len([*(ROOT / "cli").rglob("*.py")]) - 1
+    assert int(python(IMPORT_ALL)) == sum(len([*(ROOT / top).rglob("*.py")]) - 1 for top in ("cli", "connection"))
 
 
 def test_ps_loads_no_library_that_it_does_not_use(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ import grpc
 import pytest
 
 from cli.containerd_image import _ARCHITECTURES
-from cli.failure import EXIT_FAILED
+from connection.failure import EXIT_FAILED
 from proto import containerd_pb2 as api
 from proto import control_pb2, objects_pb2
 from tests.cli.control_server import ControlServer

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.transport import ssh_sharing
-from cli.transport.ssh import Destination
+from connection.transport import ssh_sharing
+from connection.transport.ssh import Destination
 from tests.system.openssh import runtime_folder, ssh_tree
 
 pytestmark = pytest.mark.root

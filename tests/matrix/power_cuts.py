@@ -18,7 +18,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from cli.shipping.own_wheel import own_wheel, version_of
-from cli.transport.addresses import SOCKET_DEFAULT
+from connection.transport.addresses import SOCKET_DEFAULT
 from daemon.operations.upgrade.versions import FOLDER
 from lab.cluster import Lab
 from lab.trees import SOURCE, WHEELS

@@ -13,7 +13,7 @@ from urllib.parse import urlencode
 
 import pytest
 
-from cli.oidc import sessions
+from connection.oidc import sessions
 from proto.oidc_api_pb2 import StoredLogin
 from tests.system.cluster import ROOT, Cluster
 from tests.system.conftest import make_lab

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.failure import CommandFailed
 from cli.shipping.own_wheel import ROOT, own_wheel, require_current
+from connection.failure import CommandFailed
 from daemon.node.host import own_build
 from daemon.operations.upgrade import service
 from daemon.operations.upgrade.package import debian_package

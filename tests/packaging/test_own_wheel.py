@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from cli.failure import CommandFailed
 from cli.shipping.own_wheel import own_wheel, version_of
+from connection.failure import CommandFailed
 from daemon.operations.upgrade.package import debian_package
 from daemon.operations.upgrade.versions import NotUpgraded, Versions
 from proto.formats.packages import BUILD_SCRIPT

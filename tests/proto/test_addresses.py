@@ -43,7 +43,7 @@ def test_a_network_has_no_zone_and_no_host_bits() -> None:
 def test_no_new_module_parses_addresses_by_itself() -> None:
     """Use `parse_address` or `parse_network`. Only a module that never sees users' input belongs in the list."""
     found = set()
-    for package in ("proto", "spec", "cli", "web", "daemon", "storage", "runtime"):
+    for package in ("proto", "spec", "connection", "cli", "web", "daemon", "storage", "runtime"):
         for path in (ROOT / package).rglob("*.py"):
             if "ipaddress" in (text := path.read_text()) and "node_modules" not in path.parts:
                 nodes = list(ast.walk(ast.parse(text)))

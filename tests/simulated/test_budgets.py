@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from cli.failure import EXIT_TIMED_OUT
+from connection.failure import EXIT_TIMED_OUT
 from tests.simulated.world.cluster import Cluster
 
 DB = """

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from cli.failure import EXIT_TASKS_FAILED
+from connection.failure import EXIT_TASKS_FAILED
 from proto import objects_pb2 as objects
 from tests.simulated.world.cluster import Cluster
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.failure import EXIT_USAGE
+from connection.failure import EXIT_USAGE
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from tests.simulated import at_size

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from cli.failure import EXIT_FAILED, EXIT_USAGE
+from connection.failure import EXIT_FAILED, EXIT_USAGE
 from daemon.server.api import log_relay
 from daemon.server.api.host import tasks as host_tasks
 from runtime.logs.scan import Scan, Step

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 
-from cli.failure import EXIT_PAUSED
+from connection.failure import EXIT_PAUSED
 from proto import objects_pb2 as objects
 from proto.maintenance_pb2 import MaintenanceSchedule
 from tests.simulated.world.cluster import Cluster

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from cli.failure import EXIT_INTERRUPTED
+from connection.failure import EXIT_INTERRUPTED
 from proto import objects_pb2 as objects
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.containerd.images import IMAGE

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from cli.failure import EXIT_TIMED_OUT
+from connection.failure import EXIT_TIMED_OUT
 from daemon.node.host.conditions import DISK, blocking_conditions
 from proto import objects_pb2 as objects
 from tests.simulated.site import APP, WEB, running

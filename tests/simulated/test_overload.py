@@ -10,7 +10,7 @@ import grpc
 import pytest
 import trio
 
-from cli.transport.call_errors import refusal_code
+from connection.transport.call_errors import refusal_code
 from daemon.node.config.sections import TimingConfig
 from proto import control_pb2 as control
 from proto.objects_pb2 import NODE_STATE_DOWN, NODE_STATE_READY

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from cli.failure import EXIT_FAILED, EXIT_PAUSED
+from connection.failure import EXIT_FAILED, EXIT_PAUSED
 from daemon.monitoring.doctor.findings import updates
 from daemon.operations.maintenance.steps import HEALTHY_MS_MIN
 from proto.maintenance_pb2 import Maintenance
@@ -280,7 +280,7 @@ def test_security_updates_that_stay_pending_raise_an_alert(
     watch.all_resolve()
 
 
-@pytest.mark.parametrize("checker", ["cli.connection", "daemon.state.level"])
+@pytest.mark.parametrize("checker", ["connection.cluster", "daemon.state.level"])
 def test_an_older_cluster_refuses_to_patch(
     make_cluster: Callable[..., Cluster], monkeypatch: pytest.MonkeyPatch, checker: str
 ) -> None:

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from cli.failure import EXIT_TASKS_FAILED
+from connection.failure import EXIT_TASKS_FAILED
 from daemon.leader.faults.plan import BLOCKING_PLANNERS
 from proto.faults_pb2 import PlannerFault
 from proto.objects_pb2 import Task

@@ -10,7 +10,7 @@ import grpc
 import pytest
 import trio
 
-from cli.failure import EXIT_FAILED, EXIT_TIMED_OUT
+from connection.failure import EXIT_FAILED, EXIT_TIMED_OUT
 from daemon.node.errors import Refused
 from daemon.node.identity.certificates import serves_api
 from daemon.node.identity.identity import CLUSTER_KEY_FILE, Identity

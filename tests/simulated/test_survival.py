@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from cli.failure import EXIT_UNREACHABLE
+from connection.failure import EXIT_UNREACHABLE
 from tests.simulated.site import REPLICAS, WEB, deploy_site, running
 from tests.simulated.world.cluster import Cluster
 from tests.simulated.world.host import Host

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from cli.failure import EXIT_PAUSED
+from connection.failure import EXIT_PAUSED
 from daemon.agent.images.agent import POLL_INTERVAL_S
 from daemon.node.host.disk_space import ImageSpace
 from proto import objects_pb2 as objects

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.failure import EXIT_PAUSED
+from connection.failure import EXIT_PAUSED
 from proto.maintenance_pb2 import Maintenance, MaintenanceHost, StartMaintenanceRequest, SteerMaintenanceRequest
 from spec.maintenance.runs import hosts_in
 from tests.simulated.releases.apps import compose, service

@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Any
 
-from cli.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_WARNINGS
+from connection.failure import EXIT_FOUND_BROKEN, EXIT_OK, EXIT_WARNINGS
 from lab.layout import SWITCH_ADDRESS
 from lab.processes import ProcessIdentity
 from tests.system.cluster import Cluster, Failed

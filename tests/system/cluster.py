@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import IO, Any
 
 import cli.main
-from cli import contexts
+from connection import contexts
 from lab import images
 from lab.cluster import Lab
 from lab.formation import FormedCluster

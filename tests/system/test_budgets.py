@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.failure import EXIT_TIMED_OUT
+from connection.failure import EXIT_TIMED_OUT
 from tests.system.cluster import Cluster
 
 pytestmark = pytest.mark.lab

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from cli import contexts
+from connection import contexts
 from tests.system.cluster import Cluster
 from tests.system.openssh import PORT, Laptop, laptop_with_ssh
 from tests.system.terminal import Client

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.failure import EXIT_OK
+from connection.failure import EXIT_OK
 from tests.system.cluster import Cluster
 
 pytestmark = pytest.mark.lab

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from cli.failure import EXIT_PAUSED
+from connection.failure import EXIT_PAUSED
 from tests.system.cluster import Cluster, steady_load
 from tests.system.maintained import COUNTING, cordoned, tidy, times_run
 

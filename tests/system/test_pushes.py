@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from cli.failure import EXIT_OK, EXIT_TASKS_FAILED
+from connection.failure import EXIT_OK, EXIT_TASKS_FAILED
 from tests.system.cluster import steady_load
 from tests.volumes import database_images
 

@@ -15,7 +15,7 @@ from py_compile import PycInvalidationMode
 
 import pytest
 
-from cli.failure import EXIT_ROLLED_BACK
+from connection.failure import EXIT_ROLLED_BACK
 from lab import conda_programs, debian_packages
 from lab.host import program_folder
 from lab.images import ARCHITECTURE, base_root

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.failure import EXIT_PAUSED
+from connection.failure import EXIT_PAUSED
 from daemon.operations.maintenance import steps
 from lab.cluster import Lab
 from proto.maintenance_pb2 import MaintenanceStep

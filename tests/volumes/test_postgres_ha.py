@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.failure import EXIT_TASKS_FAILED
+from connection.failure import EXIT_TASKS_FAILED
 from tests.volumes import postgres_faults as faults
 from tests.volumes.object_store import object_store
 from tests.volumes.postgres_ha import Shop, four_hosts

@@ -8,12 +8,12 @@ from typing import Any
 
 from cli.commands.auth.grants import account_name, grant_of, grants_table, grants_text
 from cli.connection import connect
-from cli.credentials.exchange import parse_address
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_OK
 from cli.printing import humanize, output
 from cli.printing.output import details_text
 from cli.servers.reaching import private_note, with_context_addresses
+from connection.credentials.exchange import parse_address
+from connection.failure import EXIT_OK
 from proto import accounts_api_pb2 as api
 from proto.accounts_pb2 import Account, Grant
 from proto.rules.account_states import State, ends_unix_ms, state_of

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from cli.catalogue import aliases
 from cli.catalogue.families import COMMANDS, PATHS
-from cli.failure import EXIT_USAGE, CommandFailed
 from cli.suggestions import close_matches
+from connection.failure import EXIT_USAGE, CommandFailed
 from proto.rules.roles import SHARED_KINDS, Verb
 
 # The API method (or the right "admin") for commands that declare no `method` in the command catalogue. A subcommand

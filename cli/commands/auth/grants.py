@@ -7,9 +7,9 @@ import os
 from collections.abc import Iterable, Sequence
 
 from cli.connection import connect
-from cli.failure import EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import output
+from connection.failure import EXIT_USAGE, CommandFailed
 from proto.accounts_api_pb2 import AccountReply, ChangeGrantRequest
 from proto.accounts_pb2 import Grant, Role
 from proto.formats import tickets

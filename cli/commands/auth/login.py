@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import argparse
 import os
+import sys
 
-from cli import contexts
 from cli.commands.auth.grants import grants_text
 from cli.commands.auth.own import unused_name
-from cli.credentials import exchange
-from cli.credentials.token_session import with_addresses_of
-from cli.failure import EXIT_USAGE, CommandFailed
-from cli.oidc import device_flow, pipelines, sessions
-from cli.oidc.steps import parse_link, take_step
 from cli.printing import output
+from connection import contexts
+from connection.credentials import exchange
+from connection.credentials.token_session import with_addresses_of
+from connection.failure import EXIT_USAGE, CommandFailed
+from connection.oidc import device_flow, pipelines, sessions
+from connection.oidc.steps import parse_link, take_step
 from proto.accounts_api_pb2 import Ticket
 from proto.formats import keys
-from proto.oidc_pb2 import OidcProvider, OidcStep
+from proto.oidc_pb2 import OidcProvider, OidcReply, OidcStep
 
 _LOG_IN = "log in"
 
@@ -35,7 +36,7 @@ def login(options: argparse.Namespace) -> int:
     if is_person and options.id_token_file:
         raise CommandFailed(_LOG_IN, "--id-token-file is for pipelines, and this link is for people", EXIT_USAGE)
     if is_person:
-        result = device_flow.log_in(_LOG_IN, link, key)
+        result = device_flow.log_in(_LOG_IN, link, key, _print_code)
     else:
         result = pipelines.log_in(_LOG_IN, link, key, os.environ, options.id_token_file)
     answer = result.answer
@@ -97,3 +98,9 @@ def _is_login_at(saved_contexts: contexts.Contexts, name: str, link: Ticket) -> 
         stored_login.link.oidc.public_key == link.oidc.public_key
         or ((stored_login.link.ca_sha256, stored_login.link.oidc.provider) == (link.ca_sha256, link.oidc.provider))
     )
+
+
+def _print_code(device: OidcReply.Device) -> None:
+    verb = "confirm" if device.verification_uri_complete else "enter"
+    print(f"Open {device.verification_uri_complete or device.verification_uri}", file=sys.stderr)
+    print(f"and {verb} the code {device.user_code}", file=sys.stderr)

@@ -8,13 +8,13 @@ import re
 import sys
 from pathlib import Path
 
-from cli import contexts
 from cli.commands.auth.command_rights import action_of
 from cli.commands.auth.grants import grants_table, grants_text
 from cli.connection import connect
-from cli.credentials import exchange
-from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import humanize, output
+from connection import contexts
+from connection.credentials import exchange
+from connection.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from proto.accounts_api_pb2 import CheckAccessRequest, GetCallerRequest
 from proto.formats import keys, tickets
 from proto.process import durable

@@ -9,11 +9,11 @@ from typing import Any
 
 from cli.commands.auth.grants import grant_of, grants_text
 from cli.connection import connect
-from cli.credentials import exchange
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import humanize, output
 from cli.printing.output import details_text
+from connection.credentials import exchange
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import oidc_api_pb2 as api
 from proto.formats import tickets
 from proto.oidc_pb2 import OidcProvider, OidcRule

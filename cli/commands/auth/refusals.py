@@ -15,8 +15,8 @@ import grpc
 
 from cli.commands.auth.command_rights import action_of, is_shared
 from cli.connection import connect
-from cli.failure import CommandFailed
-from cli.transport.call_errors import refusal_code
+from connection.failure import CommandFailed
+from connection.transport.call_errors import refusal_code
 from proto.accounts_api_pb2 import CheckAccessRequest
 from proto.rules.metadata import MISSING_RIGHT
 from proto.rules.roles import Verb

@@ -11,12 +11,13 @@ import sys
 import time
 from collections.abc import Iterator
 
-from cli import contexts
-from cli.connection import Cluster, connect
+from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import CommandFailed
 from cli.printing import humanize, output
 from cli.progress.waiting import Wait, waiting
+from connection import contexts
+from connection.cluster import Cluster
+from connection.failure import CommandFailed
 from proto.formats import keys
 from proto.rotation_pb2 import GetRotationReply, GetRotationRequest, Rotation, StartRotationRequest
 

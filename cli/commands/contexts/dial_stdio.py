@@ -10,10 +10,10 @@ import socket
 import subprocess
 import threading
 
-from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_UNREACHABLE, CommandFailed
-from cli.system import unix_socket
-from cli.transport.addresses import SOCKET_DEFAULT, why_unreachable
-from cli.transport.ssh import CHUNK_BYTES, GREETING, REMOTE_COMMAND
+from connection.failure import EXIT_FAILED, EXIT_OK, EXIT_UNREACHABLE, CommandFailed
+from connection.system import unix_socket
+from connection.transport.addresses import SOCKET_DEFAULT, why_unreachable
+from connection.transport.ssh import CHUNK_BYTES, GREETING, REMOTE_COMMAND
 
 
 def run(options: argparse.Namespace) -> int:

@@ -11,10 +11,10 @@ import sys
 import tempfile
 from pathlib import Path
 
-from cli import contexts
-from cli.credentials import expiry
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.transport import ssh
+from connection import contexts
+from connection.credentials import expiry
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from connection.transport import ssh
 
 _ADDRESS = re.compile(r"(?:\w[\w.-]{0,252}|\[[0-9A-Fa-f:.]+\])(?::(?P<port>\d{1,5}))?", re.ASCII)
 
@@ -158,9 +158,9 @@ def rm(options: argparse.Namespace) -> int:
 
 
 def export(options: argparse.Namespace) -> int:
-    from cli.connection import Cluster
     from cli.printing import output
-    from cli.transport.targets import stored_target
+    from connection.cluster import Cluster
+    from connection.transport.targets import stored_target
 
     target = stored_target(_read_contexts(), options.name)
     if not target.is_ssh:

@@ -23,9 +23,15 @@ from cli.commands.regional.rollback import RegionRollback
 from cli.compose.finding import STANDARD_INPUT
 from cli.compose.loading import FILE_BYTES_MAX
 from cli.compose.project import Project
-from cli.connection import Cluster, connect, feature_level_of
+from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import (
+from cli.losses import Warnings, confirm_losses, may_stop
+from cli.ownership import confirm_take_over, describe_take_over, removed_services
+from cli.printing import output
+from cli.progress.releases import follow_deploy
+from cli.regions import chosen_regions, in_region, list_regions, named_failures
+from connection.cluster import Cluster, feature_level_of
+from connection.failure import (
     EXIT_FAILED,
     EXIT_INTERRUPTED,
     EXIT_OK,
@@ -37,11 +43,6 @@ from cli.failure import (
     EXIT_USAGE,
     CommandFailed,
 )
-from cli.losses import Warnings, confirm_losses, may_stop
-from cli.ownership import confirm_take_over, describe_take_over, removed_services
-from cli.printing import output
-from cli.progress.releases import follow_deploy
-from cli.regions import chosen_regions, in_region, list_regions, named_failures
 from proto import control_pb2
 from proto.rules.levels import RELEASES_LEVEL
 

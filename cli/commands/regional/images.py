@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from cli.building.images import inspect_image
-from cli.connection import Cluster
-from cli.failure import CommandFailed
 from cli.image_names import full_names
 from cli.printing import output
 from cli.regions import named_failures
+from connection.cluster import Cluster
+from connection.failure import CommandFailed
 from proto import control_pb2
 
 

@@ -11,11 +11,12 @@ from typing import Any
 
 from cli.commands import apps
 from cli.commands import cluster as clusters
-from cli.connection import Cluster, connect
-from cli.failure import EXIT_OK, CommandFailed
+from cli.connection import connect
 from cli.printing import output
 from cli.regions import about_region, chosen_regions, is_not_found, list_regions, reading_region
 from cli.targets import chosen_app
+from connection.cluster import Cluster
+from connection.failure import EXIT_OK, CommandFailed
 from proto.regions_api_pb2 import ListRegionsReply
 
 

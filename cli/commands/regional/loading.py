@@ -11,10 +11,10 @@ from typing import Any
 from cli import image_archives
 from cli.commands.images import open_archive, warn_of_containerd_options
 from cli.connection import connect
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.file_chunks import file_chunks
 from cli.printing import humanize, output
 from cli.regions import chosen_regions, in_region, list_regions, named_failures
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto.control_pb2 import LoadImageRequest
 
 

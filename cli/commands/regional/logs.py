@@ -11,10 +11,10 @@ from cli.commands.regional.listing import conclude
 from cli.commands.tasks.logs import Lines, Printer, log_request, read_lines
 from cli.compose_files import app_here
 from cli.connection import connect
-from cli.failure import CommandFailed
 from cli.printing import output
 from cli.regions import about_region, chosen_regions, is_not_found, list_regions, reading_region
 from cli.targets import or_app_here, resolve_all
+from connection.failure import CommandFailed
 
 QUEUED_CHUNKS_MAX = 16
 

@@ -7,8 +7,6 @@ from dataclasses import dataclass, field
 from typing import TextIO
 
 from cli.commands.inspect import fetch
-from cli.connection import Cluster
-from cli.failure import EXIT_OK, CommandFailed
 from cli.printing import output
 from cli.printing.jobs import is_job
 from cli.printing.releases import rollback_notes
@@ -16,6 +14,8 @@ from cli.progress.live import Live
 from cli.progress.releases import follow_rollback, list_releases
 from cli.progress.rollouts import FollowedRollout
 from cli.regions import is_not_found
+from connection.cluster import Cluster
+from connection.failure import EXIT_OK, CommandFailed
 from proto import control_pb2
 from proto.objects_pb2 import Service
 from proto.releases_pb2 import Release, RollBackAppRequest

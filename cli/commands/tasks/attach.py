@@ -8,7 +8,7 @@ import sys
 from cli import terminal
 from cli.commands.tasks.exec import Session, find_task
 from cli.connection import connect
-from cli.failure import EXIT_USAGE, CommandFailed
+from connection.failure import EXIT_USAGE, CommandFailed
 from proto import host_pb2
 
 

@@ -15,9 +15,9 @@ import time
 
 from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_FOUND_BROKEN, EXIT_INTERRUPTED, EXIT_OK, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
 from cli.printing import humanize, output
 from cli.targets import resolve
+from connection.failure import EXIT_FOUND_BROKEN, EXIT_INTERRUPTED, EXIT_OK, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
 from proto.chaos_pb2 import ChaosReport, RunChaosRequest, TaskFault
 from spec.values import size_bytes
 

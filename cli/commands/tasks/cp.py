@@ -12,11 +12,12 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from cli import system
-from cli.connection import Cluster, connect
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.connection import connect
 from cli.printing import humanize, output
 from cli.targets import resolve
+from connection import system
+from connection.cluster import Cluster
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import control_pb2, hands_pb2
 from proto.formats import tar_by_path
 from proto.formats.tar_in import Unpacking

@@ -8,8 +8,8 @@ import sys
 
 from cli.commands.tasks.exec import Session, find_task, parse_environment
 from cli.connection import connect
-from cli.failure import EXIT_USAGE, CommandFailed
 from cli.pulling import describe_pull, pull
+from connection.failure import EXIT_USAGE, CommandFailed
 from proto import host_pb2
 
 IMAGE_VARIABLE = "FAIRWAY_DEBUG_IMAGE"

@@ -12,13 +12,15 @@ import sys
 import threading
 from collections.abc import Collection, Iterator, Sequence
 
-from cli import system, terminal
+from cli import terminal
 from cli.commands.tasks.standard_input import is_given as has_input_to_forward
-from cli.connection import Cluster, connect
-from cli.failure import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.connection import connect
 from cli.printing import output
 from cli.progress.stages import ended
 from cli.targets import resolve
+from connection import system
+from connection.cluster import Cluster
+from connection.failure import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import control_pb2, host_pb2, objects_pb2
 from spec.formatting import several_apps_text
 

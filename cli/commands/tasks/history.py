@@ -13,9 +13,9 @@ from typing import Any
 
 from cli.connection import connect
 from cli.durations import since_unix_ms
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import humanize, output, sparklines
 from cli.targets import resolve_all
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import history_pb2 as history
 from proto.rules.history import UNITS
 

@@ -12,12 +12,13 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from cli.commands.runs import task_ids_of_run
-from cli.connection import Cluster, connect
+from cli.connection import connect
 from cli.durations import since_unix_ms
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import humanize, output
 from cli.progress.streams import follow
 from cli.targets import deployed_app_here, resolve_all
+from connection.cluster import Cluster
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import control_pb2, host_pb2
 from proto.rules import log_fields, log_search
 from proto.rules.log_pattern import LogPattern

@@ -12,10 +12,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from cli.commands.tasks.exec import find_task
-from cli.connection import Cluster, connect
-from cli.failure import EXIT_USAGE, CommandFailed
+from cli.connection import connect
 from cli.targets import resolve
-from cli.transport.call_errors import refusal_code
+from connection.cluster import Cluster
+from connection.failure import EXIT_USAGE, CommandFailed
+from connection.transport.call_errors import refusal_code
 from proto import hands_pb2
 from proto.accounts_api_pb2 import CheckAccessRequest
 from proto.rules.addresses import host_port_text

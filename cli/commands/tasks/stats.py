@@ -9,10 +9,11 @@ import time
 from collections.abc import Mapping, Sequence
 
 from cli.commands.tasks import history
-from cli.connection import Cluster, connect
-from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.connection import connect
 from cli.printing import humanize, output
 from cli.targets import full_name, list_services, resolve, resolve_all
+from connection.cluster import Cluster
+from connection.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import control_pb2, hands_pb2
 
 INTERVAL_SECONDS = 1.0

@@ -7,11 +7,12 @@ import secrets
 from collections.abc import Iterator
 
 from cli.commands.tenants.quotas import print_usage, require_known_limits, usage_cell
-from cli.connection import Cluster, chosen_tenant, connect
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.connection import chosen_tenant, connect
 from cli.feature_level import require_level
 from cli.printing import output
 from cli.printing.output import details_text
+from connection.cluster import Cluster
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import tenants_api_pb2 as api
 from proto.objects_pb2 import Tenant
 from proto.rules.levels import RECOVERY_LEVEL

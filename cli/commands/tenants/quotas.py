@@ -5,10 +5,11 @@ from __future__ import annotations
 import argparse
 from collections.abc import Callable
 
-from cli.connection import Cluster, connect
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from cli.connection import connect
 from cli.feature_level import require_level
 from cli.printing import humanize, output
+from connection.cluster import Cluster
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import control_pb2, objects_pb2
 from proto.rules.levels import ACCESS_LEVEL, ISOLATION_LEVEL
 from spec.formatting import names_text

@@ -14,14 +14,15 @@ from functools import partial
 
 import trio
 
-from cli import system
-from cli.commands.ui.connections import ClusterConnection, with_token
-from cli.connection import Cluster, connect
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
-from cli.transport.addresses import host_port
+from cli.connection import connect
+from connection import system
+from connection.cluster import Cluster
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
+from connection.transport.addresses import host_port
 from proto.accounts_api_pb2 import GetCallerRequest, VoterAddress
 from proto.contexts_pb2 import GetContextRequest
 from web import server
+from web.connections import ClusterConnection, with_token
 from web.files import Files
 from web.loopback import ADDRESS, LoopbackSite
 from web.upstream import Upstream

@@ -5,10 +5,11 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from cli.connection import Cluster, connect
-from cli.failure import EXIT_OK
+from cli.connection import connect
 from cli.feature_level import require_level
 from cli.printing import output
+from connection.cluster import Cluster
+from connection.failure import EXIT_OK
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.http_pb2 import ListRoutesRequest

@@ -12,12 +12,13 @@ import sys
 import time
 
 from cli.commands.undo import print_undo, warn_unless_kept
-from cli.connection import Cluster, connect
+from cli.connection import connect
 from cli.durations import option_duration_ms, since_unix_ms
-from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import humanize, output
 from cli.progress.waiting import Wait, waiting
+from connection.cluster import Cluster
+from connection.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import data_backups_pb2 as messages
 from proto.rules.levels import RECOVERY_LEVEL, SITES_LEVEL
 from spec.formatting import plural

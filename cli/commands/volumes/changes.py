@@ -13,12 +13,13 @@ from cli.commands import standalone
 from cli.commands.inspect import fetch
 from cli.commands.undo import announce_removal, print_undo, warn_unless_kept
 from cli.commands.volumes.schedule_options import SCHEDULES_FEATURE_NAME, policy_from_options
-from cli.connection import Cluster, connect, feature_level_of
+from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import output
 from cli.progress.waiting import waiting
+from connection.cluster import Cluster, feature_level_of
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto.objects_pb2 import Volume
 from proto.rules.levels import DATA_LEVEL, ORDER_LEVEL, RECOVERY_LEVEL, STORAGE_LEVEL
 from proto.standalone_pb2 import StandalonePart

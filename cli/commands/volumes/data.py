@@ -16,8 +16,8 @@ from typing import BinaryIO, cast
 
 from cli.commands.undo import print_undo, warn_unless_kept
 from cli.connection import connect
-from cli.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from cli.printing import humanize, output
+from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import volume_data_pb2 as messages
 from proto.process import durable
 from proto.storage_pb2 import ExportVolumeRequest

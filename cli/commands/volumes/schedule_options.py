@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from cli.failure import EXIT_USAGE, CommandFailed
+from connection.failure import EXIT_USAGE, CommandFailed
 from proto.backup_policy_pb2 import BackupPolicy
 from spec.problems import Diagnostics, KeyPath
 from spec.volumes.backups import POLICY

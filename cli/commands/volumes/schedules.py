@@ -8,9 +8,9 @@ from cli.commands.inspect import fetch
 from cli.commands.volumes import backups
 from cli.commands.volumes.schedule_options import SCHEDULES_FEATURE_NAME, policy_from_options
 from cli.connection import connect
-from cli.failure import EXIT_USAGE, CommandFailed
 from cli.feature_level import require_level
 from cli.printing import output
+from connection.failure import EXIT_USAGE, CommandFailed
 from proto.backup_policy_pb2 import BackupPolicy
 from proto.rules.levels import RECOVERY_LEVEL
 from proto.storage_pb2 import ChangeVolumeRequest

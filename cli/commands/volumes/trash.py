@@ -8,13 +8,14 @@ import time
 
 from cli.commands.undo import list_trash, origin_of, print_undo
 from cli.commands.volumes.changes import wait_for_volume
-from cli.connection import Cluster, connect
+from cli.connection import connect
 from cli.durations import option_duration_ms
-from cli.failure import EXIT_OK, CommandFailed
 from cli.printing import humanize, output
 from cli.printing.hints import with_tenant
-from cli.printing.plain_text import escape_controls
 from cli.questions import agrees, asks_first
+from connection.cluster import Cluster
+from connection.failure import EXIT_OK, CommandFailed
+from connection.plain_text import escape_controls
 from proto.objects_pb2 import Volume
 from proto.trash_pb2 import (
     SECRET_CHOICE_KEEP,

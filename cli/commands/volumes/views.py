@@ -8,8 +8,8 @@ from collections import Counter
 from cli.commands.inspect import fetch
 from cli.commands.stored import list_nodes
 from cli.connection import connect
-from cli.failure import EXIT_OK
 from cli.printing import output
+from connection.failure import EXIT_OK
 from proto.storage_pb2 import ExplainVolumeRequest
 from spec.formatting import bytes_text
 from spec.volumes.storage import reservations

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cli.building.builders import Kind, find
-from cli.failure import CommandFailed
+from connection.failure import CommandFailed
 
 Install = Callable[[str, str], None]
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from cli.failure import EXIT_OK, EXIT_USAGE
+from connection.failure import EXIT_OK, EXIT_USAGE
 from proto import control_pb2
 from proto.permissions_pb2 import Permission, PermissionView
 from tests.cli.control_server import ControlServer

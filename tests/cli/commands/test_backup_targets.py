@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from cli.commands.backup_targets import _variables
-from cli.failure import CommandFailed
+from connection.failure import CommandFailed
 
 
 @pytest.mark.parametrize(

@@ -20,12 +20,12 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from cli import contexts
-from cli.connection import Cluster
-from cli.failure import CommandFailed
-from cli.transport import addresses
-from cli.transport.ssh import Destination
-from cli.transport.targets import Target, choose_target
+from connection import contexts
+from connection.cluster import Cluster
+from connection.failure import CommandFailed
+from connection.transport import addresses
+from connection.transport.ssh import Destination
+from connection.transport.targets import Target, choose_target
 from proto import control_pb2
 from proto.process import durable
 from tests.cli.conftest import Ended
@@ -245,7 +245,7 @@ def test_ssh_contexts_are_stored_and_copied(
 
 @pytest.fixture(params=["unix", "windows"])
 def either_tunnel(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("cli.transport.ssh.ON_WINDOWS", request.param == "windows")
+    monkeypatch.setattr("connection.transport.ssh.ON_WINDOWS", request.param == "windows")
 
 
 def fake_ssh(folder: Path, monkeypatch: pytest.MonkeyPatch, script: str) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from cli.commands.doctor import target_and_port
-from cli.failure import CommandFailed
+from connection.failure import CommandFailed
 from daemon.monitoring.doctor.findings.other_programs import other_program_findings
 from daemon.node.host.other_programs import OtherPrograms
 from daemon.node.host.vulnerabilities import known_vulnerabilities

@@ -8,7 +8,7 @@ from typing import Any
 
 import grpc
 
-from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_UNREACHABLE
+from connection.failure import EXIT_FAILED, EXIT_OK, EXIT_UNREACHABLE
 from proto import control_pb2, garbage_pb2, objects_pb2
 from tests.cli.control_server import ControlServer
 

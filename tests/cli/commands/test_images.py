@@ -12,7 +12,7 @@ from typing import Any
 import grpc
 import pytest
 
-from cli.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE
+from connection.failure import EXIT_FAILED, EXIT_OK, EXIT_USAGE
 from proto import control_pb2, objects_pb2
 from tests.cli.control_server import ControlServer, stream_of
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from cli.commands.host_names import require_name_applies
-from cli.failure import CommandFailed
+from connection.failure import CommandFailed
 from proto.objects_pb2 import Node
 
 NODES = [Node(meta={"id": "abc1", "name": "debian"}), Node(meta={"id": "xyz2", "name": "web"})]

@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable
 from typing import Any
 
-from cli.failure import EXIT_OK, EXIT_USAGE
+from connection.failure import EXIT_OK, EXIT_USAGE
 from proto import control_pb2, objects_pb2
 from tests.cli.control_server import ControlServer
 

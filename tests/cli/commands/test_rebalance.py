@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from cli.commands import rebalance
-from cli.failure import EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE
+from connection.failure import EXIT_OK, EXIT_TIMED_OUT, EXIT_USAGE
 from proto import control_pb2, objects_pb2
 from tests.cli.control_server import ControlServer
 

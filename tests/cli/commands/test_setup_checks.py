@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from cli.commands import setup_checks
-from cli.failure import EXIT_TIMED_OUT, CommandFailed
+from connection.failure import EXIT_TIMED_OUT, CommandFailed
 from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 

@@ -12,7 +12,7 @@ import pytest
 
 from cli.compose import policy_file
 from cli.compose.problems import ComposeRefused
-from cli.failure import EXIT_FAILED, EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE
+from connection.failure import EXIT_FAILED, EXIT_FOUND_BROKEN, EXIT_OK, EXIT_USAGE
 from proto import control_pb2, host_pb2, objects_pb2
 from tests.cli.compose.parsing import parse, service
 from tests.cli.control_server import ControlServer

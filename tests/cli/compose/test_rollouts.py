@@ -10,8 +10,8 @@ import pytest
 from cli.commands.service import history_rows
 from cli.compose import project
 from cli.compose.problems import ComposeRefused
-from cli.failure import EXIT_OK, EXIT_PAUSED, EXIT_ROLLED_BACK, EXIT_TASKS_FAILED
 from cli.progress.stages import deploy_progress
+from connection.failure import EXIT_OK, EXIT_PAUSED, EXIT_ROLLED_BACK, EXIT_TASKS_FAILED
 from proto import control_pb2, objects_pb2
 from spec.rollout import ratio_millionths, share_millionths
 from tests.cli.conftest import Ended

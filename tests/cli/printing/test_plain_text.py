@@ -9,8 +9,8 @@ import pytest
 
 from cli.commands import events
 from cli.printing import output
-from cli.printing.plain_replies import without_colours
-from cli.printing.plain_text import escape_controls, escaped_streams
+from connection.plain_replies import without_colours
+from connection.plain_text import escape_controls, escaped_streams
 from proto import host_pb2 as host
 from proto import objects_pb2 as objects
 

@@ -7,8 +7,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from cli.failure import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
 from cli.progress.waiting import waiting
+from connection.failure import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
 
 LOST = CommandFailed("look", "no leader", EXIT_UNREACHABLE)
 

@@ -12,7 +12,8 @@ from unittest import mock
 
 from google.protobuf.message import Message
 
-from cli import connection, contexts
+from connection import contexts
+from connection.cluster import OPTIONS
 from daemon.node.identity.authority import cluster_of, open_authority
 from daemon.node.identity.certificates import load_certificate
 from daemon.node.identity.keys import new_private_key, private_key_pem, public_key_sha256
@@ -62,7 +63,7 @@ class Holder:
     def control(self, host: Host | None = None) -> ControlStub:
         """Over the API port; for trio tasks and `cluster.call`."""
         host = host or self.cluster.wait_leader()
-        options = [*connection.OPTIONS, ("grpc.ssl_target_name_override", API_NAME)]
+        options = [*OPTIONS, ("grpc.ssl_target_name_override", API_NAME)]
         place = f"{host.address}:{host.config.api.port}"
         return ControlStub(AsyncChannel(host.wires.owner(None), place, self.credentials, options))
 

@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from cli import contexts
 from cli.catalogue import auth as catalogue
 from cli.catalogue.families import COMMANDS, FAMILIES
 from cli.commands.auth.command_rights import ACTIONS
-from cli.credentials import exchange
+from connection import contexts
+from connection.credentials import exchange
 from daemon.access import accounts as planners
 from daemon.access.rights import rights_of
 from daemon.node.errors import Refused

@@ -12,8 +12,8 @@ from typing import Any
 import grpc
 import pytest
 
-from cli import contexts
 from cli.connection import connect
+from connection import contexts
 from daemon.access.client_renewal import DAY_MS, knows_key
 from daemon.node.identity.authority import cluster_of, open_authority
 from daemon.node.identity.certificates import load_certificate, validity_unix_ms

@@ -12,9 +12,9 @@ from unittest import mock
 
 import pytest
 
-from cli import contexts
 from cli.durations import option_duration_ms, since_unix_ms
-from cli.failure import CommandFailed
+from connection import contexts
+from connection.failure import CommandFailed
 from proto.accounts_api_pb2 import Ticket
 from proto.formats import tickets
 from tests.simulated.access.accounts import add_account, add_tenant, create_token, grant, with_token

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE
+from connection.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE
 from daemon.access.revocations import plan_restore_revocations, revocation_key
 from daemon.state.draft import Draft
 from proto.accounts_pb2 import Account, Revocation

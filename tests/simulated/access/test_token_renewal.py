@@ -7,7 +7,7 @@ import json
 import grpc
 import pytest
 
-from cli.failure import EXIT_FAILED, EXIT_USAGE
+from connection.failure import EXIT_FAILED, EXIT_USAGE
 from daemon.access.token_renewal import OLD_SECRETS_MAX
 from daemon.monitoring.metrics.scrapers import check_scraper
 from proto.accounts_api_pb2 import RenewTokenRequest

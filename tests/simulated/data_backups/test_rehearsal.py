@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from cli.failure import EXIT_USAGE
+from connection.failure import EXIT_USAGE
 from daemon.network.ingress.certificates import acme_client
 from daemon.network.ingress.certificates.controller import CertificateController
 from daemon.node.config.sections import BackupConfig, JoinConfig

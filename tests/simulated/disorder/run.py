@@ -17,7 +17,7 @@ import grpc
 import trio
 from google.protobuf.message import Message
 
-from cli.transport.call_errors import refusal_code
+from connection.transport.call_errors import refusal_code
 from daemon.state.endpoints import ENDPOINTS_LABEL, NEEDED
 from proto import control_pb2 as control
 from proto.process.background_loops import innermost

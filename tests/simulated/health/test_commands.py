@@ -2,7 +2,7 @@
 
 import pytest
 
-from cli.failure import EXIT_TASKS_FAILED
+from connection.failure import EXIT_TASKS_FAILED
 from tests.simulated.access.accounts import add_account, add_tenant, grant
 from tests.simulated.health.apps import app, pinned_to, rules, runs
 from tests.simulated.volumes import Data, image

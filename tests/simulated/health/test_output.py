@@ -5,8 +5,8 @@ import re
 
 import pytest
 
-from cli.failure import EXIT_TASKS_FAILED
 from cli.progress import rollouts
+from connection.failure import EXIT_TASKS_FAILED
 from proto.faults_pb2 import CheckServingReply
 from tests.simulated.health.apps import app, runs
 from tests.simulated.volumes import Data, image

@@ -11,7 +11,7 @@ import subprocess
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from cli.failure import EXIT_OK, EXIT_PAUSED, EXIT_ROLLED_BACK, EXIT_TASKS_FAILED
+from connection.failure import EXIT_OK, EXIT_PAUSED, EXIT_ROLLED_BACK, EXIT_TASKS_FAILED
 from daemon.state.services import is_global, is_job
 from daemon.state.task_spec import with_spec
 from daemon.state.tasks import ended, kept, wanted

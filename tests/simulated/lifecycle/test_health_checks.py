@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cli.failure import EXIT_TASKS_FAILED
+from connection.failure import EXIT_TASKS_FAILED
 from tests.simulated.lifecycle.app import DATA, SERVE, container, deploy, service
 
 CHECK = {"test": "test -e /well", "interval": "5s", "retries": 3}

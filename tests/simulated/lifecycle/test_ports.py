@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cli.failure import EXIT_TIMED_OUT
+from connection.failure import EXIT_TIMED_OUT
 from tests.simulated.lifecycle.app import DATA, SERVE, container, deploy, service
 
 PORTS = ["8000:8000", "2222:2222"]

@@ -10,7 +10,7 @@ from typing import Any
 import grpc
 import pytest
 
-from cli import contexts
+from connection import contexts
 from daemon.network.regions import forwarding
 from proto.audit_pb2 import AuditRecord
 from proto.control_pb2 import ListAppsRequest

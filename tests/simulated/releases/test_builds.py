@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from cli.failure import EXIT_USAGE
+from connection.failure import EXIT_USAGE
 from proto.objects_pb2 import Image
 from proto.releases_pb2 import Release
 from tests.simulated.access.accounts import add_account, grant

@@ -122,7 +122,7 @@ def test_a_rotation_leaves_out_the_former_owner_of_the_name(cluster: Cluster, mo
     assert [variables(cluster, f"{app}/web")[0]["KEY"] for app in ("shop", "blog")] == ["new", "old"]
 
 
-@pytest.mark.parametrize("module", ["cli.connection", "daemon.state.level"])
+@pytest.mark.parametrize("module", ["connection.cluster", "daemon.state.level"])
 def test_limits_are_stored_or_refused(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, module: str) -> None:
     put(cluster, OidcProvider(meta=Meta(id=new_id(), name="corp"), kind=OidcProvider.KIND_LOGIN))
     commands = ["token create ci", "invite anna", "grant ci", "rule create devs --provider corp --group devs"]

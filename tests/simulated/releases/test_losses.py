@@ -7,7 +7,7 @@ import json
 import pytest
 
 from cli import questions
-from cli.failure import EXIT_WOULD_LOSE
+from connection.failure import EXIT_WOULD_LOSE
 from tests.simulated.releases.apps import SERVE, compose, running, service, shop, states
 from tests.simulated.releases.checkouts import Checkout
 from tests.simulated.world.cluster import Cluster

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from cli.failure import EXIT_OK
+from connection.failure import EXIT_OK
 from tests.simulated.access.images import Registries
 from tests.simulated.releases.checkouts import Checkout, FakeBuilder
 from tests.simulated.world.cluster import Cluster

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from cli.failure import EXIT_ROLLED_BACK, EXIT_TASKS_FAILED
+from connection.failure import EXIT_ROLLED_BACK, EXIT_TASKS_FAILED
 from daemon.server.api.control import serving
 from daemon.state.endpoints import frontend_of
 from proto.objects_pb2 import Service

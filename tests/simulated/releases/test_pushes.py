@@ -8,7 +8,7 @@ from copy import deepcopy
 
 import pytest
 
-from cli.failure import EXIT_OK, EXIT_OVERTAKEN, EXIT_ROLLED_BACK, EXIT_TASKS_FAILED
+from connection.failure import EXIT_OK, EXIT_OVERTAKEN, EXIT_ROLLED_BACK, EXIT_TASKS_FAILED
 from proto.accounts_pb2 import Account
 from proto.objects_pb2 import Service
 from tests.simulated.access.accounts import add_account, grant, put

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from cli.failure import EXIT_ROLLED_BACK, EXIT_TASKS_FAILED, EXIT_USAGE
+from connection.failure import EXIT_ROLLED_BACK, EXIT_TASKS_FAILED, EXIT_USAGE
 from daemon.workloads.releases.outcome import PROGRESS_MS_MAX
 from daemon.workloads.releases.record import RELEASES_MAX
 from proto.objects_pb2 import TaskFile

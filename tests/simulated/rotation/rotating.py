@@ -6,7 +6,7 @@ from typing import Any
 
 from cryptography import x509
 
-from cli import connection
+from connection.cluster import OPTIONS
 from daemon.node.identity.authority import cluster_of, open_authority
 from daemon.node.identity.identity import Identity
 from daemon.node.identity.keys import new_private_key
@@ -80,7 +80,7 @@ def operator_credentials(cluster: Cluster, name: str = "admin") -> Credentials:
 
 
 def api_channel(source: Host, target: Host, credentials: Credentials) -> AsyncChannel:
-    options = [*connection.OPTIONS, ("grpc.ssl_target_name_override", API_NAME)]
+    options = [*OPTIONS, ("grpc.ssl_target_name_override", API_NAME)]
     return AsyncChannel(source.wires.owner(None), f"{target.address}:{target.config.api.port}", credentials, options)
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import grpc
 import pytest
 
-from cli import contexts
+from connection import contexts
 from daemon.node.config.sections import JoinConfig
 from daemon.node.identity.authority import cluster_of, open_authority
 from daemon.node.identity.certificates import certificate_pem

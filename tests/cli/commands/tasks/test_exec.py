@@ -21,8 +21,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cli.commands.tasks.exec import choose_task
-from cli.failure import CommandFailed
 from cli.terminal import KeySequence, parse_keys
+from connection.failure import CommandFailed
 from proto import control_pb2, host_pb2
 from tests.cli.control_server import ControlServer
 from tests.cli.listings import PENDING, listing, task

@@ -15,7 +15,7 @@ import grpc
 import pytest
 
 from cli.commands.tasks.port_forward import PortMapping
-from cli.failure import CommandFailed
+from connection.failure import CommandFailed
 from proto import hands_pb2
 from proto.rules.metadata import REFUSAL_CODE, REVOKED
 from tests.cli.conftest import Ended

@@ -16,10 +16,10 @@ from typing import Any
 import outcome
 
 import cli.main
-from cli import connection
-from cli.credentials import exchange
-from cli.transport import addresses
-from cli.transport.addresses import probed
+from connection import cluster as connection
+from connection.credentials import exchange
+from connection.transport import addresses
+from connection.transport.addresses import probed
 from proto.rules.addresses import API_NAME, host_port_text
 from tests.simulated.world.wires.channel import BlockingChannel
 from tests.simulated.world.wires.http2 import Credentials

@@ -9,11 +9,11 @@ from __future__ import annotations
 import base64
 import hashlib
 import secrets
-import sys
 import time
+from collections.abc import Callable
 
-from cli.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
-from cli.oidc.steps import Result, take_step
+from connection.failure import EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
+from connection.oidc.steps import Result, take_step
 from proto.accounts_api_pb2 import Ticket
 from proto.formats import keys
 from proto.oidc_pb2 import OidcReply, OidcStep
@@ -31,12 +31,10 @@ def begin(operation: str, link: Ticket, key: keys.PrivateKey) -> tuple[OidcReply
     return device, OidcStep(poll=OidcStep.Poll(device_code=device.device_code, code_verifier=verifier))
 
 
-def log_in(operation: str, link: Ticket, key: keys.PrivateKey) -> Result:
+def log_in(operation: str, link: Ticket, key: keys.PrivateKey, show: Callable[[OidcReply.Device], None]) -> Result:
+    """Passes the code and URL to `show`, and waits until the user has confirmed the login."""
     device, poll = begin(operation, link, key)
-    print(f"Open {device.verification_uri_complete or device.verification_uri}", file=sys.stderr)
-    print(
-        f"and {'confirm' if device.verification_uri_complete else 'enter'} the code {device.user_code}", file=sys.stderr
-    )
+    show(device)
     deadline_s = time.monotonic() + device.expires_in_s
     interval_s = device.interval_s
     pause_s = device.interval_s

@@ -7,7 +7,7 @@ from typing import TypeVar
 
 from google.protobuf.message import Message
 
-from cli.printing.plain_text import escape_controls
+from connection.plain_text import escape_controls
 from proto.formats.fields import is_map
 
 M = TypeVar("M")

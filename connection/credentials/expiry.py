@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from dataclasses import dataclass
 
-from cli import contexts
-from cli.failure import CommandFailed
+from connection import contexts
+from connection.failure import CommandFailed
 
 DAY_MS = 86_400_000
 WARN_BEFORE_MS = 30 * DAY_MS

@@ -9,9 +9,9 @@ from __future__ import annotations
 import secrets
 from dataclasses import dataclass
 
-from cli.credentials import exchange
-from cli.failure import EXIT_FAILED, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
-from cli.printing.plain_replies import without_colours
+from connection.credentials import exchange
+from connection.failure import EXIT_FAILED, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
+from connection.plain_replies import without_colours
 from proto.accounts_api_pb2 import ExchangeRequest, Ticket
 from proto.formats import keys, tickets
 from proto.formats.envelopes import Envelopes, public_key_of

@@ -7,7 +7,7 @@ from typing import Any
 
 import grpc
 
-from cli.failure import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
+from connection.failure import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNREACHABLE, CommandFailed
 from proto.rules.metadata import EXPIRED, REFUSAL_CODE, REFUSED_KEY, REGION_SILENT, REVOKED
 from spec.problems import Path
 
@@ -53,7 +53,7 @@ def is_refused_by_tls(status: Any) -> bool:
     as gRPC's.
 
     In TLS 1.3 (RFC 8446, 2 and 4.4.2), the client finishes its handshake before the server checks its certificate, so a
-    rejection looks like a closed connection. `cli.connection._probe` has already shown that the port is open.
+    rejection looks like a closed connection. `connection.cluster._probe` has already shown that the port is open.
     """
     if refusal_code(status):
         return False

@@ -19,8 +19,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import IO
 
-from cli.failure import EXIT_FAILED, EXIT_UNREACHABLE, CommandFailed
-from cli.transport import ssh
+from connection.failure import EXIT_FAILED, EXIT_UNREACHABLE, CommandFailed
+from connection.transport import ssh
 
 POLL_S = 0.05
 LINE_BYTES_MAX = 4096

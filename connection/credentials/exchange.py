@@ -20,7 +20,7 @@ from typing import TypeVar
 from cryptography import x509
 from google.protobuf.message import DecodeError, Message
 
-from cli.failure import EXIT_FAILED, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
+from connection.failure import EXIT_FAILED, EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
 from proto.accounts_api_pb2 import AccountProof, ExchangeReply, ExchangeRequest, Ticket, VoterAddress
 from proto.formats import keys, tickets
 from proto.formats.authorities import issuer_among, verified_cas

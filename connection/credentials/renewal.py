@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 
 import grpc
 
-from cli import contexts
-from cli.credentials import expiry
-from cli.failure import CommandFailed
-from cli.printing import output
+from connection import contexts
+from connection.credentials import expiry
+from connection.failure import CommandFailed
+from connection.notices import logger
 from proto.contexts_pb2 import GetContextReply, GetContextRequest, RenewContextRequest
 
 if TYPE_CHECKING:
@@ -45,9 +45,9 @@ def refresh(
     except CommandFailed as failure:
         ends_unix_ms = reply.certificate_expires_unix_ms
         if reply.ca_pem:
-            output.warn(f"the cluster's CA is changing, and context {name} cannot follow: {failure}")
+            logger.warning("the cluster's CA is changing, and context %s cannot follow: %s", name, failure)
         elif expiry.ends_soon(ends_unix_ms):
-            output.warn(f"context {name} expires on {expiry.date(ends_unix_ms)} and was not renewed: {failure}")
+            logger.warning("context %s expires on %s and was not renewed: %s", name, expiry.date(ends_unix_ms), failure)
 
 
 def _renew_credentials(name: str, control: ControlStub) -> dict[str, bytes]:

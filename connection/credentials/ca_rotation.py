@@ -12,11 +12,11 @@ from pathlib import Path
 
 import grpc
 
-from cli import contexts
-from cli.credentials import expiry
-from cli.credentials.renewal import RENEW_SECONDS_MAX
-from cli.failure import EXIT_FAILED, CommandFailed
-from cli.stubs import control_stub
+from connection import contexts
+from connection.credentials import expiry
+from connection.credentials.renewal import RENEW_SECONDS_MAX
+from connection.failure import EXIT_FAILED, CommandFailed
+from connection.stubs import control_stub
 from proto.contexts_pb2 import RenewContextRequest
 from proto.process import durable
 from proto.rules.metadata import CA_REPLACED, EXPIRED, REVOKED
@@ -52,7 +52,7 @@ def exchange_certificate(folder: Path, name: str, pem: Pem, hosts: Sequence[str]
     context.
     """
     # Imported late: these are slow to load, and most commands do not need them.
-    from cli.credentials import exchange
+    from connection.credentials import exchange
     from proto.accounts_api_pb2 import ExchangeRequest, Ticket, VoterAddress
     from proto.formats.authorities import fingerprints
 

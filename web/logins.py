@@ -7,16 +7,16 @@ import threading
 import time
 from collections.abc import Callable
 
-from cli.commands.ui.connections import ClusterConnection, as_failures
-from cli.connection import Cluster
-from cli.credentials.exchange import Answer
-from cli.failure import EXIT_UNREACHABLE, CommandFailed
-from cli.oidc import device_flow
-from cli.oidc.steps import take_step
-from cli.transport.targets import session_target
+from connection.cluster import Cluster
+from connection.credentials.exchange import Answer
+from connection.failure import EXIT_UNREACHABLE, CommandFailed
+from connection.oidc import device_flow
+from connection.oidc.steps import take_step
+from connection.transport.targets import session_target
 from proto.accounts_api_pb2 import Ticket
 from proto.formats import keys
 from proto.oidc_pb2 import OidcReply, OidcSession, OidcStep
+from web.connections import ClusterConnection, as_failures
 
 
 class BrowserLogin:

@@ -7,11 +7,11 @@ from collections.abc import Iterator, Sequence
 
 import grpc
 
-from cli.connection import Cluster
-from cli.credentials.exchange import ExchangeRefused
-from cli.credentials.token_session import TokenSession
-from cli.failure import EXIT_UNREACHABLE, CommandFailed
-from cli.transport.targets import session_target
+from connection.cluster import Cluster
+from connection.credentials.exchange import ExchangeRefused
+from connection.credentials.token_session import TokenSession
+from connection.failure import EXIT_UNREACHABLE, CommandFailed
+from connection.transport.targets import session_target
 from proto.accounts_api_pb2 import VoterAddress
 from proto.formats import tickets
 from web.failure import Failure, unauthenticated

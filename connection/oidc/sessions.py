@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING
 
 from google.protobuf.message import DecodeError
 
-from cli import contexts
-from cli.failure import EXIT_UNREACHABLE, CommandFailed
-from cli.printing import output
+from connection import contexts
+from connection.failure import EXIT_UNREACHABLE, CommandFailed
+from connection.notices import logger
 from proto.accounts_api_pb2 import Ticket
 from proto.oidc_api_pb2 import StoredLogin
 from proto.oidc_pb2 import OidcReply, OidcStep
@@ -24,7 +24,7 @@ from proto.process import durable
 from proto.rules.addresses import host_port_text
 
 if TYPE_CHECKING:
-    from cli.oidc.steps import Result
+    from connection.oidc.steps import Result
 
 FILE = "login.pb"
 RETRY_MS = 60_000  # the pause after a failed refresh, while the certificate is still valid
@@ -72,14 +72,14 @@ def refresh(folder: Path, name: str, *, early: bool = False) -> None:
                 problem = f"the login has expired: {failure}{hint}"
                 raise CommandFailed(f"context {name}", problem, failure.exit_code) from None
             if login.HasField("session"):
-                output.warn(f"the login of context {name} was not refreshed: {failure}{hint}")
+                logger.warning("the login of context %s was not refreshed: %s%s", name, failure, hint)
 
 
 def _refresh(stored_contexts: contexts.Contexts, name: str, login: StoredLogin, patient: bool) -> None:
     """Gets and stores a new certificate. If `patient`, it retries while the cluster is busy or has no leader."""
     if not login.HasField("session"):
         raise CommandFailed("", "its provider gave no refresh token")
-    from cli.oidc.steps import take_step  # cryptography and ssl are slow to import
+    from connection.oidc.steps import take_step  # cryptography and ssl are slow to import
     from proto.formats import keys
 
     contexts.require_renewable(stored_contexts.folder, name)

@@ -19,8 +19,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from cli import system
-from cli.transport import ssh_config
+from connection import system
+from connection.transport import ssh_config
 
 IDLE_S_MAX = 60
 AGE_S_MAX = 3600  # an older connection takes no new commands, so that a revoked key stops working

@@ -8,12 +8,12 @@ from functools import partial
 from pathlib import Path
 from typing import Protocol
 
-from cli import contexts
-from cli.credentials import ca_rotation
-from cli.failure import CommandFailed
-from cli.oidc import sessions
-from cli.transport import ssh
-from cli.transport.addresses import SOCKET_DEFAULT, host_port
+from connection import contexts
+from connection.credentials import ca_rotation
+from connection.failure import CommandFailed
+from connection.oidc import sessions
+from connection.transport import ssh
+from connection.transport.addresses import SOCKET_DEFAULT, host_port
 
 
 class Session(Protocol):
@@ -75,8 +75,8 @@ def _has_token(environment: Mapping[str, str]) -> bool:
 
 
 def _token_target(environment: Mapping[str, str]) -> Target:
-    from cli.credentials.token_session import TokenSession
-    from cli.oidc.pipelines import PipelineSession  # both are slow to load
+    from connection.credentials.token_session import TokenSession
+    from connection.oidc.pipelines import PipelineSession  # both are slow to load
 
     if _has_token(environment) and "FAIRWAY_LOGIN" in environment:
         raise CommandFailed("", "FAIRWAY_TOKEN and FAIRWAY_LOGIN are both set; unset one")

@@ -15,10 +15,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
-from cli.credentials.exchange import Answer
-from cli.credentials.token_session import TokenSession
-from cli.failure import EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
-from cli.oidc.steps import Result, take_step
+from connection.credentials.exchange import Answer
+from connection.credentials.token_session import TokenSession
+from connection.failure import EXIT_UNREACHABLE, EXIT_USAGE, CommandFailed
+from connection.oidc.steps import Result, take_step
 from proto.accounts_api_pb2 import Ticket
 from proto.formats import keys, tickets
 from proto.oidc_pb2 import OidcProvider, OidcReply, OidcStep

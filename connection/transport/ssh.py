@@ -15,8 +15,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import IO
 
-from cli.failure import EXIT_USAGE, CommandFailed
-from cli.transport import ssh_config, ssh_sharing
+from connection.failure import EXIT_USAGE, CommandFailed
+from connection.transport import ssh_config, ssh_sharing
 
 SCHEME = "ssh://"
 REMOTE_COMMAND = ("fairway", "context", "dial-stdio")
@@ -147,7 +147,7 @@ class Tunnel:
     def _start(self, resources: contextlib.ExitStack, command: list[str], greeting_s_max: float) -> None:
         import tempfile  # slow to load, and most commands use no tunnel
 
-        from cli.transport import windows_tunnel
+        from connection.transport import windows_tunnel
 
         # A file, not a pipe: a ControlPersist master keeps it open.
         self._errors = resources.enter_context(tempfile.TemporaryFile())  # noqa: SIM115

@@ -9,7 +9,7 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 
-from cli.failure import CommandFailed
+from connection.failure import CommandFailed
 from proto.rules import ports
 from proto.rules.addresses import address_in, host_port_text
 

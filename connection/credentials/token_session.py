@@ -9,9 +9,9 @@ import threading
 import time
 from collections.abc import Mapping
 
-from cli.credentials import exchange
-from cli.failure import EXIT_UNREACHABLE, CommandFailed
-from cli.printing import output
+from connection.credentials import exchange
+from connection.failure import EXIT_UNREACHABLE, CommandFailed
+from connection.notices import logger
 from proto.accounts_api_pb2 import Ticket
 from proto.formats import keys, tickets
 
@@ -80,7 +80,7 @@ class TokenSession:
         is_first = self._answer is None
         self._answer = self._exchange(ticket, patient)
         if is_first and (notice := self._answer.reply.credential.expiry_notice):
-            output.warn(f"{notice}; ask an admin for the new secret from `fairway auth token renew`")
+            logger.warning("%s; ask an admin for the new secret from `fairway auth token renew`", notice)
         self._renewed_s = now_s
 
     def _exchange(self, ticket: Ticket, patient: bool) -> exchange.Answer:

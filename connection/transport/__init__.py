@@ -1,0 +1,1 @@
+"""Finds and reaches a daemon. The calls themselves are made in connection/cluster.py."""
