@@ -147,6 +147,7 @@ nav:
           - reference/rotation.md
       - API:
           - reference/http-api.md
+          - reference/grpc-api.md
           - reference/api-lists.md
           - reference/state.md
   - Development:

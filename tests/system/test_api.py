@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
+import os
+import re
+import subprocess
 import sys
+import sysconfig
+import textwrap
+from collections.abc import Callable
+from pathlib import Path
 
 import grpc
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
-from tests.system.cluster import Cluster
+from tests.system.cluster import ROOT, Cluster
 
 pytestmark = pytest.mark.lab
 
@@ -47,3 +54,25 @@ def test_the_port_answers_nobody_without_a_certificate(cluster: Cluster) -> None
     address = cluster.lab.address("host-1")
     done = cluster.lab.run_in("host-2", [sys.executable, "-c", ASK_WITHOUT_CERTIFICATE, address])
     assert done.stdout.strip() == "refused UNAVAILABLE"
+
+
+def test_the_manuals_program_works_outside_the_checkout(
+    cluster: Cluster, deployed: Callable[[str], str], tmp_path: Path
+) -> None:
+    page = (ROOT / "docs/reference/grpc-api.md").read_text()
+    commands, program, _ = map(textwrap.dedent, re.findall(r"```\w+\n(.*?) *```", page, re.DOTALL))
+    (tmp_path / "services.py").write_text(program)
+    python = [sys.executable, "-S"]  # leaves out the editable installation, and so the checkout
+    environment = {
+        "PATH": os.environ["PATH"],
+        "PYTHONPATH": sysconfig.get_path("purelib"),
+        "CLONE": str(ROOT),
+        "FAIRWAY_CONFIG": str(tmp_path / "config"),
+    }
+    generate = commands.splitlines()[-1].replace("python", " ".join(python), 1)
+    subprocess.run(["sh", "-c", generate], cwd=tmp_path, env=environment, check=True)
+    add_admin = ["--socket", str(cluster.lab.socket("host-1")), "context", "add-admin", "--label", "program"]
+    subprocess.run([sys.executable, "-m", "cli.main", *add_admin], cwd=ROOT, env=environment, check=True)
+    app = deployed('services:\n  web: {image: "static-web:1", init: true, deploy: {replicas: 2}}\n')
+    done = cluster.lab.run_in("client", [*python, "services.py"], cwd=tmp_path, env=environment)
+    assert f"{app}/web: 2 ready" in done.stdout.splitlines()
