@@ -77,8 +77,8 @@ def stop_and_replace(draft: Draft, task: objects.Task, why: str, inherits: str =
     """Stops a task whose replacement cannot start before it ends, and creates that replacement of the same version."""
     stop_task(draft, task, why)
     service = draft.get(objects.Service, task.service_id)
-    has_successor = any(map(alive, draft.tasks_of(task.service_id, (task.slot,))))
-    if service is not None and not (service.removing or service.stopped or has_successor):
+    has_replacement = any(map(alive, draft.tasks_of(task.service_id, (task.slot,))))
+    if service is not None and not (service.removing or service.stopped or has_replacement):
         like = None if task.generation == service.generation else task
         create_task(draft, service, task.slot, like=like, run=task.run, inherits=inherits)
 
@@ -114,7 +114,7 @@ def mark_lost_tasks(draft: Draft, tasks: Sequence[objects.Task], nodes: Mapping[
 def waits_for_host(task: objects.Task, node: objects.Node, now_unix_ms: int) -> bool:
     """Returns whether the task should restart on its own host, which is down, rather than elsewhere."""
     if stays_on_disconnect(spec_of(task)) and task.status.state == objects.TASK_STATE_RUNNING:
-        return False  # it becomes a kept task, which waits longer anyway and blocks no other
+        return False  # it becomes a kept task, which is not replaced even after `awaited_until_unix_ms`
     return wanted(task) and now_unix_ms < node.awaited_until_unix_ms
 
 
@@ -149,7 +149,7 @@ def prune_tasks(draft: Draft, tasks: list[objects.Task], slots_kept: Collection[
     Hosts with an older build (below feature level 13) delete anonymous volumes with the record of their last task, so
     the records of failed starts must not displace that record. The same holds for a writable layer with data.
     """
-    # By slot, the ids of the last task that ran with the data, and of the last that failed to start with them since.
+    # For each slot, the ids of the last task that ran with its data, and of the latest failed start after that.
     data_holders: dict[int, list[str]] = {}
     for task in sorted((task for task in tasks if task.status.keeps_data and task.slot in slots_kept), key=age_key):
         data_holders[task.slot] = [

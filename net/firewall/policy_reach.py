@@ -1,4 +1,4 @@
-"""Computes which services policies let a service reach, and so look up in DNS, outside its networks. Pure.
+"""Finds the services outside its own networks that policies allow a service to reach and resolve in DNS. Pure.
 
 This equals the verdict of `policy.PolicyEvaluator` over all protocols and ports; a test compares the two. Results are
 cached per service, since computing one scans all policies.

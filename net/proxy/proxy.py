@@ -35,11 +35,14 @@ _VERSIONS = "/stats?format=json&type=TextReadouts"
 
 
 class NotAccepted(NetworkError):
-    """Signals that Envoy has not loaded a file. `if_valid` gives the reason if the configuration is valid."""
+    """Signals that Envoy has not loaded a file.
 
-    def __init__(self, message: str, if_valid: str) -> None:
+    `message_if_valid` is shown if a later check finds the file valid, so that the cause must be on this host.
+    """
+
+    def __init__(self, message: str, message_if_valid: str) -> None:
         super().__init__(message)
-        self.if_valid = if_valid
+        self.message_if_valid = message_if_valid
 
 
 class Postponed(NetworkError):
@@ -61,6 +64,7 @@ class Proxy:
         self._listeners_retried_s = time.monotonic()
         self._loaded_clusters: dict[str, Json] = {}
         self._clusters_refused = False
+        # A second Envoy carries the traffic between regions.
         self.regions = Proxy(settings.of_regions()) if settings.of_regions().folder.exists() else None
 
     def is_missing(self) -> bool:

@@ -122,5 +122,5 @@ def test_no_route_is_blamed_for_a_port_that_is_in_use():
         desired = lone.desired({"web": {"port": PORT, "routes": ["site.test"]}})
         with pytest.raises(NotAccepted) as refused:
             lone.apply(desired)
-        assert "port 80" in refused.value.if_valid and "port 80" not in str(refused.value)
+        assert "port 80" in refused.value.message_if_valid and "port 80" not in str(refused.value)
         assert not ProxyPlanner(lone.settings, lone.proxy.refusal).find_faults(desired)

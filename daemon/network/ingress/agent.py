@@ -243,7 +243,9 @@ class ProxyAgent:
                 return str(failure)
             except Rejected as error:
                 self._last_diagnosis = configuration, f"{failure}; even without any service, {error}"
-        return self._last_diagnosis[1] or (failure.if_valid if isinstance(failure, NotAccepted) else str(failure))
+        return self._last_diagnosis[1] or (
+            failure.message_if_valid if isinstance(failure, NotAccepted) else str(failure)
+        )
 
     async def _planned_with_secrets(self, desired: DesiredProxy | None, retry: bool) -> Configuration | None:
         outdated_before = self._secrets.outdated()

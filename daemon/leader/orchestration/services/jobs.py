@@ -19,14 +19,13 @@ from google.protobuf.field_mask_pb2 import FieldMask
 
 from daemon.leader.orchestration.services import job_runs
 from daemon.leader.orchestration.services.clean_slots import partition_job
-from daemon.state import tasks as restart_plan
 from daemon.state.disk_use import is_disk_stopped
 from daemon.state.draft import Draft
 from daemon.state.migrations import earlier_migration, is_migrating
 from daemon.state.rehearsal import is_rehearsal
 from daemon.state.services import has_own_volumes, is_global, slots_of
 from daemon.state.task_steps import HISTORY_PER_SLOT_MAX, create_task, mark_lost_tasks, stop_task
-from daemon.state.tasks import age_key, alive, ended, gone, resumable, wanted
+from daemon.state.tasks import Restart, age_key, alive, end_reason, ended, gone, next_job_retry, resumable, wanted
 from daemon.state.transitions import previous_job_version
 from proto import objects_pb2 as objects
 from spec.formatting import duration_text
@@ -163,12 +162,12 @@ def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[s
         newest = run.newest(slot) if run.of_slot(slot) else None
         if newest is None or not ended(newest):
             continue
-        retry = restart_plan.next_job_retry(newest, draft.now_unix_ms)
+        retry = next_job_retry(newest, draft.now_unix_ms)
         if retry is None and _is_about_to_report(newest, nodes):
             todo.remove(slot)
             continue
         if retry is None:
-            why = f"{newest.meta.name}: {restart_plan.end_reason(newest)}"
+            why = f"{newest.meta.name}: {end_reason(newest)}"
             _end(draft, run, objects.JobRun.OUTCOME_FAILED, why)
             return
         retries[slot] = retry
@@ -204,7 +203,7 @@ def _plan_slot(
     service: objects.Service,
     run: Run,
     slot: int,
-    retry: restart_plan.Restart | None,
+    retry: Restart | None,
     free_parallelism: int,
     nodes: Mapping[str, objects.Node],
 ) -> int:
@@ -219,7 +218,7 @@ def _plan_slot(
         return 0
     if free_parallelism <= 0 or any(not ended(task) and not wanted(task) for task in tasks):
         return 0
-    restart = retry or restart_plan.Restart(0, tasks[-1].attempt if tasks else 0, "")
+    restart = retry or Restart(0, tasks[-1].attempt if tasks else 0, "")
     if newest is not None:
         stop_task(draft, newest, "")
     like = _template_task(service, run, slot)

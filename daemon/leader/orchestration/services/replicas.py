@@ -57,7 +57,6 @@ from daemon.leader.orchestration.services.rollout import (
 )
 from daemon.leader.orchestration.services.slots import Slots, mark_dirty, observe_slots
 from daemon.leader.orchestration.services.stopping import older_task_at_stop, restores_older_tasks
-from daemon.state import tasks as restart_plan
 from daemon.state.allocator import clash, host_ports
 from daemon.state.budget import may_disrupt, update_wait
 from daemon.state.companions import is_companion
@@ -93,6 +92,7 @@ from daemon.state.tasks import (
     is_completed,
     may_stay_for_layer,
     named_volumes,
+    next_restart,
     serving,
     settled,
     settled_at_unix_ms,
@@ -251,7 +251,7 @@ def _successor_of(draft: Draft, slots: Slots, slot: int, ended_task: objects.Tas
         # The new version takes over, without the restart back-off of the old one.
         stop_task(draft, ended_task, "replaced by a newer version")
         return create_task(draft, slots.service, slot, inherits=_inherits_from(slots, slot))
-    restart = restart_plan.next_restart(ended_task, draft.now_unix_ms)
+    restart = next_restart(ended_task, draft.now_unix_ms)
     if restart is None or may_have_ended_with_owner(draft, ended_task):
         return ended_task
     stop_task(draft, ended_task, "")

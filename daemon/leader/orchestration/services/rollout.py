@@ -16,14 +16,13 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from daemon.leader.orchestration.services.revisions import same_tasks
-from daemon.state import tasks as restart_plan
 from daemon.state.dependencies import all_dependencies, dependency_wait, started_generations
 from daemon.state.draft import Draft
 from daemon.state.migrations import dependent_migration, earlier_migration, migration_wait
 from daemon.state.services import gets_traffic, has_own_volumes, kept_until_unix_ms
 from daemon.state.task_spec import spec_of
 from daemon.state.task_steps import stop_task
-from daemon.state.tasks import alive, serving, wanted
+from daemon.state.tasks import alive, end_reason, serving, wanted
 from proto import objects_pb2 as objects
 from spec.rollout import MILLION
 
@@ -202,7 +201,7 @@ def handle_failures(
     action = limits.config.failure_action
     if action == objects.FAILURE_ACTION_CONTINUE or count * MILLION <= limits.config.max_failure_millionths * slots:
         return False
-    message = f"{count} of {slots} new tasks failed: {restart_plan.end_reason(failed_by_slot[new_slots[0]])}"
+    message = f"{count} of {slots} new tasks failed: {end_reason(failed_by_slot[new_slots[0]])}"
     if action == objects.FAILURE_ACTION_ROLLBACK and not edited.rollout.back_to:
         edited.rollout.reverting = True
         edited.rollout.message = message
@@ -251,10 +250,10 @@ def advance(draft: Draft, service: objects.Service, limits: RolloutLimits, count
     return False
 
 
-def end_split(draft: Draft, service: objects.Service, older: int) -> None:
+def end_split(draft: Draft, service: objects.Service, older_task_count: int) -> None:
     """Ends the traffic split once the unused side is gone, so that every ready task gets traffic again."""
     until_unix_ms = kept_until_unix_ms(service) if service.HasField("traffic") else None
-    if until_unix_ms is not None and not older:
+    if until_unix_ms is not None and not older_task_count:
         draft.edit(service).ClearField("traffic")
 
 

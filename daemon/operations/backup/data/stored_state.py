@@ -162,7 +162,7 @@ class StoredState:
             detail = " from that time or before" if request.at_unix_ms else "; `fairway cluster backup` puts it there"
             raise Refused(f"the repository has no state of a cluster{detail}", Kind.NOT_FOUND)
         require_one_history(states)
-        # A state is `behind` if it was backed up after the cluster had gone back in time.
+        # `behind` marks a backup made after the cluster was reverted to older data, as by a snapshot of its VM.
         if (
             states[-1].behind
             and not request.at_unix_ms
@@ -177,8 +177,8 @@ class StoredState:
             self.warnings.append(f"Check that your latest changes are there: {describe_unreadable(unreadable)}.")
         stored = {snapshot.images[0]: snapshot.id for snapshot in snapshots if snapshot.kind == IMAGE}
         self._images = {digest: stored.get(digest, "") for digest in states[-1].images}
-        hosts = await derived_access(self._open, request.source, await self._repository.identify())
-        self.origin = Origin(states[-1].series, hosts if hosts.key_id else None)
+        host_access = await derived_access(self._open, request.source, await self._repository.identify())
+        self.origin = Origin(states[-1].series, host_access if host_access.key_id else None)
         with tempfile.TemporaryFile(dir=self._folder) as sealed:
             try:
                 await self._repository.dump(states[-1].id, f"/{STATE_FILE}", partial(_write, sealed))
