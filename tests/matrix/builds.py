@@ -21,7 +21,7 @@ from tests.system.releases import COMMITS, source_tree
 BUILD_SECONDS_MAX = 900
 _START = "    interpreter.tune()"
 _READY = "            async for _ in signals:"
-_LEVEL = ("proto/rules/levels.py", f"FEATURE_LEVEL = {FEATURE_LEVEL}\n", f"FEATURE_LEVEL = {FEATURE_LEVEL + 1}\n")
+_LEVEL = ("proto/rules/levels.py", f"\nFEATURE_LEVEL = {FEATURE_LEVEL}", f"\nFEATURE_LEVEL = {FEATURE_LEVEL + 1}")
 # Version, and changes as file, text before, text after.
 BUILDS = {
     "first": ("90.1", []),

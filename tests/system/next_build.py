@@ -22,8 +22,8 @@ VERSION = "99.0.0"
 LEVEL = FEATURE_LEVEL + 1
 GENERATE_SECONDS_MAX = 60
 
-_EDITS = {
-    "proto/rules/levels.py": [(f"FEATURE_LEVEL = {FEATURE_LEVEL}\n", f"FEATURE_LEVEL = {LEVEL}\n")],
+EDITS = {
+    "proto/rules/levels.py": [(f"\nFEATURE_LEVEL = {FEATURE_LEVEL}", f"\nFEATURE_LEVEL = {LEVEL}")],
     "proto/objects.proto": [
         (
             "message Service {\n",
@@ -69,10 +69,10 @@ def make(folder: Path) -> Path:
     so much that an edit does not fit any more."""
     for package in PACKAGES:
         shutil.copytree(ROOT / package, folder / package)  # with the bytecode, which holds for all that is not edited
-    for name, edits in _EDITS.items():
+    for name, edits in EDITS.items():
         text = (folder / name).read_text()
         for before, after in edits:
-            assert text.count(before) == 1, f"{name} has {text.count(before)} times {before!r}, not once: mend _EDITS"
+            assert text.count(before) == 1, f"{name} has {text.count(before)} times {before!r}, not once: mend EDITS"
             text = text.replace(before, after)
         (folder / name).write_text(text)
     about = folder / "fairway.egg-info"
