@@ -38,7 +38,7 @@ from lab.descriptor_store import DescriptorStore
 store = DescriptorStore(sys.argv[1])
 for script in sys.argv[2:]:
     store.read()
-    command, files, environment = store.handed_over([sys.executable, "-c", script])
+    command, files, environment = store.launch_arguments([sys.executable, "-c", script])
     child = subprocess.Popen(command, pass_fds=files, env=environment)
     while child.poll() is None:
         store.wait(5.0)

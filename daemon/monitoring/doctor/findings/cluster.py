@@ -208,7 +208,8 @@ def _consensus(facts: ClusterFacts) -> Iterator[Finding]:
     if not raft.quorum:
         advice = (
             f"first free space on the disk of {names_text(full_disk_hosts, 'hosts')}: "
-            "`fairway df -v` and `fairway prune` work there without a majority. Its containers keep running"
+            "`fairway df -v` and `fairway prune` work there without a majority. "
+            "The host then rejoins without a restart, and its containers keep running"
             if full_disk_hosts
             else "this host has lost the cluster's state: see its finding `consensus`"
             if facts.lacks_state
