@@ -172,6 +172,8 @@ def _mount_all(setup: HostSetup) -> None:
     system_calls.mount("tmpfs", f"{root}/run", "tmpfs", system_calls.MOUNT_NO_SUID, "mode=755,size=512m")
     if not root:
         _mount_layers()
+        Path("/run/systemd").mkdir()
+        Path("/run/systemd/container").write_text("fairway-lab\n")  # as systemd does when it boots in a container
     Path(f"{root}/etc/hostname").write_text(setup.hostname + "\n")
     resolv_conf = Path(f"{root}/etc/resolv.conf")
     resolv_conf.unlink(missing_ok=True)  # it may be a link to a file of the machine's resolver

@@ -82,6 +82,7 @@ class Finding(_message.Message):
     ADVICE_FIELD_NUMBER: _builtins.int
     VOLUME_ID_FIELD_NUMBER: _builtins.int
     ALWAYS_SHOWN_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
     level: Global___FindingLevel.ValueType
     check: _builtins.str
     """"disk", "clock", "overlay path", ..."""
@@ -95,6 +96,8 @@ class Finding(_message.Message):
     """of a host's finding about the space in a volume"""
     always_shown: _builtins.bool
     """a note that `doctor` prints without --all"""
+    problem: _builtins.str
+    """the kind of problem that `why` and alerts name, such as "disk-filling"; or empty"""
     def __init__(
         self,
         *,
@@ -105,10 +108,11 @@ class Finding(_message.Message):
         advice: _builtins.str = ...,
         volume_id: _builtins.str = ...,
         always_shown: _builtins.bool = ...,
+        problem: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "always_shown", b"always_shown", "check", b"check", "level", b"level", "message", b"message", "volume_id", b"volume_id", "where", b"where"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "always_shown", b"always_shown", "check", b"check", "level", b"level", "message", b"message", "problem", b"problem", "volume_id", b"volume_id", "where", b"where"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -85,6 +85,7 @@ LEADER_OVERLOADED = _declare("leader-overloaded", 30, 30)
 UPDATES_PENDING = _declare("updates-pending", 60, 60, harms=False)
 
 HOST_SILENT = _declare_without_alert("host-silent", "its tasks keep running, and it is soon either ready or down")
+HOST_BUSY = _declare_without_alert("host-busy", "a batch host may be busy on purpose; any harm raises its own alert")
 VOLUME_NOTICE = _declare_without_alert(
     "volume-notice", "it follows from the setup or from a past event; any harm raises an alert of its own"
 )

@@ -10,7 +10,7 @@ import pytest
 import trio
 from prometheus_client.parser import text_string_to_metric_families
 
-from daemon.monitoring.doctor.findings.other_programs import other_program_findings
+from daemon.monitoring.health.topics.other_programs import other_program_findings
 from daemon.monitoring.metrics.routes import route_metrics
 from daemon.node.host import disk_calls
 from daemon.node.host.counters import block_devices, uplinks

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from connection.failure import EXIT_FAILED, EXIT_PAUSED
-from daemon.monitoring.doctor.findings import updates
+from daemon.monitoring.health.topics import updates
 from daemon.operations.maintenance.steps import HEALTHY_MS_MIN
 from proto.maintenance_pb2 import Maintenance
 from proto.rules.levels import PATCHING_LEVEL

@@ -19,10 +19,10 @@ from daemon.monitoring.alerts.local_symptoms import RuleInputs, symptoms_of
 from daemon.monitoring.alerts.log_shipping import shipping_symptoms
 from daemon.monitoring.alerts.log_watch import LogWatch
 from daemon.monitoring.alerts.port_watch import PortWatch
-from daemon.monitoring.doctor.findings.host import HostFacts
-from daemon.monitoring.doctor.findings.services import OOM_ADVICE, RECENT_MS
 from daemon.monitoring.doctor.host_check import alert_facts, table_facts
 from daemon.monitoring.doctor.host_context import HostContext
+from daemon.monitoring.health.topics.machine import HostFacts
+from daemon.monitoring.health.topics.service_health import OOM_ADVICE, RECENT_MS
 from daemon.network.ingress.traffic import failing_text
 from net.proxy.model import full_name
 from proto.alerts_pb2 import Symptom, Symptoms

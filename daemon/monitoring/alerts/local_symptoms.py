@@ -11,10 +11,9 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from daemon.agent.usage.samples import TaskSample, UsageSample, VolumeSample
-from daemon.monitoring.doctor.findings.host import HostFacts, host_findings, volume_findings
-from daemon.monitoring.health.host_checks import ALERT_BY_CHECK
+from daemon.monitoring.health.topics.machine import HostFacts, host_findings, volume_findings
 from proto.alerts_pb2 import ALERT_SEVERITY_CRITICAL, ALERT_SEVERITY_WARNING, AlertRule, Symptom
-from proto.doctor_pb2 import FINDING_LEVEL_ERROR, FINDING_LEVEL_INFO, Finding
+from proto.doctor_pb2 import FINDING_LEVEL_ERROR, Finding
 from proto.process.fault_boundary import NO_BOUNDARY, FaultBoundary
 from spec import alerts as names
 from spec.formatting import advice_in, bytes_text
@@ -71,15 +70,14 @@ def _evaluate(inputs: RuleInputs, margin: bool) -> Iterator[Symptom]:
         for disk in inputs.sample.host.disks
     ]
     for finding in host_findings(replace(inputs.facts, disks=disks)):
-        if finding.check in ALERT_BY_CHECK and finding.level != FINDING_LEVEL_INFO:
-            yield _symptom(ALERT_BY_CHECK[finding.check], "", finding)
+        if finding.problem:
+            yield _symptom(finding)
     for volume in inputs.sample.volumes:
         used_bytes = volume.size_bytes - int((volume.size_bytes - volume.used_bytes) * free_factor)
         adjusted_volume = replace(volume, used_bytes=used_bytes, free_inodes=int(volume.free_inodes * free_factor))
         if volume.read_only:
             yield _read_only(volume)
-        for finding in volume_findings(adjusted_volume):
-            yield _symptom(names.VOLUME_FILLING, volume.volume_id, finding)
+        yield from map(_symptom, volume_findings(adjusted_volume))
     for task in inputs.sample.tasks:
         if task.counters.processes >= (USAGE_MARGIN if margin else 1.0) * PROCESSES_SHARE_MAX * task.processes_max > 0:
             yield _process_limit(task)
@@ -119,9 +117,15 @@ def _process_limit(task: TaskSample) -> Symptom:
     )
 
 
-def _symptom(name: str, subject_id: str, finding: Finding) -> Symptom:
+def _symptom(finding: Finding) -> Symptom:
     severity = ALERT_SEVERITY_CRITICAL if finding.level == FINDING_LEVEL_ERROR else ALERT_SEVERITY_WARNING
-    return Symptom(alert=name, subject_id=subject_id, severity=severity, reason=finding.message, advice=finding.advice)
+    return Symptom(
+        alert=finding.problem,
+        subject_id=finding.volume_id,
+        severity=severity,
+        reason=finding.message,
+        advice=finding.advice,
+    )
 
 
 def _format_excess(task: TaskSample, rule: AlertRule, fraction: float) -> str:

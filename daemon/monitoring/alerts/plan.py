@@ -14,7 +14,7 @@ from itertools import pairwise
 
 from daemon.monitoring.alerts.durations import FLAPPING_WINDOW_S, GAP_S_MAX, Durations
 from daemon.monitoring.alerts.states import is_open, matches, should_notify
-from daemon.monitoring.doctor.findings.builders import format_list
+from daemon.monitoring.health.findings import format_list
 from daemon.monitoring.health.problems import Key, Problem, key_of
 from daemon.state.draft import Draft
 from daemon.state.history import name_of

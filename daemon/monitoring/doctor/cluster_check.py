@@ -1,4 +1,4 @@
-"""Examines hosts concurrently and in bounded time, and evaluates the results together (findings/cluster.py)."""
+"""Examines hosts concurrently and in bounded time, and evaluates the results together."""
 
 from __future__ import annotations
 
@@ -11,18 +11,19 @@ import trio
 
 from daemon.leader.context import VoterContext
 from daemon.monitoring.doctor.agent import DoctorAgent
-from daemon.monitoring.doctor.findings.addresses import address_findings
-from daemon.monitoring.doctor.findings.builders import note
-from daemon.monitoring.doctor.findings.cluster import CHECKS, Answer, ClusterFacts, cluster_findings, sort_findings
-from daemon.monitoring.doctor.findings.disks import disk_quota_findings
-from daemon.monitoring.doctor.findings.exposure import exposure_findings, grant_findings
-from daemon.monitoring.doctor.findings.host import CHECKS as HOST_CHECKS
-from daemon.monitoring.doctor.findings.regions import region_findings
-from daemon.monitoring.doctor.findings.route_ca import route_ca_findings
-from daemon.monitoring.doctor.findings.sites import relay_findings
-from daemon.monitoring.doctor.findings.unused_data import unused_findings
-from daemon.monitoring.doctor.findings.updates import PendingUpdates
+from daemon.monitoring.doctor.cluster_findings import CHECKS, cluster_findings
 from daemon.monitoring.doctor.raft_status import ask_voters
+from daemon.monitoring.health.cluster_facts import Answer, ClusterFacts
+from daemon.monitoring.health.findings import Check, note, sort_findings
+from daemon.monitoring.health.topics.addresses import address_findings
+from daemon.monitoring.health.topics.authorities import route_ca_findings
+from daemon.monitoring.health.topics.disk_quotas import disk_quota_findings
+from daemon.monitoring.health.topics.exposure import exposure_findings, grant_findings
+from daemon.monitoring.health.topics.machine import CHECKS as HOST_CHECKS
+from daemon.monitoring.health.topics.regions import region_finding
+from daemon.monitoring.health.topics.sites import relay_findings
+from daemon.monitoring.health.topics.unused_data import unused_findings
+from daemon.monitoring.health.topics.updates import PendingUpdates
 from daemon.network.ingress.certificates.route_ca import describe
 from daemon.node.identity.certificates import load_certificate, validity_unix_ms
 from daemon.node.rpc.fan_out import ask_each
@@ -45,6 +46,7 @@ from spec.volumes.trash import is_listed
 
 HOST_S_MAX = 5.0
 KEPT_CHANNELS_MAX = 100  # in a cluster with more hosts than this, each connection is closed after use
+_SCOPE = Check("hosts", why_no_problem="it only says which hosts were examined")
 
 ServiceFindings = Callable[[], Awaitable[list[doctor.Finding]]]  # returns the services' current problems as findings
 
@@ -102,24 +104,23 @@ class ClusterCheck:
             context.member.status().lacks_state,
             list(store.table(Account)),
         )
-        findings = [*cluster_findings(facts), *region_findings(() if facts.rehearsal else store.table(Region))]
+        findings = cluster_findings(facts)
+        findings += filter(None, map(region_finding, () if facts.rehearsal else store.table(Region)))
         findings += relay_findings(nodes) if is_any_stretched(store) else ()
         findings += service_findings
         findings += address_findings(store)
         findings += unused_findings(store)
-        findings += PendingUpdates(store, facts.now_unix_ms).findings()
+        findings += PendingUpdates(store).findings(facts.now_unix_ms)
         findings += disk_quota_findings(store.table(objects.Tenant))
         if store.table(objects.Cluster):
             findings += exposure_findings(store)
             findings += grant_findings(store, facts.now_unix_ms)
-            findings = sort_findings(
-                [*findings, *route_ca_findings(describe(store), facts.certificates, facts.now_unix_ms)]
-            )
+            findings += route_ca_findings(describe(store), facts.certificates, facts.now_unix_ms)
         return doctor.DoctorReply(
-            findings=findings,
+            findings=sort_findings(findings),
             hosts_asked=[node.meta.name for node in nodes if node.meta.id in answers],
-            hosts_answered=[node.meta.name for node in nodes if isinstance(answers.get(node.meta.id), Answer)],
-            checks=[*CHECKS, *HOST_CHECKS],
+            hosts_answered=[node.meta.name for node in nodes if node.meta.id in facts.replies],
+            checks=[check.name for check in (*CHECKS, *HOST_CHECKS)],
             asked=next((node.meta.name for node in nodes if node.meta.id == local_id), local_id),
             hosts_left_out=len(others) - len(sampled),
         )
@@ -183,7 +184,7 @@ def single_host_reply(
     findings[0].MergeFrom(
         why
         or note(
-            "hosts",
+            _SCOPE,
             "this host is a worker: only it was looked at"
             if member
             else "this host belongs to no cluster: only the machine was looked at",

@@ -1,4 +1,4 @@
-"""Examines this host within a second or two: collects facts and evaluates them with findings/host.py."""
+"""Examines this host within a second or two: collects facts and evaluates them with health/topics/machine.py."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ import trio
 
 from daemon.leader.leadership import Leadership
 from daemon.leader.reports.conditions import FAILING_PATH_KINDS
-from daemon.monitoring.doctor.findings.host import CHECKS, MACHINE_CHECKS, RECENT_DRIFT_S, HostFacts, host_findings
-from daemon.monitoring.doctor.findings.sites import SiteFacts, configured_findings, site_findings, small_path_findings
 from daemon.monitoring.doctor.host_context import HostContext
+from daemon.monitoring.health.topics.machine import CHECKS, MACHINE_CHECKS, RECENT_DRIFT_S, HostFacts, host_findings
+from daemon.monitoring.health.topics.sites import SiteFacts, configured_findings, site_findings, small_path_findings
 from daemon.node.host.description import fairway_version
 from daemon.node.host.listeners import THE_KERNEL
 from daemon.node.host.state_advice import consensus_problem, state_advice
@@ -54,7 +54,7 @@ class HostCheck:
         round_trips_ms = await _voter_round_trips_ms(context) if context is not None else {}
         return ExamineReply(
             findings=[*host_findings(facts), *survey.vulnerabilities, *_site_findings(context)],
-            checks=CHECKS if context is not None else MACHINE_CHECKS,
+            checks=[check.name for check in (CHECKS if context is not None else MACHINE_CHECKS)],
             voter_round_trips_ms=round_trips_ms,
             clock_unix_ms=clock.unix_ms(),
             fairway_version=fairway_version(),

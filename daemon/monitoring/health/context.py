@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
+from typing import Any, TypeVar, cast
 
-from daemon.monitoring.doctor.findings.addresses import HostAddresses
-from daemon.monitoring.doctor.findings.updates import PendingUpdates
 from daemon.monitoring.health.paths import BlockedPaths, FailingPath, failing_paths
 from daemon.node.host.conditions import CONTAINERD
 from daemon.state.cordons import cordons_of
@@ -22,6 +21,8 @@ from spec.alerts import LEADER_OVERLOADED
 
 AWAY_MS_MAX = 900_000  # how long the absence of a host that is drained or in maintenance counts as planned
 RESTART_MS_MAX = 300_000  # the same limit for a host that announced its shutdown
+
+T = TypeVar("T")
 
 
 @dataclass
@@ -42,6 +43,13 @@ class HealthContext:
     images: Mapping[str, ImageUpdate] = field(default_factory=dict)
     was_redundant: bool = False  # at least three hosts have voted in this leader's term
     overload: Overload | None = None  # set if the leader is overloaded
+    _shared_results: dict[Any, Any] = field(default_factory=dict, init=False)
+
+    def shared(self, derive: Callable[[Store], T]) -> T:
+        """Returns `derive(store)`, which is computed only once however many objects need it."""
+        if derive not in self._shared_results:
+            self._shared_results[derive] = derive(self.store)
+        return cast("T", self._shared_results[derive])
 
     @cached_property
     def overload_causes(self) -> list[tuple[str, str]]:
@@ -55,14 +63,6 @@ class HealthContext:
     @cached_property
     def blocked_paths(self) -> BlockedPaths:
         return BlockedPaths(self.store, self.failing_paths)
-
-    @cached_property
-    def addresses(self) -> HostAddresses:
-        return HostAddresses.of(self.store)
-
-    @cached_property
-    def pending_updates(self) -> PendingUpdates:
-        return PendingUpdates(self.store, self.now_unix_ms)
 
     @cached_property
     def without_runtime(self) -> set[str]:
@@ -117,6 +117,10 @@ class HealthContext:
     def any_planned(self, node_ids: Iterable[str]) -> bool:
         """Returns whether one of these hosts is out of service on purpose, and not for too long."""
         return any(self._is_planned(node) for node in filter(None, map(self.node, node_ids)))
+
+    def is_in_service(self, node: objects.Node) -> bool:
+        """Returns whether the host is ready and no work on it is planned, so that its faults may start alerts."""
+        return node.state == objects.NODE_STATE_READY and not self._is_planned(node)
 
     @cached_property
     def _in_maintenance(self) -> set[str]:

@@ -1,81 +1,71 @@
-"""Presents the problems of services as findings of `doctor`, and says which of its checks raise alerts. Pure."""
+"""Builds findings: what a check has found wrong, and what to do about it. Pure.
+
+`doctor` prints findings as they are. Most also become a problem (problems.py), which `why` shows and alerts report.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from copy import deepcopy
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 
-from daemon.monitoring.doctor.findings.builders import error, shown_note, warning
-from daemon.monitoring.doctor.findings.cluster import CLUSTER, SERVICES_MAX
-from daemon.monitoring.health.problems import Health, Problem
-from daemon.state.tenants import name_in_cluster
-from proto import objects_pb2 as objects
-from proto.doctor_pb2 import Finding
-from spec import alerts as names
-
-# The cluster-wide checks of `doctor` whose findings also appear in the cluster's list of problems, and so raise alerts.
-LISTED_CHECKS = (
-    "voters",
-    "hosts",
-    "certificate authority",
-    "services",
-    "published ports",
-    "floating addresses",
-    "cluster addresses",
-    "encryption",
-    "conditions",
-    "webhooks",
-    "route certificates",
-    "regions",
-    "volumes",
-    "backups",
-    "maintenance",
-    "planners",
-    "tokens",
+from proto.doctor_pb2 import (
+    FINDING_LEVEL_ERROR,
+    FINDING_LEVEL_INFO,
+    FINDING_LEVEL_WARNING,
+    Finding,
 )
-# The remaining checks, each with the reason why it raises no alert.
-WHY_NOT_LISTED = {
-    "quorum": "a cluster without a majority cannot store an alert; its heartbeats stop instead",
-    "clocks": "comparing them takes a call to every host; a clock that is far off raises host-unhealthy",
-    "versions": "they differ during every upgrade; one that stops raises maintenance-stuck",
-    "zones": "it is advice on where voters are placed",
-}
 
-_OUTAGES = (names.BELOW_REPLICAS, names.ROUTE_FAILING)
-_NOTES = (names.ROLLED_BACK, names.IMAGE_OUTDATED)
+CLUSTER = "cluster"  # the `where` of a finding that concerns no single host
+LIST_ITEMS_MAX = 3  # list items shown in one finding
 
 
-def service_findings(health: Health) -> list[Finding]:
-    """Returns the findings of all services, the worst first."""
-    problems_per_service = (
-        service_problems
-        for service_problems in health.by_subject.values()
-        if isinstance(service_problems[0].subject, objects.Service)
-    )
-    findings = sorted(
-        (finding for problems in problems_per_service for finding in _findings(problems)),
-        key=lambda problem: -problem.level,
-    )
-    if left_out := findings[SERVICES_MAX:]:
-        findings[SERVICES_MAX:] = [shown_note("services", f"and {len(left_out)} more", "`fairway why` lists them")]
+@dataclass(frozen=True)
+class Check:
+    """Declares a check: its name in `doctor`, and either the kind of problem that it finds or why it is no problem."""
+
+    name: str
+    problem: str = ""  # a name from spec/alerts.py
+    why_no_problem: str = ""
+
+    def __post_init__(self) -> None:
+        assert bool(self.problem) != bool(self.why_no_problem), self.name
+
+
+def error(check: Check, message: str, advice: str) -> Finding:
+    return Finding(level=FINDING_LEVEL_ERROR, check=check.name, problem=check.problem, message=message, advice=advice)
+
+
+def warning(check: Check, message: str, advice: str) -> Finding:
+    return Finding(level=FINDING_LEVEL_WARNING, check=check.name, problem=check.problem, message=message, advice=advice)
+
+
+def note(check: Check, message: str, advice: str = "") -> Finding:
+    return Finding(level=FINDING_LEVEL_INFO, check=check.name, problem=check.problem, message=message, advice=advice)
+
+
+def shown_note(check: Check, message: str, advice: str) -> Finding:
+    """Returns a note that is printed even without `--all`. Unlike a warning, it leaves the exit status alone."""
+    finding = note(check, message, advice)
+    finding.always_shown = True
+    return finding
+
+
+def located(where: str, findings: Iterable[Finding]) -> Iterator[Finding]:
+    """Sets the location of each finding to a host's name."""
     for finding in findings:
-        finding.where = CLUSTER
-    return findings
+        finding.where = where
+        yield finding
 
 
-def _findings(problems: Sequence[Problem]) -> Iterator[Finding]:
-    """Yields the findings for the problems of one service."""
-    for problem in problems:
-        if problem.name == names.PLANNER_FAILING:
-            continue  # `doctor` lists the faults of all kinds of objects together
-        is_outage = problem.critical and problem.name in _OUTAGES
-        build_finding = error if is_outage else shown_note if problem.name in _NOTES else warning
-        if problem.name == names.DISK_OVERUSE:
-            yield build_finding("disk", problem.reason, problem.advice)
-        elif problem.findings:
-            yield from map(deepcopy, problem.findings)
-        else:
-            kind = "job " if problem.name in (names.JOB_FAILED, names.JOB_OVERDUE) else ""
-            yield build_finding(
-                "services", f"{kind}{name_in_cluster(problem.subject)}: {problem.reason}", problem.advice
-            )
+def sort_findings(findings: Iterable[Finding]) -> list[Finding]:
+    """Sorts findings by level, the worst first, and then by location. One without a location gets CLUSTER."""
+    findings = list(findings)
+    for finding in findings:
+        finding.where = finding.where or CLUSTER
+    return sorted(findings, key=lambda finding: (-finding.level, finding.where, finding.check, finding.message))
+
+
+def format_list(items: Sequence[str]) -> str:
+    """Joins the first few items of a list and says how many more there are."""
+    omitted_count = len(items) - LIST_ITEMS_MAX
+    return "; ".join(items[:LIST_ITEMS_MAX]) + (f"; and {omitted_count} more" if omitted_count > 0 else "")

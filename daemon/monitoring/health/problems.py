@@ -153,10 +153,11 @@ def key_of(alert: Alert) -> Key:
     return alert.subject_id, alert.meta.name
 
 
-def from_finding(name: str, subject: Any, finding: Finding | None, **fields: Any) -> Iterator[Problem]:
+def from_finding(subject: Any, finding: Finding | None, **fields: Any) -> Iterator[Problem]:
+    """Converts a finding into a problem, which is critical if the finding is an error."""
     if finding is not None:
-        critical = finding.level == FINDING_LEVEL_ERROR
-        yield Problem(name, subject, finding.message, finding.advice, critical, **fields)
+        fields.setdefault("critical", finding.level == FINDING_LEVEL_ERROR)
+        yield Problem(finding.problem, subject, finding.message, finding.advice, **fields)
 
 
 def from_symptom(subject: Any, symptom: Symptom, node: str, excused: bool = False, **fields: Any) -> Problem:

@@ -17,12 +17,12 @@ import trio
 from daemon.leader.context import VoterContext
 from daemon.leader.faults.plan import find_subject
 from daemon.leader.leadership import Term
-from daemon.monitoring.doctor.findings.updates import has_security_updates
 from daemon.monitoring.health.context import HealthContext
 from daemon.monitoring.health.evaluate import SUBJECTS, is_watched, problem_of_fault, problems_of
-from daemon.monitoring.health.findings import service_findings
 from daemon.monitoring.health.problems import Health, Key, Problem, from_alert, host_causes, key_of
-from daemon.monitoring.health.routes import with_invalid_certificates
+from daemon.monitoring.health.service_findings import service_findings
+from daemon.monitoring.health.topics.routes import with_invalid_certificates
+from daemon.monitoring.health.topics.updates import has_security_updates
 from daemon.node.identity.certificates import load_certificate, validity_unix_ms
 from daemon.state.redundancy import REDUNDANT_VOTERS_MIN
 from daemon.state.route_ca import route_authority

@@ -23,6 +23,7 @@ from daemon.node.host.vulnerabilities import known_vulnerabilities
 from net.probes import attempts as path_attempts
 from proto.doctor_pb2 import Finding
 
+CONTAINER_MARKER = "/run/systemd/container"  # exists in a system container (systemd.io/CONTAINER_INTERFACE)
 CONTAINERD_FOLDER = Path("/var/lib/containerd")
 UPSTREAM_SECONDS_MAX = 1.0
 CONTAINERD_SECONDS_MAX = 1.0
@@ -170,10 +171,12 @@ async def silent_upstreams(servers: Sequence[str]) -> list[str]:
 def pressure() -> Readings:
     """Returns readings of memory, CPU and PID pressure."""
     available, total = memory_bytes()
+    # On a host that is itself a container, the kernel's figure includes the programs of all other containers.
+    cpu_pressure = "" if Path(CONTAINER_MARKER).exists() else text_or_empty("/proc/pressure/cpu")
     return Readings(
         memory_available=available / total if total else 1.0,
         memory_stalled=stall_fraction(text_or_empty("/proc/pressure/memory"), "full", "avg60"),
-        cpu_stalled=stall_fraction(text_or_empty("/proc/pressure/cpu"), "some", "avg300"),
+        cpu_stalled=stall_fraction(cpu_pressure, "some", "avg300"),
         pids_used=_threads_used(),
     )
 

@@ -15,8 +15,8 @@ from typing import Protocol
 import trio
 
 from daemon.monitoring.doctor.cluster_check import ClusterCheck, single_host_reply
-from daemon.monitoring.doctor.findings.builders import error
 from daemon.monitoring.doctor.host_check import HostCheck
+from daemon.monitoring.health.findings import Check, error
 from daemon.node.config.checks import parse_labels
 from daemon.node.config.sections import Config
 from daemon.node.errors import Kind, Refused
@@ -284,7 +284,9 @@ class LocalApi:
         name = self._machine.system.hostname()
         if await trio.to_thread.run_sync(self._lost_identity.is_lost):
             finding = error(
-                "identity", self._lost_identity.cause(), await trio.to_thread.run_sync(self._lost_identity.advice)
+                Check("identity", why_no_problem="without its identity, the host cannot report to a cluster"),
+                self._lost_identity.cause(),
+                await trio.to_thread.run_sync(self._lost_identity.advice),
             )
             return single_host_reply(report, name, member=False, why=finding)
         return single_host_reply(report, name, member=False)

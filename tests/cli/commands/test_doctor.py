@@ -9,7 +9,7 @@ import pytest
 
 from cli.commands.doctor import target_and_port
 from connection.failure import CommandFailed
-from daemon.monitoring.doctor.findings.other_programs import other_program_findings
+from daemon.monitoring.health.topics.other_programs import other_program_findings
 from daemon.node.host.other_programs import OtherPrograms
 from daemon.node.host.vulnerabilities import known_vulnerabilities
 from net.neighbours.programs import Program

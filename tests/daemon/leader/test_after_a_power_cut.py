@@ -9,7 +9,8 @@ import pytest
 from daemon.leader.liveness.plan import Limits, plan_liveness
 from daemon.leader.orchestration.balancing.rebalance import QUIET_PERIOD_MS, Round, plan_rebalancing
 from daemon.leader.reports.task_status import StatusMerge
-from daemon.monitoring.doctor.findings.cluster import ClusterFacts, cluster_findings
+from daemon.monitoring.doctor.cluster_findings import cluster_findings
+from daemon.monitoring.health.cluster_facts import ClusterFacts
 from daemon.state.draft import Draft
 from daemon.state.endpoints import endpoints
 from daemon.state.tasks import ended

@@ -7,8 +7,8 @@ from typing import Any
 
 from daemon.monitoring.health.context import HealthContext
 from daemon.monitoring.health.evaluate import problems_of
-from daemon.monitoring.health.findings import service_findings
 from daemon.monitoring.health.problems import Health
+from daemon.monitoring.health.service_findings import service_findings
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import Finding
 from raft.store import Store

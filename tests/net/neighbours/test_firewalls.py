@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from daemon.monitoring.doctor.findings.other_programs import other_program_findings
+from daemon.monitoring.health.topics.other_programs import other_program_findings
 from daemon.node.host.other_programs import OtherPrograms, saved_firewalls
 from net.addresses import GATEWAY_ADDRESS
 from net.neighbours.firewalls import closed_inputs, in_the_way, locked_tables

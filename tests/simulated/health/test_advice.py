@@ -10,8 +10,7 @@ from tests.simulated.health.apps import app, pinned_to, runs
 
 DAEMON = Path(daemon.__file__).parent
 WITH_PROBLEMS = (
-    *DAEMON.glob("monitoring/doctor/findings/*.py"),
-    *DAEMON.glob("monitoring/health/*.py"),
+    *DAEMON.glob("monitoring/health/**/*.py"),
     DAEMON / "leader/orchestration/placement/candidate.py",
     DAEMON / "leader/orchestration/placement/volume_problems.py",
 )

@@ -4,11 +4,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from daemon.monitoring.doctor.findings import cluster as of_cluster
-from daemon.monitoring.doctor.findings.host import CHECKS, MACHINE_CHECKS
-from daemon.monitoring.doctor.findings.jobs import LATE_MS_MIN, why_overdue
-from daemon.monitoring.health.findings import LISTED_CHECKS, WHY_NOT_LISTED
-from daemon.monitoring.health.host_checks import ALERT_BY_CHECK, WHY_NOT_REPORTED
+from daemon.monitoring.health.findings import Check
+from daemon.monitoring.health.topics.jobs import LATE_MS_MIN, why_overdue
 from daemon.network.ingress.certificates import acme_client
 from daemon.node.errors import Refused
 from daemon.node.host.facts import Disk
@@ -180,12 +177,9 @@ def test_a_memory_rule_leaves_out_file_cache(make):
     assert watch.news == [("high", "shop/hog")]
 
 
-def test_each_check_of_a_host_raises_an_alert_or_says_why_not():
-    assert {*CHECKS, *MACHINE_CHECKS} <= ALERT_BY_CHECK.keys() ^ WHY_NOT_REPORTED.keys()
-
-
-def test_each_check_of_the_cluster_raises_an_alert_or_says_why_not():
-    assert {*of_cluster.CHECKS} == {*LISTED_CHECKS} ^ WHY_NOT_LISTED.keys()
+def test_a_check_names_its_problem_or_says_why_it_has_none():
+    with pytest.raises(AssertionError, match="fans"):
+        Check("fans")
 
 
 def test_a_port_at_an_address_that_no_host_has(make):

@@ -4,9 +4,9 @@ import pytest
 
 from cli.commands import apps as list_commands
 from daemon.monitoring.alerts import durations, plan
-from daemon.monitoring.doctor.findings import services as service_findings
-from daemon.monitoring.health import context, paths, services, tracker
+from daemon.monitoring.health import context, paths, tracker
 from daemon.monitoring.health.problems import key_of
+from daemon.monitoring.health.topics import service_health, services
 from proto.alerts_pb2 import Alert
 from tests.simulated.disorder.bad_day import APP, LONG_FAULTS, NO_FAULT, BadDay, compose
 from tests.simulated.judge.record import Rule
@@ -68,7 +68,7 @@ def forgets_old_problems(self, problems, alerts, now_s, now_unix_ms, note=durati
 MUTANTS = {
     "a hung job is overlooked": (
         "hung job",
-        service_findings,
+        service_health,
         "why_overdue",
         lambda *_: "",
         Rule.HARM_REPORTED,
@@ -82,7 +82,14 @@ MUTANTS = {
         Rule.HARM_REPORTED,
         "doctor",
     ),
-    "a blocked path harms no app": ("blocked path", services, "_of_paths", lambda *_: (), Rule.NOT_CALLED_WELL, "ls"),
+    "a blocked path harms no app": (
+        "blocked path",
+        services,
+        "service_path_problems",
+        lambda *_: (),
+        Rule.NOT_CALLED_WELL,
+        "ls",
+    ),
     "ls is always content": (
         "full volume",
         list_commands,

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from daemon.monitoring.doctor.findings.builders import format_list
 from daemon.monitoring.doctor.trace.ends import NAME, OUTSIDE, SERVICE, Source, Target
 from daemon.monitoring.doctor.trace.hop_recorder import REPAIRED, HopRecorder, format_filters, milliseconds
 from daemon.monitoring.doctor.trace.isolation import Verdict
+from daemon.monitoring.health.findings import format_list
 from daemon.state.task_spec import spec_of
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import PathObservation, TaskEnd

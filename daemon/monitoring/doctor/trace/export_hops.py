@@ -6,9 +6,9 @@ other regions, and a gateway is a host of that region that accepts such calls.
 
 from __future__ import annotations
 
-from daemon.monitoring.doctor.findings.regions import gateway_advice
 from daemon.monitoring.doctor.trace.ends import Exported, Target
 from daemon.monitoring.doctor.trace.hop_recorder import HopRecorder, milliseconds
+from daemon.monitoring.health.topics.regions import gateway_advice
 from proto.doctor_pb2 import PathObservation
 from proto.rules.addresses import host_port_text
 

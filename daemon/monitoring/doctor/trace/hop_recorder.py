@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from daemon.monitoring.doctor.findings.builders import format_list
+from daemon.monitoring.health.findings import format_list
 from proto.doctor_pb2 import (
     HOP_OUTCOME_FAILED,
     HOP_OUTCOME_NOTE,

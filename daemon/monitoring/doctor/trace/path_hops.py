@@ -6,10 +6,10 @@ hosts observed; for a host that did not answer, a string with the reason takes t
 
 from __future__ import annotations
 
-from daemon.monitoring.doctor.findings.builders import format_list
-from daemon.monitoring.doctor.findings.sites import format_path, path_advice
 from daemon.monitoring.doctor.trace.ends import Source, Target
 from daemon.monitoring.doctor.trace.hop_recorder import REPAIRED, HopRecorder, format_filters, milliseconds
+from daemon.monitoring.health.findings import format_list
+from daemon.monitoring.health.topics.sites import format_path, path_advice
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import PathObservation, PeerObservation
 from proto.rules.paths import zone_of

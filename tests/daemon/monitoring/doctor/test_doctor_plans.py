@@ -10,8 +10,9 @@ import pytest
 
 from daemon.leader.reports.conditions import CONDITIONS_MAX, merge_conditions
 from daemon.leader.reports.plan import plan_reports
-from daemon.monitoring.doctor.findings.cluster import Answer, ClusterFacts, cluster_findings
-from daemon.monitoring.doctor.findings.host import HostFacts, format_drift, host_findings
+from daemon.monitoring.doctor.cluster_findings import cluster_findings
+from daemon.monitoring.health.cluster_facts import Answer, ClusterFacts
+from daemon.monitoring.health.topics.machine import HostFacts, format_drift, host_findings
 from daemon.node.host.facts import Disk
 from daemon.node.host.other_programs import OtherPrograms
 from daemon.node.metrics import LABEL_SETS_MAX, Registry

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from daemon.monitoring.doctor.findings.host import HostFacts, host_findings
+from daemon.monitoring.health.topics.machine import HostFacts, host_findings
 from daemon.node.host.facts import proxy_error
 from net.proxy.process import program_of
 from runtime import cgroups, features

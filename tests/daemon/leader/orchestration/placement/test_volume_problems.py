@@ -10,8 +10,9 @@ from daemon.agent.volumes.space import is_full
 from daemon.leader.orchestration.placement.volume_problems import EXAMINED_MAX, FENCED_MS
 from daemon.leader.reports.task_status import StatusMerge
 from daemon.leader.volume_problems import VolumeProblems
-from daemon.monitoring.doctor.findings.cluster import ClusterFacts, cluster_findings
+from daemon.monitoring.doctor.cluster_findings import cluster_findings
 from daemon.monitoring.events.plan import events_of
+from daemon.monitoring.health.cluster_facts import ClusterFacts
 from daemon.monitoring.webhooks.events import wants
 from daemon.state.draft import Draft
 from daemon.workloads.commands.volumes import explain

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 from cryptography import x509
 
-from daemon.monitoring.doctor.findings.route_ca import route_ca_findings
+from daemon.monitoring.health.topics.authorities import route_ca_findings
 from daemon.network.ingress.certificates import route_ca
 from daemon.network.ingress.certificates.issuing import server_certificate, workload_identity
 from daemon.network.ingress.certificates.plan import is_due

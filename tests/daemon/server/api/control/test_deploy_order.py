@@ -9,7 +9,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from daemon.leader.orchestration.placement.explain import explain_placement
-from daemon.monitoring.doctor.findings.cluster import ClusterFacts, cluster_findings
+from daemon.monitoring.doctor.cluster_findings import cluster_findings
+from daemon.monitoring.health.cluster_facts import ClusterFacts
 from daemon.node.errors import Refused
 from daemon.server.api.control.views import wanted_and_running
 from daemon.state.draft import Draft

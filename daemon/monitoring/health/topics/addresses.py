@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 
-from daemon.monitoring.doctor.findings.builders import error, warning
+from daemon.monitoring.health.findings import Check, error, warning
 from daemon.state.allocator import FLOATING_PREFIX
 from daemon.state.cluster_addresses import is_private
 from daemon.state.rehearsal import is_rehearsal
@@ -19,9 +19,13 @@ from proto import objects_pb2 as objects
 from proto.cluster_address_pb2 import ClusterAddress
 from proto.doctor_pb2 import Finding
 from raft.store import Store
+from spec import alerts as names
 from spec.pages import Page
 
-CHECK = "cluster addresses"
+PUBLISHED_PORTS = Check("published ports", names.ADDRESS_FAILING)
+FLOATING_ADDRESSES = Check("floating addresses", names.ADDRESS_FAILING)
+CLUSTER_ADDRESSES = Check("cluster addresses", names.ADDRESS_FAILING)
+_ADDRESS_SETUP = Check(CLUSTER_ADDRESSES.name, why_no_problem="the address still leads to hosts")
 
 
 @dataclass(frozen=True)
@@ -53,14 +57,14 @@ def unserved_addresses(service: objects.Service, addresses: HostAddresses) -> It
     for port in filter(_is_bound_to_one_address, service.spec.ports):
         if addresses.known is not None and port.host_ip not in addresses.known:
             yield error(
-                "published ports",
+                PUBLISHED_PORTS,
                 f"{name} publishes port {port.published} at {port.host_ip} only, which no host has",
                 "correct the address in the Compose file, or give it to a host",
             )
     for address in service.spec.floating_addresses:
         if not (service.removing or service.stopped) and addresses.held is not None and address not in addresses.held:
             yield warning(
-                "floating addresses",
+                FLOATING_ADDRESSES,
                 f"no host holds {address}, the floating address of {name}",
                 "a host must be up, with an interface whose network has this address",
             )
@@ -76,21 +80,21 @@ def address_failures(address: ClusterAddress) -> Iterator[Finding]:
     subject = address.ip or address.dns_name
     if status.hook_problem:
         yield error(
-            CHECK,
+            CLUSTER_ADDRESSES,
             f"the hook of {subject} fails: {status.hook_problem}",
             f"it is tried again; check its credentials, and that its program is on every voter; see {Page.ADDRESSES}",
         )
     is_suppressed_by_rehearsal = status.held
     if address.HasField("status") and not (status.hosts or is_suppressed_by_rehearsal):
         yield error(
-            CHECK,
+            CLUSTER_ADDRESSES,
             f"no host of this cluster can serve {subject}",
             "one must be up, not drained, and match the constraints; for a name it must also serve routes, and have "
             "an address of that family which is reachable from outside",
         )
     if status.note_problem:
         yield error(
-            CHECK,
+            CLUSTER_ADDRESSES,
             f"{subject} cannot follow regions that do not answer: {status.note_problem}",
             "the hook must be able to write and read TXT records below the name",
         )
@@ -98,9 +102,8 @@ def address_failures(address: ClusterAddress) -> Iterator[Finding]:
 
 def address_findings(store: Store) -> Iterator[Finding]:
     for address in store.table(ClusterAddress):
-        for finding in (*address_failures(address), *_warnings(store, address)):
-            finding.where = "cluster"
-            yield finding
+        yield from address_failures(address)
+        yield from _warnings(store, address)
 
 
 def _warnings(store: Store, address: ClusterAddress) -> Iterator[Finding]:
@@ -113,19 +116,19 @@ def _warnings(store: Store, address: ClusterAddress) -> Iterator[Finding]:
     ):
         if hosts and not is_served:
             advice = "that needs a healthy voter without the label ingress=false, which matches the constraints"
-            yield warning(CHECK, f"{subject} does not serve {traffic_kind}", advice)
+            yield warning(_ADDRESS_SETUP, f"{subject} does not serve {traffic_kind}", advice)
     if len({is_private(published) for published in status.published if address.dns_name and ":" not in published}) > 1:
         yield warning(
-            CHECK,
+            _ADDRESS_SETUP,
             f"{subject} has both private and public addresses",
             "leave hosts out with --constraint, or give them the label ingress-address=IP",
         )
     # A dark region has stopped answering. A passive region does not maintain this DNS name itself.
     for name in status.dark_regions:
-        yield warning(CHECK, f"region {name} is dark, and is left out of {subject}", "it returns by itself")
+        yield warning(_ADDRESS_SETUP, f"region {name} is dark, and is left out of {subject}", "it returns by itself")
     for name in status.passive_regions:
         yield warning(
-            CHECK,
+            _ADDRESS_SETUP,
             f"region {name} does not keep {subject}, so nobody would take this region out of it",
             f"run `fairway network address create {address.meta.name} --dns '{subject}' --all-regions ...` there too",
         )

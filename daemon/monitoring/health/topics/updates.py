@@ -9,7 +9,7 @@ import contextlib
 from collections.abc import Iterator
 from functools import cached_property
 
-from daemon.monitoring.doctor.findings.builders import warning
+from daemon.monitoring.health.findings import Check, warning
 from daemon.node.errors import Refused
 from daemon.node.host.conditions import SECURITY_UPDATES
 from daemon.operations.maintenance.runs import selected_nodes
@@ -18,9 +18,11 @@ from proto import objects_pb2 as objects
 from proto.doctor_pb2 import Finding
 from proto.maintenance_pb2 import Maintenance, MaintenanceSchedule
 from raft.store import Store
+from spec import alerts as names
 from spec.formatting import duration_text
 from spec.maintenance.runs import step_of
 
+_UPDATES = Check("conditions", names.UPDATES_PENDING)
 _DAY_MS = 86_400_000
 PENDING_MS_MAX = 2 * _DAY_MS  # enough for unattended-upgrades, which runs once a day
 SCHEDULED_PENDING_MS_MAX = 40 * _DAY_MS  # monthly maintenance windows are up to five weeks apart
@@ -31,16 +33,16 @@ def has_security_updates(node: objects.Node) -> bool:
 
 
 class PendingUpdates:
-    """Judges the security updates of any number of hosts at one moment."""
+    """Evaluates the security updates of any number of hosts against the store's patch runs and schedules."""
 
-    def __init__(self, store: Store, now_unix_ms: int) -> None:
+    def __init__(self, store: Store) -> None:
         self._store = store
-        self._now_unix_ms = now_unix_ms
 
-    def findings(self) -> Iterator[Finding]:
-        return filter(None, map(self.finding, self._store.table(objects.Node).where(has_security_updates)))
+    def findings(self, now_unix_ms: int) -> Iterator[Finding]:
+        nodes = self._store.table(objects.Node).where(has_security_updates)
+        return filter(None, (self.finding(node, now_unix_ms) for node in nodes))
 
-    def finding(self, node: objects.Node) -> Finding | None:
+    def finding(self, node: objects.Node, now_unix_ms: int) -> Finding | None:
         """Returns a warning if updates are still pending after a patch run, or if no patch run has come in time."""
         condition = next((condition for condition in node.conditions if condition.kind == SECURITY_UPDATES), None)
         if condition is None or node.state == objects.NODE_STATE_DOWN:
@@ -51,14 +53,14 @@ class PendingUpdates:
         if patched_unix_ms >= condition.since_unix_ms:
             state = f"are still pending after {run_name}"
             advice = f"`fairway maintenance show {run_name}` says why"
-        elif self._now_unix_ms - condition.since_unix_ms >= limit_ms:
+        elif now_unix_ms - condition.since_unix_ms >= limit_ms:
             state = f"have been pending for more than {duration_text(limit_ms)}"
             advice = "install them with `fairway maintenance run --patch`, which a schedule can also do"
             if is_scheduled:
                 advice = "`fairway maintenance schedule ls` shows what became of the last window"
         else:
             return None
-        finding = warning("conditions", f"security updates {condition.message} {state}", advice)
+        finding = warning(_UPDATES, f"security updates {condition.message} {state}", advice)
         finding.where = node.meta.name
         return finding
 

@@ -8,14 +8,16 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator, Sequence
 
-from daemon.monitoring.doctor.findings.builders import error, format_list, warning
-from daemon.monitoring.doctor.findings.host import CERTIFICATE_LEFT_MS_WARN
+from daemon.monitoring.health.findings import Check, error, format_list, warning
+from daemon.monitoring.health.topics.machine import CERTIFICATE_LEFT_MS_WARN
 from daemon.state.tenants import advice_on
 from proto.doctor_pb2 import Finding
 from proto.http_pb2 import Certificate
+from spec import alerts as names
 from spec.formatting import utc_text
 from spec.pages import Page
 
+ROUTE_CERTIFICATES = Check("route certificates", names.CERTIFICATE_EXPIRING)
 LIFETIME_LEFT_MIN = 0.05  # with less than this fraction of its lifetime left, a certificate's renewal is overdue
 
 
@@ -34,7 +36,7 @@ def _supplied_certificate_finding(certificates: Sequence[Certificate], now_unix_
     hosts = format_list([certificate.meta.name for certificate in certificates])
     works_tomorrow = supplied.not_before_unix_ms <= now_unix_ms < supplied.not_after_unix_ms - 86_400_000
     advice = advice_on(certificates[0], f"deploy a new one, or run `fairway secret rotate {supplied.secret} FILE`")
-    return (warning if works_tomorrow else error)("route certificates", f"{hosts}: {supplied.problem}", advice)
+    return (warning if works_tomorrow else error)(ROUTE_CERTIFICATES, f"{hosts}: {supplied.problem}", advice)
 
 
 def _certificate_finding(certificate: Certificate, now_unix_ms: int) -> Finding | None:
@@ -53,7 +55,7 @@ def _certificate_finding(certificate: Certificate, now_unix_ms: int) -> Finding 
         advice = f"the next order is at {utc_text(certificate.renew_unix_ms)}; {advice}"
         if certificate.limited_until_unix_ms <= now_unix_ms:
             advice += f", then run `fairway route retry {shlex.quote(certificate.meta.name)}`"
-    return (warning if hours >= 24 else error)("route certificates", message, advice)
+    return (warning if hours >= 24 else error)(ROUTE_CERTIFICATES, message, advice)
 
 
 def certificate_expiry(certificate: Certificate, now_unix_ms: int) -> Finding | None:

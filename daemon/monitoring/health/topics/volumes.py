@@ -8,12 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from daemon.monitoring.doctor.findings import cluster as doctor
+from daemon.monitoring.health.cluster_facts import ClusterFacts
 from daemon.monitoring.health.context import HealthContext
+from daemon.monitoring.health.findings import Check, error, note, warning
 from daemon.monitoring.health.problems import Problem, from_finding, from_symptom, host_causes
+from daemon.state.tenants import advice_on, name_in_cluster
 from proto import objects_pb2 as objects
+from proto.doctor_pb2 import FINDING_LEVEL_ERROR, Finding
+from proto.storage_pb2 import VolumeProblem
 from spec import alerts as names
+from spec.volumes.storage import full_name
 
+VOLUMES = Check("volumes", names.VOLUME_NOTICE)
 _ALERT_BY_VOLUME_PROBLEM = {
     "full": names.VOLUME_FILLING,
     **dict.fromkeys(("unusable", "awaits-restore", "went-back"), names.VOLUME_FAILING),
@@ -32,7 +38,8 @@ def volume_problems(volume: objects.Volume, context: HealthContext) -> Iterator[
     for problem in volume.problems:
         if not (problem.level or problem.kind in _ALERT_BY_VOLUME_PROBLEM):
             continue
-        name = _ALERT_BY_VOLUME_PROBLEM.get(problem.kind, names.VOLUME_NOTICE)
+        finding = _volume_finding(volume, problem)
+        name = finding.problem
         hosts = {volume.node_id, *(copy.node_id for copy in volume.copies if name == names.COPY_LAGGING)}
         if problem.kind == "copies-missing":  # the volume may no longer list its copy on a host that is down
             hosts.update(context.away)
@@ -40,10 +47,28 @@ def volume_problems(volume: objects.Volume, context: HealthContext) -> Iterator[
         causes = host_causes(hosts, *(() if has_reached_own_size else (names.DISK_FILLING, names.HOST_UNHEALTHY)))
         if name == names.COPY_LAGGING:
             causes += [(node_id, names.PATH_FAILING) for node_id in sorted(hosts)]
-        finding = doctor.volume_finding(volume, problem)
-        yield from from_finding(
-            name, volume, finding, excused=context.any_planned(hosts), causes=causes, node=host_name
-        )
+        yield from from_finding(volume, finding, excused=context.any_planned(hosts), causes=causes, node=host_name)
     for node_id, symptom in context.symptoms.get(volume.meta.id, ()):
         if symptom.alert in (names.VOLUME_FILLING, names.VOLUME_READ_ONLY) and node_id == volume.node_id:
             yield from_symptom(volume, symptom, host_name, excused=context.is_down(node_id))
+
+
+def stored_volume_findings(facts: ClusterFacts) -> Iterator[Finding]:
+    answers = (answer.reply for answer in facts.replies.values())
+    reported_ids = {
+        finding.volume_id for reply in answers for finding in reply.findings if finding.level == FINDING_LEVEL_ERROR
+    }
+    for volume in facts.volumes:
+        for problem in volume.problems:
+            if problem.kind == "full" and volume.full and volume.meta.id in reported_ids:
+                continue  # its host has just reported this, with figures
+            finding = _volume_finding(volume, problem)
+            finding.message = f"volume {name_in_cluster(volume)}: {finding.message}"
+            yield finding
+
+
+def _volume_finding(volume: objects.Volume, problem: VolumeProblem) -> Finding:
+    build_finding = {VolumeProblem.LEVEL_ERROR: error, VolumeProblem.LEVEL_WARNING: warning}.get(problem.level, note)
+    advice = problem.advice or f"see `fairway volume why {full_name(volume)}`"
+    check = Check(VOLUMES.name, _ALERT_BY_VOLUME_PROBLEM.get(problem.kind, VOLUMES.problem))
+    return build_finding(check, problem.message, advice_on(volume, advice))

@@ -12,17 +12,18 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from daemon.monitoring.doctor.findings.addresses import has_own_addresses, unserved_addresses
-from daemon.monitoring.doctor.findings.services import (
+from daemon.monitoring.health.context import HealthContext
+from daemon.monitoring.health.problems import Key, Problem, from_finding, from_symptom, host_causes
+from daemon.monitoring.health.topics.addresses import HostAddresses, has_own_addresses, unserved_addresses
+from daemon.monitoring.health.topics.paths import service_path_problems
+from daemon.monitoring.health.topics.routes import backend_causes, route_problems
+from daemon.monitoring.health.topics.service_health import (
     ROLLED_BACK_MS_MAX,
     ServiceHealth,
     ServiceProblem,
     start_period_ms,
 )
-from daemon.monitoring.health.context import HealthContext
-from daemon.monitoring.health.problems import Key, Problem, from_finding, from_symptom, host_causes
-from daemon.monitoring.health.routes import backend_causes, route_problems
-from daemon.monitoring.health.volumes import volume_problems
+from daemon.monitoring.health.topics.volumes import volume_problems
 from daemon.node.host import conditions
 from daemon.state import constraints
 from daemon.state.constraints import unfit_reason
@@ -61,7 +62,7 @@ def service_problems(service: objects.Service, context: HealthContext) -> Iterat
         return
     problems = list(_task_problems(health, context))
     problems += _absent_host_problems(health, context)
-    problems += _of_paths(health, context)
+    problems += service_path_problems(health, context)
     problems += _serving_task_problems(health, context)
     problems += _role_problems(health, context)
     problems += route_problems(as_published(service), context) if health.wanted else ()
@@ -71,8 +72,10 @@ def service_problems(service: objects.Service, context: HealthContext) -> Iterat
         replace(problem, ignored=problem.rule is None and problem.name in service.spec.alerts.ignored)
         for problem in problems
     )
-    if has_own_addresses(service.spec) and (unserved := list(unserved_addresses(service, context.addresses))):
-        yield from from_finding(names.ADDRESS_FAILING, service, unserved[0], findings=unserved)
+    if has_own_addresses(service.spec) and (
+        unserved := list(unserved_addresses(service, context.shared(HostAddresses.of)))
+    ):
+        yield from from_finding(service, unserved[0], findings=unserved)
     if service.spec.alerts.outdated_image:
         yield from _image_problems(service, context.images.get(service.meta.id))
 
@@ -310,36 +313,6 @@ def _absent_host_problems(health: ServiceHealth, context: HealthContext) -> Iter
         reason = f"it has no task, since no host meets its constraints ({', '.join(service.spec.constraints)})"
         advice = "give a host the labels that it needs, or change the service's constraints"
         yield Problem(names.BELOW_REPLICAS, service, reason, advice, critical=True)
-
-
-def _of_paths(health: ServiceHealth, context: HealthContext) -> Iterator[Problem]:
-    """Reports ready tasks that some of their clients cannot reach."""
-    service = health.service
-    paths = context.blocked_paths
-    if not paths.by_host or not health.wanted:
-        return
-    published = any(port.published and port.mode == port.MODE_INGRESS for port in service.spec.ports)
-    cut_off_tasks = [
-        (task, blocked_peers)
-        for task in health.tasks
-        if (blocked_peers := paths.cutting_off(task, published or has_routes(service)))
-    ]
-    if not cut_off_tasks:
-        return
-    task, blocked_peers = min(cut_off_tasks, key=lambda item: (-len(item[1]), item[0].slot))
-    host = context.name_of(task.node_id)
-    peers = sorted(map(context.name_of, blocked_peers))
-    yield Problem(
-        names.TASKS_UNREACHABLE,
-        service,
-        f"packets between {task.meta.name} on {host} and {names_text(peers, 'hosts')} do not arrive",
-        f"for an admin of the cluster, `fairway network trace {host} {peers[0]}` says which hop fails",
-        excused=all(
-            context.any_planned([task.node_id, peer_id]) for task, task_peers in cut_off_tasks for peer_id in task_peers
-        ),
-        causes=[(node_id, names.PATH_FAILING) for node_id in sorted(set(blocked_peers.values()))],
-        node=host,
-    )
 
 
 def _blocked_version_problem(health: ServiceHealth, context: HealthContext) -> Problem | None:

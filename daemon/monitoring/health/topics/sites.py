@@ -9,15 +9,15 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 
-from daemon.monitoring.doctor.findings.builders import error, format_list, note, shown_note, warning
-from daemon.monitoring.doctor.findings.cluster import CLUSTER
+from daemon.monitoring.health.findings import Check, error, format_list, note, shown_note, warning
 from net.ipv6_support import IPV6_MTU_BYTES_MIN
 from proto import objects_pb2 as objects
 from proto.doctor_pb2 import Finding
 from proto.rules.paths import AUTOMATIC, SITE_PORT, Path, parse_public_endpoint, path_between, public_endpoint, zone_of
 from spec.formatting import names_text
 
-CHECK = "sites"
+_SITES = Check("sites", why_no_problem="a path that does not work raises host-down or path-failing")
+_PATH_SIZE = Check("paths", why_no_problem="clients fall back to IPv4")
 
 
 @dataclass(frozen=True)
@@ -61,27 +61,27 @@ def site_findings(facts: SiteFacts) -> Iterator[Finding]:
     local = facts.local_node
     if facts.problem:
         advice = "fix the reported problem; fairwayd retries automatically"
-        yield error(CHECK, f"this host reaches no other site: {facts.problem}", advice)
+        yield error(_SITES, f"this host reaches no other site: {facts.problem}", advice)
     for section, address in facts.listen_addresses.items():
         if address not in ("::", "0.0.0.0"):  # noqa: S104 - compared, not bound
             advice = f"remove listen_address from [{section}] in fairwayd.toml, and close the port in the firewall"
-            yield error(CHECK, f"[{section}] listens only on {address}, which other sites do not reach", advice)
+            yield error(_SITES, f"[{section}] listens only on {address}, which other sites do not reach", advice)
     remote = sorted(
         (node for node in facts.nodes if path_between(local, node, True) is not Path.DIRECT), key=_voters_first
     )
     if not facts.connected and not facts.problem and remote and remote[0].voter:
         message = f"no leader answers; {remote[0].meta.name} is reached {format_path(local, remote[0], facts.relay)}"
-        yield warning(CHECK, message, path_advice(local, remote[0], facts.relay))
+        yield warning(_SITES, message, path_advice(local, remote[0], facts.relay))
     nodes_by_path = ([node for node in remote if path_between(local, node, True) is path] for path in Path)
     if paths := [_format_shared_path(facts, nodes) for nodes in nodes_by_path if nodes]:
-        yield note(CHECK, f"from zone {zone_of(local) or '(none)'}: {format_list(paths)}")
+        yield note(_SITES, f"from zone {zone_of(local) or '(none)'}: {format_list(paths)}")
 
 
 def small_path_findings(mtu_bytes: Mapping[str, int]) -> Iterator[Finding]:
     """Yields a note on paths whose MTU is too small for IPv6. `mtu_bytes` is the overlay's MTU by host name."""
     if names := sorted(name for name, size in mtu_bytes.items() if 0 < size < IPV6_MTU_BYTES_MIN):
         yield shown_note(
-            "paths",
+            _PATH_SIZE,
             f"the path to {names_text(names, 'hosts')} is too small for IPv6, which needs {IPV6_MTU_BYTES_MIN} bytes: "
             "IPv6 connections to tasks there are refused, and clients use IPv4",
             "raise the MTU of the network in between, if tasks need IPv6",
@@ -108,7 +108,7 @@ def configured_findings(configured: str, local_node: objects.Node | None) -> Ite
         return
     if parse_public_endpoint(configured) != (local_node.public_address, local_node.public_port):
         yield warning(
-            CHECK,
+            _SITES,
             f"fairwayd.toml has the public address {configured}, "
             f"the cluster has {public_endpoint(local_node) or 'none'}",
             f"correct the file, or run `fairway host public-address {local_node.meta.name} {configured}`",
@@ -122,10 +122,6 @@ def relay_findings(nodes: Collection[objects.Node]) -> list[Finding]:
         return []
     advice = "add a host with a public address, or give one to a host: `fairway host public-address`"
     if public_nodes:
-        finding = note(
-            CHECK, f"{public_nodes[0].meta.name} relays between sites, and no other host could take its place", advice
-        )
-    else:
-        finding = error(CHECK, "no host with a public address is up: sites without one cannot reach each other", advice)
-    finding.where = CLUSTER
-    return [finding]
+        message = f"{public_nodes[0].meta.name} relays between sites, and no other host could take its place"
+        return [note(_SITES, message, advice)]
+    return [error(_SITES, "no host with a public address is up: sites without one cannot reach each other", advice)]

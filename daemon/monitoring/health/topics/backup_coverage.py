@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
-from daemon.monitoring.doctor.findings.builders import shown_note
+from daemon.monitoring.health.findings import Check, shown_note
 from daemon.state.claims import has_held_data
 from daemon.state.services import is_job
 from daemon.state.tasks import data_mounts
@@ -23,7 +23,7 @@ from spec.volumes.backup_recipes import has_dump, is_database, recipe_for
 from spec.volumes.storage import IMAGE, MEMORY, DriverCapability, capabilities, full_name
 from spec.volumes.trash import in_trash, is_named
 
-CHECK = "backups"
+BACKUPS = Check("backups", why_no_problem="a cluster without backups is a valid setup")
 FINDINGS_MAX = 200
 SCHEDULE = '"0 3 * * *"'
 
@@ -47,7 +47,7 @@ def coverage_findings(
     ]
     if (omitted_count := len(findings) - FINDINGS_MAX) > 0:
         findings[FINDINGS_MAX:] = [
-            shown_note(CHECK, f"{omitted_count} more notes on data without a sound backup are left out", "")
+            shown_note(BACKUPS, f"{omitted_count} more notes on data without a sound backup are left out", "")
         ]
     return findings
 
@@ -73,18 +73,20 @@ def _without_schedule(
             app = (tenant_of(volume), volume.app)
             message = f"no scheduled backup has volume {name_in_cluster(volume)}"
             if DriverCapability.FILES not in capabilities(volume.storage):
-                yield shown_note(CHECK, message, "Fairway cannot back up a block device; use the tools of its service")
+                yield shown_note(
+                    BACKUPS, message, "Fairway cannot back up a block device; use the tools of its service"
+                )
             elif key := key_in_file(volume, by_app.get(app, ())):
                 compose_keys[app][key] = None
             else:
                 options = f"--to {volume.backup.target or target} --schedule {SCHEDULE}"
                 advice = f"{first_step}run `fairway volume backup {full_name(volume)} {options}`"
-                yield shown_note(CHECK, message, advice_on(volume, advice))
+                yield shown_note(BACKUPS, message, advice_on(volume, advice))
     for (tenant, name), keys in compose_keys.items():
         names = in_tenant(", ".join(f"{name}/{key}" for key in keys), tenant)
         entry = f"{next(iter(keys))}: {{x-fairway: {{backup: {{to: {target}, schedule: {SCHEDULE}}}}}}}"
         advice = f"{first_step}give each a schedule under the top-level `volumes` of the Compose file, as in `{entry}`"
-        yield shown_note(CHECK, f"no scheduled backup has volume{'s' * (len(keys) > 1)} {names}", advice)
+        yield shown_note(BACKUPS, f"no scheduled backup has volume{'s' * (len(keys) > 1)} {names}", advice)
 
 
 def _anonymous(volumes: Sequence[Volume]) -> Iterator[Finding]:
@@ -101,7 +103,7 @@ def _anonymous(volumes: Sequence[Volume]) -> Iterator[Finding]:
             "if its data matter, mount a named volume with x-fairway.backup there, deploy, and run "
             f"`fairway volume rename {full_name(volume)} {app}/NAME --replace`"
         )
-        yield shown_note(CHECK, message, advice_on(volume, advice))
+        yield shown_note(BACKUPS, message, advice_on(volume, advice))
 
 
 def _external_mounts(service: Service) -> Iterator[Finding]:
@@ -109,10 +111,10 @@ def _external_mounts(service: Service) -> Iterator[Finding]:
     mounts = service.spec.container.mounts
     if paths := data_mounts(service.spec):
         advice = "back it up on the host, or bring it into a named volume: `fairway volume import --help`"
-        yield shown_note(CHECK, f"Fairway does not back up the host path {', '.join(paths)} of {name}", advice)
+        yield shown_note(BACKUPS, f"Fairway does not back up the host path {', '.join(paths)} of {name}", advice)
     if remote := [mount.target for mount in mounts if mount.kind == Mount.KIND_REMOTE and not mount.read_only]:
         message = f"Fairway does not back up the network volume of {name} at {', '.join(remote)}"
-        yield shown_note(CHECK, message, "back it up on its server")
+        yield shown_note(BACKUPS, message, "back it up on its server")
 
 
 def _inconsistent_backups(
@@ -144,7 +146,7 @@ def _inconsistent_backups(
                     "whose files may not fit together"
                 )
                 backup = recipe_for(spec.container.image) or "{dump: COMMAND, load: COMMAND}"
-                yield shown_note(CHECK, message, f"give the service `x-fairway: {{backup: {backup}}}`")
+                yield shown_note(BACKUPS, message, f"give the service `x-fairway: {{backup: {backup}}}`")
 
 
 def _is_backed_up_without_snapshot(volume: Volume) -> bool:

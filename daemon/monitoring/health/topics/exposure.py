@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from daemon.access.rights import actor_of
-from daemon.monitoring.doctor.findings.builders import shown_note
+from daemon.monitoring.health.findings import Check, shown_note
 from daemon.state.exposure import ENCRYPT_ADVICE, hosts_in_the_clear
 from daemon.state.permissions import is_strict
 from daemon.state.tenants import isolated_tenant
@@ -21,15 +21,17 @@ from proto.rules.roles import Verb, covers_app, is_pattern, verbs_of
 from raft.store import Store
 from spec.formatting import names_text
 
+_SECURITY = Check("security", why_no_problem="the settings may be deliberate")
 GRANTS_SHOWN_MAX = 20
 
 
 def exposure_findings(store: Store) -> Iterator[Finding]:
     if names := hosts_in_the_clear(store):
         message = f"tasks' traffic is not encrypted, and leaves {names_text(names, 'hosts')} at a public address"
-        yield _security_note(message, ENCRYPT_ADVICE)
+        yield shown_note(_SECURITY, message, ENCRYPT_ADVICE)
     if not is_strict(store):
-        yield _security_note(
+        yield shown_note(
+            _SECURITY,
             "the cluster is not strict: join tokens admit any number of hosts, workers get the keys of routes, and "
             "tasks may have any capability",
             "`fairway strict --dry-run` lists what is open, and what would change",
@@ -55,7 +57,7 @@ def grant_findings(store: Store, now_unix_ms: int) -> Iterator[Finding]:
             for hidden_right in _hidden_rights(store, grant):
                 holders_by_right.setdefault(hidden_right, set()).add(f"{holder} ({grant.app})")
     for (action, advice), holders in holders_by_right.items():
-        yield _security_note(f"{names_text(sorted(holders), 'grants', GRANTS_SHOWN_MAX)} may {action}", advice)
+        yield shown_note(_SECURITY, f"{names_text(sorted(holders), 'grants', GRANTS_SHOWN_MAX)} may {action}", advice)
 
 
 def _hidden_rights(store: Store, grant: Grant) -> Iterator[tuple[str, str]]:
@@ -70,9 +72,3 @@ def _hidden_rights(store: Store, grant: Grant) -> Iterator[tuple[str, str]]:
     permanent = (app.meta for app in store.table(App) if not app.lifetime_ms)
     if grant.previews and any(app.tenant == grant.tenant and covers_app(grant.app, app.name) for app in permanent):
         yield "read apps that are not previews, and stop their tasks", "remove those apps, or grant a narrower --app"
-
-
-def _security_note(message: str, advice: str) -> Finding:
-    finding = shown_note("security", message, advice)
-    finding.where = "cluster"
-    return finding

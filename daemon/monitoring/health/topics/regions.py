@@ -2,21 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-
-from daemon.monitoring.doctor.findings.builders import warning
-from daemon.monitoring.doctor.findings.cluster import CLUSTER
+from daemon.monitoring.health.findings import Check, warning
 from proto.doctor_pb2 import Finding
 from proto.regions_pb2 import Region
+from spec import alerts as names
 from spec.pages import Page
 
-_CHECK = "regions"
-
-
-def region_findings(regions: Iterable[Region]) -> Iterator[Finding]:
-    for finding in filter(None, map(region_finding, regions)):
-        finding.where = CLUSTER
-        yield finding
+REGIONS = Check("regions", names.REGION_SILENT)
 
 
 def region_finding(region: Region) -> Finding | None:
@@ -27,18 +19,18 @@ def region_finding(region: Region) -> Finding | None:
             f"run `fairway doctor` in {name}, and see that its API port and join port are open to this region's "
             f"voters; if it has moved, run `fairway region update {name} --address HOST`"
         )
-        return warning(_CHECK, f"region {name} does not answer{detail}", advice)
+        return warning(REGIONS, f"region {name} does not answer{detail}", advice)
     if region.state == Region.STATE_REFUSING:
         advice = f"pair them again; see {Page.REGIONS}"
-        return warning(_CHECK, f"region {name} no longer accepts this one", advice)
+        return warning(REGIONS, f"region {name} no longer accepts this one", advice)
     # Pairing is the handshake that links two regions.
     if region.state == Region.STATE_PAIRING and region.problem:
         advice = f"it is tried again; run `fairway doctor` in {name}"
-        return warning(_CHECK, f"region {name} has not confirmed the pairing{detail}", advice)
+        return warning(REGIONS, f"region {name} has not confirmed the pairing{detail}", advice)
     # A gateway is a host of the other region that accepts calls to the services which that region exports.
     if region.gateway_problem:
         message = f"the exports of region {name} cannot be reached: {region.gateway_problem}"
-        return warning(_CHECK, message, gateway_advice(name))
+        return warning(REGIONS, message, gateway_advice(name))
     return None
 
 

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from daemon.monitoring.doctor.findings.builders import format_list
-from daemon.monitoring.doctor.findings.jobs import why_overdue
+from daemon.monitoring.health.findings import format_list
+from daemon.monitoring.health.topics.jobs import why_overdue
 from daemon.state.disk_use import is_disk_stopped, stop_advice, stop_reason
 from daemon.state.services import desired_running_count, gets_traffic, has_active_canary_check, is_job
 from daemon.state.task_spec import spec_of
