@@ -41,7 +41,8 @@ from bench.table import Report
 from bench.volume import measure as volume
 from lab.layout import LabError
 
-# Maps each benchmark's name to its description and the function that runs it.
+# Maps each benchmark's name to its description and the function that runs it. "Beside" means "compared with", a "peer"
+# is a system that Fairway is compared with, and a "bar" is the target that a result must meet.
 BENCHMARKS: dict[str, tuple[str, Callable[[list[str]], Report]]] = {
     "deploy": (
         "from `deploy` returning to N tasks running on one host, beside Docker Swarm and bare runc",

@@ -1,4 +1,7 @@
-"""Compares `fairway volume backup` with plain restic. Each writes a new repository on the same disk."""
+"""Compares `fairway volume backup` with plain restic. Each writes a new repository on the same disk.
+
+A "side" is a system under test, and a "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from pathlib import Path
 
 from bench.fairway_side import FairwaySide
 from bench.programs import output_of
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row, quotient
 from lab.images import base_root
 

@@ -1,4 +1,7 @@
-"""Compares connections through a service's VIP with direct ones between containers, and with HAProxy in TCP mode."""
+"""Compares connections through a service's VIP with direct ones between containers, and with HAProxy in TCP mode.
+
+A "side" is a system under test, a "bar" is a result's target, and a "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from pathlib import Path
 from bench.fairway_side import FairwaySide
 from bench.haproxy import HaProxy
 from bench.programs import ROOT, output_of
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row, quotient
 from lab.images import base_root
 from lab.layout import LabError
@@ -41,7 +44,7 @@ Samples = dict[tuple[str, str, str, str], list[float]]  # values by (backend loc
 
 
 def measure(sides: Sequence[str], measures: Sequence[str] = tuple(FIGURES), seconds: float = SECONDS) -> Report:
-    """Measures the three paths in short alternating turns, RUNS times, with a local and with a remote backend."""
+    """Alternates between the three paths, RUNS times, with a local backend ("near") and a remote one ("far")."""
     samples: Samples = {}
     paths = [path for path in PATHS if path != "haproxy" or "haproxy" in sides]
     with FairwaySide(base_root(), host_count=2) as side, contextlib.ExitStack() as stack:
@@ -76,13 +79,13 @@ class _Bench:
         }
         self._proxies = {}
         self._pids: list[int] = []  # the servers and proxies, which `ask` pins to cores
-        tunnel = tasks["near"].address.rpartition(".")[0] + ".1"
+        tunnel_address = tasks["near"].address.rpartition(".")[0] + ".1"
         for number, name in enumerate(("near", "far")):
             stack.enter_context(self._server(name, PORT))
             stack.enter_context(self._server(name, PORT + 1 + number))
-            proxy = HaProxy(self._lab, "host-1", tunnel, PORT + 1 + number, [self._addresses[name]])
+            proxy = HaProxy(self._lab, "host-1", tunnel_address, PORT + 1 + number, [self._addresses[name]])
             self._pids.append(stack.enter_context(proxy).pid)
-            self._proxies[name] = (tunnel, PORT + 1 + number)
+            self._proxies[name] = (tunnel_address, PORT + 1 + number)
 
     def ask(self, name: str, service: str, paths: Sequence[str], seconds: float) -> dict[str, dict[str, float]]:
         """Runs one measurement in the client, and returns the figures by path."""
@@ -92,8 +95,8 @@ class _Bench:
             "haproxy": self._proxies[service],
         }
         arguments = [f"{path}={endpoints[path][0]}:{endpoints[path][1]}" for path in paths]
-        # A round trip between two cores takes twice as long as on one, on any path, and the scheduler switches between
-        # both cases. Pinning to one core shows the path's own cost best.
+        # On any path, a round trip takes twice as long if client and server run on different cores, and the kernel
+        # moves them at will. Pinning everything to one core removes that noise.
         core_count = None if name == "throughput" else 1
         cores = sorted(os.sched_getaffinity(0))[:core_count]
         for thread in (thread for pid in self._pids for thread in Path(f"/proc/{pid}/task").iterdir()):

@@ -1,7 +1,7 @@
 """Runs the server or the client of `bench balance`: `server PORT`, or `MEASURE SECONDS NAME=ADDRESS:PORT ...`.
 
 If the client's first byte is D, the server streams data at full speed; otherwise it echoes. The client switches between
-the addresses every few hundredths of a second, so that other load affects all alike. It prints JSON.
+the addresses every few hundredths of a second (a "turn"), so that other load affects them equally. It prints JSON.
 """
 
 from __future__ import annotations

@@ -2,6 +2,7 @@
 
 When idle, the tasks write an occasional line. Under load, each writes 100 lines a second. Both sides run the checks
 with `runc exec`, whose own CPU time counts for neither.
+A "side" is a system under test, and a "bar" is a result's target.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from pathlib import Path
 from bench.fairway_side import IMAGE, FairwaySide
 from bench.process_cost import cpu_percent, pss_mb
 from bench.programs import wait
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.swarm import Swarm
 from bench.table import Report, Row, quotient
 from lab.images import base_root
@@ -65,7 +66,7 @@ def _fairway(command: list[str]) -> Cost:
     with FairwaySide(base_root()) as side:
         side.deploy(APP, json.dumps({"name": APP, "services": {"tasks": service}}))
         logs = Path(f"/proc/{side.daemon_pids()['fairwayd'][0]}/root/var/log/fairway/tasks")
-        return _watch("fairwayd", side.daemon_pids, partial(side.ready_count, APP), partial(logs.glob, "*/*.log"))
+        return _measure("fairwayd", side.daemon_pids, partial(side.ready_count, APP), partial(logs.glob, "*/*.log"))
 
 
 def _swarm(command: list[str]) -> Cost:
@@ -73,10 +74,11 @@ def _swarm(command: list[str]) -> Cost:
     with Swarm(base_root()) as side:
         side.create(APP, TASK_COUNT, command, check)
         logs = partial(side.folder.glob, "data/containers/*/*-json.log")
-        return _watch("dockerd", side.daemon_pids, partial(side.running_count, APP), logs)  # running means healthy
+        # Swarm reports a task as running only once it is healthy.
+        return _measure("dockerd", side.daemon_pids, partial(side.running_count, APP), logs)
 
 
-def _watch(
+def _measure(
     daemon: str,
     pids: Callable[[], dict[str, list[int]]],
     healthy_count: Callable[[], int],

@@ -1,4 +1,7 @@
-"""Detects other load on the machine, so that benchmarks can wait for it to end or discard disturbed rounds."""
+"""Detects other load on the machine, so that benchmarks can wait for it to end or discard disturbed rounds.
+
+A "side" is a system under test.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from bench.process_cost import cpu_seconds
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 
 FOREIGN_SHARE_CALM = 0.05  # a round is undisturbed if other processes use less than this share of all CPUs
 ROUNDS_FACTOR_MAX = sized(3, 1)  # at most this many rounds are run for each round that is needed
@@ -24,7 +27,7 @@ T = TypeVar("T")
 def wait_quiet() -> None:
     """Waits until the machine is idle, so that one side's cleanup does not slow down the next side.
 
-    Gives up after QUIET_WAIT_SECONDS_MAX.
+    Returns after QUIET_WAIT_SECONDS_MAX at the latest.
     """
     if not QUIET_WAIT_SECONDS_MAX:
         return  # in a smoke test, other tests run in parallel, and a sync would stall them
@@ -40,16 +43,16 @@ def wait_quiet() -> None:
 def calmest(rounds: int, pids: Callable[[], Sequence[int]], run: Callable[[], T]) -> tuple[list[T], float]:
     """Repeats `run` until `rounds` rounds were undisturbed, or ROUNDS_FACTOR_MAX times as many have run.
 
-    Returns the results of the calmest rounds, and the median share of the machine that other processes used in them.
-    `pids` lists the measured processes besides this one.
+    Returns the results of the least disturbed rounds, and the median share of the CPUs that other processes used in
+    them. `pids` lists the processes under test. Their CPU time and this process's do not count as a disturbance.
     """
     samples: list[tuple[float, int, T]] = []
     for number in range(rounds * ROUNDS_FACTOR_MAX):
         foreign_before_s = _foreign_seconds(pids())
         started_s = time.monotonic()
         result = run()
-        capacity = (time.monotonic() - started_s) * (os.cpu_count() or 1)
-        samples.append((max(_foreign_seconds(pids()) - foreign_before_s, 0.0) / capacity, number, result))
+        capacity_cpu_s = (time.monotonic() - started_s) * (os.cpu_count() or 1)
+        samples.append((max(_foreign_seconds(pids()) - foreign_before_s, 0.0) / capacity_cpu_s, number, result))
         if sum(share < FOREIGN_SHARE_CALM for share, _, _ in samples) >= rounds:
             break
     calmest_samples = sorted(samples, key=lambda item: item[:2])[:rounds]

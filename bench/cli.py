@@ -1,4 +1,7 @@
-"""Compares the run time of `fairway ps` with importing gRPC and protobuf, and with `docker ps`."""
+"""Compares the run time of `fairway ps` with importing gRPC and protobuf, and with `docker ps`.
+
+A "side" is a system under test, a "bar" is a result's target, and a "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from pathlib import Path
 from bench.deploy import COMMAND, RUNNING_SECONDS_MAX
 from bench.fairway_side import FairwaySide
 from bench.programs import output_of, wait
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.swarm import Swarm
 from bench.table import Report, Row, quotient
 from lab.host import program_folder
@@ -42,9 +45,9 @@ def measure(sides: Sequence[str]) -> Report:
         def on_client(*command: str) -> Callable[[], str]:
             return partial(output_of, side.lab.command_in(client, command), command[0], environment)
 
-        exported = Path(folder, "exported")
-        exported.write_text(side.fairway("context", "create", "bench", "--export"))
-        on_client(fairway, "context", "import", str(exported))()
+        exported_context = Path(folder, "exported")
+        exported_context.write_text(side.fairway("context", "create", "bench", "--export"))
+        on_client(fairway, "context", "import", str(exported_context))()
         _start_tasks(side)
         commands = {
             _IMPORTS_LABEL: on_client(sys.executable, "-c", IMPORTS),

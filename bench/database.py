@@ -1,6 +1,8 @@
 """Measures write outages and pgbench for `examples/postgres-ha` on three hosts, against Patroni on the bare hosts.
 
-The bare members run from the tasks' image and on the same disks, but in the hosts' own network and control groups.
+For that baseline, Patroni runs from the tasks' image and on the same disks, but in the hosts' own network and control
+groups. `Shop` is the test app that includes the example.
+A "bar" is a result's target, and a "lab" is a test cluster on this machine.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row, quotient
 
 if TYPE_CHECKING:
@@ -49,6 +51,7 @@ def measure(_sides: Sequence[str]) -> Report:
 
 
 def _interruptions(shop: Shop) -> Iterator[Row]:
+    """Measures the gaps between commits while a client writes, during planned changes and injected power cuts."""
     from tests.volumes import postgres_faults as faults
 
     with faults.writing(shop) as ledger:
@@ -63,14 +66,14 @@ def _interruptions(shop: Shop) -> Iterator[Row]:
 
 
 def _throughput(shop: Shop) -> Iterator[Row]:
-    with _bare_database(shop) as bare:
-        sides = [shop.client(), bare]
+    with _bare_database(shop) as bare_client:
+        clients = [shop.client(), bare_client]
         rates: list[list[float]] = [[], []]
-        for client in sides:
+        for client in clients:
             client.run("pgbench", "--initialize", "--quiet", "--scale=10")
         for run in range(PGBENCH_RUNS):
-            for side in (run % 2, 1 - run % 2):
-                rates[side] += map(float, re.findall(r"tps = ([\d.]+)", sides[side].run(*PGBENCH)))
+            for index in (run % 2, 1 - run % 2):
+                rates[index] += map(float, re.findall(r"tps = ([\d.]+)", clients[index].run(*PGBENCH)))
     ratio = quotient(*rates)
     bar = f"at least {RATIO_MIN}"
     met = (ratio or 0) >= RATIO_MIN
@@ -81,7 +84,7 @@ def _throughput(shop: Shop) -> Iterator[Row]:
 def _bare_database(shop: Shop) -> Iterator[Client]:
     """Starts Patroni directly on the hosts, and yields a client of its primary.
 
-    The members share the app's etcd. That does not affect the result, since commits do not wait for etcd.
+    These Patroni members share the app's etcd. That does not affect the result, since commits do not wait for etcd.
     """
     from tests.volumes.postgres_ha import CLIENT_HOST, HOSTS, PATRONI, WAIT_SECONDS_MAX, InTask, entering
 

@@ -1,4 +1,7 @@
-"""Measures the time from `deploy` returning until N tasks run on one host, against Docker Swarm and bare runc."""
+"""Measures the time from `deploy` returning until N tasks run on one host, against Docker Swarm and bare runc.
+
+A "side" is a system under test, and a "bar" is a result's target.
+"""
 
 from __future__ import annotations
 
@@ -12,14 +15,14 @@ from typing import Protocol
 from bench import runc_limit
 from bench.calm import wait_quiet
 from bench.fairway_side import FairwaySide
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.swarm import Swarm
 from bench.table import Report, Row, quotient
 from lab.images import base_root
 from lab.layout import LabError
 
 COUNTS = sized((1, 10, 50), (1, 2))
-BAR_AT = COUNTS[-1]  # the task count at which the comparison with runc has a bar
+BAR_AT = COUNTS[-1]  # the task count at which the ratio to runc must meet its target
 RUNC = "runc run -d, 4 at a time"
 CRUN = "crun"
 COMMAND = ["sleep", "1000000"]

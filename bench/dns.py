@@ -1,8 +1,8 @@
 """Compares the query rate and latency for local names with dnsmasq and unbound.
 
 Eight instances of Debian's dnsperf, a light client, send the same queries to each side in turn. They first run at full
-speed, with ten queries in flight each. They then run at a fixed rate, so that the latency is the server's and not its
-queue's.
+speed, with ten queries in flight each. They then run at a fixed rate, so that the measured latency includes no time
+spent in a queue. A "side" is a system under test, and a "bar" is a result's target.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import IO
 
 from bench import dns_names as names
 from bench.dns_sides import CLIENTS, Server, Wire, libraries_of, running
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row, quotient
 from lab import debian_packages
 from lab.layout import LabError
@@ -42,7 +42,8 @@ class Results:
     cost_us: list[float] = field(default_factory=list)  # the server's CPU time per query
     p99_ms: list[float] = field(default_factory=list)
     p50_ms: list[float] = field(default_factory=list)
-    late_ms: list[float] = field(default_factory=list)  # worst wake-up delays of another thread in Fairway's server
+    # The worst delay in each second of a timer thread in Fairway's server. It shows whether DNS starves other threads.
+    late_ms: list[float] = field(default_factory=list)
 
 
 @dataclass(frozen=True)
@@ -56,7 +57,7 @@ class Load:
 
 
 def measure(sides: Sequence[str], seconds: int = SECONDS) -> Report:
-    """Alternates the sides, so that other load on the machine affects all of them."""
+    """Alternates the servers, so that other load affects all of them. `Wire` is the veth link to the clients."""
     results = {side: Results() for side in ("fairway", *PEERS)}
     with tempfile.TemporaryDirectory(prefix="fairway-dns-") as folder, closing(Wire()) as wire:
         questions = Path(folder) / "questions"

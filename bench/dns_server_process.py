@@ -1,6 +1,7 @@
 """Runs Fairway's name server with the benchmark's names, in the current network namespace.
 
-It prints "ready" once it has the names. With `--busy`, another thread computes all the time.
+It prints "ready" once it has the names. With `--busy`, another thread runs a CPU-bound loop. With `--heartbeats`, a
+timer thread reports how late it wakes up.
 """
 
 from __future__ import annotations

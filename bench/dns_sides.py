@@ -1,4 +1,7 @@
-"""Starts the compared name servers, each with the same names and one thread: Fairway's, dnsmasq and unbound."""
+"""Starts the compared name servers, each with the same names and one thread: Fairway's, dnsmasq and unbound.
+
+A "side" is a system under test.
+"""
 
 from __future__ import annotations
 
@@ -30,15 +33,15 @@ class Wire:
     """Connects two network namespaces, the server's and the clients', with a veth pair."""
 
     def __init__(self) -> None:
-        self._holders = [subprocess.Popen(["unshare", "--net", "sleep", "infinity"]) for _ in range(2)]
+        self._namespace_processes = [subprocess.Popen(["unshare", "--net", "sleep", "infinity"]) for _ in range(2)]
         current_namespace = Path("/proc/self/ns/net").readlink()
-        self.server, self.client = (Path(f"/proc/{holder.pid}/ns/net") for holder in self._holders)
+        self.server, self.client = (Path(f"/proc/{process.pid}/ns/net") for process in self._namespace_processes)
         wait(
             lambda: current_namespace not in (self.server.readlink(), self.client.readlink()),
             "the network namespaces",
             READY_SECONDS_MAX,
         )
-        client_pid = self._holders[1].pid
+        client_pid = self._namespace_processes[1].pid
         pools = "10.112.0.0/13"
         _run(
             self.server,
@@ -50,9 +53,9 @@ class Wire:
         _run(self.client, f"ip link set lo up; ip link set wire up; {addresses}; {route}")
 
     def close(self) -> None:
-        for holder in self._holders:
-            holder.kill()
-            holder.wait()
+        for process in self._namespace_processes:
+            process.kill()
+            process.wait()
 
 
 class Server:
@@ -67,7 +70,7 @@ class Server:
         return cpu_seconds([self.process.pid])
 
     def lateness_ms(self) -> list[float]:
-        """Returns the wake-up delays that Fairway's server has logged for another thread since the last call."""
+        """Returns the wake-up delays that the timer thread in Fairway's server has logged since the last call."""
         lines = [line.split() for line in self._log.read_text().splitlines() if line.startswith("late ")]
         new_lines = lines[self._lines_read :]
         self._lines_read = len(lines)

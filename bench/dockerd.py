@@ -1,4 +1,4 @@
-"""Runs Debian's docker.io in its own namespaces, without installing it or using any other Docker."""
+"""Runs Debian's docker.io in namespaces that simulate a host, without installing it or using any other Docker."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from lab.processes import ProcessIdentity, identify_process
 START_SECONDS_MAX = 60.0
 POLL_SECONDS = 0.05
 API = "/v1.41"
-# dockerd calls these names, and one program of the iptables package serves them all.
+# dockerd runs these commands. Each becomes a symlink to the multi-call binary of the iptables package.
 _IPTABLES = (
     "iptables",
     "ip6tables",

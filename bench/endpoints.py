@@ -1,4 +1,7 @@
-"""Measures how soon a killed container leaves every balancer, and what 1,000 services of 10 tasks cost a host."""
+"""Measures how soon all load balancers drop a killed container, and a host's CPU for 1,000 services of 10 tasks.
+
+A "side" is a system under test, a "bar" is a result's target, and a "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from typing import Any
 
 from bench.fairway_side import FairwaySide
 from bench.programs import output_of
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row
 from lab.images import base_root
 from lab.layout import LabError
@@ -48,8 +51,8 @@ class Watch:
 
     def __init__(self, side: FairwaySide, host: str) -> None:
         self._lock = threading.Lock()
-        self._slots: dict[str, str] = {}  # map key (VIP and slot number) -> backend address
-        self._gone_s: dict[str, float] = {}  # backend -> when its last slot was removed
+        self._entries: dict[str, str] = {}  # map key (VIP and index) -> backend address
+        self._removed_at_s: dict[str, float] = {}  # backend -> when its last map entry was removed
         self._process = side.lab.popen(
             host,
             ["stdbuf", "-oL", "nft", "monitor", "elements"],
@@ -62,7 +65,7 @@ class Watch:
         listing = side.lab.run_in(host, ["nft", "list", "table", "inet", "fairway_fw"]).stdout
         table = listing.partition("map backends {")[2].partition("\n\t}")[0]
         with self._lock:
-            self._slots |= {_slot(key): backend for key, backend in _MAP_ELEMENT.findall(table)}
+            self._entries |= {_slot(key): backend for key, backend in _MAP_ELEMENT.findall(table)}
 
     def _follow(self) -> None:
         assert self._process.stdout is not None
@@ -73,19 +76,19 @@ class Watch:
                 continue
             with self._lock:
                 if match["verb"] == "add":
-                    self._slots[_slot(match["key"])] = match["backend"]
-                elif self._slots.get(_slot(match["key"])) == match["backend"]:
-                    del self._slots[_slot(match["key"])]
-                    self._gone_s[match["backend"]] = now_s
+                    self._entries[_slot(match["key"])] = match["backend"]
+                elif self._entries.get(_slot(match["key"])) == match["backend"]:
+                    del self._entries[_slot(match["key"])]
+                    self._removed_at_s[match["backend"]] = now_s
 
     def gone_s(self, backend: str) -> float | None:
-        """Returns when the backend's last slot was removed, or None while it has one."""
+        """Returns when the backend's last map entry was removed, or None while it has one."""
         with self._lock:
-            return None if backend in self._slots.values() else self._gone_s.get(backend)
+            return None if backend in self._entries.values() else self._removed_at_s.get(backend)
 
     def has(self, backend: str) -> bool:
         with self._lock:
-            return backend in self._slots.values()
+            return backend in self._entries.values()
 
     def close(self) -> None:
         self._process.kill()
@@ -100,18 +103,18 @@ def _slot(key: str) -> str:
 
 def measure(sides: Sequence[str]) -> Report:
     """Runs the benchmark. It has no peer, so `sides` is ignored."""
-    gone_ms = _measure_kills()
+    removal_ms = _measure_kills()
     scale_runs = [_measure_scale() for _ in range(SCALE_RUNS)]
     report = Report(
         "endpoints", f"Balancers that follow: {KILLS} kills on {HOSTS} hosts; {SCALE_RUNS} runs of the rest"
     )
-    p99_ms = sorted(gone_ms)[math.ceil(len(gone_ms) * 0.99) - 1]
+    p99_ms = sorted(removal_ms)[math.ceil(len(removal_ms) * 0.99) - 1]
     row = Row(
-        "container killed to gone from a host's balancer, p50", "ms", [statistics.median(gone_ms)], "", [], "", None
+        "container killed to gone from a host's balancer, p50", "ms", [statistics.median(removal_ms)], "", [], "", None
     )
     report.rows.append(row)
     bar = f"at most {GONE_MS_MAX:g} ms"
-    row = Row("the same, p99", "ms", [p99_ms], "worst", [max(gone_ms)], "", None, bar, p99_ms <= GONE_MS_MAX)
+    row = Row("the same, p99", "ms", [p99_ms], "worst", [max(removal_ms)], "", None, bar, p99_ms <= GONE_MS_MAX)
     report.rows.append(row)
     full_load_ms = [run["whole"]["all"] * 1000 for run in scale_runs]
     kernel_ms = [run["whole"]["plan_and_kernel"] * 1000 for run in scale_runs]
@@ -146,7 +149,7 @@ def _measure_kills() -> list[float]:
 
 
 def _next_victim(side: FairwaySide, watches: list[Watch], kills_by_slot: dict[int, int]) -> objects_pb2.Task:
-    """Waits until all tasks are balanced, and picks the slot killed least often, since failures delay restarts."""
+    """Waits until every balancer has all tasks, and picks the replica killed least often, to avoid restart backoff."""
     deadline = time.monotonic() + WAIT_SECONDS_MAX
     while True:
         balanced_tasks = [

@@ -1,8 +1,8 @@
 """Measures a full load and a single change of one host's balancers, with 1,000 services of 10 tasks.
 
-Run it in its own network namespace. It covers a change's whole path on a host: from the leader's delta to the view, the
-desired network, names, the plan and the kernel. It prints JSON with seconds of CPU time, including the kernel's, so
-other programs do not affect the result.
+Run it in its own network namespace. It covers all that a host does with a delta from the leader: it updates its copy of
+the cluster state (the "view"), derives the desired network, updates the DNS names, plans the kernel changes and applies
+them. It prints JSON with seconds of CPU time, including the kernel's, so other programs do not affect the result.
 """
 
 from __future__ import annotations

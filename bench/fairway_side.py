@@ -1,4 +1,7 @@
-"""Runs Fairway's side of a benchmark: a lab driven by the `fairway` command, as Swarm is by `docker`."""
+"""Runs Fairway for a benchmark, and controls it with the `fairway` command and the gRPC API.
+
+A "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ import grpc
 
 from bench.process_cost import shims_beside
 from bench.programs import ROOT, output_of, wait
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from lab import cgroups
 from lab.cluster import Lab
 from lab.host import program_folder
@@ -101,7 +104,7 @@ class FairwaySide:
         self.fairway("deploy", str(file), "--detach")
 
     def roll(self, name: str, count: int, command: list[str], round: str, parallelism: int, order: str) -> None:
-        """Deploys like `create`, with `round` in the tasks' environment and the given update settings."""
+        """Deploys like `create`, with the given update settings. A new `round` (a version tag) causes a rollout."""
         file = Path(self._folder.name) / f"{name}.yaml"
         arguments = ", ".join(f'"{argument}"' for argument in command)
         file.write_text(
@@ -144,7 +147,7 @@ class FairwaySide:
             time.sleep(POLL_SECONDS)
 
     def scale(self, name: str, count: int) -> None:
-        """Scales an app from `create` through the API, without waiting for its tasks."""
+        """Scales an app that `create` deployed. It uses the API, and does not wait for the tasks."""
         self._control.ScaleService(control_pb2.ScaleServiceRequest(service=f"{name}/tasks", replicas=count), timeout=10)
 
     def ready_count(self, name: str) -> int:
@@ -166,11 +169,11 @@ class FairwaySide:
         """Restarts fairwayd on all hosts, so that it reads its settings again."""
         old_pids = {host: self.lab.restart_daemon(host) for host in self.lab.hosts()}
 
-        def are_back() -> bool:
+        def have_restarted() -> bool:
             restarted = all(self.lab.process_ids(host).get("fairwayd", pid) != pid for host, pid in old_pids.items())
             return restarted and self.all_ready()
 
-        wait(are_back, "fairwayd is back", REMOVAL_SECONDS_MAX, POLL_SECONDS)
+        wait(have_restarted, "fairwayd is back", REMOVAL_SECONDS_MAX, POLL_SECONDS)
 
     def all_ready(self) -> bool:
         try:

@@ -1,8 +1,8 @@
 """Compares fetching a 200 MB image to three hosts at once with a parallel `ctr content fetch` on each.
 
 The source is Debian's docker-registry, and all hosts share this machine's CPUs and disk. The registry's log shows how
-much was read from it. Fairway reads each blob once for any number of hosts, which get the rest from each other over
-mutual TLS.
+much was read from it. Fairway reads each blob from the registry once, and the hosts pass it on to each other over
+mutual TLS. A "side" is a system under test, and a "lab" is a test cluster on this machine.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from bench.calm import wait_quiet
 from bench.fairway_side import make_lab
 from bench.programs import ROOT, output_of
 from bench.pull import LAYER_BYTES, LAYERS, Registry, fill, registry, require_skopeo
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row, quotient
 from lab.cluster import Lab
 from lab.layout import LabError

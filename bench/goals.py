@@ -1,4 +1,7 @@
-"""Runs `./run bench --all`, which reports the goals of several benchmarks in one table."""
+"""Runs `./run bench --all`, which reports the project's performance goals in one table.
+
+A goal is a result row that has a target (`Row.bar`). A "peer" is a system that Fairway is compared with.
+"""
 
 from __future__ import annotations
 
@@ -19,11 +22,11 @@ from bench.table import Report, Row
 
 @dataclass(frozen=True)
 class Part:
-    """Describes a benchmark, reduced to what its goals need."""
+    """Describes one benchmark, with arguments that limit it to the measurements that have goals."""
 
     name: str
     measure: Callable[[], Report]
-    peer_names: tuple[str, ...] = ()  # only the bars against these peers are goals; empty means all
+    peer_names: tuple[str, ...] = ()  # only comparisons with these peers count as goals; empty means all
 
 
 SCALE_ROWS = ("restart", "deploy", "join", "loss", "idle", "memory")

@@ -1,4 +1,7 @@
-"""Runs Debian's HAProxy in TCP mode in a lab host's network, without installing it."""
+"""Runs Debian's HAProxy in TCP mode in a lab host's network, without installing it.
+
+A "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 

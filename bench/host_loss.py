@@ -1,4 +1,7 @@
-"""Measures what clients of a route and a published port see when a host with some of the tasks loses power."""
+"""Measures what clients of a route and a published port see when a host with some of the tasks loses power.
+
+A "side" is a system under test, a "bar" is a result's target, and a "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from bench.fairway_side import IMAGE, FairwaySide
 from bench.ingress.peers import BACKEND_PORT, backend_image
 from bench.programs import ROOT
 from bench.recovery import HOSTS, REPLICAS, WAIT_SECONDS_MAX, power_cut, wait_balanced
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row
 from spec.http.service import HTTP_PORT
 

@@ -1,4 +1,7 @@
-"""Compares the memory and CPU of fairwayd, idle and with 50 tasks, with dockerd and its containerd."""
+"""Compares the memory and CPU of fairwayd, idle and with 50 tasks, with dockerd and its containerd.
+
+A "side" is a system under test, and a "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from typing import Protocol
 from bench.deploy import COMMAND, RUNNING_SECONDS_MAX
 from bench.fairway_side import FairwaySide
 from bench.process_cost import cpu_percent, pss_mb
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.swarm import Swarm
 from bench.table import Report, Row, quotient
 from lab.images import base_root
@@ -20,12 +23,12 @@ from lab.layout import LabError
 SETTLE_SECONDS = sized(5.0, 0.1)
 WATCH_SECONDS = sized(20.0, 0.5)
 TASK_COUNT = sized(50, 2)
-# The bars guard against regressions, with room for the noise between runs.
+# These limits guard against regressions, with a margin for the noise between runs.
 PSS_MB_MAX = 130.0
 CPU_PERCENT_MAX = 1.3
 LEADER_CPU_PERCENT_MAX = 2.5
 WORKER_CPU_PERCENT_MAX = 1.3
-CLUSTER_HOSTS = 4  # the first leads, and the last is a worker
+CLUSTER_HOSTS = 4  # the first is the leader, and the last is a worker
 POLL_SECONDS = 0.1
 APP = "idle"
 OWN_DAEMON = {"fairway": "fairwayd", "swarm": "dockerd"}
@@ -50,10 +53,10 @@ def measure(sides: Sequence[str]) -> Report:
             instance = side_class(base_root())
             stack.enter_context(instance)
             side: MeasuredSide = instance
-            costs |= _watch(name, "idle", side)
+            costs |= _measure_costs(name, "idle", side)
             side.create(APP, TASK_COUNT, COMMAND)
             wait_running(side)
-            costs |= _watch(name, f"with {TASK_COUNT} tasks", side)
+            costs |= _measure_costs(name, f"with {TASK_COUNT} tasks", side)
     report = _report(costs)
     if "fairway" in sides:
         report.rows += _cluster_rows()
@@ -84,7 +87,7 @@ def wait_running(side: MeasuredSide) -> None:
         time.sleep(POLL_SECONDS)
 
 
-def _watch(name: str, phase: str, side: MeasuredSide) -> dict[tuple[str, str, str], tuple[float, float]]:
+def _measure_costs(name: str, phase: str, side: MeasuredSide) -> dict[tuple[str, str, str], tuple[float, float]]:
     time.sleep(SETTLE_SECONDS)
     pids = side.daemon_pids()
     kinds = [OWN_DAEMON[name], "containerd"]

@@ -3,7 +3,8 @@
 On three hosts, 50 tasks write 1,000 lines a second each, and every host's fairwayd is killed twice. All lines must
 arrive once and in order, and the daemons' memory must stay flat.
 
-There is no peer: Docker's logs stop with its daemon, and Podman has no daemon.
+There is no comparison with other systems: Docker's logs stop with its daemon, and Podman has no daemon.
+A "lab" is a test cluster on this machine.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from pathlib import Path
 from bench.fairway_side import make_lab
 from bench.process_cost import cpu_seconds
 from bench.programs import ROOT, output_of, wait
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row
 from lab import images
 from lab.cluster import Lab
@@ -123,7 +124,7 @@ def run(lab: Lab, tasks: int, rate: int, seconds: int, kills: int) -> tuple[Line
         file.write_text(_compose(app, tasks, _WRITER.format(rate=rate, total=rate * seconds)))
         fairway(socket, "deploy", str(file), "--detach")
     try:
-        cost = _watch(lab, tasks, seconds, kills)
+        cost = _sample_and_kill(lab, tasks, seconds, kills)
         return _check_logs(socket, app, tasks, rate * seconds), cost
     finally:
         fairway(socket, "rm", app)
@@ -146,7 +147,7 @@ def _compose(app: str, tasks: int, script: str) -> str:
     )
 
 
-def _watch(lab: Lab, tasks: int, seconds: int, kills: int) -> Cost:
+def _sample_and_kill(lab: Lab, tasks: int, seconds: int, kills: int) -> Cost:
     """Samples the daemons until the tasks have finished writing, and meanwhile kills them one after the other."""
     wait(lambda: _count_writers(lab) >= tasks, f"{tasks} tasks run", WAIT_SECONDS_MAX, POLL_SECONDS)
     cost = Cost()

@@ -1,4 +1,7 @@
-"""Compares maintenance of three hosts with 30 services against Docker Swarm with scripted `docker node update`."""
+"""Compares maintenance of three hosts with 30 services against Docker Swarm with scripted `docker node update`.
+
+A "side" is a system under test.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from dataclasses import dataclass
 
 from bench.dockerd import Dockerd
 from bench.fairway_side import IMAGE, FairwaySide
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row, quotient
 from lab import switch
 from lab.images import base_root
@@ -32,7 +35,7 @@ WAIT_SECONDS_MAX = 300.0
 
 @dataclass(frozen=True)
 class Side:
-    """Controls one side. `answers` returns "ok" or "failed" for each request so far."""
+    """Controls Fairway or Swarm. `maintain` drains each host in turn. `answers` lists "ok" or "failed" per request."""
 
     maintain: Callable[[], None]
     answers: Callable[[], list[str]]
@@ -78,10 +81,10 @@ def swarm(root: RootFilesystem) -> Iterator[Side]:
                 "service", "create", *common_options, *service_options, "--update-order", "start-first", IMAGE, *command
             )
 
-        def wait_moved(drained: str) -> None:
+        def wait_moved(drained_host: str) -> None:
             def has_moved() -> bool:
                 counts = {name: len(host.get("/containers/json")) for name, host in hosts.items()}
-                return not counts.get(drained) and sum(counts.values()) == len(SERVICES) + 1
+                return not counts.get(drained_host) and sum(counts.values()) == len(SERVICES) + 1
 
             _wait(has_moved, "Swarm's tasks run")
 
@@ -144,7 +147,7 @@ def measure(sides: Sequence[str]) -> Report:
     root = base_root()
     root.add_text("www/index.html", "ok\n")
     seconds: dict[str, list[float]] = {"fairway": [], "swarm": []}
-    failed: dict[str, list[float]] = {"fairway": [], "swarm": []}
+    failure_counts: dict[str, list[float]] = {"fairway": [], "swarm": []}
     for name, start_side in (("swarm", swarm), ("fairway", fairway)):
         if name not in sides:
             continue
@@ -152,16 +155,16 @@ def measure(sides: Sequence[str]) -> Report:
             for _ in range(RUNS):
                 elapsed_s, answers = _one_run(side)
                 seconds[name].append(elapsed_s)
-                failed[name].append(answers.count("failed"))
+                failure_counts[name].append(answers.count("failed"))
                 print(
-                    f"{name}: {elapsed_s:.1f} s, {failed[name][-1]} of {len(answers)} failed",
+                    f"{name}: {elapsed_s:.1f} s, {failure_counts[name][-1]} of {len(answers)} failed",
                     file=sys.stderr,
                     flush=True,
                 )
     report = Report("maintenance", f"Maintenance of 3 hosts with {len(SERVICES)} services, medians of {RUNS} runs")
     ratio = quotient(seconds["swarm"], seconds["fairway"])
     is_fast_enough = ratio >= 1 if ratio is not None else None
-    has_no_failures = not any(failed["fairway"]) if failed["fairway"] else None
+    has_no_failures = not any(failure_counts["fairway"]) if failure_counts["fairway"] else None
     report.rows += [
         Row(
             "all hosts",
@@ -177,9 +180,9 @@ def measure(sides: Sequence[str]) -> Report:
         Row(
             "failed requests",
             "",
-            failed["fairway"],
+            failure_counts["fairway"],
             "swarm",
-            failed["swarm"],
+            failure_counts["swarm"],
             "",
             None,
             "0 in every run",

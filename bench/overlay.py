@@ -2,7 +2,7 @@
 
 The bare path between the two lab hosts is veth, bridge, veth. Debian's iperf3 measures throughput, and
 `overlay_peer.py` measures round trips. Both ends share the machine's CPUs, as do the two wireguard-go processes if the
-kernel has no WireGuard.
+kernel has no WireGuard. A "side" is a system under test, and a "lab" is a test cluster on this machine.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Any
 
 from bench.fairway_side import IMAGE, FairwaySide
 from bench.programs import wait
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row, quotient
 from lab.cluster import Lab
 from lab.debian_packages import library_folders, unpack_packages
@@ -73,11 +73,11 @@ def measure(_sides: Sequence[str]) -> Report:
         lab = side.lab
         side.deploy("overlay", _APP)
         hosts = (End(CLIENT_HOST, lab.address(CLIENT_HOST)), End(SERVER_HOST, lab.address(SERVER_HOST)))
-        tasks = _ends(side)
+        tasks = _task_ends(side)
         for client, server in (hosts, tasks):
             _serve(lab, server)
             wait(
-                lambda client=client, server=server: _answers(lab, client, server),  # type: ignore[misc]
+                lambda client=client, server=server: _is_reachable(lab, client, server),  # type: ignore[misc]
                 "the servers answer",
                 READY_SECONDS_MAX,
             )
@@ -95,7 +95,7 @@ def measure(_sides: Sequence[str]) -> Report:
     return _report(results, "wireguard-go in user space" if in_user_space else "the kernel's WireGuard")
 
 
-def _ends(side: FairwaySide) -> tuple[End, End]:
+def _task_ends(side: FairwaySide) -> tuple[End, End]:
     """Returns the ends in the two hosts' tasks."""
     names = {
         view["node"]["meta"]["id"]: view["node"]["meta"]["name"]
@@ -115,7 +115,7 @@ def _iperf() -> list[str]:
     return ["env", f"LD_LIBRARY_PATH={':'.join(map(str, library_folders(tree)))}", str(tree / "usr/bin/iperf3")]
 
 
-def _peer(*arguments: str) -> list[str]:
+def _echo_command(*arguments: str) -> list[str]:
     return [sys.executable, str(Path(__file__).with_name("overlay_peer.py")), *arguments]
 
 
@@ -123,12 +123,12 @@ def _serve(lab: Lab, end: End) -> None:
     """Starts both servers, which end with the lab."""
     for argv in (
         [*_iperf(), "--server", "--bind", end.address, "--port", str(IPERF_PORT)],
-        _peer("serve", end.address, str(PEER_PORT)),
+        _echo_command("serve", end.address, str(PEER_PORT)),
     ):
         lab.popen(end.host, end.command(argv), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
 
-def _answers(lab: Lab, client: End, server: End) -> bool:
+def _is_reachable(lab: Lab, client: End, server: End) -> bool:
     try:
         _throughput(lab, client, server, streams=1, seconds=1)
         _round_trips(lab, client, server, 0.1)
@@ -156,7 +156,7 @@ def _throughput(lab: Lab, client: End, server: End, streams: int, seconds: int) 
 
 
 def _round_trips(lab: Lab, client: End, server: End, seconds: float) -> Any:
-    argv = _peer("ask", server.address, str(PEER_PORT), str(seconds))
+    argv = _echo_command("ask", server.address, str(PEER_PORT), str(seconds))
     return json.loads(lab.run_in(client.host, client.command(argv)).stdout)
 
 

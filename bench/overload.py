@@ -1,4 +1,9 @@
-"""Measures whether voters that are short of CPU keep their sessions and leave healthy tasks alone."""
+"""Checks that CPU-starved voters neither drop the workers' sessions nor replace healthy tasks.
+
+A session is a worker's connection to the leader. `cluster.fleet` sends a command to the simulated workers, and returns
+their counters. In a "storm", all workers reconnect at once.
+A "bar" is a result's target, and a "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 
@@ -9,14 +14,14 @@ from collections.abc import Sequence
 from bench.scale.cluster import VOTERS, Cluster, running_cluster
 from bench.scale.rows import Rows
 from bench.scale.worker import TASKS_PER_HOST
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row
 from lab.cgroups import CPU_MILLIS_MIN
 
 CPU_MILLIS_BY_WORKERS = sized({40: 60, 100: 100}, {10: 500})  # number of workers -> each voter's CPU limit
 IDLE_SECONDS, STORM_SECONDS = sized((10.0, 20.0), (1.0, 1.0))
-CALM_SECONDS = sized(45.0, 3.0)  # if the leader were still to declare a host down, it would within this time
-RECOVERY_SECONDS_MAX = 420.0  # longer than `timing.host_hold_s`
+CALM_SECONDS = sized(45.0, 3.0)  # a recovery must last this long, since the leader may yet declare a host down
+RECOVERY_SECONDS_MAX = 420.0  # longer than the leader may postpone declaring hosts down (`timing.host_hold_s`)
 POLL_SECONDS = 0.5
 
 
@@ -42,10 +47,10 @@ def _lose_a_tenth(cluster: Cluster, cpu_millis: int, title: str) -> list[Row]:
     cluster.fleet("lose", before["hosts"] // 10)
     recovery = _recovery(cluster, title)
     after = cluster.fleet()
-    replaced = after["tasks_started"] - before["tasks_started"] - after["tasks_lost"]
+    replaced_count = after["tasks_started"] - before["tasks_started"] - after["tasks_lost"]
     return [
         recovery,
-        _must_be_zero_row(f"{title}: healthy tasks replaced", max(replaced, 0)),
+        _must_be_zero_row(f"{title}: healthy tasks replaced", max(replaced_count, 0)),
         _must_be_zero_row(f"{title}: sessions lost", after["sessions_ended"] - before["sessions_ended"]),
     ]
 
@@ -56,8 +61,8 @@ def _end_a_storm(cluster: Cluster, cpu_millis: int, title: str) -> list[Row]:
     time.sleep(STORM_SECONDS)
     _throttle_voters(cluster, cpu_millis)
     recovery = _recovery(cluster, title)
-    replaced = cluster.fleet()["tasks_started"] - before["tasks_started"]
-    return [recovery, _must_be_zero_row(f"{title}: healthy tasks replaced", replaced)]
+    replaced_count = cluster.fleet()["tasks_started"] - before["tasks_started"]
+    return [recovery, _must_be_zero_row(f"{title}: healthy tasks replaced", replaced_count)]
 
 
 def _throttle_voters(cluster: Cluster, cpu_millis: int) -> None:

@@ -51,7 +51,7 @@ def output_of(argv: Sequence[str], name: str, environment: Mapping[str, str] | N
 def wait(
     condition: Callable[[], bool], what: str, seconds_max: float = WAIT_SECONDS_MAX, poll_seconds: float = POLL_SECONDS
 ) -> None:
-    """Waits until `condition` holds. On a timeout, raises LabError that names `what`."""
+    """Polls until `condition` is true. On a timeout, raises LabError with `what` as the condition's description."""
     deadline = time.monotonic() + seconds_max
     while not condition():
         if time.monotonic() > deadline:

@@ -1,8 +1,8 @@
 """Compares pulling and unpacking a 200 MB image of 10 layers into containerd with `ctr image pull` and skopeo.
 
 The source is Debian's docker-registry, and skopeo stores the image without unpacking it. The registry, containerd and
-all sides share this machine's CPUs, so the benchmark compares each side's work for the same bytes, not a network.
-Fairway's side is the code that its leader runs, in a separate process.
+all clients share this machine's CPUs, so the benchmark compares each client's work for the same bytes, not a network.
+For Fairway, a separate process runs the same pull code as the cluster's leader. A "side" is a system under test.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from pathlib import Path
 
 from bench.calm import wait_quiet
 from bench.programs import containerd, output_of, running, wait
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row, quotient
 from lab import debian_packages
 from lab.layout import LabError
@@ -106,8 +106,8 @@ class Registry:
 
     def blob_bytes(self) -> int:
         """Returns how many bytes of blobs it has sent so far."""
-        sent = re.findall(r'"GET /v2/\S+/blobs/\S+ HTTP/1.1" 20\d (\d+)', self.log.read_text(errors="replace"))
-        return sum(map(int, sent))
+        blob_sizes = re.findall(r'"GET /v2/\S+/blobs/\S+ HTTP/1.1" 20\d (\d+)', self.log.read_text(errors="replace"))
+        return sum(map(int, blob_sizes))
 
 
 @contextlib.contextmanager

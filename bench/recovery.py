@@ -1,4 +1,7 @@
-"""Measures how long requests fail after a power cut, a change of address, or damage to a host's network."""
+"""Measures how long requests fail after a power cut, a change of address, or damage to a host's network.
+
+A "side" is a system under test, a "bar" is a result's target, and a "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from dataclasses import dataclass
 
 from bench.fairway_side import IMAGE, FairwaySide
 from bench.programs import ROOT, wait
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row
 from lab.images import base_root
 from lab.layout import LabError, host_address
@@ -47,7 +50,7 @@ class Case:
     ("other"), or to the floating address ("floating").
     """
 
-    what: str
+    what: str  # the label in the report
     fault: Fault
     role: str
     entry: str
@@ -144,6 +147,7 @@ def _time_replacement(side: FairwaySide, role: str) -> float:
 
 
 def wait_balanced(side: FairwaySide) -> None:
+    """Rebalances the service until every host is ready and runs some of its tasks."""
     wait(lambda: _is_balanced(side), "all hosts are ready and have their tasks", WAIT_SECONDS_MAX, POLL_SECONDS)
 
 
@@ -156,11 +160,16 @@ def _one_run(side: FairwaySide, case: Case) -> float:
     other_host = next(name for name in hosts if name != host)
     side.fairway("raft", "transfer", host if case.role == "leader" else other_host)
     address = {"host": side.lab.address(host), "other": side.lab.address(other_host), "floating": FLOATING}[case.entry]
-    wait(lambda: not _result(_load(side, address, 1.0))["failed"], "no request fails", WAIT_SECONDS_MAX, POLL_SECONDS)
-    with _load(side, address, LOAD_BEFORE_SECONDS + case.seconds_max + 2) as load:
+    wait(
+        lambda: not _load_result(_start_load(side, address, 1.0))["failed"],
+        "no request fails",
+        WAIT_SECONDS_MAX,
+        POLL_SECONDS,
+    )
+    with _start_load(side, address, LOAD_BEFORE_SECONDS + case.seconds_max + 2) as load:
         time.sleep(LOAD_BEFORE_SECONDS)
         with case.fault(side, host):
-            return _result(load)["failing_span_seconds"]
+            return _load_result(load)["failing_span_seconds"]
 
 
 def _is_balanced(side: FairwaySide) -> bool:
@@ -172,11 +181,11 @@ def _is_balanced(side: FairwaySide) -> bool:
         return False
 
 
-def _load(side: FairwaySide, address: str, seconds: float) -> subprocess.Popen[bytes]:
+def _start_load(side: FairwaySide, address: str, seconds: float) -> subprocess.Popen[bytes]:
     options = ["--rate", str(RATE_PER_SECOND), "--seconds", str(seconds), "--timeout", "0.5", "--json"]
     command = [sys.executable, "-m", "lab.load", f"http://{address}:{PORT}/", *options]
     return side.lab.popen("client", command, stdout=subprocess.PIPE, cwd=ROOT)
 
 
-def _result(load: subprocess.Popen[bytes]) -> dict[str, float]:
+def _load_result(load: subprocess.Popen[bytes]) -> dict[str, float]:
     return dict(json.loads(load.communicate(timeout=WAIT_SECONDS_MAX)[0]))

@@ -1,4 +1,7 @@
-"""Compares a call to another region with the bare link, and measures the time to fail over."""
+"""Compares a call to a service in another region (a linked cluster) with a direct call, and times a failover.
+
+A "bar" is a result's target, and a "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from pathlib import Path
 
 from bench.fairway_side import make_lab
 from bench.programs import ROOT, WAIT_SECONDS_MAX, output_of, wait
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row, quotient
 from lab import images
 from lab.cluster import Lab
@@ -136,7 +139,7 @@ def _time_calls_ms(call: Callable[[], str]) -> list[float]:
 def _latencies(namespace: Path, address: str, port: int) -> dict[str, list[float]]:
     new_connection_ms = _time_calls_ms(lambda: _responding_region(namespace, address, port))
     with contextlib.closing(_connect(namespace, address, port)) as connection:
-        connection.sock.settimeout(WAIT_SECONDS_MAX)  # a call on it cannot be tried again
+        connection.sock.settimeout(WAIT_SECONDS_MAX)  # a timeout would leave the connection unusable
         return {"a new": new_connection_ms, "an open": _time_calls_ms(lambda: _get(connection))}
 
 
@@ -168,14 +171,14 @@ def measure(_sides: Sequence[str]) -> Report:
         sites = parse_sites(",".join(f"{region}/{region}=public" for region in HOSTS))
         lab = stack.enter_context(make_lab(len(HOSTS), build=ROOT, sites=sites, delay_ms=DELAY_MS))
         regions = _Regions(lab, Path(stack.enter_context(tempfile.TemporaryDirectory())), stack)
-        bare = _latencies(regions.namespace("eu"), lab.public_address(HOSTS["us"]), TCP_PORT)
+        direct_latencies = _latencies(regions.namespace("eu"), lab.public_address(HOSTS["us"]), TCP_PORT)
         remote_vip = regions.address("api.shop.us")
         for kind, port in (("HTTP", HTTP_PORT), ("TCP", TCP_PORT)):
             for connection_kind, latencies in _latencies(regions.caller, remote_vip, port).items():
                 label = f"{kind}, a call on {connection_kind} connection"
-                ratio = quotient(latencies, bare[connection_kind])
+                ratio = quotient(latencies, direct_latencies[connection_kind])
                 report.rows.append(
-                    Row(label, "ms", latencies, "bare link", bare[connection_kind], "Fairway / bare", ratio)
+                    Row(label, "ms", latencies, "bare link", direct_latencies[connection_kind], "Fairway / bare", ratio)
                 )
         seconds = [_time_failover(regions, regions.address("api.shop")) for _ in range(RUNS)]
         bar = f"under {FAILOVER_S_MAX:g} s in every run"

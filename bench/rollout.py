@@ -1,4 +1,8 @@
-"""Compares a rolling update of ten tasks on one host, two at a time, with Docker Swarm."""
+"""Compares a rolling update of ten tasks on one host, two at a time, with Docker Swarm.
+
+A "round" is a version tag in the tasks' environment. Changing it causes the update.
+A "side" is a system under test, and a "bar" is a result's target.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,7 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from bench.fairway_side import FairwaySide
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.swarm import Swarm
 from bench.table import Report, Row, quotient
 from lab.images import base_root
@@ -19,7 +23,7 @@ REPLICAS = sized(10, 2)
 PARALLELISM = 2
 COMMAND = ["sleep", "1000000"]
 ORDERS = ("start-first", "stop-first")
-COMPARISONS = (  # label, Fairway's update order, Swarm's update order, whether there is a bar
+COMPARISONS = (  # label, Fairway's update order, Swarm's update order, whether the ratio has a target
     ("each in the order it has by itself", "start-first", "stop-first", True),
     ("start-first", "start-first", "start-first", True),
     ("stop-first", "stop-first", "stop-first", False),
@@ -27,7 +31,7 @@ COMPARISONS = (  # label, Fairway's update order, Swarm's update order, whether 
 RUNS = sized(3, 1)
 DONE_SECONDS_MAX = 180.0
 POLL_SECONDS = 0.05
-REST_SECONDS = 6.0  # Swarm watches an update for 5 s after its end, and takes the next only then
+REST_SECONDS = 6.0  # Swarm monitors a finished update for 5 s, and starts the next one only after that
 SWARM_RATIO_MIN = 2.0  # Swarm's time / Fairway's
 
 

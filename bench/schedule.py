@@ -4,9 +4,9 @@ The hosts have three sizes and lie in ten zones. Each service has 50 tasks, with
 services fall into four equal groups: constrained by a label, spread over racks, anti-affine to themselves, and affine
 to another service.
 
-The benchmark times a whole pass over an empty cluster, in CPU time of its one thread: building the columns, and placing
-every task. The peers' figures are those that they published for their own schedulers, on other machines: SwarmKit
-(1,000 nodes) and Nomad (five servers).
+The benchmark times a whole pass over an empty cluster, in CPU time of its one thread: indexing the hosts, and placing
+every task. It is compared with the figures that SwarmKit (1,000 nodes) and Nomad (five servers) published for their own
+schedulers, on other machines. A "bar" is a result's target.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row
 from daemon.leader.orchestration.placement.scheduler import Candidate, Scheduler
 from proto import objects_pb2 as objects
@@ -27,7 +27,7 @@ from proto import objects_pb2 as objects
 GIB = 1 << 30
 SWARMKIT_PER_S = 5_500.0
 NOMAD_PER_S = 3_750.0
-BAR_PER_S = 10_000.0
+BAR_PER_S = 10_000.0  # Fairway's target
 RUNS = sized(3, 1)
 SIZES = sized([(1_000, 10_000), (5_000, 50_000)], [(100, 1_000)])  # hosts and tasks
 TASKS_OF_SERVICE = 50
@@ -45,8 +45,8 @@ class Outcome:
     """Holds the speed and the quality of one pass.
 
     `load` is each host's reserved share of CPU or memory, whichever is higher. `stranded` is the share of free
-    resources on hosts where the other resource has no room for a median task. `zone_gap_max` is the largest difference
-    between two zones' task counts for one service that is not constrained by a label.
+    resources on hosts where the other resource is too scarce for a median task. `zone_gap_max` is the largest
+    difference between two zones' task counts for one service that is not constrained by a label.
     """
 
     seconds: float

@@ -1,7 +1,8 @@
 """Compares one host's container starts per second with bare containerd and runc, and their memory with Docker.
 
-A start counts from the API request until the container is ready and reachable. The sides take turns. "At a time" is how
-many containers the host starts in parallel (Fairway's `parallel_starts_max`), and how many callers the peers have.
+A start counts from the API request until the container is ready and reachable. The systems take turns. "At a time" (or
+"width") is how many containers start in parallel: Fairway's `parallel_starts_max`, or the others' number of callers.
+A "side" is a system under test, and a "bar" is a result's target.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from bench.bare_containerd import BareContainerd
 from bench.calm import wait_quiet
 from bench.fairway_side import FairwaySide
 from bench.process_cost import kernel_mb, pss_mb
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.swarm import IMAGE as DOCKER_IMAGE
 from bench.swarm import Swarm
 from bench.table import Report, Row, quotient
@@ -25,7 +26,7 @@ from lab.images import base_root
 from lab.layout import LabError
 
 AT_A_TIME = (1, 4, 8)
-BAR_AT = 4  # the parallelism at which the results have bars
+BAR_AT = 4  # the parallelism at which the results must meet their targets
 COUNT = sized(40, 2)
 COMMAND = ["sleep", "1000000"]
 RUNS = sized(3, 1)
@@ -63,8 +64,8 @@ def measure(sides: Sequence[str], widths: Sequence[int] = AT_A_TIME) -> Report:
             _wait(side, 0)
             starters["fairway"] = lambda _: _fairway_seconds(side)
         if "containerd" in sides:
-            bare = stack.enter_context(BareContainerd(root))
-            starters["containerd"] = lambda at_a_time: bare.start_seconds(COUNT, COMMAND, at_a_time)
+            bare_containerd = stack.enter_context(BareContainerd(root))
+            starters["containerd"] = lambda at_a_time: bare_containerd.start_seconds(COUNT, COMMAND, at_a_time)
         if "runc" in sides:
             starters["runc"] = lambda at_a_time: runc_limit.start_seconds(root, COUNT, COMMAND, at_a_time)
         for run in range(RUNS):

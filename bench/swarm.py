@@ -1,6 +1,6 @@
 """Runs a single-node Docker Swarm from Debian's docker.io in its own namespaces, without installing it.
 
-The peer gets fair conditions: images are local and no registry is asked (--no-resolve-image, and
+Swarm gets fair conditions: images are local and no registry is queried (--no-resolve-image, and
 DOCKER_SERVICE_PREFER_OFFLINE_IMAGE), tasks have no published ports, and tasks are counted through its API.
 """
 
@@ -38,12 +38,12 @@ class Swarm(Dockerd):
         self.docker("import", str(layer), IMAGE)
 
     def create(self, name: str, count: int, command: list[str], extra_options: Sequence[str] = ()) -> None:
-        """Runs `docker service create` with `extra_options` options, and returns as soon as the service exists."""
+        """Runs `docker service create` with `extra_options`, and returns as soon as the service exists."""
         options = ["--detach", "--no-resolve-image", "--stop-grace-period", "0s", "--replicas", str(count)]
         self.docker("service", "create", "--name", name, *options, *extra_options, IMAGE, *command)
 
     def roll(self, name: str, count: int, command: list[str], round: str, parallelism: int, order: str) -> None:
-        """Creates the service, or updates it, so that its tasks have `round` in their environment."""
+        """Creates or updates the service, so that its tasks have `round` (a version tag) in their environment."""
         update_options = [
             "--detach",
             "--no-resolve-image",

@@ -1,4 +1,7 @@
-"""Formats a benchmark's results as a table or as JSON, and says whether they met their bars (targets)."""
+"""Formats a benchmark's results as a table or as JSON, and reports whether they met their targets ("bars").
+
+A "peer" is a system that Fairway is compared with, and a "side" is either of the two.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Times one tenant's deploy, alone and while another floods the API with calls, deploys and log streams."""
+"""Times one tenant's deploy, alone and while another floods the API with calls, deploys and log streams.
+
+A "side" is a system under test, and a "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from pathlib import Path
 
 from bench.fairway_side import IMAGE, FairwaySide
 from bench.programs import ROOT, output_of
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row, quotient
 from bench.tenants_flood import CHATTY, KINDS
 from lab.host import program_folder
@@ -42,7 +45,7 @@ _WRITES_LINES = "while :; do seq 1 10; sleep 0.1; done"
 
 
 class _Tenants:
-    """Runs two tenants on one host. Their commands come from a client of the lab, each with a token."""
+    """Runs two tenants on one host. Their commands run on a separate client host, with API tokens."""
 
     def __init__(self, side: FairwaySide, folder: Path) -> None:
         self._side = side
@@ -54,24 +57,26 @@ class _Tenants:
             side.fairway("tenant", "create", tenant)
             side.fairway("image", "load", str(image), "--tenant", tenant)
         side.fairway("deploy", self._file(CHATTY, _WRITES_LINES), "--tenant", NOISY)
-        self._calm = self._token("calm", "--role", "deployer", "--tenant", CALM)
+        self._calm_token = self._token("calm", "--role", "deployer", "--tenant", CALM)
 
     def deploy_seconds(self, what: str) -> list[float]:
-        """Times `fairway deploy` of a new app, from its start until it reports success."""
-        found = []
+        """Times `fairway deploy` of a new app, from its start until it reports success. `what` labels the output."""
+        durations_s = []
         fairway = str(program_folder() / "fairway")
         for _ in range(RUNS):
-            began = time.monotonic()
-            output_of(self._command(self._calm, CALM, fairway, "deploy", self._file("shop", "sleep 1000000")), "deploy")
-            found.append(time.monotonic() - began)
-            print(f"{what}: {found[-1]:.2f} s", file=sys.stderr, flush=True)
+            started_s = time.monotonic()
+            output_of(
+                self._command(self._calm_token, CALM, fairway, "deploy", self._file("shop", "sleep 1000000")), "deploy"
+            )
+            durations_s.append(time.monotonic() - started_s)
+            print(f"{what}: {durations_s[-1]:.2f} s", file=sys.stderr, flush=True)
             self._side.fairway("rm", "shop", "--tenant", CALM)
             time.sleep(REST_SECONDS)
-        return found
+        return durations_s
 
     @contextlib.contextmanager
     def flooded(self) -> Iterator[dict[str, float]]:
-        """Floods the API during the block, with a token for each kind. Then fills the yielded dict with their rates."""
+        """Floods the API during the block. Afterwards, the yielded dict has the replies per second by kind of flood."""
         rates: dict[str, float] = {}
         with contextlib.ExitStack() as stack:
             floods = {}
@@ -82,17 +87,17 @@ class _Tenants:
                     subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=ROOT, text=True)
                 )
                 stack.callback(flood.kill)
-            began = time.monotonic()
+            started_s = time.monotonic()
             for kind, flood in floods.items():
                 if flood.stdout is None or not flood.stdout.readline():
                     raise LabError(f"the flood of {kind} got no answer")
             time.sleep(WARM_UP_SECONDS)
             yield rates
             for kind, flood in floods.items():
-                answers = flood.communicate(timeout=FLOOD_END_SECONDS_MAX)[0]
+                reply_count = flood.communicate(timeout=FLOOD_END_SECONDS_MAX)[0]
                 if flood.returncode:
                     raise LabError(f"the flood of {kind} did not work")
-                rates[kind] = int(answers) / (time.monotonic() - began)
+                rates[kind] = int(reply_count) / (time.monotonic() - started_s)
 
     def _token(self, name: str, *options: str) -> str:
         return self._side.fairway("auth", "token", "create", name, *options, "-q").strip()
@@ -111,16 +116,16 @@ def measure(_sides: Sequence[str]) -> Report:
     """Compares the flooded deploy with the same deploy before and after the flood."""
     with FairwaySide(base_root()) as side, tempfile.TemporaryDirectory(prefix="fairway-bench-") as folder:
         tenants = _Tenants(side, Path(folder))
-        alone = tenants.deploy_seconds("alone")
+        alone_s = tenants.deploy_seconds("alone")
         with tenants.flooded() as rates:
-            flooded = tenants.deploy_seconds("flooded")
+            flooded_s = tenants.deploy_seconds("flooded")
         time.sleep(WARM_UP_SECONDS)
-        alone += tenants.deploy_seconds("alone")
+        alone_s += tenants.deploy_seconds("alone")
     report = Report("tenants", f"A deploy of {REPLICAS} tasks while another tenant floods the API, one host")
-    ratio = quotient(flooded, alone)
+    ratio = quotient(flooded_s, alone_s)
     met = ratio is not None and ratio <= RATIO_MAX
     report.rows.append(
-        Row("flooded", "s", flooded, "alone", alone, "flooded / alone", ratio, f"at most {RATIO_MAX:g}", met)
+        Row("flooded", "s", flooded_s, "alone", alone_s, "flooded / alone", ratio, f"at most {RATIO_MAX:g}", met)
     )
     report.notes.append("Answers a second to the flood: " + ", ".join(f"{kind} {rates[kind]:.1f}" for kind in rates))
     report.notes.append("Threads of the flood: " + ", ".join(f"{kind} {count}" for kind, (_, count) in KINDS.items()))

@@ -20,12 +20,13 @@ from connection.failure import CommandFailed
 from proto import control_pb2 as control
 
 FIRST_ANSWER_SECONDS_MAX = 120.0
-REPLICAS = 2  # of each app that is deployed over and over
+REPLICAS = 2  # the replica count of each app that `deploys` redeploys in a loop
 CHATTY = "chatty"  # the app whose logs are followed
 
 
 def calls(cluster: Cluster, _number: int) -> Iterator[object]:
     while True:
+        # `ask` returns a gRPC stub. Its argument names the operation in error messages.
         yield cluster.ask("list").ListTasks(control.ListTasksRequest(all=True))
 
 
@@ -47,7 +48,7 @@ def logs(cluster: Cluster, _number: int) -> Iterator[object]:
     return cluster.stream("logs", lambda stub: stub.Logs(request))
 
 
-# Each kind has its number of threads, which call again as soon as they have an answer.
+# Maps each kind of flood to its generator and its number of threads. A thread calls again as soon as it has a reply.
 KINDS: dict[str, tuple[Callable[[Cluster, int], Iterator[object]], int]] = {
     "calls": (calls, 32),
     "deploys": (deploys, 4),
@@ -57,7 +58,7 @@ KINDS: dict[str, tuple[Callable[[Cluster, int], Iterator[object]], int]] = {
 
 def main(kind: str) -> None:
     cluster = connect(argparse.Namespace(context=None, socket=None))
-    answers = itertools.count()
+    reply_counter = itertools.count()
     cluster.read("connect").ListApps(control.ListAppsRequest())
     work, threads = KINDS[kind]
     answered = threading.Event()
@@ -66,7 +67,7 @@ def main(kind: str) -> None:
         while True:
             with contextlib.suppress(CommandFailed):
                 for _ in work(cluster, number):
-                    next(answers)
+                    next(reply_counter)
                     answered.set()
 
     for number in range(threads):
@@ -75,8 +76,8 @@ def main(kind: str) -> None:
         os._exit(1)
     print(flush=True)
     sys.stdin.read()
-    print(next(answers), flush=True)
-    os._exit(0)  # its threads are in the middle of calls
+    print(next(reply_counter), flush=True)
+    os._exit(0)  # skips the interpreter's shutdown, since the threads are still in the middle of calls
 
 
 if __name__ == "__main__":

@@ -1,4 +1,7 @@
-"""Measures how long a change to one of many routes takes to reach every host."""
+"""Measures how long a change to one of many routes takes to reach every host.
+
+A "side" is a system under test, and a "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 
@@ -12,12 +15,12 @@ import grpc
 from bench.fairway_side import FairwaySide
 from bench.ingress.load import LoadTarget
 from bench.programs import WAIT_SECONDS_MAX, wait
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from lab.layout import LabError
 from proto import control_pb2, control_pb2_grpc
 
 ROUTES = sized(200, 5)
-SECONDS_MAX = 60.0  # for all changes; the report says how many were made
+SECONDS_MAX = 60.0  # time limit for all changes together; the report shows how many were made
 POLL_SECONDS = 0.005
 _HEADER = "x-change"
 
@@ -25,9 +28,10 @@ _HEADER = "x-change"
 def change_times(
     side: FairwaySide, app: control_pb2.AppSpec, hosts: Sequence[LoadTarget], count: int
 ) -> dict[str, list[float]]:
-    """Returns the milliseconds until the last host serves each change, from the "commit" and from the "call".
+    """Returns the milliseconds until the last host serves each change, under the keys "commit" and "call".
 
-    The call counts from its start. The commit counts from the leader's proposal, so it includes replication.
+    "call" is measured from the start of the API call. "commit" is measured from the leader's Raft proposal, so it
+    includes replication.
     """
     routes = app.services["near"].http.routes
     while len(routes) < ROUTES:
@@ -49,20 +53,20 @@ def change_times(
             except grpc.RpcError as error:
                 raise LabError(f"change {number} failed: {error}") from error
             # Polling during the call would take CPU from the leader.
-            futures = [threads.submit(_seen_at, target, route.hosts[0], str(number)) for target in hosts]
-            seen_s = max(future.result() for future in futures)
+            futures = [threads.submit(_wait_for_change, target, route.hosts[0], str(number)) for target in hosts]
+            served_s = max(future.result() for future in futures)
             proposed_s = reply.app.meta.updated_unix_ms / 1000
-            if not called_s - 0.001 <= proposed_s <= seen_s:
+            if not called_s - 0.001 <= proposed_s <= served_s:
                 raise LabError(f"change {number} has a time outside its call; was the clock set?")
             if number:  # the first one adds the routes
-                delays_ms["commit"].append((seen_s - proposed_s) * 1000)
-                delays_ms["call"].append((seen_s - called_s) * 1000)
+                delays_ms["commit"].append((served_s - proposed_s) * 1000)
+                delays_ms["call"].append((served_s - called_s) * 1000)
                 if time.monotonic() > deadline:
                     break
     return delays_ms
 
 
-def _seen_at(target: LoadTarget, host: str, value: str) -> float:
+def _wait_for_change(target: LoadTarget, host: str, value: str) -> float:
     """Polls a host until its response has the new header value, and returns that time."""
     with closing(target.connect(host)) as connection:
 

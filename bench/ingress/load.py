@@ -1,4 +1,4 @@
-"""Loads one path to the backend with h2load, and measures and profiles the proxies on it."""
+"""Sends HTTP load to a backend with h2load, and measures and profiles the proxies in between."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from pathlib import Path
 from bench.ingress.peers import HOST_NAME, SECURE_NAME, from_debian
 from bench.process_cost import pss_mb, user_and_kernel_seconds
 from bench.programs import WAIT_SECONDS_MAX, output_of
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from lab.layout import LabError
 from net.netlink.namespaces import within_namespace
 
@@ -41,7 +41,7 @@ class LoadTarget:
 
     def connect(self, host: str = HOST_NAME) -> http.client.HTTPConnection:
         connection = http.client.HTTPConnection(host)
-        connection.auto_open = 0  # it would look up the name, outside the lab
+        connection.auto_open = 0  # an automatic reconnect would resolve the name outside the client's namespace
         connection.sock = within_namespace(
             self.network, lambda: socket.create_connection((self.address, self.port), WAIT_SECONDS_MAX)
         )
@@ -66,7 +66,8 @@ class LoadTarget:
         concurrency = ["--h1", f"-c{AT_ONCE}"]
         if self.protocol == HTTP2:
             concurrency = ["--npn-list=h2", f"-c{HTTP2_CONNECTIONS}", f"-m{AT_ONCE // HTTP2_CONNECTIONS}"]
-        limit = sized(f"-D{seconds * 1000:.0f}ms", f"-n{AT_ONCE}")  # a busy machine may answer nothing in that time
+        # A smoke test sends a fixed number of requests, since a busy machine may complete none within `seconds`.
+        limit = sized(f"-D{seconds * 1000:.0f}ms", f"-n{AT_ONCE}")
         options = [*concurrency, limit, f"--connect-to={self.address}:{self.port}", *extra_options]
         prefix = ["nsenter", f"--net={self.network}", "taskset", "-c", cores]
         url = f"http://{HOST_NAME}/" if self.protocol == PLAIN else f"https://{SECURE_NAME}/"
@@ -74,7 +75,7 @@ class LoadTarget:
 
 
 def figures(name: str, target: LoadTarget, seconds: float, cores: str) -> dict[str, float]:
-    """Runs the load, and returns its figures. Raises LabError if a request fails, since fast errors would look good."""
+    """Runs the load, and returns its figures. Raises LabError if a request fails, as errors inflate the rate."""
     with tempfile.NamedTemporaryFile("r") as log:
         cpu_before = user_and_kernel_seconds(target.pids)
         output = output_of(target.load(seconds, cores, f"--log-file={log.name}"), f"h2load through {name}")

@@ -1,4 +1,9 @@
-"""Compares proxies in short turns, on a lab of three hosts. All run in host-1's network, with the same backend."""
+"""Compares Fairway's ingress proxy with other proxies (the "peers") in short alternating runs, on three hosts.
+
+All proxies run in host-1's network, with the same backend. A peer whose name ends in "+" has metrics, retries and
+timeouts turned on, as every Fairway route has.
+A "side" is a system under test, a "bar" is a result's target, and a "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +34,7 @@ from bench.ingress.peers import (
 from bench.ingress.upload import ROUND_TRIP_MS, UPLOAD_BYTES, upload_rates
 from bench.process_cost import programs_beside
 from bench.programs import running, wait
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row
 from cli.compose.project import parse
 from lab import conda_programs
@@ -64,7 +69,7 @@ def measure(sides: Sequence[str]) -> Report:
     report = Report("ingress", f"{AT_ONCE} requests at once on open connections, 1 KiB from nginx")
     peers = [name for name in NAMES if name.rstrip("+") in sides]
     if "traefik" in peers:
-        conda_programs.program("traefik")  # before the lab, since it may be missing
+        conda_programs.program("traefik")  # fails early if Traefik is not available
     PROFILES.mkdir(parents=True, exist_ok=True)
     with (
         FairwaySide(backend_image(), host_count=3) as side,
@@ -210,9 +215,9 @@ def _upload_row(rates: Mapping[str, list[float]]) -> Row:
 def _row(
     label: str, unit: str, fairway_values: list[float], peer: str, peer_values: list[float], ratio_min: float
 ) -> Row:
-    """Returns a row, which has no bar if `ratio_min` is 0.
+    """Returns a row, which has no target if `ratio_min` is 0.
 
-    Each turn is compared with the peer's adjacent turn, because the machine's speed drifts.
+    Each run is compared with the peer's adjacent run, because the machine's speed drifts.
     """
     ratios = [
         fairway_value / peer_value

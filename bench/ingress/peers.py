@@ -1,8 +1,8 @@
-"""Configures other proxies to do the job of one route, each with one thread. Nothing is installed.
+"""Configures the proxies that Fairway is compared with (the "peers") to act like one Fairway route.
 
-Each matches the host name, describes the client to the backend in four headers, keeps connections open, and logs
-nothing. A route also counts and times requests, retries failed connections, and has timeouts. Envoy, Traefik and Caddy
-run both without these features and with them (+). The bare Envoy only forwards, which shows what Envoy costs without
+Each runs with one thread and without being installed. It matches the host name, sets four forwarding headers, keeps
+connections open, and logs nothing. A Fairway route also has metrics, retries and timeouts. Envoy, Traefik and Caddy run
+both without these features and with them (+). The bare Envoy only forwards, which shows what Envoy costs without
 Fairway's configuration.
 """
 
@@ -48,7 +48,7 @@ http {
     %s
 }
 """
-# nginx reads a request's body before it answers only when it proxies.
+# The upload location proxies to this same server, because only then does nginx read the whole body before it responds.
 _SITE = f"""server {{
     listen {BACKEND_PORT};
     location / {{ return 200 {"x" * 1024}; }}

@@ -1,6 +1,8 @@
 """Measures what collecting, recording and serving the usage of 50 tasks costs, against Debian's node exporter.
 
-Two hosts run the same tasks at the same time, one without the metrics and history loops. The cost is the difference.
+Two hosts run the same tasks at the same time. One runs a "bare" build, without the background loops that collect
+metrics and record their history. The cost is the difference between the hosts.
+A "side" is a system under test, a "bar" is a result's target, and a "lab" is a test cluster on this machine.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from bench.fairway_side import FairwaySide
 from bench.idle import APP, TASK_COUNT, wait_running
 from bench.process_cost import cpu_percent, programs_beside
 from bench.programs import ROOT, wait
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row, quotient
 from lab.debian_packages import unpack_packages
 from lab.images import base_root
@@ -68,7 +70,7 @@ def measure() -> Report:
             wait_running(side)
             _restart(side, build)  # restarts both, so that their heaps are comparable
         pids = [side.lab.process_ids(HOST)["fairwayd"] for side in sides]
-        query = stack.enter_context(_scraped(with_collection, folder))
+        query = stack.enter_context(_run_prometheus(with_collection, folder))
         time.sleep(SETTLE_SECONDS)
         pids += programs_beside(pids[0], "prometheus-node")
         cpu, bare_cpu, peer_cpu = cpu_percent([[pid] for pid in pids], WATCH_SECONDS)
@@ -134,7 +136,7 @@ def _bare_build(build: Path) -> Path:
 
 
 @contextlib.contextmanager
-def _scraped(side: FairwaySide, folder: Path) -> Iterator[list[str]]:
+def _run_prometheus(side: FairwaySide, folder: Path) -> Iterator[list[str]]:
     """Runs Prometheus and the node exporter on the host, and yields the command for a query."""
     programs = (
         unpack_packages("prometheus", ["prometheus", "prometheus-node-exporter"], with_libraries=False) / "usr/bin"

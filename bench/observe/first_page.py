@@ -1,4 +1,7 @@
-"""Measures a large cluster's first page in Chromium, through `fairway ui`, against listing all tasks."""
+"""Measures how fast Chromium loads the web UI's start page for a large cluster, against listing all tasks by gRPC.
+
+The "gateway" is the `fairway ui` process, which serves the page and prints links to it.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from typing import Any
 import grpc
 
 from bench.observe.large_cluster import HOSTS, SOCKET, TASKS
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row
 from proto.control_pb2 import ListTasksRequest
 from proto.control_pb2_grpc import ControlStub
@@ -36,10 +39,10 @@ def measure() -> Report:
         daemon.stdout.readline()
         fairway = str(Path(sys.executable).with_name("fairway"))
         gateway = stack.enter_context(_running(fairway, "ui", "--no-browser", "--socket", socket))
-        seconds, kilobytes = zip(*_loads(gateway), strict=True)
+        seconds, kilobytes = zip(*_measure_loads(gateway), strict=True)
         peer_seconds, peer_kilobytes = zip(*(_list_all_tasks(socket) for _ in range(RUNS)), strict=True)
         daemon.terminate()
-        unserved = sorted(set(daemon.stdout.read().splitlines()))
+        unserved_calls = sorted(set(daemon.stdout.read().splitlines()))
     rows = [
         _row("first page shown", "s", seconds, peer_seconds, SECONDS_MAX),
         _row("first page, files included", "kB", kilobytes, peer_kilobytes, KILOBYTES_MAX),
@@ -48,12 +51,12 @@ def measure() -> Report:
         "Made-up state behind the real handlers and gateway; a browser with an empty cache for each load.",
         f"The first load, before which the voter has counted nothing, took {seconds[0]:.2f} s.",
     ]
-    return Report("page", f"First page of {HOSTS:,} hosts and {TASKS:,} tasks", rows, notes + unserved)
+    return Report("page", f"First page of {HOSTS:,} hosts and {TASKS:,} tasks", rows, notes + unserved_calls)
 
 
-def _row(label: str, unit: str, page_values: tuple[float, ...], peer_values: tuple[float, ...], bar: float) -> Row:
+def _row(label: str, unit: str, page_values: tuple[float, ...], peer_values: tuple[float, ...], limit: float) -> Row:
     ratio = statistics.median(peer_values) / statistics.median(page_values)
-    met = max(page_values) < bar
+    met = max(page_values) < limit
     return Row(
         label,
         unit,
@@ -62,7 +65,7 @@ def _row(label: str, unit: str, page_values: tuple[float, ...], peer_values: tup
         list(peer_values),
         "ListTasks / page",
         ratio,
-        f"under {bar:g} {unit}",
+        f"under {limit:g} {unit}",
         met,
     )
 
@@ -76,7 +79,7 @@ def _running(*command: str) -> Iterator[Any]:
             process.terminate()
 
 
-def _loads(gateway: Any) -> Iterator[tuple[float, float]]:
+def _measure_loads(gateway: Any) -> Iterator[tuple[float, float]]:
     from playwright.sync_api import sync_playwright
 
     with sync_playwright() as playwright:

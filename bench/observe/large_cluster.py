@@ -179,7 +179,7 @@ async def _serve(folder: Path) -> None:
             nursery.start_soon(loop)
         gc.freeze()  # as the daemon does
         task_ids = await _populate(store)
-        await archive.gaps()  # waits for the file
+        await archive.gaps()  # called only to wait until the archive has loaded its file
         handler = service_handler(CONTROL, _handlers(store, archive, audit), grpc_trio.Portal(nursery))
         async with unix_server(folder / SOCKET, Gate(lambda: AccessContext(None, lambda _: None)), [handler], []):
             print("ready", flush=True)

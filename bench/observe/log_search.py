@@ -1,6 +1,7 @@
 """Compares `fairway logs --grep` on 1 GB of logs on three hosts with `grep` on the same files.
 
 The logs are written as the rotated files of six running tasks, and both sides read them from the page cache.
+A "side" is a system under test, a "bar" is a result's target, and a "lab" is a test cluster on this machine.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from pathlib import Path
 
 from bench.fairway_side import make_lab
 from bench.logs import fairway
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row, quotient
 from lab import images
 from lab.cluster import Lab

@@ -1,1 +1,1 @@
-"""Compares consensus with etcd: latency, throughput, failover, memory and start of three members on one machine."""
+"""Compares Fairway's Raft store with etcd: latency, throughput, failover, memory and startup of three local members."""

@@ -1,4 +1,4 @@
-"""Runs three members from Debian's etcd-server package on loopback, without installing it."""
+"""Runs a three-member etcd cluster on loopback for the Raft benchmark, from Debian's package without installing it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from lab.layout import LabError
 READY_SECONDS_MAX = 30.0
 WRITE_SECONDS_MAX = 15.0
 POLL_SECONDS = 0.02
-HEARTBEAT_MS = 100  # etcd's defaults, which are also ours
+HEARTBEAT_MS = 100  # etcd's defaults, which are also Fairway's
 ELECTION_MS = 1000
 
 

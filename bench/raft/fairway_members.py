@@ -1,4 +1,4 @@
-"""Runs three of Fairway's members as processes, each with a folder on disk, over mutual TLS on loopback."""
+"""Runs three members of Fairway's Raft as processes, each with a folder on disk, over mutual TLS on loopback."""
 
 from __future__ import annotations
 
@@ -71,6 +71,7 @@ class MemberProcess:
         return answer
 
     def ask(self, command: str, **arguments: Any) -> dict[str, Any]:
+        """Sends a command, and returns its result."""
         self.tell(command, **arguments)
         return self.answer()
 
@@ -89,7 +90,7 @@ class FairwayMembers:
     name = "fairway"
 
     def __init__(self, folder_above: Path, **timing_ms: int) -> None:
-        """Chooses the folder and the ports. `timing_ms` sets fields of RaftSettings."""
+        """Creates a data folder in `folder_above`, and chooses ports. `timing_ms` sets fields of RaftSettings."""
         self._timing_ms = timing_ms
         self._folder = Path(tempfile.mkdtemp(prefix="fairway-members-", dir=folder_above))
         self._ports = dict(zip(NAMES, free_ports(len(NAMES)), strict=True))

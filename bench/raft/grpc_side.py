@@ -1,7 +1,8 @@
-"""Writes through the public gRPC API of a lab of three hosts: configs, and deploys of apps with many services.
+"""Measures write throughput through the gRPC API of three hosts, by creating configs and deploying large apps.
 
 A deploy is one call and one transaction. It writes the app and its services, each with a 200-byte value in its
 environment. The services have no replicas, so only the cluster's state changes.
+A "lab" is a test cluster on this machine.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ class GrpcSide:
     """Runs a lab, and calls its leader over the Unix socket. Leaving the `with` block removes it."""
 
     def __init__(self) -> None:
-        self._side = FairwaySide(base_root(), 3)  # with the image, or the leader would look for it in a registry
+        self._side = FairwaySide(base_root(), 3)  # preloads the image, so that the leader queries no registry
 
     def __enter__(self) -> GrpcSide:
         self._lab = self._side.__enter__().lab
@@ -92,7 +93,7 @@ def _deploy(stub: Any, services: int) -> Callable[[int, int], Awaitable[Any]]:
 
 
 async def _create_config(stub: Any) -> Callable[[int, int], Awaitable[Any]]:
-    tenant = f"bench-{secrets.token_hex(4)}"  # a new one for each window, since a tenant's configs are limited
+    tenant = f"bench-{secrets.token_hex(4)}"  # each run needs a new tenant, since configs are limited per tenant
     await stub.SetQuota(control.SetQuotaRequest(tenant=tenant, quota=objects.Quota(tasks=1)), timeout=CALL_SECONDS_MAX)
 
     async def send(number: int, count: int) -> None:

@@ -1,4 +1,4 @@
-"""Measures both sides in the same way: how many operations end in a window, and how long each takes."""
+"""Records throughput and latency over a time window, in the same way for Fairway's Raft store and for etcd."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ WARM_UP_SHARE = 0.2  # the first part of the window, whose operations are not re
 class Measurement:
     """Records the operations of any number of clients over `seconds`, of which the first part is a warm-up.
 
-    The window is extended until one operation has been recorded, so that a slow side has a rate too.
+    The window is extended until one operation has been recorded, so that a slow system has a rate too.
     """
 
     def __init__(self, seconds: float, operations_each: int = 1) -> None:
@@ -38,11 +38,11 @@ class Measurement:
 
     def result(self) -> dict[str, Any]:
         """Returns the fields of a `Load`, ready for JSON."""
-        ordered = sorted(self._latencies)
+        sorted_latencies = sorted(self._latencies)
         return {
             "per_second": self._operations_each * len(self._latencies) / (self._window_end - self._warm_up_end),
-            "p50_ms": statistics.median(ordered) * 1000,
-            "p99_ms": ordered[min(int(len(ordered) * 0.99), len(ordered) - 1)] * 1000,
+            "p50_ms": statistics.median(sorted_latencies) * 1000,
+            "p99_ms": sorted_latencies[min(int(len(sorted_latencies) * 0.99), len(sorted_latencies) - 1)] * 1000,
         }
 
 

@@ -1,4 +1,7 @@
-"""Runs `./run bench raft`, which alternates between Fairway's consensus and etcd, each with three local members."""
+"""Runs `./run bench raft`, which alternates between Fairway's consensus and etcd, each with three local members.
+
+A "side" is a system under test, a "bar" is a result's target, and a "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from bench.raft.etcd import EtcdMembers
 from bench.raft.fairway_members import NAMES, FairwayMembers
 from bench.raft.grpc_side import SERVICES, GrpcSide
 from bench.raft.load import VALUE_BYTES, Load
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row, quotient
 
 FOLDER = Path("/var/tmp")  # a real disk, whereas /tmp may be in memory
@@ -50,11 +53,11 @@ class Results:
     fresh_mb: list[float] = field(default_factory=list)  # each member's memory without objects
     full_mb: list[float] = field(default_factory=list)  # each member's memory with OBJECTS objects
     idle_percent: list[float] = field(default_factory=list)
-    elections: list[int] = field(default_factory=list)  # terms passed while the main thread was busy
+    elections: list[int] = field(default_factory=list)  # how far the Raft term rose while the main thread was busy
 
 
 def measure(sides: Sequence[str], *, brief: bool = False) -> Report:
-    """Measures the named sides ("fairway", "etcd"). `brief` measures only what has a bar, in fewer rounds."""
+    """Measures the named sides ("fairway", "etcd"). `brief` measures only what has a target, in fewer rounds."""
     rounds = BRIEF_ROUNDS if brief else ROUNDS
     loads = [load for load in LOADS if load[0] == "write" or not brief]
     results = {"fairway": Results(), "etcd": Results()}
@@ -112,7 +115,7 @@ def _alternate(
     clients: int,
     count: int,
 ) -> float:
-    """Alternates one load between the sides, keeps the calmest rounds, and returns other processes' CPU share."""
+    """Runs one load on each side in turn. Stores the least disturbed rounds, and returns other processes' CPU share."""
 
     def one_round() -> list[Load]:
         return [_load(member, operation, clients) for member in members]

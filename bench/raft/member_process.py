@@ -1,9 +1,9 @@
-"""Runs one member in its own process, and takes commands as JSON lines on standard input.
+"""Runs one Raft member in its own process, and takes commands as JSON lines on standard input.
 
     python -m bench.raft.member_process '{"folder": ..., "node_id": ..., "peers": {...}, "bootstrap": true}'
 
-Each line is {"do": NAME, ...}, and gets a one-line answer. Clients are tasks of this process's main loop, so they use
-the proposal interface as fairwayd's own parts do.
+Each line is {"do": NAME, ...}, and gets a one-line answer. The clients are trio tasks in this process, so they call
+`Member.propose` directly, as fairwayd's own components do.
 """
 
 from __future__ import annotations
@@ -112,7 +112,7 @@ class Process:
         return {"at": None}
 
     async def walk(self) -> dict[str, Any]:
-        """Reads every object, as a planner would."""
+        """Reads every object, as the leader's scheduler would."""
         return {"objects": len(list(self.member.store.table(objects.JoinToken)))}
 
     async def burn(self, seconds: float) -> dict[str, Any]:

@@ -1,1 +1,1 @@
-"""Measures what a change costs the leader, by the size of the cluster."""
+"""Measures the leader's CPU time for changes such as a deploy or a join, in clusters of different sizes."""

@@ -1,4 +1,8 @@
-"""Runs the measured cluster: three real voters and a real worker, all cordoned, and simulated hosts."""
+"""Runs the scale benchmark's cluster: three real voters and a real worker, all cordoned, and simulated hosts.
+
+The "fleet" is the process that simulates the hosts. A host is "in session" while it is connected to the leader.
+A "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +72,7 @@ class Cluster:
         self._token = self.control().CreateToken(request, timeout=CALL_SECONDS_MAX).text
 
     def leader(self, without: str = "") -> str:
-        """Returns the leader according to the first voter that knows one, or "". It does not ask `without`."""
+        """Returns the leader according to the first voter that knows one, or "". It skips the voter `without`."""
         for voter in VOTERS:
             with contextlib.suppress(grpc.RpcError):
                 if voter != without and (leader_id := self._status(voter).leader_id):
@@ -122,16 +126,16 @@ class Cluster:
             time.sleep(QUIET_SECONDS)
 
     def settle(self, also: Callable[[Counters], bool] = lambda _: True, wholly: bool = True) -> None:
-        """Waits until all hosts are in session, all tasks are ready, and no host has had a change for a moment.
+        """Waits until all hosts are in session, all tasks are ready, and no host has received a change recently.
 
-        `also` is a further condition. With `wholly`, the quiet period is long enough that the leader cannot still be
-        delaying a change.
+        `also` is a further condition. The leader of a large cluster delays changes to send them in batches. With
+        `wholly`, the time without changes must exceed that delay.
         """
-        hold_s = hold_s_for(self.fleet()["hosts"]) + QUIET_SECONDS if wholly else 0
+        batch_delay_s = hold_s_for(self.fleet()["hosts"]) + QUIET_SECONDS if wholly else 0
         self.wait(
             lambda counters: (
                 (counters["connected"], counters["ready"]) == (counters["hosts"], self.tasks)
-                and counters["quiet_s"] >= QUIET_SECONDS + hold_s
+                and counters["quiet_s"] >= QUIET_SECONDS + batch_delay_s
                 and also(counters)
             )
         )
@@ -173,7 +177,7 @@ def running_cluster(profiled: bool) -> Iterator[Cluster]:
         for host in lab.hosts():
             cordon = control.UpdateNodeRequest(node=host, availability=objects.AVAILABILITY_CORDONED)
             if host == WORKER:
-                cordon.set_labels["endpoints"] = "all"
+                cordon.set_labels["endpoints"] = "all"  # the leader sends it every task's endpoint
             cluster.control().UpdateNode(cordon, timeout=CALL_SECONDS_MAX)
         _load_image(lab)
         yield cluster

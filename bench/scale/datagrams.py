@@ -1,4 +1,4 @@
-"""Provides the UDP sockets that all simulated hosts share, to send heartbeat datagrams and to answer probes."""
+"""Provides the UDP sockets that all simulated hosts share, to send heartbeats and answer reachability probes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ VXLAN_PORT = 4789
 _IP_PKTINFO = 8
 _SO_RCVBUFFORCE = 33
 _RECEIVE_BUFFER_BYTES = 8 << 20
-_DATAGRAMS_A_WAKE_MAX = 256
+_DATAGRAMS_PER_WAKEUP_MAX = 256
 
 Peer = tuple[str, int]
 
@@ -88,7 +88,7 @@ def _listen(port: int, on_datagram: Callable[[bytes, bytes, Peer], None]) -> soc
 
     def read() -> None:
         with contextlib.suppress(OSError):
-            for _ in range(_DATAGRAMS_A_WAKE_MAX):
+            for _ in range(_DATAGRAMS_PER_WAKEUP_MAX):
                 data, ancillary, _, peer = sock.recvmsg(2048, 64)
                 on_datagram(data, ancillary[0][2][8:12], peer)
 

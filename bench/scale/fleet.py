@@ -1,12 +1,15 @@
-"""Simulates many workers in one process, in the network of a lab's client: `python -m bench.scale.fleet`.
+"""Simulates many workers in one process: `python -m bench.scale.fleet`.
 
-It reads one command a line, as a JSON list, and answers each with its counters:
+It runs in the network namespace of a lab's client. A worker's "session" is its connection to the leader. The process
+reads one command per line, as a JSON list, and answers each with its counters:
 
     ["join", N, VOTER, TOKEN]   N more hosts join, and then open their sessions
     ["lose", N]                 N hosts lose power
     ["hang_up"]                 all hosts end their sessions at once, and open new ones
     ["crash", APP]              a running task exits with 1; without APP, one of any app
     ["count"]                   only the counters
+
+A "lab" is a test cluster on this machine.
 """
 
 from __future__ import annotations
@@ -59,7 +62,7 @@ class _LabMachine:
 
 
 class Fleet:
-    """Runs the hosts. `new_machine` gets a new host's number, and `cut_off` the addresses of hosts that lose power."""
+    """Runs the hosts. `new_machine(number)` creates a host's network access, and `cut_off(addresses)` blocks it."""
 
     def __init__(
         self, nursery: trio.Nursery, new_machine: Callable[[int], Machine], cut_off: Callable[[list[str]], None]
@@ -77,11 +80,11 @@ class Fleet:
         self._created_count += count
         self._shared.host_count = self._created_count
         new_hosts = [Host(f"simulated-{number}", self._new_machine(number), self._shared) for number in numbers]
-        unjoined = iter(new_hosts)
+        unjoined_hosts = iter(new_hosts)
         started_s = trio.current_time()
 
         async def join_in_turn() -> None:
-            for host in unjoined:
+            for host in unjoined_hosts:
                 await _join(host, voter, token)
 
         async with trio.open_nursery() as nursery:
@@ -89,19 +92,19 @@ class Fleet:
                 nursery.start_soon(join_in_turn)
         if count > 1:
             print(f"{count} hosts joined in {trio.current_time() - started_s:.0f} s", file=sys.stderr)
-        # Sessions open only after all joins, since every host in session would be told of each further join.
-        opening: list[Host] = []
+        # Sessions open only after all joins, since the leader would notify every connected host of each join.
+        connecting: list[Host] = []
         for host in new_hosts:
-            while len(opening := [other for other in opening if not other.connection.connected]) >= OPENING_MAX:  # noqa: ASYNC110
+            while len(connecting := [other for other in connecting if not other.connection.connected]) >= OPENING_MAX:  # noqa: ASYNC110
                 await trio.sleep(0.01)
-            opening.append(host)
+            connecting.append(host)
             self._hosts.append(host)
             self._nursery.start_soon(host.run)
 
     async def lose(self, count: int) -> None:
-        lost = self._random.sample(self._hosts, count)
-        self._cut_off([host.address() for host in lost])
-        for host in lost:
+        lost_hosts = self._random.sample(self._hosts, count)
+        self._cut_off([host.address() for host in lost_hosts])
+        for host in lost_hosts:
             self._shared.counts["tasks_lost"] += len(host.ready)
             host.power.cancel()
             self._hosts.remove(host)
@@ -157,7 +160,7 @@ async def _serve() -> None:
     async with trio.open_nursery() as nursery, trio.lowlevel.FdStream(os.dup(0)) as commands:
         datagrams = Datagrams()
         fleet = Fleet(nursery, lambda number: _LabMachine(str(ADDRESSES[number]), datagrams), _cut_off)
-        async for line in commands:  # the next one is sent only after the answer
+        async for line in commands:  # each read is one command, since the caller waits for the answer
             name, *arguments = json.loads(line)
             await getattr(fleet, name)(*arguments)
             print(json.dumps(fleet.counters()), flush=True)
@@ -171,7 +174,7 @@ def main() -> None:
     _ip([f"route replace local {ADDRESSES} dev lo"])
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    gc.set_threshold(50_000, 50, 1_000)  # a full collection would stop all hosts at once
+    gc.set_threshold(50_000, 50, 1_000)  # a full garbage collection would pause all hosts at once
     spread_ticks()
     grpc_trio.run(_serve)
 

@@ -1,6 +1,8 @@
 """Simulates a worker without containers or a network.
 
-Its join, session, heartbeats and reports use the daemon's code.
+Its join, heartbeats and session use the daemon's code. The session is a gRPC stream on which the leader sends
+"instructions" (mainly changes to the host's desired state), and the host sends status "reports".
+A "lab" is a test cluster on this machine.
 """
 
 from __future__ import annotations
@@ -59,7 +61,7 @@ class Shared:
     """Holds the state that all hosts of the process share."""
 
     counts: Counter[str] = field(default_factory=Counter)
-    changed_s: float = 0.0  # when a host was last told of a change, on trio's clock
+    changed_s: float = 0.0  # when a host last received a change, on trio's clock
     host_count: int = 0
 
 
@@ -100,15 +102,17 @@ class Host:
         self._machine = machine
         self._address = machine.address
         self._shared = shared
-        self.power = trio.CancelScope()
+        self.power = trio.CancelScope()  # cancelling it simulates a power cut
         self.ready: dict[str, str] = {}  # task id -> app
         self._apps: dict[str, str] = {}  # task id -> app, including tasks that are not ready
         self._key = keys.new_private_key()
         self._reports = Reports()
         self._statuses: dict[str, objects.TaskStatus] = {}
-        self._stopping: dict[str, tuple[str, int]] = {}  # task id -> its service, and the revision of its withdrawal
+        # Task id -> its service, and the state revision that removed ("withdrew") it from the load balancers.
+        # The task exits once the leader reports that all hosts have applied that revision.
+        self._stopping: dict[str, tuple[str, int]] = {}
         self._images: set[str] = set()
-        self._digests: dict[str, int] = {}
+        self._digests: dict[str, int] = {}  # a hash of each part of the state that the leader has sent
         self._description = objects.NodeDescription(
             hostname=name,
             operating_system="Debian GNU/Linux 12 (bookworm)",
@@ -157,7 +161,7 @@ class Host:
             trio.sleep_forever,
             heartbeat_ms,
             SILENCE_HEARTBEATS_MAX * heartbeat_ms,
-            lambda: self._shared.host_count if self._digests else 0,  # a host learns it with its first state
+            lambda: self._shared.host_count if self._digests else 0,  # unknown until the first state arrives
         )
 
     async def run(self) -> None:
@@ -228,10 +232,10 @@ class Host:
         self._shared.counts["complete_states"] += state.complete and not state.resumed
         follow_digests(self._digests, state)
         tasks = [item.task for item in state.put if item.HasField("task")]
-        removed = {key.removeprefix("task/") for key in state.removed_keys}
+        removed_task_ids = {key.removeprefix("task/") for key in state.removed_keys}
         if state.complete:
-            removed = self._statuses.keys() - {task.meta.id for task in tasks}
-        for task_id in removed & self._statuses.keys():
+            removed_task_ids = self._statuses.keys() - {task.meta.id for task in tasks}
+        for task_id in removed_task_ids & self._statuses.keys():
             self._set_task_state(task_id, objects.TASK_STATE_EXITED)
             del self._statuses[task_id], self._apps[task_id]
             self._reports.forget_task(task_id)

@@ -1,7 +1,8 @@
-"""Decodes only the tasks and images among an instruction's items, which is all that a host without a network needs.
+"""Decodes the leader's message to a host (`HostInstruction`) cheaply, for the simulated hosts of the scale benchmark.
 
-Thousands of hosts in one process cannot each decode every node and endpoint. So the repeated field of items is declared
-as a single message. Protobuf's parser then merges the items, and Python never sees the others.
+They need only the tasks and images among its items, and thousands of hosts in one process cannot each decode every node
+and endpoint. So a private schema declares the repeated field of items as a single message. Protobuf's parser then
+merges all items into that one, and Python reads only its tasks and images.
 """
 
 from __future__ import annotations

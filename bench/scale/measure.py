@@ -1,4 +1,9 @@
-"""Runs `./run bench scale`, which compares the leader's CPU for each kind of change and size with the targets."""
+"""Runs `./run bench scale`, which checks the leader's CPU time against targets, by kind of change and cluster size.
+
+A "row" is one kind of measurement, and a "size" is a number of hosts. The "starved" row takes nearly all CPU time away
+from the leader for a while, and checks that no task is replaced because of that.
+A "bar" is a result's target, and a "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +18,7 @@ from bench.programs import output_of
 from bench.scale.cluster import running_cluster
 from bench.scale.rows import SMALL_APP, Cost, Rows
 from bench.scale.worker import TASKS_PER_HOST
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Report, Row, aligned
 from lab.layout import LabError
 
@@ -22,7 +27,7 @@ HOSTS_MAX = 15_000  # the most that fit into the lab's address pool
 BASE_SIZE = 50
 STARVED_SIZE = 1_000
 TARGET_SIZES = (1_000, 5_000)
-GROWTH_MAX = 2.0
+GROWTH_MAX = 2.0  # how many times more a change may cost with many hosts or services than with few
 SERVICE_HOSTS, FEW_SERVICES, MANY_SERVICES = sized((10, 10, 1_000), (2, 5, 10))
 WORKER_HOSTS = sized(5_000, 50)
 WORKER_CHANGE_MS_MAX = 10.0
@@ -141,8 +146,8 @@ def _check_size(report: ScaleReport, size: int, selected_rows: set[str]) -> None
         report.check(f"a restart, {size:,} hosts / {BASE_SIZE}", "", figures["restart"] / base, GROWTH_MAX)
     for name, label in (("leader", "a change of leader"), ("starved", "a starved leader")):
         if name in selected_rows:
-            replaced = costs[name].tasks_started if name in costs else None
-            report.check(f"replaced after {label}, {size:,} hosts", "tasks", replaced, 0)
+            replaced_count = costs[name].tasks_started if name in costs else None
+            report.check(f"replaced after {label}, {size:,} hosts", "tasks", replaced_count, 0)
     if "starved" in costs:
         report.notes.append(f"{size:,} hosts were back {costs['starved'].elapsed_s:.0f} s after the starvation ended.")
 
@@ -157,11 +162,13 @@ def _measure_services(report: ScaleReport, profiles: Path | None) -> None:
             rows.add_apps([SMALL_APP] * ((count - cluster.tasks) // len(SMALL_APP)))
             rows.idle()
             costs.append((rows.restart().leader_s, rows.deploy(SMALL_APP).leader_s))
-    for label, few, many in zip(("a restart", "one more app"), *costs, strict=True):
+    for label, few_s, many_s in zip(("a restart", "one more app"), *costs, strict=True):
         report.check(
-            f"{label}, {MANY_SERVICES:,} services / {FEW_SERVICES}", "", many / few if few else None, GROWTH_MAX
+            f"{label}, {MANY_SERVICES:,} services / {FEW_SERVICES}", "", many_s / few_s if few_s else None, GROWTH_MAX
         )
-        report.notes.append(f"{label.capitalize()}: {few:.3f} s with {FEW_SERVICES} services, {many:.3f} s with more.")
+        report.notes.append(
+            f"{label.capitalize()}: {few_s:.3f} s with {FEW_SERVICES} services, {many_s:.3f} s with more."
+        )
 
 
 def _measure_worker(report: ScaleReport, hosts: int) -> None:

@@ -1,4 +1,4 @@
-"""The curves of the benchmark as SVG: `python -m bench.scale.picture RESULT.json... > docs/images/scale.svg`."""
+"""Plots the scale benchmark as SVG: `python -m bench.scale.picture RESULT.json... > docs/images/scale.svg`."""
 
 from __future__ import annotations
 

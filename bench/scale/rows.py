@@ -1,4 +1,9 @@
-"""Performs the action for each row of the table, and measures its cost."""
+"""Performs the action for each row of the scale benchmark's table, such as a deploy or a join, and measures its cost.
+
+`Cluster.fleet` sends a command to the simulated hosts, and returns their counters. `Cluster.settle` waits until all
+hosts are connected and all tasks are ready. A "session" is a host's connection to the leader.
+A "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +22,7 @@ from bench.programs import wait
 from bench.scale import profiled
 from bench.scale.cluster import VOTERS, WORKER, Cluster, Counters
 from bench.scale.worker import TASKS_PER_HOST
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX, lengthened_heartbeat_ms
 
 APP = (50, 20, 10, 10, 10)  # an app is given as the replica counts of its services
@@ -41,8 +46,8 @@ class Cost:
     worker_s: float = 0.0
     fleet_s: float = 0.0  # CPU of the simulated hosts; here, idle use is not subtracted
     elapsed_s: float = 0.0
-    instructions: float = 0.0
-    reports: float = 0.0
+    instructions: float = 0.0  # messages from the leader to the simulated hosts
+    reports: float = 0.0  # messages in the other direction
     bytes: float = 0.0
     sessions: float = 0.0
     tasks_started: float = 0.0
@@ -97,7 +102,7 @@ class Rows:
         return cost
 
     def published(self) -> Cost:
-        """Measures a restart that every host must be told of."""
+        """Measures the restart of a task behind a published port, of which the leader must notify every host."""
         self._cluster.deploy("public", PUBLIC_APP, published=8080)
         self._cluster.settle()
         with self._measured("published", PUBLISHED_RESTARTS) as cost:
@@ -211,9 +216,9 @@ class Rows:
         figures = ", ".join(f"{key} {value:,.3f}".removesuffix(".000") for key, value in vars(cost).items())
         print(f"{after['hosts']} hosts, {name}: {figures}", file=sys.stderr, flush=True)
         if self._profiles and cluster.pid(leader) in pids:
-            self._keep_profile(leader, self._profiles / f"{name}-{after['hosts']}-hosts-{cluster.tasks}-tasks")
+            self._save_profile(leader, self._profiles / f"{name}-{after['hosts']}-hosts-{cluster.tasks}-tasks")
 
-    def _keep_profile(self, leader: str, stem: Path) -> None:
+    def _save_profile(self, leader: str, stem: Path) -> None:
         file = self._cluster.lab.paths.log(leader, "fairwayd").with_name(profiled.FILE.name)
         _signal(self._cluster.pid(leader), signal.SIGUSR2)
         wait(file.exists, "the leader writes its profile")
@@ -237,6 +242,6 @@ def _starve_for_a_second(pid: int) -> None:
 
 
 def _signal(pid: int, number: signal.Signals) -> None:
-    """Signals a daemon if it runs. Its id is 0 otherwise, which would signal the benchmark's own process group."""
+    """Signals a daemon, unless `pid` is 0 (not running), which would signal the benchmark's own process group."""
     if pid:
         os.kill(pid, number)

@@ -1,7 +1,10 @@
 """Measures one worker that knows every host and endpoint of a large cluster: `python -m bench.scale.worker HOSTS`.
 
-Run it in its own network namespace. Each synthetic change takes the whole path from the leader's message to the names
-and the kernel. It prints JSON with the milliseconds of CPU of all threads, including the kernel's.
+Run it in its own network namespace. Each synthetic change takes the whole path from the leader's message to the DNS
+records and the kernel. It prints JSON with the milliseconds of CPU of all threads, including the kernel's.
+
+An "endpoint" is a task's address, and a "frontend" is a service's VIP and ports. The "view" is the worker's copy of the
+cluster state.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Runs all volume measurements, each on a new lab."""
+"""Runs all volume measurements, each on a new lab.
+
+A "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 

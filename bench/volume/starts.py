@@ -1,4 +1,7 @@
-"""Measures what a volume adds to a task's start, by driver, number of files and number of other volumes."""
+"""Measures what a volume adds to a task's start, by driver, number of files and number of other volumes.
+
+A "side" is a system under test, a "bar" is a result's target, and a "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ import grpc
 from bench.fairway_side import FairwaySide
 from bench.process_cost import cpu_seconds
 from bench.programs import output_of, wait
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Row
 from bench.volume.tasks import PATH, WAIT_SECONDS_MAX, Definition, VolumeTask, image
 from daemon.agent.volumes.primary import IDLE_S
@@ -37,6 +40,7 @@ DRIVERS: dict[str, Definition] = {
     "memory": {"driver": "memory", "x-fairway": {"size": "1g"}},
     "block": {"driver": "block"},
 }
+# Volumes that set an owner, by name.
 OWNED: dict[str, Definition] = {"local": {"x-fairway": {"owner": OWNER}}, "xfs": image("xfs", "3g", owner=OWNER)}
 
 
@@ -69,18 +73,20 @@ def _raw_device() -> Iterator[str]:
 
 
 def by_files() -> Iterator[Row]:
-    """Times starts on a volume with many files. All are in the top folder, so even listing it would be noticed."""
+    """Times starts on a volume with many files. All are in the top folder, so even listing it would add time."""
     for name, volume in OWNED.items():
         with FairwaySide(base_root()) as side:
-            empty = VolumeTask(side, "empty", volume)
-            full = VolumeTask(side, "full", volume)
-            full.start()
+            empty_task = VolumeTask(side, "empty", volume)
+            full_task = VolumeTask(side, "full", volume)
+            full_task.start()
             for first in range(0, FILE_COUNT, FILES_AT_ONCE):
-                full.run("sh", "-ec", f"cd {PATH}; seq {first + 1} {first + FILES_AT_ONCE} | xargs touch")
-            full.run("sync", "-f", PATH)
-            full.stop()
-            _cycle(empty)
-            full_ms, empty_ms = map(list, zip(*((_cycle(full), _cycle(empty)) for _ in range(RUNS)), strict=True))
+                full_task.run("sh", "-ec", f"cd {PATH}; seq {first + 1} {first + FILES_AT_ONCE} | xargs touch")
+            full_task.run("sync", "-f", PATH)
+            full_task.stop()
+            _cycle(empty_task)
+            full_ms, empty_ms = map(
+                list, zip(*((_cycle(full_task), _cycle(empty_task)) for _ in range(RUNS)), strict=True)
+            )
         met = statistics.median(full_ms) - statistics.median(empty_ms) <= LATER_MS_MAX
         yield _difference(
             f"start on {FILE_COUNT:,} files: {name}", full_ms, "empty", empty_ms, f"at most {LATER_MS_MAX} more", met
@@ -102,6 +108,7 @@ def by_volumes() -> Iterator[Row]:
 
 
 def _add_volumes(side: FairwaySide) -> None:
+    """Creates VOLUME_COUNT volumes that belong to no app. The API calls such a volume a "standalone part"."""
     with grpc.insecure_channel(f"unix:{side.lab.socket('host-1')}") as channel:
         control = ControlStub(channel)
         for number in range(VOLUME_COUNT):

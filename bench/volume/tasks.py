@@ -1,4 +1,7 @@
-"""Starts and stops a task with one volume through the API."""
+"""Starts and stops a task with one volume through the API.
+
+A "side" is a system under test, and a "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +20,7 @@ Definition = Mapping[str, object]  # a volume's definition in a Compose file
 
 
 def image(file_system: str, size: str, **options: object) -> Definition:
+    """Returns the definition of a volume that is backed by a disk image file."""
     return {"driver": "image", "x-fairway": {"filesystem": file_system, "size": size, **options}}
 
 

@@ -1,4 +1,7 @@
-"""Compares fio in a task with fio on the file system that holds the volumes."""
+"""Compares fio in a task with fio on the file system that holds the volumes.
+
+A "side" is a system under test, a "bar" is a result's target, and a "lab" is a test cluster on this machine.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ from dataclasses import dataclass
 
 from bench.fairway_side import FairwaySide
 from bench.programs import output_of
-from bench.size import sized
+from bench.size import sized  # sized(a, b) is a in a real run, and b in a smoke test
 from bench.table import Row, quotient
 from bench.volume.tasks import PATH, Definition, VolumeTask, image
 from lab import debian_packages
@@ -20,7 +23,7 @@ RUN_SECONDS = 1
 FILE_MIB = sized(512, 8)
 VOLUMES: dict[str, Definition] = {"local": {}, "xfs": image("xfs", "3g"), "btrfs": image("btrfs", "3g")}
 RATIOS_MIN = {"local": 0.95, "xfs": 0.95, "copied-ext4": 0.5}
-POINT_SECONDS = sized(5, 2)
+POINT_SECONDS = sized(5, 2)  # the time between two replication snapshots ("points")
 
 Runner = Callable[..., str]  # runs a command where PATH is the folder to measure
 
@@ -48,14 +51,14 @@ def by_workload() -> Iterator[Row]:
 
 
 def with_a_copy() -> Iterator[Row]:
-    """Measures volumes that have a copy on another host.
+    """Measures volumes that are replicated to another host.
 
-    Each run lasts from one replication point to the next, so it includes a transfer.
+    Each run lasts from one replication snapshot to the next, so it includes a transfer.
     """
-    synced = Workload(WORKLOADS[-1].name, f"{WORKLOADS[-1].options} --runtime={POINT_SECONDS}")
+    synced_workload = Workload(WORKLOADS[-1].name, f"{WORKLOADS[-1].options} --runtime={POINT_SECONDS}")
     for name in ("ext4", "btrfs"):
         volume = image(name, "3g", copies=1, interval=f"{2 * POINT_SECONDS}s")
-        yield from _measure({f"copied-{name}": volume}, [synced], host_count=3)
+        yield from _measure({f"copied-{name}": volume}, [synced_workload], host_count=3)
 
 
 def _measure(volumes: Mapping[str, Definition], workloads: Sequence[Workload], host_count: int) -> Iterator[Row]:
@@ -64,9 +67,9 @@ def _measure(volumes: Mapping[str, Definition], workloads: Sequence[Workload], h
     debian_packages.add_program(root, tree / "usr/bin/fio", "usr/bin/fio", tree)
     root.folders[PATH.lstrip("/")] = 0o755
     with FairwaySide(root, host_count) as side:
-        bare = side.lab.paths.state / "bare"
-        root.write_to(bare)
-        runners: dict[str, Runner] = {"bare": lambda *command: output_of(["chroot", str(bare), *command], "fio")}
+        bare_root = side.lab.paths.state / "bare"
+        root.write_to(bare_root)
+        runners: dict[str, Runner] = {"bare": lambda *command: output_of(["chroot", str(bare_root), *command], "fio")}
         for name, volume in volumes.items():
             task = VolumeTask(side, name, volume)
             task.start()
@@ -101,7 +104,7 @@ def _compare(runners: dict[str, Runner], workload: Workload) -> Iterator[Row]:
 
 
 def _fio(runner: Runner, options: str) -> float:
-    """Returns fio's rate in MB/s. It flushes the disk afterwards, so that the next side does not pay for this one."""
+    """Returns fio's rate in MB/s. It flushes the disk afterwards, so that writeback does not slow the next run."""
     fio = f"fio --name=file --directory={PATH} --size={FILE_MIB}m --disk_util=0 --output-format=json {options}"
     (job,) = json.loads(runner("sh", "-ec", f"{fio}; sync {PATH}/file.0.0"))["jobs"]
     return float(job["read"]["bw_bytes"] + job["write"]["bw_bytes"]) / 1e6
