@@ -1,4 +1,7 @@
-"""Declares the commands for accounts and their rights."""
+"""Declares the commands for accounts and their rights.
+
+A command's `method` is the API method or right that `fairway auth can-i` checks for it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Declares the commands for the cluster, its hosts, and this program itself."""
+"""Declares the commands for the cluster, its hosts, and this program itself.
+
+A command's `method` is the API method or right that `fairway auth can-i` checks for it. `also` lists an option's hidden
+aliases.
+"""
 
 from __future__ import annotations
 

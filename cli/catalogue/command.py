@@ -38,7 +38,7 @@ class Command:
     examples: tuple[str, ...]
     options: tuple[Option, ...] = ()
     form: str = field(default="", kw_only=True)
-    # The API method, or a right such as "admin", that `auth can-i` checks.
+    # The API method, or a right such as "admin", that `fairway auth can-i` checks for this command.
     method: str = field(default="", kw_only=True)
     replaced_by: str = field(default="", kw_only=True)  # what to type instead; help omits a replaced command
 

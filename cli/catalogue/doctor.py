@@ -1,4 +1,7 @@
-"""Declares the diagnostic commands: doctor, host check, network trace and metrics."""
+"""Declares the diagnostic commands: doctor, host check, network trace and metrics.
+
+A command's `method` is the API method or right that `fairway auth can-i` checks for it.
+"""
 
 from __future__ import annotations
 

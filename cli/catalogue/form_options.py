@@ -1,6 +1,7 @@
 """Generates a command's options from its "form": a table of the fields of the object that the command creates.
 
-Each field has a `kind`, which is its type. `Sealed` and `SealedLines` are secrets, which the cluster stores encrypted.
+A field's `kind` is its type, and `about` its help text. A form's `needs` are its required fields.
+`Sealed` and `SealedLines` are secrets, which the cluster stores encrypted.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Declares the commands for rolling maintenance of hosts. A "run" is one pass over the hosts."""
+"""Declares the commands for rolling maintenance of hosts. A "run" is one pass over the hosts.
+
+A `form` names a table of fields, each of which becomes a further option.
+"""
 
 from __future__ import annotations
 

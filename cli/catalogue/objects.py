@@ -1,7 +1,8 @@
 """Generates `create`, `ls`, `show` and `rm` for simple kinds of objects, such as webhooks and issuers.
 
 STORED describes each kind. Simple kinds have a `form`: a table of fields, from which the options of `create` are
-generated. A kind's `family` is the words that its commands begin with, such as "chaos fault".
+generated. A kind's `family` is the words that its commands begin with, such as "chaos fault". Its `word` is its name
+in the API, `about` its help text, and `lister` a function that replaces the generic `ls`.
 """
 
 from __future__ import annotations

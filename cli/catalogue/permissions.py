@@ -1,4 +1,8 @@
-"""Declares the commands that allow tasks to use host paths, devices and privileges."""
+"""Declares the commands that allow tasks to use host paths, devices and privileges.
+
+A "limit" denies a kind of access that is otherwise allowed by default. A "strict" cluster has tighter defaults.
+A command's `method` is the API method or right that `fairway auth can-i` checks for it.
+"""
 
 from __future__ import annotations
 

@@ -73,7 +73,7 @@ def _command(command: Command) -> Iterator[str]:
         "",
     )
     rows = [
-        # GitHub ends a cell at a bar within a code span, and MkDocs would show the backslash of an escaped one.
+        # GitHub ends a table cell at a "|" even inside a code span, and MkDocs would show the backslash of "\|".
         f"`{_format_option(option).replace('|', ' or ')}` | "
         f"{_markdown(option.settings.get('help', '').replace('%%', '%'))}"
         for option in options

@@ -1,11 +1,15 @@
-"""Declares the commands that work on running tasks: restart, stop, attach, cp, port-forward, stats, inspect."""
+"""Declares the commands that work on running tasks: restart, stop, attach, cp, port-forward, stats, inspect.
+
+A command's `method` is the API method or right that `fairway auth can-i` checks for it. `also` lists an option's hidden
+aliases.
+"""
 
 from __future__ import annotations
 
 from cli.catalogue.command import ALL_TENANTS, DETACH, OUTPUT, TIMEOUT, WIDE, Command, OneName, flag, option, repeatable
 from spec.stored import STORED
 
-INSPECTED = tuple(kind.noun for kind in STORED)
+INSPECTED = tuple(kind.noun for kind in STORED)  # the names of all kinds of objects that the cluster stores
 _TIME = option(
     "-t",
     "--time",

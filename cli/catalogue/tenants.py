@@ -1,4 +1,8 @@
-"""Declares the commands that manage tenants."""
+"""Declares the commands that manage tenants.
+
+A command's `method` is the API method or right that `fairway auth can-i` checks for it. A `form` names a table of
+fields, each of which becomes a further option.
+"""
 
 from __future__ import annotations
 

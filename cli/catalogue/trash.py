@@ -1,4 +1,7 @@
-"""Declares the commands for the trash, and `volume rename`."""
+"""Declares the commands for the trash, which retains removed volume data for a while, and `volume rename`.
+
+A command's `method` is the API method or right that `fairway auth can-i` checks for it.
+"""
 
 from __future__ import annotations
 
