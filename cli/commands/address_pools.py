@@ -1,4 +1,4 @@
-"""Implements `fairway network grow`."""
+"""Implements `fairway network grow`, which enlarges the IP ranges of tasks (`host_pool`) and services (`vip_pool`)."""
 
 from __future__ import annotations
 

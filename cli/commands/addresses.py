@@ -23,8 +23,9 @@ def ls(options: argparse.Namespace) -> int:
 def _row(address: ClusterAddress) -> tuple[str, ...]:
     """Returns an address's table row.
 
-    `status.held` means that the address is unused because the cluster is a rehearsal. `note_problem` is an error with
-    the TXT records of regions, and `dark_regions` are left out of the DNS name.
+    `status.held` means that the address is unused because the cluster is a rehearsal (a practice restore of a backup).
+    Linked clusters ("regions") can share a DNS name. `note_problem` is then an error with their TXT records, and
+    `dark_regions` are those that are left out of the name.
     """
     status = address.status
     messages = [

@@ -115,6 +115,7 @@ def _owner(item: Alert | Silence) -> str:
 
 
 def _state(alert: Alert) -> str:
+    """Formats the state. An alert is "explained" if another alert names its cause, such as a lost host."""
     state = humanize.enum(Alert.State.DESCRIPTOR, alert.state)
     if alert.state == Alert.STATE_RESOLVED:
         ago = humanize.age(alert.resolved_unix_ms, clock.unix_ms())

@@ -1,4 +1,8 @@
-"""Implements the `allow` commands, which control the host resources and privileges that tasks may use."""
+"""Implements the `allow` commands, which control the host resources and privileges that tasks may use.
+
+A "limit" denies a kind of access that is otherwise allowed by default. A `delegated` permission may be used by everyone
+who can deploy in its tenant, and not only by admins.
+"""
 
 from __future__ import annotations
 

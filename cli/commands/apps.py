@@ -1,4 +1,8 @@
-"""Implements `ls`, `ps` and `scale`."""
+"""Implements `ls`, `ps` and `scale`, which list apps, list tasks and scale services.
+
+A `PlannerFault` records that a reconciler on the leader or a host fails on an object. A "region" is another cluster
+that is linked to this one.
+"""
 
 from __future__ import annotations
 
@@ -64,8 +68,8 @@ def ls(options: argparse.Namespace) -> int:
 
 
 def _jobs_text(view: control_pb2.AppView) -> str:
-    paused = f" ({view.job_paused_count} paused)" if view.job_paused_count else ""
-    return f"{view.job_done_count}/{view.job_count}{paused}" if view.job_count else "-"
+    paused_note = f" ({view.job_paused_count} paused)" if view.job_paused_count else ""
+    return f"{view.job_done_count}/{view.job_count}{paused_note}" if view.job_count else "-"
 
 
 def _release_note(view: control_pb2.AppView) -> str:
@@ -216,15 +220,15 @@ def _summarise_tasks(tasks: Sequence[objects_pb2.Task], *, tenants: bool) -> Non
     rows = []
     for service_tasks in services:
         desired_tasks = (task for task in service_tasks if task.desired == objects_pb2.DESIRED_STATE_RUNNING)
-        if unready := [task for task in desired_tasks if _format_ready(task) == "no"]:
-            first = unready[0]
+        if unready_tasks := [task for task in desired_tasks if _format_ready(task) == "no"]:
+            first_task = unready_tasks[0]
             row = [
-                f"{first.app}/{first.service}",
+                f"{first_task.app}/{first_task.service}",
                 str(len(service_tasks)),
-                format_counts(map(format_state, unready)),
-                first.status.message,
+                format_counts(map(format_state, unready_tasks)),
+                first_task.status.message,
             ]
-            rows.append([first.meta.tenant, *row] if tenants else row)
+            rows.append([first_task.meta.tenant, *row] if tenants else row)
     if rows:
         print()
         output.print_table(["TENANT"] * tenants + ["SERVICE", "TASKS", "NOT READY", "MESSAGE"], rows[:SUMMARY_ROWS_MAX])

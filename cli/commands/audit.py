@@ -1,4 +1,4 @@
-"""Implements `audit` and `audit retention`."""
+"""Implements `audit`, which prints the audit log, and `audit retention`, which limits its age and size."""
 
 from __future__ import annotations
 
@@ -61,8 +61,8 @@ def retention(options: argparse.Namespace) -> int:
         output.print_json(output.plain(reply))
         return EXIT_OK
     limits = duration_text(reply.retention.age_ms_max), bytes_text(reply.retention.bytes_max)
-    oldest = humanize.timestamp(reply.oldest_unix_ms) if reply.record_count else "-"
-    row = (*limits, str(reply.record_count), bytes_text(reply.size_bytes), oldest)
+    oldest_time = humanize.timestamp(reply.oldest_unix_ms) if reply.record_count else "-"
+    row = (*limits, str(reply.record_count), bytes_text(reply.size_bytes), oldest_time)
     output.print_table(("MAX AGE", "MAX SIZE", "RECORDS", "SIZE", "OLDEST"), [row])
     return EXIT_OK
 

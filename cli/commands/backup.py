@@ -1,6 +1,7 @@
 """Implements `cluster export`, `backup verify`, `cluster restore` and `raft recover`.
 
-The "sealing key" is derived from the backup's passphrase. The "seal" holds the salt and parameters for that.
+The "sealing key" is derived from the backup's passphrase. The "seal" holds the salt and parameters for that. A
+"rehearsal" is a practice cluster that is restored from a backup while the original keeps running.
 """
 
 from __future__ import annotations
@@ -220,8 +221,8 @@ def _contents_and_key(operation: str, path: Path, passphrase_file: str) -> tuple
 def _find_key(operation: str, path: str, seal: BackupSeal, attempt: Callable[[bytes], bytes]) -> bytes:
     """Returns the key of the first passphrase variant that `attempt` accepts, or else of the unmodified passphrase."""
     keys = []
-    for spelling in passphrase.spellings(_read_passphrase(operation, path)):
-        keys.append(_derive_key(operation, spelling, seal))
+    for variant in passphrase.spellings(_read_passphrase(operation, path)):
+        keys.append(_derive_key(operation, variant, seal))
         with contextlib.suppress(passphrase.WrongPassphrase, backup_file.BackupBroken):
             attempt(keys[-1])
             return keys[-1]

@@ -1,4 +1,9 @@
-"""Implements `backup target`, `cluster backup`, and `backup verify` and `cluster restore` on restic repositories."""
+"""Implements `backup target`, `cluster backup`, and `backup verify` and `cluster restore` on restic repositories.
+
+A "target" is a restic repository that is registered in the cluster. A "drill" tests a backup by restoring it into a
+scratch volume and starting its service on that.
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
+"""
 
 from __future__ import annotations
 
@@ -114,7 +119,7 @@ def change_password(options: argparse.Namespace) -> int:
     for warning in reply.warnings:
         output.warn(warning)
     print(f"The target {options.name} has the new password. Keep the old one to restore earlier states of the cluster.")
-    return EXIT_FAILED if reply.target.old_key_ids else EXIT_OK
+    return EXIT_FAILED if reply.target.old_key_ids else EXIT_OK  # fails if the old password's restic keys remain
 
 
 def ls(options: argparse.Namespace) -> int:

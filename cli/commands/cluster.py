@@ -1,4 +1,9 @@
-"""Implements `init`, `join`, `leave` and `status`."""
+"""Implements `init`, `join`, `leave` and `status`.
+
+A "strict" cluster has tighter security defaults, and `init` returns no join tokens for it. A "rehearsal" is a practice
+cluster that was restored from a backup. A `Cluster` is an API connection, and `ask_local` calls that host's own daemon.
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +37,7 @@ from spec.rehearsal import END_COMMAND
 
 # Longer than for other calls, since these generate keys, join the cluster and transfer the first snapshot.
 MEMBERSHIP_SECONDS_MAX = 120.0
-SESSION_MS_MAX = 30_000
+SESSION_MS_MAX = 30_000  # how long `join` waits for the host to connect to the leader
 TOKEN_CHARACTERS_MAX = 4096
 _LEADER_UNREACHABLE = (
     "the host has joined as {0}, but does not reach the leader: {1}.\n"
@@ -246,10 +251,10 @@ def status(options: argparse.Namespace) -> int:
 def _print_other_problems(cluster: Cluster, alerts: list[Alert]) -> None:
     """Prints the problems that have no firing alert because they are too recent, expected, or set to be ignored."""
     problem_report = problems_if_known(cluster)
-    alerted = {(alert.subject_id, alert.meta.name) for alert in alerts}
+    alerted_problems = {(alert.subject_id, alert.meta.name) for alert in alerts}
     if problem_report is not None and (
         lines := summaries(
-            problem for problem in problem_report.problems if (problem.subject_id, problem.name) not in alerted
+            problem for problem in problem_report.problems if (problem.subject_id, problem.name) not in alerted_problems
         )
     ):
         print("\nProblems without an alert; `fairway why` explains them:", *lines, sep="\n  ")
@@ -372,8 +377,8 @@ def _format_versions(reply: control_pb2.GetClusterReply) -> str:
     level = max(reply.cluster.feature_level, 1)
     if len(hosts) <= 1:
         return f"{next(iter(hosts), 'unknown')}, feature level {level}"
-    mixed = "; ".join(f"{version} on {_format_hosts(sorted(names))}" for version, names in sorted(hosts.items()))
-    return f"{mixed}; feature level {level}"
+    versions = "; ".join(f"{version} on {_format_hosts(sorted(names))}" for version, names in sorted(hosts.items()))
+    return f"{versions}; feature level {level}"
 
 
 def _print_host(host: control_pb2.LocalStatusReply) -> None:
@@ -390,6 +395,7 @@ def _print_host(host: control_pb2.LocalStatusReply) -> None:
 
 
 def _print_outage(outage: control_pb2.Outage) -> None:
+    """Prints what runs on a host that has no leader, and which unresponsive voters must be started."""
     rows = [("Running", ", ".join(outage.running_tasks) or "nothing")]
     rows += [("Waiting", f"{task.name}: {escape_controls(task.reason)}") for task in outage.waiting_tasks]
     if count := outage.needed_voter_count:

@@ -107,7 +107,7 @@ def _name_lister(kind: Stored) -> Callable[[Cluster], Iterable[str]]:
     """Returns a function that lists one kind of object as NAME, or as APP/NAME for objects that belong to an app."""
 
     def names(cluster: Cluster) -> Iterable[str]:
-        items = getattr(fetch(cluster, kind.word, ""), kind.plural)
+        items = getattr(fetch(cluster, kind.word, ""), kind.plural)  # `word` is the kind's name in the API
         return (f"{getattr(item, 'app', '')}/{item.meta.name}".removeprefix("/") for item in items)
 
     return names

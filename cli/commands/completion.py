@@ -17,7 +17,9 @@ from connection.failure import EXIT_OK
 WORD = "__complete"  # the hidden command that lists names: fairway [--context NAME | --socket PATH] WORD KINDS
 
 # Functions shared by bash and zsh that parse the words before the cursor. They must avoid the variable names
-# that zsh reserves (path, words, options, status).
+# that zsh reserves (path, words, options, status). `_fairway_look` finds the command that is being typed, and
+# `_fairway_offer` selects the completions. `taker` is an option that still awaits its value, and `fw_where` collects
+# the connection options, such as --context.
 _PARSE_FUNCTIONS = """\
 _fairway_look() {
   local word part taker=""

@@ -1,4 +1,4 @@
-"""Implements `config` without a subcommand, which prints the merged Compose files without contacting a cluster."""
+"""Implements `render` (alias `config`), which prints the merged Compose files without contacting a cluster."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ def config(options: argparse.Namespace) -> int:
     )
     model = read_model([*files, *options.files], choices)
     if options.quiet:
-        if unknown := [name for name in names if name not in model.data["services"]]:
-            raise CommandFailed("", f"there is no service {unknown[0]}")
+        if unknown_services := [name for name in names if name not in model.data["services"]]:
+            raise CommandFailed("", f"there is no service {unknown_services[0]}")
         if choices.checks and not choices.keeps_variables:
             _validate(model)
         return EXIT_OK
@@ -92,8 +92,9 @@ def _images(model: Model) -> Iterable[str]:
 
 
 def _profiles(model: Model) -> Iterable[str]:
-    declared = [service.get("profiles", ()) for service in model.data["services"].values()]
-    return sorted({profile for profiles in (*declared, *model.hidden.values()) for profile in profiles})
+    """Returns all profile names. `model.hidden` has those of the services that are disabled."""
+    enabled_profiles = [service.get("profiles", ()) for service in model.data["services"].values()]
+    return sorted({profile for profiles in (*enabled_profiles, *model.hidden.values()) for profile in profiles})
 
 
 def _environment(model: Model) -> Iterable[str]:

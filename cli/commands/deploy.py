@@ -1,4 +1,9 @@
-"""Implements `deploy` and `plan`."""
+"""Implements `deploy`, which applies Compose files to the cluster, and `plan`, which shows what a deploy would change.
+
+A "release" is a numbered version of an app, and a "preview" is an app that expires. A "loss" is something that a deploy
+would take away, such as data or a domain. To "take over" is to replace an app of the same name from another project.
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
+"""
 
 from __future__ import annotations
 
@@ -71,7 +76,7 @@ def deploy(options: argparse.Namespace) -> int:
     prepare_images(options, cluster, project, request, stream, leave_missing=options.detach)
     request.take_over = options.take_over
     warnings = Warnings()
-    _announce(options, cluster, project, request, warnings)
+    _preview_and_confirm(options, cluster, project, request, warnings)
     reply = send(cluster, project, request)
     if reply.plan.other_project and not request.take_over:
         confirm_take_over(name, reply.plan)
@@ -110,7 +115,7 @@ def show_outline(reply: control_pb2.PlanAppReply) -> None:
         print(line, file=sys.stderr)
 
 
-def _announce(
+def _preview_and_confirm(
     options: argparse.Namespace,
     cluster: Cluster,
     project: Project,
@@ -135,10 +140,10 @@ def _announce(
 
 def _release_lines(spec: control_pb2.AppSpec, reply: control_pb2.DeployAppReply) -> list[str]:
     app = reply.app
-    expires = f"; it expires with its volumes at {humanize.timestamp(app.expires_unix_ms)}" * bool(app.expires_unix_ms)
+    expiry = f"; it expires with its volumes at {humanize.timestamp(app.expires_unix_ms)}" * bool(app.expires_unix_ms)
     starts_empty = 0 < len(reply.plan.volumes_created) >= sum(not volume.external for volume in spec.volumes.values())
     new_app_lines = [f"{app.meta.name} is a new app."] * (app.generation == 1 and starts_empty)
-    return [f"Release {app.release}{expires}", *new_app_lines] if app.release else new_app_lines
+    return [f"Release {app.release}{expiry}", *new_app_lines] if app.release else new_app_lines
 
 
 def prepare_images(
@@ -159,11 +164,11 @@ def prepare_images(
         preview_request = deepcopy(request)
         preview_request.images_to_build.extend(built_images(project.model, request.app).values())
         ask_for_plan(cluster, f"deploy {name}", project, preview_request)
-    built = provide_images(
+    local_images = provide_images(
         project.model, request, cluster, stream, BuildPolicy(options.build), options.builder, options.pull == "always"
     )
     services = request.app.services.values()
-    pull_for(cluster, services, stream, policy=options.pull, leave_missing=leave_missing, built=built, app=name)
+    pull_for(cluster, services, stream, policy=options.pull, leave_missing=leave_missing, built=local_images, app=name)
 
 
 def plan_request(
@@ -194,19 +199,21 @@ def rollout_to_follow(
 ) -> FollowedRollout:
     """Returns the rollout to follow after a deploy."""
     name = request.app.name
-    changed = {change.service for change in reply.plan.changes if change.action != control_pb2.ServiceChange.UNCHANGED}
-    # `reply.verdict` is the leader's judgement of the whole release so far. It may not apply if the
+    changed_services = {
+        change.service for change in reply.plan.changes if change.action != control_pb2.ServiceChange.UNCHANGED
+    }
+    # `reply.verdict` is the leader's evaluation of the whole release so far. It may not apply if the
     # caller deploys only some services, or sets with --settle how long new tasks must stay ready.
     uses_verdict = settle_ms is None and set(reply.verdict.changed) <= request.app.services.keys()
     return FollowedRollout(
         f"deploy {name}",
         control_pb2.ListTasksRequest(app=name, all=True),
         reply.revision,
-        changed,
+        changed_services,
         frozenset(request.app.services),
         reply.app.generation,
         settle_ms / 1000 if settle_ms is not None else None,
-        reply.unproven,  # services to wait for too, since an earlier deploy has just changed them
+        reply.unproven,  # services whose rollout from an earlier deploy is unfinished, so they are awaited too
         only_services=bool(request.only_services),
         verdict=reply.verdict if uses_verdict else Release(),
     )
@@ -282,9 +289,9 @@ def _read_selection(options: argparse.Namespace, region: str) -> tuple[Project, 
         project = read_project(options, region, names)
     except NoFile:
         return read_project(options, region), []  # this call reports the named file as missing
-    if unknown := [name for name in names if name not in project.spec.services]:
+    if unknown_names := [name for name in names if name not in project.spec.services]:
         service_names = ", ".join(sorted(project.spec.services))
-        raise CommandFailed("", f"there is no file or service {unknown[0]!r}; the services are {service_names}")
+        raise CommandFailed("", f"there is no file or service {unknown_names[0]!r}; the services are {service_names}")
     if names and (region or options.from_release is not None):
         raise CommandFailed("", "--regions and --from-release take the whole app; name no service", EXIT_USAGE)
     return project, names
@@ -377,12 +384,12 @@ def counts(reply: control_pb2.PlanAppReply) -> str:
     """Summarises a plan, such as "services: 2 to create, 1 to update, 3 unchanged"."""
     change = control_pb2.ServiceChange
     actions = [change.action for change in reply.changes]
-    updated = actions.count(change.UPDATE) + actions.count(change.SCALE)
+    update_count = actions.count(change.UPDATE) + actions.count(change.SCALE)
     parts = [
         f"{number} {label}"
         for number, label in (
             (actions.count(change.CREATE), "to create"),
-            (updated, "to update"),
+            (update_count, "to update"),
             (actions.count(change.REMOVE), "to remove"),
             (actions.count(change.UNCHANGED), "unchanged"),
         )

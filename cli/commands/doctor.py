@@ -1,4 +1,4 @@
-"""Implements `doctor` and `network trace`."""
+"""Implements `doctor` and `host check`, which run diagnostic checks and print their findings, and `network trace`."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from proto import control_pb2, doctor_pb2
 # The name of the check for security updates. Its findings are always shown, but never affect the exit status, since the
 # distribution may have no fix.
 SECURITY = "security"
-FIREWALL = "packet filters"
-CONTEXTS = "contexts"
-HOSTS_MAX = 200
+FIREWALL = "packet filters"  # the name of the firewall check
+CONTEXTS = "contexts"  # the name of the check for client credentials that expire soon
+HOSTS_MAX = 200  # how many hosts `doctor` queries without --all-hosts
 SIMILAR_FINDINGS_MAX = 20  # findings printed per level and check, unless --all is given
 PLACES_MAX = 6  # locations named per finding; the rest are only counted
 _LEVELS = {
@@ -106,14 +106,14 @@ def _check(host: Cluster) -> doctor_pb2.DoctorReply:
 
 def _report(reply: doctor_pb2.DoctorReply, options: argparse.Namespace, *, notes: bool = False) -> int:
     levels = (finding.level for finding in reply.findings if finding.check != SECURITY)
-    worst = max(levels, default=doctor_pb2.FINDING_LEVEL_INFO)
+    worst_level = max(levels, default=doctor_pb2.FINDING_LEVEL_INFO)
     if options.output == "json":
         output.print_json(output.plain(reply))
     else:
         _print_findings(reply, options.all, notes)
-    if worst == doctor_pb2.FINDING_LEVEL_ERROR:
+    if worst_level == doctor_pb2.FINDING_LEVEL_ERROR:
         return EXIT_FOUND_BROKEN
-    return EXIT_WARNINGS if worst == doctor_pb2.FINDING_LEVEL_WARNING else EXIT_OK
+    return EXIT_WARNINGS if worst_level == doctor_pb2.FINDING_LEVEL_WARNING else EXIT_OK
 
 
 def _print_findings(reply: doctor_pb2.DoctorReply, show_all: bool, show_notes: bool) -> None:
@@ -138,7 +138,7 @@ def _print_findings(reply: doctor_pb2.DoctorReply, show_all: bool, show_notes: b
     if show_all:
         print(f"Looked at: {', '.join(reply.checks)}.")
     unresponsive_hosts = sorted(set(reply.hosts_asked) - set(reply.hosts_answered))
-    answered = f"{humanize.plural(len(reply.hosts_answered), 'host')} answered"
+    answered_text = f"{humanize.plural(len(reply.hosts_answered), 'host')} answered"
     levels = Counter(level for level, _ in counts.elements())  # an identical finding on several hosts counts once
     error_count = levels[doctor_pb2.FINDING_LEVEL_ERROR]
     warning_count = levels[doctor_pb2.FINDING_LEVEL_WARNING]
@@ -152,7 +152,7 @@ def _print_findings(reply: doctor_pb2.DoctorReply, show_all: bool, show_notes: b
         if len(unresponsive_hosts) <= SIMILAR_FINDINGS_MAX
         else f"{len(unresponsive_hosts)} hosts"
     )
-    print(f"{summary}: {answered}{', silent: ' + names if unresponsive_hosts else ''}.")
+    print(f"{summary}: {answered_text}{', silent: ' + names if unresponsive_hosts else ''}.")
     if reply.hosts_left_out:
         print(f"{reply.hosts_left_out} more were judged by their reports only; --all-hosts asks them too.")
 
@@ -169,12 +169,12 @@ def _group_findings(findings: list[doctor_pb2.Finding]) -> list[tuple[doctor_pb2
         key = (finding.level, finding.check, finding.message, finding.advice)
         representatives.setdefault(key, finding)
         places.setdefault(key, []).append(finding.where)
-    merged = []
+    merged_findings = []
     for group, representative in representatives.items():
         names = places[group]
         suffix = f" and {len(names) - PLACES_MAX} more" if len(names) > PLACES_MAX else ""
-        merged.append((representative, ", ".join(names[:PLACES_MAX]) + suffix))
-    return merged
+        merged_findings.append((representative, ", ".join(names[:PLACES_MAX]) + suffix))
+    return merged_findings
 
 
 def trace(options: argparse.Namespace) -> int:

@@ -22,7 +22,7 @@ from proto import control_pb2, objects_pb2
 from proto.rules.voters import wanted_count
 
 VOTE_WAIT_S_MAX = 20.0
-REASONS_SECONDS = 2.0  # how often a drain asks why replacements are pending
+REASONS_SECONDS = 2.0  # how often a drain fetches the reasons why replacement tasks are pending
 
 
 def drain(options: argparse.Namespace) -> int:
@@ -54,9 +54,9 @@ def drain(options: argparse.Namespace) -> int:
                 app_services = [service for service in reply.drained if service.app == app]
                 _wait_for_replacements(cluster, node, app_services, wait.deadline_s, display)
         except WaitedTooLong:
-            display.give_up()
+            display.give_up()  # prints what the drain was still waiting for
             raise
-        if reply.moves_vote:
+        if reply.moves_vote:  # the host is the only Raft voter, and another host takes over that role
             wait.unfinished = "it still has its vote, and the drain continues: fairway raft status"
             _wait_for_vote(wait, node, display)
     print(f"Drained {node.meta.name} in {time.monotonic() - started_s:.1f}s.", file=display.stream)
@@ -127,7 +127,7 @@ def _wait_for_replacements(
 def _is_moving_volumes(cluster: Cluster, node: objects_pb2.Node) -> bool:
     """Returns whether the host is still moving a volume away.
 
-    It sends the last changes after the tasks have stopped.
+    A host sends a volume's last changes only after the volume's tasks have stopped.
     """
     return any(
         volume.node_id == node.meta.id and volume.HasField("move") for volume in fetch(cluster, "volume", "").volumes
@@ -135,7 +135,7 @@ def _is_moving_volumes(cluster: Cluster, node: objects_pb2.Node) -> bool:
 
 
 def _pending_reasons(cluster: Cluster, tasks: Sequence[objects_pb2.Task]) -> dict[str, list[str]]:
-    """Returns why tasks are pending, keyed by service ID. Ignores failed requests, since the caller asks again."""
+    """Returns why tasks are pending, keyed by service ID. Ignores failed requests, since the caller retries."""
     reasons: dict[str, list[str]] = {}
     for app in sorted({task.app for task in tasks}):
         request = control_pb2.ListServicesRequest(app=app)

@@ -47,17 +47,17 @@ def rotate(options: argparse.Namespace) -> int:
     cluster = connect(options)
     old_epoch = _get(cluster, "replace the keys").state.sending
 
-    def done(reply: control_pb2.EncryptionReply) -> bool:
+    def is_done(reply: control_pb2.EncryptionReply) -> bool:
         return reply.settled and reply.state.sending != old_epoch
 
-    return _update(options, "replace the keys", control_pb2.UpdateEncryptionRequest(rotate=True), done)
+    return _update(options, "replace the keys", control_pb2.UpdateEncryptionRequest(rotate=True), is_done)
 
 
 def _update(
     options: argparse.Namespace,
     operation: str,
     request: control_pb2.UpdateEncryptionRequest,
-    done: Callable[[control_pb2.EncryptionReply], bool],
+    is_done: Callable[[control_pb2.EncryptionReply], bool],
 ) -> int:
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     cluster = connect(options)
@@ -65,7 +65,7 @@ def _update(
         _warn_of_clash(cluster, operation)
     reply = cluster.ask(operation).UpdateEncryption(request)
     if not options.detach:
-        reply = _wait(cluster, operation, reply, done, timeout_ms)
+        reply = _wait(cluster, operation, reply, is_done, timeout_ms)
     _show(options, reply)
     return EXIT_OK
 
@@ -82,14 +82,14 @@ def _wait(
     cluster: Cluster,
     operation: str,
     first_reply: control_pb2.EncryptionReply,
-    done: Callable[[control_pb2.EncryptionReply], bool],
+    is_done: Callable[[control_pb2.EncryptionReply], bool],
     timeout_ms: int,
 ) -> control_pb2.EncryptionReply:
     """Polls until `done` accepts a reply, and returns that reply. Prints each new step to standard error."""
     last_summary = ""
     with waiting(cluster, operation, timeout_ms, "It continues; see: fairway network encryption status") as wait:
         for reply in chain([first_reply], wait.poll(lambda: _get(cluster, operation), POLL_SECONDS)):
-            if done(reply):
+            if is_done(reply):
                 break
             if reply.summary != last_summary:
                 last_summary = reply.summary

@@ -39,7 +39,7 @@ def events(options: argparse.Namespace) -> int:
         return control.ListEvents(request)
 
     colour = output.colours(sys.stdout)
-    printed_events: set[bytes] = set()  # those of the newest revision, which a new connection sends again
+    printed_events: set[bytes] = set()  # events of the newest revision, which are sent again after a reconnect
     for event in follow(connect(options), "list events", invoke, again=request.follow):
         if 0 < request.until_unix_ms < event.unix_ms:  # daemons before 0.6.0 ignore `until_unix_ms`
             break

@@ -45,14 +45,14 @@ def rotate_secret(options: argparse.Namespace) -> int:
         return EXIT_OK
     if "/" in options.name:
         cluster.tenant = reply.file.meta.tenant
-    by_app: dict[str, set[str]] = {}
+    services_by_app: dict[str, set[str]] = {}
     for app, _, service in sorted(name.partition("/") for name in reply.services):
-        by_app.setdefault(app, set()).add(service)
-    for app, names in by_app.items():
+        services_by_app.setdefault(app, set()).add(service)
+    for app, names in services_by_app.items():
         tasks = control_pb2.ListTasksRequest(app=app, all=True)
         rollout = FollowedRollout(f"rotation of {options.name}", tasks, 0, names, names, only_changed=True)
-        live = Live(sys.stderr if options.output == "json" else sys.stdout)
-        if (code := rollout.follow(cluster, timeout_ms, live, f"Updated {app}")) != EXIT_OK:
+        display = Live(sys.stderr if options.output == "json" else sys.stdout)
+        if (code := rollout.follow(cluster, timeout_ms, display, f"Updated {app}")) != EXIT_OK:
             return code
     return EXIT_OK
 
@@ -155,15 +155,15 @@ def _list(options: argparse.Namespace, kind: objects_pb2.FileKind.ValueType, nam
 def remove(options: argparse.Namespace) -> int:
     kind = _KINDS[options.command_words[0]]
     cluster = connect(options)
-    removed = []
+    removed_files = []
     for name in options.names:
         request = control_pb2.RemoveFileRequest(kind=kind, name=name)
         reply = cluster.ask(f"remove the {_KIND_NAMES[kind]} {name}").RemoveFile(request)
-        removed.append(reply.file)
+        removed_files.append(reply.file)
         if options.output != "json":
             print(f"{name} removed")
     if options.output == "json":
-        output.print_one_or_more(removed)
+        output.print_one_or_more(removed_files)
     return EXIT_OK
 
 

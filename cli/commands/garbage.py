@@ -1,4 +1,8 @@
-"""Implements `df` and `prune`, which report the hosts' disk usage and delete unused data."""
+"""Implements `df` and `prune`, which report the hosts' disk usage and delete unused data.
+
+`reply.silent` has one message for each host that did not respond. `high_percent` is the disk usage at which a host
+starts garbage collection by itself.
+"""
 
 from __future__ import annotations
 
@@ -101,19 +105,19 @@ def prune(options: argparse.Namespace) -> int:
     )
     if options.output == "json":
         output.print_items(reply.hosts)
-        failed = any(host.failures for host in reply.hosts)
-        return _warn_of_unresponsive_hosts(reply.silent) or (EXIT_FAILED if failed else EXIT_OK)
+        has_failures = any(host.failures for host in reply.hosts)
+        return _warn_of_unresponsive_hosts(reply.silent) or (EXIT_FAILED if has_failures else EXIT_OK)
     verb = "would free" if options.dry_run else "freed"
-    failed = False
+    has_failures = False
     for host in reply.hosts:
         for item in host.removed:
             print(f"{host.node}: {verb} {humanize.size(item.frees_bytes)}: {item.kind} {item.name}")
         for failure in host.failures:
-            failed = True
+            has_failures = True
             print(f"{host.node}: {failure}", file=sys.stderr)
-    total = sum(host.freed_bytes for host in reply.hosts)
-    print(f"{verb.capitalize()} {humanize.size(total)} on {humanize.plural(len(reply.hosts), 'host')}")
-    return _warn_of_unresponsive_hosts(reply.silent) or (EXIT_FAILED if failed else EXIT_OK)
+    freed_bytes = sum(host.freed_bytes for host in reply.hosts)
+    print(f"{verb.capitalize()} {humanize.size(freed_bytes)} on {humanize.plural(len(reply.hosts), 'host')}")
+    return _warn_of_unresponsive_hosts(reply.silent) or (EXIT_FAILED if has_failures else EXIT_OK)
 
 
 def _warn_of_unresponsive_hosts(warnings: Iterable[str]) -> int:

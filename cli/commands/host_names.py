@@ -1,4 +1,7 @@
-"""Checks that a new host gets the requested name, and that no other host has that name."""
+"""Checks that a new host gets the requested name, and that no other host has that name.
+
+A `Server` is a machine that is being added over ssh. `server.given` is its address as the user typed it.
+"""
 
 from __future__ import annotations
 

@@ -17,6 +17,7 @@ from spec.stored import STORED_BY_NAME
 
 CLUSTER = "cluster"
 KINDS = tuple(kind for kind in STORED_BY_NAME if kind != CLUSTER)
+# Maps the name of a kind on the command line, such as "host", to its name in the API, such as "node".
 _KIND_BY_NOUN = {row.noun: row.word for row in STORED_BY_NAME.values()}
 
 
@@ -78,9 +79,9 @@ def lines(value: Any, indent: str = "") -> Iterator[str]:
     for name, child in pairs:
         label = f"{indent}{name}" if name == "-" else f"{indent}{name}:"
         if isinstance(child, dict | list):
-            nested = list(lines(child, indent + "  "))
-            if nested:
+            nested_lines = list(lines(child, indent + "  "))
+            if nested_lines:
                 yield label
-                yield from nested
+                yield from nested_lines
         elif child or name == "-":
             yield f"{label} {child}"

@@ -1,4 +1,7 @@
-"""Implements `trigger`, which starts a job's run immediately, and `run`, which runs a one-off task."""
+"""Implements `trigger`, which starts a job's run immediately, and `run`, which runs a one-off task.
+
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,7 @@ from spec import values
 from spec.container import STOP_GRACE_MS
 
 APP_PREFIX = "run-"
-IMAGE_SERVICE = "task"
+IMAGE_SERVICE = "task"  # `run IMAGE` deploys a temporary app, named with APP_PREFIX, whose only service has this name
 _SERVICE_AND_SLOT = re.compile(r"(?P<service>.+)\.(?P<slot>[1-9][0-9]{0,8})")
 
 
@@ -60,17 +63,17 @@ def trigger(options: argparse.Namespace) -> int:
         print(f"Run {reply.run} of {name} begins.")
     if options.detach:
         return EXIT_OK
-    live = Live(sys.stderr if as_json else sys.stdout)
+    display = Live(sys.stderr if as_json else sys.stdout)
     tasks_request = control_pb2.ListTasksRequest(app=reply.service.app, service=reply.service.meta.name, all=True)
     interrupt_note = f"The run continues; see: fairway show {name}"
-    with waiting(cluster, operation, timeout_ms, interrupt_note, on_timeout=live.give_up) as wait:
+    with waiting(cluster, operation, timeout_ms, interrupt_note, on_timeout=display.give_up) as wait:
         for listing in watch_tasks(cluster, operation, tasks_request, wait.deadline_s, REFRESH_INTERVAL_S):
             if listing.revision < reply.revision:
                 continue
             if not listing.services or listing.services[0].removing:
                 raise CommandFailed(operation, f"job {name} was removed meanwhile", EXIT_REMOVED)
             line = job_line(listing.services[0], list(listing.tasks), reply.run)
-            live.show(Progress((line,)))
+            display.show(Progress((line,)))
             if line.mark == "done":
                 return EXIT_OK
             if line.mark == "failed":

@@ -144,14 +144,14 @@ def logs(options: argparse.Namespace) -> int:
     cluster = connect(options, all_tenants=True)
     current_run = _find_run(cluster, options.run_name)
     names = {host.name for host in current_run.hosts}
-    if unknown := sorted(set(options.host) - names):
-        raise CommandFailed("maintenance logs", f"{current_run.meta.name} has no host {unknown[0]!r}")
+    if unknown_hosts := sorted(set(options.host) - names):
+        raise CommandFailed("maintenance logs", f"{current_run.meta.name} has no host {unknown_hosts[0]!r}")
     names = set(options.host) or names
     outputs = progress.Outputs(cluster, current_run)
     code = EXIT_OK
     updates = progress.watch(Wait(cluster), current_run) if options.follow else ()
-    for latest in updates:
-        current_run = latest
+    for latest_run in updates:
+        current_run = latest_run
         for line in outputs.available_lines([host for host in current_run.hosts if host.name in names]):
             print(line, flush=True)
     for host in current_run.hosts:

@@ -50,9 +50,9 @@ def _configuration(options: argparse.Namespace) -> str:
     explanation = "runs a release before 0.6, or its [metrics] port is 0 or taken; see `fairway doctor`"
     if not voters:
         raise CommandFailed(operation, f"no voter serves metrics: each {explanation}")
-    if unscraped := [node.meta.name for node in nodes if not node.description.metrics_port.number]:
-        suffix = f" (and {len(unscraped) - 1} more)" if unscraped[1:] else ""
-        output.warn(f"host {unscraped[0]}{suffix} serves no metrics: it {explanation}")
+    if hosts_without_metrics := [node.meta.name for node in nodes if not node.description.metrics_port.number]:
+        suffix = f" (and {len(hosts_without_metrics) - 1} more)" if hosts_without_metrics[1:] else ""
+        output.warn(f"host {hosts_without_metrics[0]}{suffix} serves no metrics: it {explanation}")
     addresses = [host_port_text(node.address, node.description.metrics_port.number) for node in voters]
     return configuration(reply.cluster.meta.name, addresses, PurePosixPath(options.folder or FOLDER))
 

@@ -1,4 +1,9 @@
-"""Implements `host ls`, `show`, `cordon`, `activate`, `rm` and `label`."""
+"""Implements `host ls`, `show`, `cordon`, `activate`, `rm`, `label` and `public-address`.
+
+The API calls a host a "node". A node's `block` is the subnet of its tasks. A cluster is "stretched" if it spans several
+sites, which reach each other at public addresses.
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
+"""
 
 from __future__ import annotations
 

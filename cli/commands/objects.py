@@ -1,7 +1,7 @@
 """Implements `create`, `ls`, `inspect` and `rm` for simple kinds of objects, such as webhooks and issuers.
 
 Each kind has a "form" (spec/forms.py), which declares its fields and how to parse and validate them. A `Sealed` field
-is a secret, which the cluster stores encrypted.
+is a secret, which the cluster stores encrypted. A kind's `word` is its name in the API.
 """
 
 from __future__ import annotations

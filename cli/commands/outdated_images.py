@@ -1,4 +1,4 @@
-"""Implements `image outdated`."""
+"""Implements `image outdated`, which lists running images whose registry has a new digest or a newer tag."""
 
 from __future__ import annotations
 
@@ -22,11 +22,13 @@ def outdated(options: argparse.Namespace) -> int:
     )
     outdated_images = [update for update in results if update.new_digest or update.newer_tag or update.newer_major_tag]
     failures = [update for update in results if update.problem]
-    listed = results if options.all else [update for update in results if update in outdated_images or update.problem]
+    listed_images = (
+        results if options.all else [update for update in results if update in outdated_images or update.problem]
+    )
     if options.output == "json":
-        output.print_items(listed)
-    elif listed:
-        output.print_table(HEADINGS, [*map(_row, listed)])
+        output.print_items(listed_images)
+    elif listed_images:
+        output.print_table(HEADINGS, [*map(_row, listed_images)])
     else:
         current_count = sum(update.state == ImageUpdate.STATE_CURRENT for update in results)
         suffix = (

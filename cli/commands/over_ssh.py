@@ -2,6 +2,7 @@
 
 A Server is a machine that is set up over ssh; `server.given` is its name as the user typed it. A Cluster is an API
 connection: `cluster` leads to the cluster, and `host` to the daemon of one server.
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ def init(options: argparse.Namespace) -> int:
         checked_servers = installer.check(options.hosts)
         preflight.check_for_init(checked_servers, connection_to, options)
         servers, failures = installer.install(checked_servers)
-        raise_all(failures)  # a host that failed may hold the state of a cluster, so none is created without it
+        raise_all(failures)  # create no cluster if a host failed, since that host may already belong to one
         server, *other_servers = servers
         host = connection_to(server)
         preflight.require_one_cluster(servers, connection_to, options.name)
@@ -120,8 +121,8 @@ def _create(
     operation = f"make a cluster on {destination}"
     status = preflight.cluster_of(host, operation)
     cluster_id = status.cluster_id
-    created = not cluster_id
-    if created:
+    is_new_cluster = not cluster_id
+    if is_new_cluster:
         reply = make_cluster(host, request)
         _warn_of_earlier_cluster(destination, reply.address)
         cluster_id = reply.cluster_id
@@ -145,7 +146,7 @@ def _create(
             differences += node_differences(node, None, request.labels)
         for difference in differences:
             output.warn(difference)
-    return {"cluster_id": cluster_id, "context": context, "created": created}
+    return {"cluster_id": cluster_id, "context": context, "created": is_new_cluster}
 
 
 def _warn_of_earlier_cluster(host: str, address: str) -> None:
@@ -293,8 +294,8 @@ def _add(
     options: argparse.Namespace,
 ) -> dict[str, Any]:
     role = getattr(options, "role", None)
-    replaced = getattr(options, "replace", "")
-    node_id, role = _join(cluster, host, f"add {server.given}", request, role, replaced)
+    replaced_host = getattr(options, "replace", "")
+    node_id, role = _join(cluster, host, f"add {server.given}", request, role, replaced_host)
     _print_progress(
         options, f"{server.given} joined as a {role}." if role else f"{server.given} is already in the cluster."
     )
@@ -310,7 +311,7 @@ def _join(
     operation: str,
     template: control_pb2.JoinClusterRequest,
     role: str | None,
-    replaced: str,
+    replaced_host: str,
 ) -> tuple[str, str]:
     """Joins the host to the cluster unless it is a member already.
 
@@ -318,7 +319,7 @@ def _join(
     """
     state = cluster.read(operation).GetCluster(control_pb2.GetClusterRequest())
     status = preflight.cluster_of(host, operation)
-    require_name_applies(operation, template.node_name, state.nodes, status.node_id, replaced)
+    require_name_applies(operation, template.node_name, state.nodes, status.node_id, replaced_host)
     if (existing_node := preflight.node_of(status, state, operation)) is not None:
         for difference in node_differences(existing_node, role, template.labels):
             output.warn(difference)
@@ -339,7 +340,7 @@ def _join(
         output.warn(f"it has Fairway {version}, and the cluster {', '.join(sorted(versions))}; see `fairway upgrade`")
     # The token carries the labels, since the hosts of a strict cluster may not label themselves.
     token_request = control_pb2.CreateTokenRequest(
-        role=ROLES[role], valid_ms=TOKEN_VALID_MS, uses_max=1, labels=template.labels, replace=replaced
+        role=ROLES[role], valid_ms=TOKEN_VALID_MS, uses_max=1, labels=template.labels, replace=replaced_host
     )
     token = cluster.ask(operation).CreateToken(token_request)
     request = control_pb2.JoinClusterRequest(address=addresses[0], token=token.text)
@@ -356,4 +357,4 @@ def _join(
     for warning in reply.warnings:
         output.warn(warning)
     wait_for_leader(host, operation)
-    return reply.node_id, ("voter" if reply.voter else "worker") if replaced else role
+    return reply.node_id, ("voter" if reply.voter else "worker") if replaced_host else role

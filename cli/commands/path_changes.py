@@ -35,23 +35,23 @@ def confirm_path_change(
     cluster is strict. `flag` names the option that skips the confirmation.
     """
     try:
-        blocked = list(cluster.read(operation).ProbePaths(ProbePathsRequest(change=change)).blocked)
+        blocked_paths = list(cluster.read(operation).ProbePaths(ProbePathsRequest(change=change)).blocked)
     except CommandFailed as failure:
         if not is_unimplemented(failure.__cause__):
             raise
-        blocked = []
-    if not blocked and not change.HasField("public_address"):
+        blocked_paths = []
+    if not blocked_paths and not change.HasField("public_address"):
         return
     state = cluster.read(operation).GetCluster(GetClusterRequest())
     effects = _effects(state, change.node, change.public_address) if change.HasField("public_address") else []
-    for warning in (*effects, *blocked):
+    for warning in (*effects, *blocked_paths):
         output.warn(warning)
-    if confirmed or not (effects or blocked):
+    if confirmed or not (effects or blocked_paths):
         return
     if questions.has_terminal():
         if not questions.agrees("Go on?"):
             raise CommandFailed(operation, "nothing was changed")
-    elif blocked and state.cluster.strict:
+    elif blocked_paths and state.cluster.strict:
         advice = f"check the address and open that port, or go on with {flag}"
         raise CommandFailed(operation, f"nothing was changed, since hosts would be cut off: {advice}")
 
@@ -85,12 +85,12 @@ def _effects(state: GetClusterReply, name: str, address: str) -> list[str]:
             f"{route}, through the tunnel between sites; hosts of one network belong in one zone"
         )
     nodes_before_and_after = [(old_node, new_node), *((node, node) for node in other_nodes)]
-    unreachable = (
+    unreachable_nodes = (
         old
         for old, new in nodes_before_and_after
         if address_from(None, old, was_stretched) and not address_from(None, new, stretched)
     )
-    if names := sorted(node.meta.name for node in unreachable):
+    if names := sorted(node.meta.name for node in unreachable_nodes):
         warnings.append(
             f"{names_text(names, 'hosts', NAMES_SHOWN_MAX)} will have no address for the outside: DNS names of the "
             "cluster, new hosts and other regions use only hosts with a public one"

@@ -1,4 +1,7 @@
-"""Implements `network policy apply`, `ls`, `show`, `rm` and `test`."""
+"""Implements `network policy apply`, `ls`, `show`, `rm` and `test`.
+
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
+"""
 
 from __future__ import annotations
 
@@ -88,7 +91,7 @@ def show(options: argparse.Namespace) -> int:
         return EXIT_OK
     for view in reply.policies:
         _show(view)
-    if reply.silent:
+    if reply.silent:  # the hosts that did not report their counters
         output.warn(f"not counted: {', '.join(reply.silent)} did not answer")
     return EXIT_OK
 
@@ -184,8 +187,8 @@ def _format_peer(peer: objects_pb2.PolicyPeer) -> str:
         return _format_selector(peer.services)
     if peer.HasField("remote"):
         return f"region {peer.region}, {_format_selector(peer.remote)}"
-    excepted = ", ".join(getattr(peer, "except"))
-    return peer.cidr + (f" except {excepted}" if excepted else "")
+    excluded_cidrs = ", ".join(getattr(peer, "except"))
+    return peer.cidr + (f" except {excluded_cidrs}" if excluded_cidrs else "")
 
 
 def _format_selector(selector: objects_pb2.PolicySelector) -> str:

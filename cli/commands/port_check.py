@@ -55,20 +55,22 @@ def check_new_cluster(newcomers: Sequence[Newcomer], request: control_pb2.Initia
 
     Raises CommandFailed if a required port is closed or in use.
     """
-    first, *others = newcomers
-    if not others and first.server.is_installed:
+    first, *other_newcomers = newcomers
+    if not other_newcomers and first.server.is_installed:
         return
     address = first.address or _suggested_address(first.server.address)
     with contextlib.closing(Probes(len(newcomers))) as probes:
-        _announce(newcomers if others else ())
+        _announce(newcomers if other_newcomers else ())
         destinations = [address] if address else list(ANYWHERE.values())
-        hosts = _start_probes(probes, [Newcomer(first.server, True, address)], destinations, is_quiet=not others)
+        hosts = _start_probes(
+            probes, [Newcomer(first.server, True, address)], destinations, is_quiet=not other_newcomers
+        )
         if not hosts:
             return
-        hosts += _start_probes(probes, others, [hosts[0].address])
+        hosts += _start_probes(probes, other_newcomers, [hosts[0].address])
         overlay = port_plan.overlay_ports(request.network, [host.address for host in hosts], strict=request.strict)
-        closed = _closed_paths(probes, newcomers, list(port_plan.paths(hosts, Contact(hosts[0]), overlay)))
-        _report_closed_paths(probes, closed, _INIT_NETWORK_ADVICE)
+        closed_paths = _closed_paths(probes, newcomers, list(port_plan.paths(hosts, Contact(hosts[0]), overlay)))
+        _report_closed_paths(probes, closed_paths, _INIT_NETWORK_ADVICE)
 
 
 def check_joining(newcomers: Sequence[Newcomer], cluster: Cluster, state: control_pb2.GetClusterReply) -> None:
@@ -88,10 +90,10 @@ def check_joining(newcomers: Sequence[Newcomer], cluster: Cluster, state: contro
         hosts = _start_probes(probes, newcomers, [address])
         addresses = [host.address for host in hosts]
         overlay = port_plan.overlay_ports(state.cluster.network, addresses, strict=state.cluster.strict)
-        closed = _closed_paths(probes, newcomers, list(port_plan.paths(hosts, contact, overlay)))
-        if any(path.need is Need.MEMBER for path in closed) and _may_have_firewall(cluster, state, leader):
-            closed = [path for path in closed if path.need is not Need.MEMBER]
-        _report_closed_paths(probes, closed, OTHER_NETWORK)
+        closed_paths = _closed_paths(probes, newcomers, list(port_plan.paths(hosts, contact, overlay)))
+        if any(path.need is Need.MEMBER for path in closed_paths) and _may_have_firewall(cluster, state, leader):
+            closed_paths = [path for path in closed_paths if path.need is not Need.MEMBER]
+        _report_closed_paths(probes, closed_paths, OTHER_NETWORK)
 
 
 def _suggested_address(address: str) -> str:
@@ -139,11 +141,11 @@ def _closed_paths(probes: Probes, newcomers: Sequence[Newcomer], paths: Sequence
             problem = f"another program listens on TCP {names_text(used_ports, 'ports')}, which fairwayd needs; stop it"
             failures.append(CommandFailed(f"check {server.given}", problem))
     raise_all(failures)
-    closed = probes.closed(paths)
+    closed_paths = probes.closed(paths)
     for name, probe in probes.running.items():
         if not probe.values("done"):
             _warn_unchecked(name, probe.problem)
-    return closed
+    return closed_paths
 
 
 def _may_have_firewall(cluster: Cluster, state: control_pb2.GetClusterReply, leader: objects_pb2.Node) -> bool:

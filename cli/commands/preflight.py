@@ -67,7 +67,7 @@ def check_for_init(
     """Raises CommandFailed if the servers could not form one cluster."""
     require_free_names(servers, ())
     first = servers[0]
-    if first.is_installed:  # without a daemon, the first server cannot tell whether it is in the others' cluster
+    if first.is_installed:  # without a daemon, the first server cannot report whether it is in the others' cluster
         require_one_cluster(servers, connection_to, options.name)
     if options.no_port_check:
         return

@@ -58,21 +58,21 @@ def _print(reply: control_pb2.RaftStatusReply) -> None:
 
 
 def _row(member: control_pb2.RaftMemberView, has_zones: bool) -> list[str]:
-    answered = member.role != "unknown"
+    has_responded = member.role != "unknown"
     return [
         member.name,
         *([member.zone or "-"] if has_zones else []),
         member.role,
         "yes" if member.voter else "no",
-        str(member.term) if answered else "-",
-        _format_last_heard(member.last_heard_ms),
+        str(member.term) if has_responded else "-",
+        _format_last_contact(member.last_heard_ms),
         str(member.lag_entries) if member.lag_entries >= 0 else "-",
-        str(member.applied_revision) if answered else "-",
+        str(member.applied_revision) if has_responded else "-",
         member.if_lost,
     ]
 
 
-def _format_last_heard(milliseconds: int) -> str:
+def _format_last_contact(milliseconds: int) -> str:
     if milliseconds < 0:
         return "-"
     return "now" if milliseconds < 1000 else f"{humanize.duration(milliseconds)} ago"

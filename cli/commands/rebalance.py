@@ -15,8 +15,8 @@ from connection.failure import EXIT_OK, EXIT_USAGE, CommandFailed
 from proto import control_pb2
 
 POLL_SECONDS = 0.5
-_MOVES_A_MINUTE_MAX = 600
-_MOVES_A_MINUTE_DEFAULT = 10
+_MOVES_PER_MINUTE_MAX = 600
+_MOVES_PER_MINUTE_DEFAULT = 10
 _AFTER_MS_DEFAULT = 60_000
 
 
@@ -36,6 +36,7 @@ def rebalance(options: argparse.Namespace) -> int:
         output.print_json(output.plain(reply))
     else:
         _print_moves(reply, dry_run=options.dry_run)
+    # `reply.more` means that the leader ran out of time to plan all moves.
     if options.dry_run or options.detach or not (reply.moves or reply.more):
         return EXIT_OK
     return _follow(cluster, timeout_ms, len(reply.moves), quiet=options.output == "json")
@@ -66,8 +67,8 @@ def _change_settings(options: argparse.Namespace, cluster: Cluster) -> int:
     if options.automatic:
         settings.automatic = options.automatic == "on"
     if options.moves_per_minute:
-        if not options.moves_per_minute.isdecimal() or not 1 <= int(options.moves_per_minute) <= _MOVES_A_MINUTE_MAX:
-            message = f"{options.moves_per_minute!r} is not a number from 1 to {_MOVES_A_MINUTE_MAX}"
+        if not options.moves_per_minute.isdecimal() or not 1 <= int(options.moves_per_minute) <= _MOVES_PER_MINUTE_MAX:
+            message = f"{options.moves_per_minute!r} is not a number from 1 to {_MOVES_PER_MINUTE_MAX}"
             raise CommandFailed("--moves-per-minute", message, EXIT_USAGE)
         settings.moves_a_minute_max = int(options.moves_per_minute)
     if options.after:
@@ -82,7 +83,7 @@ def _show(options: argparse.Namespace, reply: control_pb2.RebalanceReply) -> int
         return EXIT_OK
     settings = reply.settings
     state = reply.state
-    moves = settings.moves_a_minute_max or _MOVES_A_MINUTE_DEFAULT
+    moves = settings.moves_a_minute_max or _MOVES_PER_MINUTE_DEFAULT
     trigger = "only on request"
     if settings.automatic:
         trigger = (

@@ -1,4 +1,7 @@
-"""Implements `reconnect`, which gives this host the current addresses of other hosts in its cluster."""
+"""Implements `reconnect`, which gives this host the current addresses of other hosts in its cluster.
+
+In the reply, `answered` and `silent` list the addresses that did and did not respond.
+"""
 
 from __future__ import annotations
 

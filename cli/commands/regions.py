@@ -34,9 +34,9 @@ def invite(options: argparse.Namespace) -> int:
     reply = cluster.ask(operation).InviteRegion(request)
     _warn(reply.warnings)
     if options.output != "json" and not options.quiet:
-        until = humanize.timestamp(reply.expires_unix_ms)[:16].replace("T", " ")
+        expiry_time = humanize.timestamp(reply.expires_unix_ms)[:16].replace("T", " ")
         note = f"This region is {reply.name}. The other one will be {_format_rights(request.terms)} here."
-        print(f"{note} Run this in it; it works once, until {until}.", file=sys.stderr)
+        print(f"{note} Run this in it; it works once, until {expiry_time}.", file=sys.stderr)
     return output.print_result(options, reply, reply.token if options.quiet else f"fairway region join {reply.token}")
 
 
@@ -106,7 +106,7 @@ def remove(options: argparse.Namespace) -> int:
     operation = f"remove region {options.name}"
     reply = _connect_without_tenant(options).ask(operation).RemoveRegion(api.RemoveRegionRequest(name=options.name))
     text = f"Removed region {options.name}."
-    if reply.region.state != Region.STATE_REFUSING:
+    if reply.region.state != Region.STATE_REFUSING:  # "refusing" means that it has already removed this region
         text += f" Also run this there: fairway region rm {reply.own_name}"
     return output.print_result(options, _to_json(reply.region), text)
 

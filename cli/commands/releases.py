@@ -1,4 +1,7 @@
-"""Implements `history`, `rollback`, and `show` for an app."""
+"""Implements `history`, `rollback`, and `show` for an app. A "release" is a numbered version of a whole app.
+
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
+"""
 
 from __future__ import annotations
 
@@ -59,8 +62,8 @@ def _history_warnings(listing: ListReleasesReply) -> list[str]:
         if release.message and (release is listing.releases[0] or release.rolled_back)
     ]
     lines = [f"release {release.number} has failed: {release.message}" for release in failed_releases[:1]]
-    if (current := listing.releases[0]).message or not current.actor:
-        lines += current.warnings
+    if (current_release := listing.releases[0]).message or not current_release.actor:
+        lines += current_release.warnings
     if any(list(service.numbers) != [listing.app.release] for service in listing.services):
         lines += describe_running(listing)
     return lines
@@ -117,8 +120,8 @@ def describe_app(listing: ListReleasesReply) -> list[tuple[str, str]]:
         rows.append(("Release", f"{release.number} ({format_state(release, app.release)}), {age} ago{actor_note}"))
         rows += [("Commit", f"{format_commit(release)} {release.commit.subject}".strip()), ("Failure", release.message)]
     if app.expires_unix_ms:
-        left_ms = app.expires_unix_ms - now
-        expiry = f"in {humanize.duration(left_ms)}" if left_ms > 0 else "overdue; within an hour"
+        remaining_ms = app.expires_unix_ms - now
+        expiry = f"in {humanize.duration(remaining_ms)}" if remaining_ms > 0 else "overdue; within an hour"
         rows.append(("Expires", f"{expiry}, with its volumes, unless it is deployed again"))
     rows += [*(("Services", line) for line in describe_running(listing)), *(("URL", url) for url in listing.urls)]
     return [(label, escape_controls(text)) for label, text in rows]

@@ -1,4 +1,8 @@
-"""Implements `rm`, `service rm` and `down`."""
+"""Implements `rm`, `service rm` and `down`, which remove apps and services.
+
+Removed volume data stay in the "trash" for some days. A `trash_id` identifies all entries of one removal.
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
+"""
 
 from __future__ import annotations
 
@@ -45,27 +49,27 @@ def rm(options: argparse.Namespace) -> int:
     if options.volumes:
         for target in options.targets:
             _confirm_volumes(options, cluster, target)
-    removed = []
+    removed_services = []
     for target in options.targets:
         service_names, trash_id = (
             _remove_service(cluster, target) if "/" in target else _remove_app(cluster, target, options.volumes)
         )
-        removed += service_names
+        removed_services += service_names
         if options.output != "json":
             print(f"Removing {target}: {', '.join(service_names) or 'it has no services'}")
         print_undo(trash_id, "Its data will be" if options.volumes else _ANONYMOUS_DATA_PREFIX)
     if options.output == "json":
-        output.print_json({"services": removed})
+        output.print_json({"services": removed_services})
     return EXIT_OK
 
 
 def _confirm_volumes(
-    options: argparse.Namespace, cluster: Cluster, app: str, kept_volumes: Collection[str] = ()
+    options: argparse.Namespace, cluster: Cluster, app: str, retained_volumes: Collection[str] = ()
 ) -> None:
     volumes = (
         volume
         for volume in fetch(cluster, "volume", "").volumes
-        if volume.app == app and volume.meta.name not in kept_volumes
+        if volume.app == app and volume.meta.name not in retained_volumes
     )
     announce_removal(
         options, cluster, f"remove {app}", [volume for volume in volumes if not (volume.removing or in_trash(volume))]
@@ -74,15 +78,15 @@ def _confirm_volumes(
 
 def service_rm(options: argparse.Namespace) -> int:
     cluster = connect(options)
-    removed = []
+    removed_services = []
     for target in resolve_all(cluster, "service rm", options.services):
         service_names, trash_id = _remove_service(cluster, target)
-        removed += service_names
+        removed_services += service_names
         if options.output != "json":
             print(f"Removing {target}")
         print_undo(trash_id, _ANONYMOUS_DATA_PREFIX)
     if options.output == "json":
-        output.print_json({"services": removed})
+        output.print_json({"services": removed_services})
     return EXIT_OK
 
 
@@ -93,9 +97,9 @@ def _remove_service(cluster: Cluster, target: str) -> tuple[list[str], str]:
 
 
 def _remove_app(
-    cluster: Cluster, name: str, volumes: bool, kept_volumes: Collection[str] = ()
+    cluster: Cluster, name: str, volumes: bool, retained_volumes: Collection[str] = ()
 ) -> tuple[list[str], str]:
-    request = control_pb2.RemoveAppRequest(app=name, volumes=volumes, kept_volumes=kept_volumes)
+    request = control_pb2.RemoveAppRequest(app=name, volumes=volumes, kept_volumes=retained_volumes)
     try:
         reply = cluster.ask(f"remove {name}").RemoveApp(request)
     except CommandFailed as failure:
@@ -161,30 +165,36 @@ def down(options: argparse.Namespace) -> int:
             f"this app, with {', '.join(deployed_services)}, is another project's; `fairway rm {spec.name}` removes it"
         )
         raise CommandFailed(operation, message, EXIT_OTHER_PROJECT)
-    kept_volumes = _bind_mount_volumes(cluster, operation, project) if options.volumes else []
+    retained_volumes = _bind_mount_volumes(cluster, operation, project) if options.volumes else []
     leftover_volumes = (
-        _volumes_left(cluster, operation, spec, kept_volumes) if options.volumes and not deployed_services else []
+        _leftover_volumes(cluster, operation, spec, retained_volumes)
+        if options.volumes and not deployed_services
+        else []
     )
     if options.volumes and (deployed_services or leftover_volumes):
-        _confirm_volumes(options, cluster, spec.name, kept_volumes)
-    removed, trash_id = (
-        _remove_app(cluster, spec.name, options.volumes, kept_volumes)
+        _confirm_volumes(options, cluster, spec.name, retained_volumes)
+    removed_services, trash_id = (
+        _remove_app(cluster, spec.name, options.volumes, retained_volumes)
         if deployed_services or leftover_volumes
         else ([], "")
     )
     as_json = options.output == "json"
     if as_json:
-        output.print_json({"services": removed})
+        output.print_json({"services": removed_services})
     elif leftover_volumes:
         print(f"{spec.name} is not running. Removing its volumes: {', '.join(leftover_volumes)}")
     else:
-        print(f"Removing {spec.name}: {', '.join(removed)}" if removed else f"{spec.name} is not running.")
-    if not (removed or leftover_volumes) or options.detach:
+        print(
+            f"Removing {spec.name}: {', '.join(removed_services)}"
+            if removed_services
+            else f"{spec.name} is not running."
+        )
+    if not (removed_services or leftover_volumes) or options.detach:
         print_undo(trash_id, "Its data will be" if options.volumes else _ANONYMOUS_DATA_PREFIX)
         return EXIT_OK
     with waiting(cluster, operation, timeout_ms, f"The removal continues; see: fairway ps {spec.name}") as wait:
         tasks = control_pb2.ListTasksRequest(app=spec.name)
-        if removed:
+        if removed_services:
             for listing in watch_tasks(cluster, operation, tasks, wait.deadline_s):
                 if not listing.services and not listing.tasks:
                     break
@@ -200,8 +210,8 @@ def down(options: argparse.Namespace) -> int:
 def _bind_mount_volumes(cluster: Cluster, operation: str, project: Project) -> list[str]:
     """Returns the volumes that Fairway created in place of the project's bind mounts.
 
-    Warns that `down --volumes` keeps them, as Compose keeps such data. Returns none for a preview, which keeps no data,
-    or for a cluster that is too old to keep them.
+    Warns that `down --volumes` retains them, as Compose retains such data. Returns none for a preview (an app that
+    expires with its data), or for a cluster that is too old to retain them.
     """
     app = project.spec.name
     mount_sources = {mount.source for spec in project.spec.services.values() for mount in spec.container.mounts}
@@ -235,18 +245,18 @@ def _trashed_volumes(cluster: Cluster, app: str, trash_id: str) -> list[str]:
     return sorted(f"{app}/{entry.volume}" for entry in entries)
 
 
-def _volumes_left(
-    cluster: Cluster, operation: str, spec: control_pb2.AppSpec, kept_volumes: Collection[str]
+def _leftover_volumes(
+    cluster: Cluster, operation: str, spec: control_pb2.AppSpec, retained_volumes: Collection[str]
 ) -> list[str]:
     """Returns the volume names of an app that is down. Raises CommandFailed if the file declares none of them."""
     volumes = fetch(cluster, "volume", "").volumes
     # `kept_until_unix_ms` is set for volumes in the trash. A `seeded` volume began with files of the project.
-    remaining = [volume for volume in volumes if volume.app == spec.name and not volume.kept_until_unix_ms]
-    remaining = [volume for volume in remaining if volume.meta.name not in kept_volumes]
-    names = sorted(volume.meta.name for volume in remaining)
-    if remaining and not any(
+    remaining_volumes = [volume for volume in volumes if volume.app == spec.name and not volume.kept_until_unix_ms]
+    remaining_volumes = [volume for volume in remaining_volumes if volume.meta.name not in retained_volumes]
+    names = sorted(volume.meta.name for volume in remaining_volumes)
+    if remaining_volumes and not any(
         volume.seeded or volume.meta.name in spec.volumes or volume.anonymous.service in spec.services
-        for volume in remaining
+        for volume in remaining_volumes
     ):
         message = (
             f"its volumes {', '.join(names)} are not in this file; `fairway rm {spec.name} --volumes` removes them"
@@ -261,7 +271,10 @@ def _is_deleting_volumes(cluster: Cluster, app: str) -> bool:
     Ignores volumes with data on a host that is down, since that host may never return.
     """
     down_node_ids = {node.meta.id for node in list_nodes(cluster) if node.state == objects_pb2.NODE_STATE_DOWN}
-    removing = [volume for volume in fetch(cluster, "volume", "").volumes if volume.app == app and volume.removing]
+    volumes_being_removed = [
+        volume for volume in fetch(cluster, "volume", "").volumes if volume.app == app and volume.removing
+    ]
     return any(
-        down_node_ids.isdisjoint([volume.node_id, *(copy.node_id for copy in volume.copies)]) for volume in removing
+        down_node_ids.isdisjoint([volume.node_id, *(copy.node_id for copy in volume.copies)])
+        for volume in volumes_being_removed
     )

@@ -1,4 +1,7 @@
-"""Implements `restart`, `stop` and `signal`."""
+"""Implements `restart`, `stop` and `signal`.
+
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +64,7 @@ class _Restart:
     cluster: Cluster
     timeout_ms: int  # for each service
     is_single: bool
-    edited: EditedFiles = field(default_factory=EditedFiles)
+    edited: EditedFiles = field(default_factory=EditedFiles)  # finds deployed files that were since edited locally
     restarted: list[objects_pb2.Service] = field(default_factory=list)
 
     def send(self, request: RestartRequest) -> int:
@@ -72,20 +75,20 @@ class _Restart:
 
     def _follow_app(self, app: str, reply: control_pb2.RestartReply) -> int:
         self.is_single &= len(reply.services) == 1
-        remaining = list(reply.services)
+        remaining_services = list(reply.services)
         code = EXIT_OK
         try:
             if reply.started:
                 code = follow_change(self.options, self.cluster, "start", app, reply.started, reply.revision)
-            while remaining and code == EXIT_OK:
-                step = self._wait_for_turn(remaining[0])
-                del remaining[0]
+            while remaining_services and code == EXIT_OK:
+                step = self._wait_for_turn(remaining_services[0])
+                del remaining_services[0]
                 if step is not None:
                     code = self._follow_service(f"restart {app}/{step.service.meta.name}", step)
         except CommandFailed as failure:
-            if not remaining:
+            if not remaining_services:
                 raise
-            names = names_text([service.meta.name for service in remaining], "services")
+            names = names_text([service.meta.name for service in remaining_services], "services")
             message = f"{failure.message}\nNot restarted so far: {names}; see `restart` in: fairway inspect app {app}"
             raise CommandFailed(failure.operation, message, failure.exit_code) from None
         return code
@@ -106,11 +109,11 @@ class _Restart:
                     code = EXIT_FAILED if app.restart.refused else EXIT_TASKS_FAILED
                     raise CommandFailed(operation, app.restart.failure, code)
             views = wait.ask(lambda: list_services(cluster, operation, service.app))
-        current = next((view.service for view in views if view.service.meta.id == service.meta.id), None)
-        if current is None or current.stopped or current.removing:
+        current_service = next((view.service for view in views if view.service.meta.id == service.meta.id), None)
+        if current_service is None or current_service.stopped or current_service.removing:
             output.warn(f"{service.app}/{service.meta.name} was stopped or removed meanwhile")
             return None
-        return control_pb2.RestartReply(service=current, message=message, revision=app.meta.version)
+        return control_pb2.RestartReply(service=current_service, message=message, revision=app.meta.version)
 
     def _follow_service(self, operation: str, reply: control_pb2.RestartReply) -> int:
         as_json = self.options.output == "json"
@@ -140,7 +143,7 @@ def _plan_restarts(cluster: Cluster, targets: Sequence[str]) -> tuple[list[Resta
         return [RestartRequest(target=target) for target in targets], []
     views = list_services(cluster, "restart")
     requests: list[RestartRequest] = []
-    stopped: list[objects_pb2.Service] = []
+    stopped_services: list[objects_pb2.Service] = []
     for target in targets or [current_app]:
         is_service = not current_app and any(target in (view.service.meta.name, view.service.meta.id) for view in views)
         app_views = [view for view in views if view.service.app == target and not is_service]
@@ -152,18 +155,18 @@ def _plan_restarts(cluster: Cluster, targets: Sequence[str]) -> tuple[list[Resta
         elif feature_level_of(cluster, "restart") >= ORDER_LEVEL:
             requests.append(RestartRequest(app=target))
         else:
-            stopped += [view.service for view in app_views if view.service.stopped]
+            stopped_services += [view.service for view in app_views if view.service.stopped]
             requests += [RestartRequest(target=full_name(view)) for view in app_views if not view.service.stopped]
-    return requests, stopped
+    return requests, stopped_services
 
 
-def _follow(cluster: Cluster, operation: str, reply: control_pb2.RestartReply, timeout_ms: int, live: Live) -> int:
+def _follow(cluster: Cluster, operation: str, reply: control_pb2.RestartReply, timeout_ms: int, display: Live) -> int:
     service = reply.service
     tasks = control_pb2.ListTasksRequest(app=service.app, service=service.meta.name, all=True)
     if not reply.task_name:
         names = frozenset({service.meta.name})
         rollout = FollowedRollout(operation, tasks, reply.revision, names, names)
-        return rollout.follow(cluster, timeout_ms, live, f"Restarted {service.app}/{service.meta.name}")
+        return rollout.follow(cluster, timeout_ms, display, f"Restarted {service.app}/{service.meta.name}")
     started_s = time.monotonic()
     with waiting(cluster, operation, timeout_ms, f"The restart continues; see: fairway ps {service.app}") as wait:
         for listing in watch_tasks(cluster, operation, tasks, wait.deadline_s):
@@ -172,7 +175,7 @@ def _follow(cluster: Cluster, operation: str, reply: control_pb2.RestartReply, t
             if not listing.services or listing.services[0].removing:
                 raise CommandFailed(operation, f"{service.app}/{service.meta.name} was removed meanwhile", EXIT_REMOVED)
             if _has_ready_task(listing, reply.task_name):
-                print(f"Restarted in {time.monotonic() - started_s:.1f}s.", file=live.stream)
+                print(f"Restarted in {time.monotonic() - started_s:.1f}s.", file=display.stream)
                 return EXIT_OK
     raise AssertionError("a watch goes on until its time is over")
 
@@ -218,7 +221,7 @@ def _stop_tasks(options: argparse.Namespace) -> int:
         is_immediate = options.time.strip() in ("0", "0s")
         grace_ms = 1 if is_immediate else option_duration_ms("--time", options.time)
     cluster = connect(options)
-    stopped = []
+    stopped_tasks = []
     for target in resolve_all(cluster, "stop", options.tasks):
         request = control_pb2.StopTaskRequest(target=target, grace_ms=grace_ms)
         try:
@@ -227,11 +230,11 @@ def _stop_tasks(options: argparse.Namespace) -> int:
             if failure.exit_code == EXIT_FAILED and "/" not in target:
                 _refuse_app(cluster, target)
             raise
-        stopped.append(reply.task)
+        stopped_tasks.append(reply.task)
         if options.output != "json":
             print(reply.message)
     if options.output == "json":
-        output.print_one_or_more(stopped)
+        output.print_one_or_more(stopped_tasks)
     return EXIT_OK
 
 
@@ -245,13 +248,13 @@ def _refuse_app(cluster: Cluster, name: str) -> None:
 
 def signal(options: argparse.Namespace) -> int:
     cluster = connect(options)
-    signalled = list[str]()
+    signalled_tasks = list[str]()
     for target in resolve_all(cluster, "signal", options.targets):
         request = control_pb2.SignalTasksRequest(target=target, signal=options.signal)
         reply = cluster.ask(f"signal {target}").SignalTasks(request)
-        signalled += reply.tasks
+        signalled_tasks += reply.tasks
         if options.output != "json":
             print("\n".join(reply.tasks))
     if options.output == "json":
-        output.print_json(signalled)
+        output.print_json(signalled_tasks)
     return EXIT_OK

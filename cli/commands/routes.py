@@ -1,4 +1,7 @@
-"""Implements `route ls`, `test`, `logs`, `retry`, `ca` and `rotate-ca`, and `stats --http`."""
+"""Implements `route ls`, `test`, `logs`, `retry`, `ca` and `rotate-ca`, and `stats --http`.
+
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
+"""
 
 from __future__ import annotations
 
@@ -231,6 +234,7 @@ def stats(options: argparse.Namespace) -> int:
 
 
 def _percentile(flow: http.RouteTraffic, share: float) -> str:
+    """Formats a latency percentile from `within_ms`, a cumulative histogram of request counts by upper bound."""
     if not (total := max(flow.within_ms.values(), default=0)):
         return "-"
     return f"<{duration_text(min(bound for bound, count in flow.within_ms.items() if count >= share * total))}"
@@ -250,8 +254,10 @@ def _format_action(view: http.RouteView) -> str:
 
 
 def _format_tls(view: http.RouteView) -> str:
-    until = time.strftime(" until %Y-%m-%d", time.gmtime(view.expires_unix_ms / 1000)) if view.expires_unix_ms else ""
-    return view.tls + until or "-"
+    expiry_note = (
+        time.strftime(" until %Y-%m-%d", time.gmtime(view.expires_unix_ms / 1000)) if view.expires_unix_ms else ""
+    )
+    return view.tls + expiry_note or "-"
 
 
 def _list_routes(options: argparse.Namespace, test_host: str = "") -> http.ListRoutesReply:
@@ -262,6 +268,6 @@ def _list_routes(options: argparse.Namespace, test_host: str = "") -> http.ListR
 
 def _read_traffic(options: argparse.Namespace, request: http.ReadTrafficRequest) -> http.ReadTrafficReply:
     reply = connect(options).read("ask the proxies").ReadTraffic(request)
-    for host in sorted(reply.silent):
+    for host in sorted(reply.silent):  # the hosts that did not respond
         output.warn(f"{host} did not answer; its requests are missing")
     return reply

@@ -1,4 +1,7 @@
-"""Implements `cancel`, and finds the run that `--run` names."""
+"""Implements `cancel`, and finds the run that `--run` names. A "run" is one numbered execution of a job.
+
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
+"""
 
 from __future__ import annotations
 

@@ -40,7 +40,7 @@ def _service_row(view: control_pb2.ServiceView) -> tuple[str, ...]:
     ports = ", ".join(format_port(port) for port in service.spec.ports if port.published)
     age = humanize.age(service.meta.updated_unix_ms, time.time_ns() // 1_000_000)
     tasks = "stopped" if service.stopped else f"{view.ready} ready, {format_desired_count(service.spec)}"
-    awaits_removal = service.transition.retiring  # the new release lacks it, but has not succeeded yet
+    awaits_removal = service.transition.retiring  # it is removed once the app's new release has succeeded
     tasks += ", paused" * service.schedule_paused + ", to be removed" * awaits_removal
     return full_name(view), tasks, service.spec.container.image, ports or "-", age
 

@@ -20,7 +20,7 @@ VOTES_MS_MAX = 60_000
 def wait_for_votes(cluster: Cluster) -> None:
     """Waits until the expected number of hosts are Raft voters.
 
-    A host can join although its Raft port is unreachable.
+    A successful join does not prove this, since a host can join although its Raft port is unreachable.
     """
     operation = "give the new hosts their votes"
     interrupt_note = "The leader keeps trying; see `fairway raft status`"
@@ -77,5 +77,7 @@ def node_differences(node: objects_pb2.Node, role: str | None, labels: Mapping[s
     if role and ROLES[role] != node.role:
         remedy = f"`fairway host promote {name}` changes that" if role == "voter" else "remove it and add it again"
         yield f"{name} is not a {role}; {remedy}"
-    if missing := [f"{key}={value}" for key, value in sorted(labels.items()) if node.meta.labels.get(key) != value]:
-        yield f"{name} keeps its labels; to set these, run `fairway host label {name} {' '.join(missing)}`"
+    if missing_labels := [
+        f"{key}={value}" for key, value in sorted(labels.items()) if node.meta.labels.get(key) != value
+    ]:
+        yield f"{name} keeps its labels; to set these, run `fairway host label {name} {' '.join(missing_labels)}`"

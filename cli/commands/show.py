@@ -102,6 +102,7 @@ def describe(view: control_pb2.ServiceView) -> list[tuple[str, str]]:
         ("Command", " ".join([*container.entrypoint.values, *container.command.values])),
         ("Tasks", f"{view.ready} ready, {view.running} running, {format_desired_count(spec)}"),
         ("Scaling", scaling_row(service, now)),
+        # `schedule_held` means that the schedule is suspended, because the cluster is a practice restore of a backup.
         ("Schedule", job_lines.format_schedule(service, view.schedule_held) if spec.HasField("schedule") else ""),
         *(("Run", job_lines.format_run(run, now)) for run in service.runs),
         ("Revision", format_revision(service)),
@@ -171,7 +172,7 @@ def format_balance(balance: objects_pb2.Balance) -> str:
 def format_mount(mount: objects_pb2.Mount, hosts: Mapping[str, str]) -> str:
     """Formats a mount, such as "data at /var/lib/data (on host-2) (read-only)". `hosts` maps volumes to hosts."""
     source_by_kind = {objects_pb2.Mount.KIND_TMPFS: "tmpfs", objects_pb2.Mount.KIND_BIND: mount.source}
-    source_by_kind[objects_pb2.Mount.KIND_SHIPPED] = mount.shipped.source
+    source_by_kind[objects_pb2.Mount.KIND_SHIPPED] = mount.shipped.source  # project files that the deploy uploaded
     source = source_by_kind.get(mount.kind, mount.source or "a new volume") + (
         f"/{mount.subpath}" if mount.subpath else ""
     )

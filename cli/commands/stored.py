@@ -35,9 +35,13 @@ def ls_volumes(options: argparse.Namespace) -> int:
         services_by_volume[service.meta.tenant, service.app, service.meta.name, _ANONYMOUS_KEY] = [service.meta.name]
         for mount in service.spec.container.mounts:
             if mount.kind == objects_pb2.Mount.KIND_VOLUME:
-                external = service.spec.external_volumes.get(mount.source)
+                external_volume_id = service.spec.external_volumes.get(mount.source)
                 per_slot = service.spec.HasField("stateful") or service.spec.kind in _GLOBAL_KINDS
-                key = (external,) if external else (service.meta.tenant, service.app, mount.source + ".*" * per_slot)
+                key = (
+                    (external_volume_id,)
+                    if external_volume_id
+                    else (service.meta.tenant, service.app, mount.source + ".*" * per_slot)
+                )
                 services_by_volume.setdefault(key, []).append(service.meta.name)
     now = time.time_ns() // 1_000_000
 
@@ -66,7 +70,7 @@ def ls_volumes(options: argparse.Namespace) -> int:
 
 
 def _reference_keys(volume: objects_pb2.Volume) -> list[tuple[str, ...]]:
-    """Returns the keys by which services refer to a volume: its ID, its name, or NAME.* for per-slot volumes."""
+    """Returns the keys by which services refer to a volume: its ID, its name, or NAME.* for per-task volumes."""
     if volume.HasField("anonymous"):
         return [(volume.meta.tenant, volume.app, volume.anonymous.service, _ANONYMOUS_KEY)]
     stem, _, slot = volume.meta.name.rpartition(".")
@@ -99,7 +103,7 @@ def ls_networks(options: argparse.Namespace) -> int:
 def _network_options(network: objects_pb2.Network) -> Iterator[str]:
     if network.internal:
         yield "internal"
-    if network.closed:
+    if network.closed:  # its members reach each other only where a network policy allows it
         yield "closed"
     if network.ipv6_disabled:
         yield "IPv4 only"

@@ -1,4 +1,4 @@
-"""Implements `strict`, which switches a running cluster to strict mode."""
+"""Implements `strict`, which switches a running cluster to strict mode, with tighter security defaults."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Implements `host token create`, `ls` and `revoke`, which manage the tokens with which hosts join."""
+"""Implements `host token create`, `ls` and `revoke`, which manage the tokens with which hosts join.
+
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
+"""
 
 from __future__ import annotations
 
@@ -58,10 +61,10 @@ def create(options: argparse.Namespace) -> int:
     _warn(options, reply.token)
     extra_fields = {}
     if options.cloud_init:
-        voter = request.role == objects_pb2.NODE_ROLE_VOTER
-        expires = humanize.timestamp(reply.token.expires_unix_ms)
+        is_voter = request.role == objects_pb2.NODE_ROLE_VOTER
+        expiry_time = humanize.timestamp(reply.token.expires_unix_ms)
         extra_fields["cloud_init"] = cloud_config(
-            reply.text, addresses, install_commands, voter=voter, expires=expires, public=needs_public_address
+            reply.text, addresses, install_commands, voter=is_voter, expires=expiry_time, public=needs_public_address
         )
     if options.output == "json":
         output.print_json({**output.plain(reply), **extra_fields})
@@ -113,11 +116,11 @@ def _needs_public_address(reply: control_pb2.GetClusterReply, request: control_p
         return False
     zone = request.labels.get(ZONE_LABEL, "")
     voters = (node for node in reply.nodes if node.role == objects_pb2.NODE_ROLE_VOTER)
-    public = request.role == objects_pb2.NODE_ROLE_VOTER and any(zone_of(node) != zone for node in voters)
-    if not zone and (public or all(map(zone_of, reply.nodes))):
+    needs_public_address = request.role == objects_pb2.NODE_ROLE_VOTER and any(zone_of(node) != zone for node in voters)
+    if not zone and (needs_public_address or all(map(zone_of, reply.nodes))):
         problem = f"the cluster has several sites, so new hosts need a zone: add --label {ZONE_LABEL}=NAME"
         raise CommandFailed(_OPERATION, problem, EXIT_USAGE)
-    return public
+    return needs_public_address
 
 
 def _voter_addresses(reply: control_pb2.GetClusterReply) -> list[str]:
@@ -183,7 +186,7 @@ def format_state(token: objects_pb2.JoinToken, now_unix_ms: int) -> str:
 
 def revoke(options: argparse.Namespace) -> int:
     match = _TOKEN_TEXT.search(options.token.lower())
-    name = match[1] if match else options.token  # of a whole token, use only the ID and not the secret
+    name = match[1] if match else options.token  # if a whole token was given, use only its ID and not its secret
     cluster = connect(options)
     operation = f"revoke the token {name}"
     cluster.ask(operation).RevokeToken(control_pb2.RevokeTokenRequest(token=name))

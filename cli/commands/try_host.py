@@ -202,5 +202,5 @@ def try_host(options: argparse.Namespace, host: Cluster, check_reply: doctor_pb2
     output.print_result(
         options, {"host": host_info, "steps": [*map(asdict, trial.results)], "findings": findings}, text
     )
-    broken = any(finding.level == doctor_pb2.FINDING_LEVEL_ERROR for finding in check_reply.findings)
-    return EXIT_FOUND_BROKEN if broken or any(result.problem for result in trial.results) else EXIT_OK
+    has_errors = any(finding.level == doctor_pb2.FINDING_LEVEL_ERROR for finding in check_reply.findings)
+    return EXIT_FOUND_BROKEN if has_errors or any(result.problem for result in trial.results) else EXIT_OK

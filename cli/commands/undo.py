@@ -1,4 +1,7 @@
-"""Tells the user which data a command keeps in the trash, and which it cannot keep."""
+"""Tells the user which volume data a command moves to the trash, where it can be restored, and which it deletes.
+
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
+"""
 
 from __future__ import annotations
 
@@ -44,15 +47,15 @@ def announce_removal(options: argparse.Namespace, cluster: Cluster, operation: s
             output.warn(
                 f"the trash cannot keep the {volume.storage.driver} volume {full_name(volume)}: its data are deleted"
             )
-    trashable = [volume for volume in volumes if has_trash and can_be_kept(volume) and not in_trash(volume)]
-    node_pools = {(volume.node_id, volume.pool or DEFAULT_POOL) for volume in trashable}
+    trashable_volumes = [volume for volume in volumes if has_trash and can_be_kept(volume) and not in_trash(volume)]
+    node_pools = {(volume.node_id, volume.pool or DEFAULT_POOL) for volume in trashable_volumes}
     if node_pools:
         for node in list_nodes(cluster):
             for pool in node.description.storage.pools:
                 if (node.meta.id, pool.name) in node_pools and pool.free_bytes < FREE_SHARE_MIN * pool.size_bytes:
                     output.warn(f"the disk of {node.meta.name} is nearly full, so its trash may be emptied at once")
     if asks_first(options):
-        confirm_deleting(operation, volumes, to_trash=len(trashable) == len(volumes))
+        confirm_deleting(operation, volumes, to_trash=len(trashable_volumes) == len(volumes))
 
 
 def warn_unless_kept(cluster: Cluster, name: str, driver: str, consequence: str) -> None:
@@ -67,5 +70,6 @@ def list_trash(cluster: Cluster, app: str = "") -> Sequence[TrashEntry]:
 
 
 def origin_of(entry: TrashEntry) -> str:
+    """Formats the volume, and the path or snapshot if any, that a trash entry came from."""
     name = f"{entry.app}/{entry.volume}".removeprefix("/")
     return f"{name}:{entry.path}" if entry.path else f"{name} ({entry.snapshot})" if entry.snapshot else name

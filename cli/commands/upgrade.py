@@ -23,7 +23,7 @@ def upgrade(options: argparse.Namespace) -> int:
         return install(cluster, spec, options, follow)
     if options.sha256 is not None:
         raise CommandFailed(OPERATION, "--sha256 needs a FILE", EXIT_USAGE)
-    with own_wheel() as wheel:
+    with own_wheel() as wheel:  # without a FILE, upgrade to a wheel of this client's own version
         options.package = wheel
         options.sha256 = hashlib.sha256(wheel.read_bytes()).hexdigest()
         return install(cluster, spec, options, follow, named=False)

@@ -1,4 +1,7 @@
-"""Implements `auth invite`, `token create`, `token renew`, `ls`, `show`, `revoke` and `rm`."""
+"""Implements `auth invite`, `token create`, `token renew`, `ls`, `show`, `revoke` and `rm`.
+
+An account belongs to a person or to an API token. Its "grants" are its roles in the cluster, a tenant or an app.
+"""
 
 from __future__ import annotations
 

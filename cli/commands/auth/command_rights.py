@@ -30,7 +30,7 @@ _COMMANDS_BY_METHOD = {
     "backup, signer, issuer, auth, network address, region",
 }
 # Methods whose objects belong to no app. Each maps to the object's kind, or to "" if the command's first word is the
-# kind.
+# kind. In the API, a "file" is a secret or config, and a "part" is a volume or network outside any app.
 _TENANT_WIDE_METHODS = {
     "CreateFile": "",
     "CreatePart": "",

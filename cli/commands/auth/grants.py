@@ -1,4 +1,9 @@
-"""Implements `auth grant` and `ungrant`, and parses and formats grants."""
+"""Implements `auth grant` and `ungrant`, and parses and formats grants.
+
+A grant is an account's role in the cluster, a tenant or an app. Its `uses` are objects outside the app that it may use,
+such as secrets. Its "limits" restrict it to previews (apps that expire) or to routes in certain domains.
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Implements `auth login` and `logout`."""
+"""Implements `auth login` and `logout`, which sign in with OpenID Connect and store the result as a context.
+
+The login "link" is a string from an admin that identifies the cluster and the provider. It is decoded into a `Ticket`.
+"""
 
 from __future__ import annotations
 

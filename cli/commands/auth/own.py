@@ -40,8 +40,8 @@ def accept(options: argparse.Namespace) -> int:
     key = _pending_key(key_path)
     try:
         answer = exchange.redeem(_ACCEPT, ticket, key)
-    except exchange.ExchangeRefused as refused:
-        if refused.reply.code in ("denied", REVOKED, EXPIRED):
+    except exchange.ExchangeRefused as refusal:
+        if refusal.reply.code in ("denied", REVOKED, EXPIRED):
             key_path.unlink(missing_ok=True)
         raise
     caller = answer.reply.credential.caller
@@ -67,12 +67,12 @@ def _pending_key(path: Path) -> keys.PrivateKey:
 
 
 def unused_name(saved_contexts: contexts.Contexts, preferred: str, account: str) -> str:
-    """Returns a context name that is not taken. An existing context may hold the cluster's only admin key."""
-    qualified = re.sub(r"[^\w.-]", "-", f"{preferred}-{account}")[:58]
+    """Returns a context name that is not taken. Overwriting a context could destroy the cluster's only admin key."""
+    qualified_name = re.sub(r"[^\w.-]", "-", f"{preferred}-{account}")[:58]
     candidates = (
         preferred,
-        qualified,
-        *(f"{qualified}-{number}" for number in range(2, len(saved_contexts.known) + 2)),
+        qualified_name,
+        *(f"{qualified_name}-{number}" for number in range(2, len(saved_contexts.known) + 2)),
     )
     return next(name for name in candidates if name not in saved_contexts.known)
 
@@ -81,8 +81,8 @@ def whoami(options: argparse.Namespace) -> int:
     cluster = connect(options)
     cluster.tenant = ""  # this command must work even when the wrong tenant is selected
     caller = cluster.read("ask who you are").GetCaller(GetCallerRequest())
-    until = f", until {humanize.timestamp(caller.expires_unix_ms)}" if caller.expires_unix_ms else ""
-    text = f"{caller.actor} in cluster {caller.cluster_name}{until}\n\n{grants_table(caller.grants)}"
+    expiry_note = f", until {humanize.timestamp(caller.expires_unix_ms)}" if caller.expires_unix_ms else ""
+    text = f"{caller.actor} in cluster {caller.cluster_name}{expiry_note}\n\n{grants_table(caller.grants)}"
     return output.print_result(options, caller, caller.actor if options.quiet else text)
 
 

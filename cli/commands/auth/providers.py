@@ -1,4 +1,8 @@
-"""Implements `auth provider` and `auth rule`, which manage OIDC identity providers and the roles of their users."""
+"""Implements `auth provider` and `auth rule`, which manage OIDC identity providers and the roles of their users.
+
+A provider's "link" is the string that users pass to `fairway auth login`. The cluster stores `sealed_` fields
+encrypted.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rewrites a "permission denied" error so that it names the grant that the whole command needs.
+"""Rewrites a "permission denied" error so that it names the grant (role) that the whole command needs.
 
 A command may make several calls, and the cluster refuses the first one that the caller has no right to. A grant for
 that call may not be enough for the next one. It may also be for the wrong app, since the cluster authorizes a call
@@ -39,7 +39,7 @@ def for_whole_command(options: argparse.Namespace, failure: CommandFailed) -> Co
         lists_volume_backups = options.command_words == ["backup", "ls"] and options.volume  # this form needs no admin
         command = ["volume", "backups"] if lists_volume_backups else options.command_words
         action, target = action_of([*command, explicit_target or names[0] or ""])
-        pulls_first = options.command_words == ["debug"]
+        pulls_first = options.command_words == ["debug"]  # it may be refused at its image pull, before its main call
         if not (explicit_target or is_shared(target) or action == Verb.ADMIN.value or pulls_first):
             return failure
         if action == "RemoveApp" and options.volumes:

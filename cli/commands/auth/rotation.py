@@ -21,7 +21,7 @@ from connection.failure import CommandFailed
 from proto.formats import keys
 from proto.rotation_pb2 import GetRotationReply, GetRotationRequest, Rotation, StartRotationRequest
 
-QUIET_SECONDS = 1.5  # a phase runs this long before the hosts that it waits for are printed
+QUIET_SECONDS = 1.5  # the hosts that a phase waits for are printed only after it has run this long
 NAMES_SHOWN_MAX = 20
 AFTER_THEFT = "After a theft, run: fairway cluster rotate-ca --stolen"
 PHASES = {
@@ -130,6 +130,7 @@ def _summary(reply: GetRotationReply) -> Iterator[str]:
 
 
 def _format_exposed(reply: GetRotationReply) -> Iterator[str]:
+    """Lists the credentials that a thief of the cluster's state could have read, each with its remedy."""
     if reply.exposed:
         yield "\nIf a voter or a backup was stolen, these are exposed:"
     for exposure in reply.exposed:
@@ -138,8 +139,8 @@ def _format_exposed(reply: GetRotationReply) -> Iterator[str]:
 
 
 def _phase(rotation: Rotation) -> str:
-    replaced = [name for name, is_replaced in (("CA", rotation.ca), ("cluster key", rotation.key)) if is_replaced]
-    return PHASES[rotation.phase].format(" and ".join(replaced))
+    replaced_items = [name for name, is_replaced in (("CA", rotation.ca), ("cluster key", rotation.key)) if is_replaced]
+    return PHASES[rotation.phase].format(" and ".join(replaced_items))
 
 
 def _format_waiting(reply: GetRotationReply) -> str:

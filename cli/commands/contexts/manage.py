@@ -1,4 +1,7 @@
-"""Implements `context ls`, `create`, `add`, `update`, `use`, `rm`, `export` and `import`."""
+"""Implements `context ls`, `add-admin`, `add-ssh`, `update`, `use`, `rm`, `export` and `import`.
+
+A context stores the addresses and credentials with which this machine reaches a cluster.
+"""
 
 from __future__ import annotations
 
@@ -125,8 +128,8 @@ def update(options: argparse.Namespace) -> int:
         raise CommandFailed("context update", "give --add-address or --remove-address", EXIT_USAGE)
     saved_contexts = _read_contexts()
     context = saved_contexts.find(options.name)
-    added = [_check_address(address, by_ssh=context.is_ssh) for address in options.add_address]
-    addresses = contexts.change_addresses(saved_contexts, options.name, added, options.remove_address)
+    new_addresses = [_check_address(address, by_ssh=context.is_ssh) for address in options.add_address]
+    addresses = contexts.change_addresses(saved_contexts, options.name, new_addresses, options.remove_address)
     print(f"The addresses of {options.name} are {', '.join(addresses)}.")
     return EXIT_OK
 

@@ -1,1 +1,1 @@
-"""Implements the commands that take `--regions`."""
+"""Implements the commands that take `--regions`. Regions are independent clusters that are linked."""

@@ -2,6 +2,7 @@
 
 The deploy to one region is a "wave". `home` is the connection to the user's own region, through which the others are
 reached. `single` is the module that deploys to a single cluster.
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ from connection.failure import (
 from proto import control_pb2
 from proto.rules.levels import RELEASES_LEVEL
 
-# After these, it is up to the user whether to roll back.
+# After these exit codes, the user decides whether to roll back. "Overtaken" means that another deploy changed the app.
 _NO_ROLLBACK_EXIT_CODES = (EXIT_PAUSED, EXIT_REMOVED, EXIT_OVERTAKEN, EXIT_INTERRUPTED)
 
 
@@ -212,13 +213,13 @@ def _roll_back(waves: Sequence[Wave], exit_code: int, timeout_ms: int, stream: T
     """
     failed_wave = next(wave for wave in waves if wave.state == "failed")
     started_rollbacks = []
-    complete = True
+    is_fully_rolled_back = True
     for wave in reversed(waves):
         if wave.rollback is None:
             continue
         if wave.reply is None:
             if exit_code != EXIT_FAILED:  # the region did not reject the request, so it may have begun the deploy
-                complete = False
+                is_fully_rolled_back = False
                 output.warn(f"{wave.region}: it is not known whether the deploy began there; it was not rolled back")
             continue
         reason = wave.problem if wave is failed_wave else f"the same deploy failed in region {failed_wave.region}"
@@ -231,8 +232,8 @@ def _roll_back(waves: Sequence[Wave], exit_code: int, timeout_ms: int, stream: T
             output.warn(f"{wave.region}: {problem}")
         wave.state = "not fully rolled back" if problems else "rolled back"
         wave.problem = "; ".join(filter(None, (wave.problem, *problems)))
-        complete &= not problems
-    if started_rollbacks and complete:
+        is_fully_rolled_back &= not problems
+    if started_rollbacks and is_fully_rolled_back:
         return EXIT_ROLLED_BACK
     return EXIT_TASKS_FAILED if exit_code == EXIT_ROLLED_BACK else exit_code
 

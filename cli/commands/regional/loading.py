@@ -1,4 +1,4 @@
-"""Implements `image load --regions`."""
+"""Implements `image load --regions`, which loads one image archive into several linked clusters (regions)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Implements `logs --regions`."""
+"""Implements `logs --regions`, which prints the logs of several linked clusters (regions).
+
+`app_here` is the app whose Compose file is in the current folder.
+"""
 
 from __future__ import annotations
 

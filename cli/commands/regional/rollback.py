@@ -1,4 +1,8 @@
-"""Undoes what one deploy changed in a region. It never removes a volume."""
+"""Undoes what one deploy changed in a region. It never removes a volume.
+
+A region is one of several linked clusters. A "release" is a numbered version of a whole app. `back_to` is the release
+or service revision that a rollback returns to.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +52,7 @@ class RegionRollback:
         self.before = services_of(self.cluster, self.app)  # the services before the deploy, by name
         self._release = fetch(self.cluster, "app", self.app).apps[0].release if self.before else 0
         self._reply: control_pb2.DeployAppReply | None = None
-        self._restored: dict[str, int] = {}  # service name -> store revision at which it was rolled back
+        self._rollback_revisions: dict[str, int] = {}  # service name -> store revision at which it was rolled back
 
     def begin(self, deploy_reply: control_pb2.DeployAppReply, reason: str) -> None:
         """Requests all changes of the rollback. The region then completes them without this client."""
@@ -69,7 +73,7 @@ class RegionRollback:
                 print("\n".join([heading, *rollback_notes(self._reply)]), file=self.stream)
                 if follow_rollback(self.cluster, self._reply, timeout_ms, self.stream) != EXIT_OK:
                     raise KeyboardInterrupt
-            for name, revision in self._restored.items():
+            for name, revision in self._rollback_revisions.items():
                 tasks = control_pb2.ListTasksRequest(app=self.app, service=name, all=True)
                 rollout = FollowedRollout(f"rollback {self.app}/{name}", tasks, revision, services={name})
                 success_message = f"Rolled back {self.app}/{name} in {self.region}"
@@ -91,19 +95,19 @@ class RegionRollback:
         self._reply = self.cluster.ask(f"rollback {self.app}", repeatable=True).RollBackApp(request)
         for warning in self._reply.plan.warnings:
             output.warn(f"{self.region}: {warning}")
-        scaled = {
+        scaled_services = {
             change.service for change in deploy_reply.plan.changes if change.replicas_before != change.replicas_after
         }
         for name, service in services_of(self.cluster, self.app).items():
             was_not_run = service.skipped  # the rollback restored this version of the service without running it
-            if name in scaled and name in self.before and not (was_not_run or is_job(service)):
+            if name in scaled_services and name in self.before and not (was_not_run or is_job(service)):
                 _restore_scale(self.cluster, self.before[name], service)  # releases do not record `fairway scale`
 
     def _restore_services(self, deploy_reply: control_pb2.DeployAppReply) -> None:
         """Undoes each service's change separately, for a new app or a cluster that is too old for releases."""
-        current = services_of(self.cluster, self.app)
+        current_services = services_of(self.cluster, self.app)
         # `deployed` is the number of the app's deploy that last changed the service.
-        if any(service.deployed > deploy_reply.app.generation for service in current.values()):
+        if any(service.deployed > deploy_reply.app.generation for service in current_services.values()):
             self.problems.append(f"{self.app} has been deployed again since, and stays as it is")
             return
         for change in deploy_reply.plan.changes:
@@ -111,9 +115,9 @@ class RegionRollback:
                 self.problems.append(
                     f"{self.app}/{change.service} was removed; deploy the earlier files to have it back"
                 )
-            elif change.action != Change.UNCHANGED and change.service in current:
+            elif change.action != Change.UNCHANGED and change.service in current_services:
                 try:
-                    self._restore_service(current[change.service])
+                    self._restore_service(current_services[change.service])
                 except CommandFailed as failure:
                     self.problems.append(str(failure))
 
@@ -129,9 +133,9 @@ class RegionRollback:
         elif service.spec.job.once:
             self.problems.append(f"job {qualified_name} stays as it is: a rollback would run its earlier version")
         else:
-            service, self._restored[name] = _restore(self.cluster, previous, service)
-            if unrestored := _differences(previous, service):
-                self.problems.append(f"{qualified_name} keeps its new {', '.join(unrestored)}")
+            service, self._rollback_revisions[name] = _restore(self.cluster, previous, service)
+            if unrestored_fields := _differences(previous, service):
+                self.problems.append(f"{qualified_name} keeps its new {', '.join(unrestored_fields)}")
 
 
 def _restore(cluster: Cluster, previous: Service, service: Service) -> tuple[Service, int]:

@@ -65,10 +65,14 @@ def attach(options: argparse.Namespace, cluster: Cluster, operation: str, app: s
         if failure.exit_code != EXIT_FAILED:
             raise
         # The task may have failed before the session attached.
-        latest = _latest_task(cluster, operation, app, service)
-        if latest is None or latest.status.state != objects_pb2.TASK_STATE_FAILED or latest.status.started_unix_ms:
+        latest_task = _latest_task(cluster, operation, app, service)
+        if (
+            latest_task is None
+            or latest_task.status.state != objects_pb2.TASK_STATE_FAILED
+            or latest_task.status.started_unix_ms
+        ):
             raise
-        return _raise_not_started(operation, latest)
+        return _raise_not_started(operation, latest_task)
     finally:
         timer.cancel()
     if session.detached and status == EXIT_TIMED_OUT:

@@ -103,14 +103,16 @@ class _Upload:
     def _pack_path(self, path: str, target: hands_pb2.CopyTarget) -> Iterator[bytes]:
         follow_links = self._options.follow_link
         is_folder = stat.S_ISDIR(os.stat(path, follow_symlinks=follow_links).st_mode)  # noqa: PTH116 - Path drops a final slash
-        absolute = Path(path).absolute()
-        name = absolute.name if absolute.name != ".." else absolute.resolve().name
+        absolute_path = Path(path).absolute()
+        name = absolute_path.name if absolute_path.name != ".." else absolute_path.resolve().name
         target.source.name = name or "root"
         target.source.folder = is_folder
         target.contents = takes_contents(path)
         if not hasattr(os, "O_PATH"):
             return tar_by_path.pack(
-                absolute.resolve() if follow_links or is_folder else absolute, target.source.name, system.file_mode
+                absolute_path.resolve() if follow_links or is_folder else absolute_path,
+                target.source.name,
+                system.file_mode,
             )
         return Packing().pack(os.open(path, os.O_PATH | (0 if follow_links else os.O_NOFOLLOW)), target.source.name)
 
@@ -156,25 +158,25 @@ class _Download:
                 return ""
             if Path(path).is_symlink():
                 path = Path(path).resolve().as_posix()
-            resolved = resolve_destination(
+            resolved_destination = resolve_destination(
                 path,
                 _destination_state(path),
                 first_reply.source.name,
                 first_reply.source.folder,
                 takes_contents(source.path),
             )
-            unpacker = self._make_unpacker(resolved)
-            unpacker.unpack(_ReplyReader(replies), first_reply.source.name, resolved.name)
+            unpacker = self._make_unpacker(resolved_destination)
+            unpacker.unpack(_ReplyReader(replies), first_reply.source.name, resolved_destination.name)
         for name in unpacker.skipped:
             output.warn(f"{name} was skipped: it is a device")
         return f"Copied {_format_amount(unpacker.file_count, unpacker.byte_count)} to {path}"
 
-    def _make_unpacker(self, resolved: ResolvedDestination) -> Unpacking | tar_by_path.Unpacking:
+    def _make_unpacker(self, resolved_destination: ResolvedDestination) -> Unpacking | tar_by_path.Unpacking:
         if not hasattr(os, "O_PATH"):
-            return tar_by_path.Unpacking(Path(resolved.folder))
+            return tar_by_path.Unpacking(Path(resolved_destination.folder))
 
         def open_folder(parts: Sequence[str]) -> int:
-            folder = os.open(resolved.folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+            folder = os.open(resolved_destination.folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             for part in parts:  # do not follow symlinks: they may have come from the container
                 parent = folder
                 try:

@@ -87,27 +87,27 @@ def choose_task(
     `service_ids` holds the IDs of services whose `container_name` is `name`. Their tasks are used only if nothing else
     matches. Raises CommandFailed if no running task matches, or if the name occurs in several apps.
     """
-    matching = [
+    matching_tasks = [
         task
         for task in tasks
         if name in (task.meta.name, task.service) or (len(name) >= 4 and task.meta.id.startswith(name))
     ] or [task for task in tasks if task.service_id in service_ids]
-    if not matching:
+    if not matching_tasks:
         short_names = {candidate for task in tasks for candidate in (task.meta.name, task.service)}
         full_names = {f"{task.app}/{task.meta.name}" for task in tasks}  # for "shop-web-1", as Compose names containers
         suggestions = difflib.get_close_matches(name, sorted(short_names), n=2, cutoff=0.6)
         suggestions = suggestions or difflib.get_close_matches(name, sorted(full_names), n=1, cutoff=0.6)
         hint = f" (did you mean {' or '.join(suggestions)}?)" if suggestions else ""
         raise CommandFailed(operation, f"there is no such task or service{hint}; see: fairway ps")
-    apps = sorted({task.app for task in matching})
+    apps = sorted({task.app for task in matching_tasks})
     if len(apps) > 1:
         raise CommandFailed(operation, several_apps_text(name, apps))
-    running = [task for task in matching if task.status.state == objects_pb2.TASK_STATE_RUNNING]
-    if not running:
-        candidates = [task for task in matching if not ended(task)] or matching
+    running_tasks = [task for task in matching_tasks if task.status.state == objects_pb2.TASK_STATE_RUNNING]
+    if not running_tasks:
+        candidates = [task for task in matching_tasks if not ended(task)] or matching_tasks
         message = candidates[0].status.message or "see: fairway ps -a"
         raise CommandFailed(operation, f"no task of it is running; {candidates[0].meta.name}: {message}")
-    return min(running, key=lambda task: (not task.status.ready, not task.status.primary, task.slot))
+    return min(running_tasks, key=lambda task: (not task.status.ready, not task.status.primary, task.slot))
 
 
 class Session:

@@ -55,7 +55,8 @@ def stats(options: argparse.Namespace) -> int:
         lines_max=LINES_MAX,
     )
     if not options.until and since_unix_ms(options.since, now_unix_ms + 1) != request.since_unix_ms:
-        # Measure a duration on the cluster's clock, which may differ from this machine's.
+        # --since is a duration, as its result depends on the current time. Send it as a duration, so that the cluster
+        # applies its own clock, which may differ from this machine's.
         request.last_ms = now_unix_ms - request.since_unix_ms
         request.since_unix_ms = 0
     cluster = connect(options)
@@ -68,9 +69,11 @@ def stats(options: argparse.Namespace) -> int:
         print("\n".join([_format_range(reply), *_table(grouping, metrics, reply)]))
     else:
         output.warn(f"no {grouping} has a history in this range; hosts take a sample every 15 seconds")
-    for host in reply.silent:
-        until = host.summary_until_unix_ms
-        consequence = f"showing its summary up to {_format_time(until)}" if until else "whatever it measured is missing"
+    for host in reply.silent:  # the hosts that did not respond
+        until_ms = host.summary_until_unix_ms
+        consequence = (
+            f"showing its summary up to {_format_time(until_ms)}" if until_ms else "whatever it measured is missing"
+        )
         output.warn(f"{host.node} {host.reason}; {consequence}")
     if reply.truncated:
         output.warn(f"some {grouping}s are not shown; name the ones you want, or fewer metrics")

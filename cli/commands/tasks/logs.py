@@ -1,4 +1,7 @@
-"""Implements `logs`, which prints each line of the tasks' output to the stream that it was written to."""
+"""Implements `logs`, which prints each line of the tasks' output to the stream that it was written to.
+
+A line whose `unix_ns` is 0 is a notice from Fairway, and not output of the task.
+"""
 
 from __future__ import annotations
 
@@ -164,7 +167,7 @@ class Printer:
     def print(self, chunk: host_pb2.LogChunk, line: host_pb2.LogLine) -> None:
         options = self._options
         fields = None
-        filters = [] if chunk.searched else self._filters  # an older build sends all lines
+        filters = [] if chunk.searched else self._filters  # an older daemon does not filter, so the client must
         if filters or self._fields or options.output == "json":
             fields = log_fields.object_of(line.text)
         if line.unix_ns and not log_fields.matches(fields, filters):
@@ -184,14 +187,14 @@ class Printer:
         prefix = "--\n" if line.begins_group and self._in_group else ""
         self._in_group |= line.begins_group
         # Add the "ended" label only on a terminal, since scripts parse the task name prefix.
-        labelled = chunk.task_ended and self._terminals[stream] and not _is_named_by_id(options.targets, chunk)
+        shows_ended_label = chunk.task_ended and self._terminals[stream] and not _is_named_by_id(options.targets, chunk)
         if line.unix_ns and not self._terminals[stream]:
             self._warn_of_ended_tasks(chunk)
-        if self._region or labelled or not _is_one_task(options.targets, chunk):
+        if self._region or shows_ended_label or not _is_one_task(options.targets, chunk):
             name = f"{chunk.app}/{chunk.task_name}" if len(options.targets) > 1 else chunk.task_name
             name = f"{self._region}: {name}" if self._region else name
             colour = _COLOURS[zlib.crc32(name.encode()) % len(_COLOURS)]
-            name += f" (ended {chunk.task_id[:ID_LENGTH_SHOWN]})" if labelled else ""
+            name += f" (ended {chunk.task_id[:ID_LENGTH_SHOWN]})" if shows_ended_label else ""
             prefix += f"{output.paint(name, colour, self._colours[stream])} {'-' if line.context else '|'} "
         if options.timestamps and line.unix_ns:
             prefix += humanize.timestamp(line.unix_ns // 1_000_000) + " "

@@ -73,7 +73,7 @@ def _require_access(cluster: Cluster, operation: str, task_id: str) -> None:
     request = CheckAccessRequest(action="Forward", tenant=cluster.tenant, object=task_id)
     try:
         reply = cluster.read(operation).CheckAccess(request)
-    except CommandFailed:  # an older release has no roles
+    except CommandFailed:  # an older Fairway version has no access checks
         return
     if not reply.allowed:
         raise CommandFailed(operation, reply.reason)
@@ -114,7 +114,7 @@ class _Connections:
         inputs = _inputs(client, hands_pb2.ForwardStart(target=self._target, port=port.remote))
         try:
             with (
-                self._cluster.for_thread() as cluster,  # fails over to the next host
+                self._cluster.for_thread() as cluster,  # this connection fails over to the next host if needed
                 contextlib.closing(cluster.stream(operation, lambda control: control.Forward(inputs))) as replies,
             ):
                 for reply in replies:

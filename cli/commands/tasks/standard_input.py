@@ -21,9 +21,9 @@ _LOOP = re.compile(rb"\|\s*while\s.{0,80}\bread\b")
 def is_given(with_no_tty: bool) -> bool:
     """Returns whether standard input is a file or pipe that is meant for this command.
 
-    Inherited input may feed a loop in the calling script, whose lines must not be consumed. `with_no_tty` is Compose's
-    -T option, which counts as a request for the input in ambiguous cases. Warns when it withholds input that the
-    command may need.
+    Input that is inherited from the calling script may feed a `while read` loop there, and this command must not
+    consume the loop's lines. `with_no_tty` is Compose's -T option, which counts as a request for the input in ambiguous
+    cases. Warns when it withholds input that the command may need.
     """
     with suppress(OSError, ValueError, AttributeError):  # there is no standard input
         descriptor = sys.stdin.fileno()

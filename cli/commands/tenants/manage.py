@@ -1,4 +1,9 @@
-"""Implements `tenant create`, `update`, `ls`, `show` and `rm`."""
+"""Implements `tenant create`, `update`, `ls`, `show` and `rm`.
+
+The options come from a table of `Field`s. A field's `key` is the option's name, its `target` is the protobuf field, and
+its `kind` parses and formats the value.
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Implements `quota set`, `ls`, `show` and `rm`."""
+"""Implements `quota set`, `ls`, `show` and `rm`, which manage the resource limits of tenants.
+
+Each limit is a `Field` of the table QUOTA. Its `key` is the option's name, and its `target` is the protobuf field.
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
+"""
 
 from __future__ import annotations
 

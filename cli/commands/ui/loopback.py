@@ -1,4 +1,7 @@
-"""Implements `fairway ui`, which serves the web page on this machine as the context's user."""
+"""Implements `fairway ui`, which serves the web UI on localhost with the rights of the current context's user.
+
+The user signs in by opening a one-time link that this command prints.
+"""
 
 from __future__ import annotations
 

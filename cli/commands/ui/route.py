@@ -1,4 +1,7 @@
-"""Implements `ui enable`, `disable` and `status`, which manage the route to the web page."""
+"""Implements `ui enable`, `disable` and `status`, which manage the HTTP route that publishes Fairway's web UI.
+
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,10 @@
 """Implements `volume backup`, `volume restore`, `backup ls` and `backup rm`.
 
 A "run" is one backup or restore in progress. As in restic, the API calls a stored backup a "snapshot";
-`options.snapshot` is a volume snapshot instead. A "history" is one line of a cluster's backups: a cluster that was
-restored begins a new one.
+`options.snapshot` is a volume snapshot instead. A "history" is one lineage of a cluster's backups: a cluster that was
+restored begins a new one. A "target" is a restic repository. A backup has "shrunk" if it is much smaller than the one
+before, and a "drill" is a test restore into a scratch volume.
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
 """
 
 from __future__ import annotations
@@ -158,7 +160,7 @@ def follow(
     timeout_ms: int | None = None,
 ) -> int:
     """Waits for the started runs unless --detach is given, prints their results, and returns the exit code."""
-    failed = bool(reply.problems)
+    has_failures = bool(reply.problems)
     for problem in reply.problems:
         output.warn(problem)
     interrupt_note = "It continues in the cluster."
@@ -176,7 +178,7 @@ def follow(
             for warning in result.warnings:
                 output.warn(warning)
             if result.error and not (getattr(options, "cancel", False) and result.postponed):
-                failed = True
+                has_failures = True
                 if options.output != "json":
                     print(f"fairway: {_describe_run(entry)} failed: {result.error}", file=sys.stderr)
             elif options.output != "json":
@@ -184,7 +186,7 @@ def follow(
                 print_undo(result.trash_id)
     if options.output == "json":
         output.print_json(output.plain(reply))
-    return EXIT_FAILED if failed else EXIT_OK
+    return EXIT_FAILED if has_failures else EXIT_OK
 
 
 def _describe_run(entry: messages.StartedBackups.Started) -> str:

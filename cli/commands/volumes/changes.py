@@ -1,4 +1,8 @@
-"""Implements `volume create`, `grow`, `snapshot`, `restore`, `clone`, `move`, `convert`, `reset` and `rm`."""
+"""Implements `volume create`, `grow`, `snapshot`, `restore`, `clone`, `move`, `convert`, `reset` and `rm`.
+
+A per-slot volume, such as `data.2`, belongs to one replica of a service. Removed data stay in the "trash" for a while.
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
+"""
 
 from __future__ import annotations
 
@@ -99,10 +103,10 @@ def remove(options: argparse.Namespace) -> int:
 def _warn_of_remaining_slot_volumes(cluster: Cluster, names: Sequence[str]) -> None:
     """Warns if per-slot volumes, such as `data.2`, remain after `data` was removed. They hold the actual data."""
     try:
-        remaining = [full_name(volume) for volume in fetch(cluster, "volume", "").volumes if not volume.removing]
+        remaining_names = [full_name(volume) for volume in fetch(cluster, "volume", "").volumes if not volume.removing]
     except CommandFailed:  # the removal has succeeded all the same
         return
-    if slots := sorted(name for name in remaining if slot_stem(name) in names):
+    if slots := sorted(name for name in remaining_names if slot_stem(name) in names):
         output.warn(f"the volumes of single tasks stay; to remove them: fairway volume rm {' '.join(slots)}")
 
 
@@ -160,15 +164,15 @@ def _clone_present_data(cluster: Cluster, options: argparse.Namespace, operation
         return all(snapshot.handle for snapshot in source.snapshots if snapshot.clone_id == reply.volume_id)
 
     def is_removed(source: Volume) -> bool:
-        return all(snapshot.id != cloned.source.snapshot.id for snapshot in source.snapshots)
+        return all(snapshot.id != new_volume.source.snapshot.id for snapshot in source.snapshots)
 
     wait_for_volume(cluster, options, operation, reply.source_id, is_taken)
-    cloned = wait_for_volume(cluster, options, operation, reply.volume_id, _is_settled)
+    new_volume = wait_for_volume(cluster, options, operation, reply.volume_id, _is_settled)
     try:
         wait_for_volume(cluster, options, operation, reply.source_id, is_removed)
     except CommandFailed as failure:
-        output.warn(f"the temporary snapshot {cloned.source.snapshot.name} may be left: {failure.message}")
-    return cloned
+        output.warn(f"the temporary snapshot {new_volume.source.snapshot.name} may be left: {failure.message}")
+    return new_volume
 
 
 def _clone_step_by_step(options: argparse.Namespace) -> Volume:
@@ -236,7 +240,7 @@ def _remove_snapshot(options: argparse.Namespace, name: str, skip_trash: bool = 
 
 
 def _is_settled(volume: Volume) -> bool:
-    """Returns whether the volume is not being created on a host or moved.
+    """Returns whether no creation or move of the volume is in progress.
 
     Its `claim` is a host's right to write to it.
     """

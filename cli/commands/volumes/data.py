@@ -1,4 +1,4 @@
-"""Implements `volume import` and `volume export`."""
+"""Implements `volume import` and `volume export`, which stream a tar archive into or out of a volume."""
 
 from __future__ import annotations
 
@@ -127,6 +127,6 @@ def _open_source(operation: str, path: str) -> Iterator[BinaryIO]:
                 file = stack.enter_context(Path(path).open("rb"))
             except OSError as error:
                 raise CommandFailed(operation, f"{path}: {error.strerror or error}") from error
-        buffered = io.BufferedReader(cast(io.RawIOBase, file), CHUNK_BYTES)
-        is_gzip = buffered.peek(len(_GZIP_MAGIC))[: len(_GZIP_MAGIC)] == _GZIP_MAGIC
-        yield cast(BinaryIO, gzip.GzipFile(fileobj=buffered)) if is_gzip else buffered
+        buffered_file = io.BufferedReader(cast(io.RawIOBase, file), CHUNK_BYTES)
+        is_gzip = buffered_file.peek(len(_GZIP_MAGIC))[: len(_GZIP_MAGIC)] == _GZIP_MAGIC
+        yield cast(BinaryIO, gzip.GzipFile(fileobj=buffered_file)) if is_gzip else buffered_file

@@ -1,4 +1,4 @@
-"""Reads the options of `volume create` and `volume backup` that describe a schedule."""
+"""Reads the options of `volume create` and `volume backup` that describe a backup schedule."""
 
 from __future__ import annotations
 
@@ -9,9 +9,8 @@ from proto.backup_policy_pb2 import BackupPolicy
 from spec.problems import Diagnostics, KeyPath
 from spec.volumes.backups import POLICY
 
-SCHEDULES_FEATURE_NAME = (
-    "schedules of volumes outside Compose files"  # names the feature in the error for an older cluster
-)
+# The error message for a cluster that is too old uses this name for the feature.
+SCHEDULES_FEATURE_NAME = "schedules of volumes outside Compose files"
 
 
 def policy_from_options(options: argparse.Namespace, operation: str) -> BackupPolicy:

@@ -1,4 +1,7 @@
-"""Implements the options of `volume backup` that change the schedule."""
+"""Implements the options of `volume backup` that change the schedule.
+
+A `*_LEVEL` is a feature level: the cluster reaches it once all hosts run a version that has those features.
+"""
 
 from __future__ import annotations
 

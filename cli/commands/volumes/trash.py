@@ -1,4 +1,7 @@
-"""Implements `trash ls`, `trash restore`, `trash rm` and `volume rename`."""
+"""Implements `trash ls`, `trash restore`, `trash rm` and `volume rename`.
+
+The trash retains removed or replaced volume data on their host for a while, so that they can be restored.
+"""
 
 from __future__ import annotations
 
@@ -109,7 +112,7 @@ def _follow(
     """Waits for the volumes and prints the result. Returns whether to print how to recover the replaced data."""
 
     def is_done(volume: Volume) -> bool:
-        # `refill` is set while data from the trash are on their way into the volume.
+        # `refill` is set while data from the trash are being moved into the volume.
         return not (volume.HasField("refill") or volume.HasField("restore"))
 
     for warning in reply.warnings:
