@@ -1,6 +1,7 @@
 """Builds the argument parser from the command catalogue.
 
-A command's path is its words, such as "host ls". A family is a command that has subcommands, such as "host".
+A command's path is its words, such as "host ls". A family is a command that has subcommands, such as "host". "Foreign
+commands" are those of other tools, such as Docker, which are translated or answered with a hint.
 """
 
 from __future__ import annotations
@@ -75,9 +76,9 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     except foreign_commands.Hint as hint:
         _fail(str(hint))
     parser = build(_FIRST_WORDS.intersection(words), alone=_bare_family_command(words))
-    options, unknown = parser.parse_known_args([*global_options, *words])
-    if unknown:
-        _reject_unknown(options, unknown)
+    options, unknown_words = parser.parse_known_args([*global_options, *words])
+    if unknown_words:
+        _reject_unknown(options, unknown_words)
     if not hasattr(options, "run"):
         options.parser.print_help(sys.stderr)
         sys.exit(EXIT_USAGE)
@@ -139,14 +140,14 @@ def _fail(message: str, command: str = "fairway") -> NoReturn:
     sys.exit(EXIT_USAGE)
 
 
-def _reject_unknown(options: argparse.Namespace, unknown: Sequence[str]) -> NoReturn:
+def _reject_unknown(options: argparse.Namespace, unknown_words: Sequence[str]) -> NoReturn:
     """Exits with a usage error for an unknown option or a surplus argument."""
     parser: argparse.ArgumentParser = options.parser
     command = parser.prog.removeprefix("fairway ")
-    unknown_option = next((word for word in unknown if word.startswith("-") and word != "-"), "")
+    unknown_option = next((word for word in unknown_words if word.startswith("-") and word != "-"), "")
     if not unknown_option:
         hint = "; name a release with --to" * (command == "rollback")
-        _fail(f"{command} does not take {' '.join(unknown)!r}{hint}", parser.prog)
+        _fail(f"{command} does not take {' '.join(unknown_words)!r}{hint}", parser.prog)
     name = unknown_option.partition("=")[0]
     hint = foreign_commands.option_hint(command, name)
     if not hint:
@@ -218,9 +219,14 @@ def _add_command(subparsers: Any, word: str, command: Command, formatter_class: 
     )
     for option in options_of(command):
         action = parser.add_argument(*option.names, **option.settings)
-        if option.also:
-            hidden = {"dest": action.dest, "help": argparse.SUPPRESS, "default": argparse.SUPPRESS, "required": False}
-            parser.add_argument(*option.also, **{**option.settings, **hidden})
+        if option.also:  # aliases that the help does not show
+            alias_settings = {
+                "dest": action.dest,
+                "help": argparse.SUPPRESS,
+                "default": argparse.SUPPRESS,
+                "required": False,
+            }
+            parser.add_argument(*option.also, **{**option.settings, **alias_settings})
     _add_connection_options(parser, argparse.SUPPRESS)
     parser.set_defaults(run=command.run, parser=parser, command_words=command.path.split())
 

@@ -21,7 +21,7 @@ _DAEMON_FOLDERS = {"state_folder": "/var/lib/fairway", "run_folder": "/run/fairw
 _CONTEXT_CREDENTIALS = "the credentials of your contexts"
 _DAEMON_STATE = "the state of fairwayd"
 _COMMAND_CREDENTIALS = "the credentials of this command"
-# Each of these gives its holder the command's access to the cluster.
+# Anyone who can read one of these variables has the same access to the cluster as this command.
 TOKEN_VARIABLES = frozenset({"FAIRWAY_TOKEN", "FAIRWAY_ID_TOKEN", "ACTIONS_ID_TOKEN_REQUEST_TOKEN"})
 
 
@@ -44,15 +44,15 @@ class Boundary:
         self._environment = environment
         self._allowed = [_real_path(path) for path in (*allowed, os.devnull)]
         self._project = _real_path(".")
-        self._private: dict[Path, str] | None = None
+        self._forbidden: dict[Path, str] | None = None
         self.outside_reads: list[str] = []  # one message for each read outside the project and `allowed`
 
     def set_project(self, folder: str) -> None:
         self._project = _real_path(folder)
-        self._private = None
+        self._forbidden = None
 
     def quiet(self) -> Boundary:
-        """Returns a copy with its own empty `outside_reads`, so that its reads are not reported with ours."""
+        """Returns a copy with its own empty `outside_reads`, so that its reads are not reported by this object."""
         duplicate = copy.copy(self)
         duplicate.outside_reads = []
         return duplicate
@@ -68,17 +68,19 @@ class Boundary:
             return
         if real_path.is_relative_to("/proc") and real_path.name == "environ":
             raise Forbidden(0, f"it may contain {_COMMAND_CREDENTIALS}, which a Compose file may never read")
-        if self._private is None:
-            self._private = dict(self._private_paths())
-        for private_path, description in self._private.items():
-            if real_path.is_relative_to(private_path):
-                raise Forbidden(0, f"it is part of {description} ({private_path}), which a Compose file may never read")
-            if private_path.is_relative_to(real_path):
+        if self._forbidden is None:
+            self._forbidden = dict(self._forbidden_paths())
+        for forbidden_path, description in self._forbidden.items():
+            if real_path.is_relative_to(forbidden_path):
+                raise Forbidden(
+                    0, f"it is part of {description} ({forbidden_path}), which a Compose file may never read"
+                )
+            if forbidden_path.is_relative_to(real_path):
                 if not (filtered and real_path.is_relative_to(self._project)):
                     raise Forbidden(
-                        0, f"it contains {description} ({private_path}), which a Compose file may never read"
+                        0, f"it contains {description} ({forbidden_path}), which a Compose file may never read"
                     )
-                self.outside_reads.append(f"{key}: {real_path} contains {description}; move {private_path} out of it")
+                self.outside_reads.append(f"{key}: {real_path} contains {description}; move {forbidden_path} out of it")
                 break
         if not any(real_path.is_relative_to(root) for root in (self._project, *self._allowed)):
             folder = shlex.quote(
@@ -86,7 +88,7 @@ class Boundary:
             )
             self.outside_reads.append(f"{key}: {real_path} is outside the project; allow it with --allow-read {folder}")
 
-    def _private_paths(self) -> Iterator[tuple[Path, str]]:
+    def _forbidden_paths(self) -> Iterator[tuple[Path, str]]:
         """Yields each existing path that must never be read, with its description.
 
         A folder that contains the project cannot be forbidden as a whole, so only its sensitive parts are.

@@ -19,7 +19,7 @@ class KnownImages:
     named: Image | None  # the image that currently has the name
     running: Image | None  # the image that the app's services currently run under this name
     earlier: Sequence[Image] = ()  # all images that have or had the name
-    is_of_preview: bool = False  # `named` was built for another app, which is a preview
+    is_of_preview: bool = False  # `named` was built for another app that is a preview (an app that expires)
 
 
 @dataclass(frozen=True)
@@ -92,8 +92,8 @@ def _mismatch_warning(name: str, build: ImageBuild, local_build: ImageBuild) -> 
 def _is_intended(build: ImageBuild, local_build: ImageBuild, no_build: bool, is_prebuilt: bool) -> bool:
     """Returns whether the image that has the name is the one the user intends.
 
-    An image that was loaded, pulled or tagged was named deliberately. `is_prebuilt` means that `fairway build` built it
-    for a later deploy.
+    An image without `build.app` was loaded, pulled or tagged, so the user chose its name deliberately. `is_prebuilt`
+    means that `fairway build` built it for a later deploy.
     """
     if not build.app or (local_build.sources and build.sources == local_build.sources):
         return True

@@ -36,7 +36,7 @@ class BuildPolicy(enum.Enum):
 
 @dataclass
 class _Needs:
-    """Sorts the services with `build` by what their images need."""
+    """Groups the services with `build` by the reason why their images must be built or pulled."""
 
     images: dict[str, str]  # image names by service
     forced: list[str] = field(default_factory=list)  # must be built whatever the cluster has
@@ -92,16 +92,16 @@ def provide_images(
         raise CommandFailed(
             operation, f"the cluster has the image {image} only from other sources than these; {advice}"
         )
-    missing = (
+    unbuilt_services = (
         needs.forced
         if when is BuildPolicy.ALWAYS
         else [name for name in services_to_build if name in build_only_services]
     )
     if when is BuildPolicy.NEVER:
-        for image in sorted({needs.images[name] for name in missing}):
+        for image in sorted({needs.images[name] for name in unbuilt_services}):
             output.warn(f"image {image} is not in the cluster: build it with `fairway build`")
-    elif missing:
-        problem = f"{', '.join(missing)} must be built, and there is no builder here"
+    elif unbuilt_services:
+        problem = f"{', '.join(unbuilt_services)} must be built, and there is no builder here"
         raise CommandFailed(operation, f"{problem}: {builders.INSTALL}, or load the image with `fairway image load`")
     return frozenset(local_images)
 
@@ -162,8 +162,8 @@ def _needs(
             needs.forced.append(name)
             continue
         known_images = cluster_images().known(image)
-        asks_registry = section.get("image") and (pulls or policy == "always")
-        if known_images.named is not None and asks_registry and (not known_images.named.build.app or refresh(image)):
+        prefers_registry = section.get("image") and (pulls or policy == "always")
+        if known_images.named is not None and prefers_registry and (not known_images.named.build.app or refresh(image)):
             continue  # the user has asked for what the registry has
         if image not in choices:
             local_build = describe_build(model, name, app.name)
@@ -171,7 +171,7 @@ def _needs(
             if choice.warning:
                 output.warn(choice.warning)
             if request.HasField("commit") and choice.image and is_from_other_sources(choice.image.build, local_build):
-                request.commit.not_built = True
+                request.commit.not_built = True  # records that the image was not built from the deployed commit
         if (chosen_image := choices[image].image) is None:
             (needs.missing if known_images.named is None else needs.foreign).append(name)
         elif chosen_image.HasField("build") or chosen_image is not known_images.named:
@@ -222,7 +222,7 @@ class _ClusterImages:
         )
 
     def _is_other_preview(self, app: str) -> bool:
-        """Returns whether `app` is a preview other than the deployed app. False if it is gone or not visible."""
+        """Returns whether `app` is another app and a preview (it expires). False if it is removed or not visible."""
         try:
             return app not in ("", self._app) and bool(list_releases(self._cluster, app).app.lifetime_ms)
         except CommandFailed as failure:

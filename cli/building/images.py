@@ -83,10 +83,13 @@ def load(
     builder: Builder, spec: BuildSpec, reference: str, build_info: ImageBuild, cluster: Cluster, stream: TextIO
 ) -> str:
     """Loads the built image, unless the cluster already has it, and returns its digest. Raises CommandFailed."""
-    existing = inspect_image(cluster, spec.image, build_info.app)
-    if existing is not None and _image_id(builder, reference) == hashlib.sha256(existing.config).hexdigest():
+    existing_image = inspect_image(cluster, spec.image, build_info.app)
+    if (
+        existing_image is not None
+        and _image_id(builder, reference) == hashlib.sha256(existing_image.config).hexdigest()
+    ):
         print(f"{spec.image} has not changed", file=stream)
-        digest = existing.image.manifest_digest
+        digest = existing_image.image.manifest_digest
         _tag(cluster, digest, spec.image, build_info)  # it may have been built for another app
     else:
         operation = f"load the image {spec.image}"

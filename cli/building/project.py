@@ -36,7 +36,7 @@ class BuildFlags:
     pull: bool = False  # pull newer versions of the base images
     arguments: Sequence[str] = ()  # NAME=VALUE; a bare NAME takes its value from the environment
     by_deploy: bool = False  # the build is part of a deploy, rather than of `fairway build`
-    for_preview: bool = False
+    for_preview: bool = False  # the app is a preview, which is removed when it expires
 
 
 def sections(model: Model) -> dict[str, Mapping[str, Any]]:
@@ -61,7 +61,8 @@ def describe_build(model: Model, service: str, app: str) -> ImageBuild:
 def _read_check(model: Model, service: str) -> Callable[[Path], None]:
     """Returns a function that raises an OSError for a path that the service's build may not read."""
     path = ("services", service, "build")
-    # Use a copy of the boundary check, because only a real build reports its reads outside the project.
+    # The "boundary" limits which local files a Compose file may read, and records reads outside the project. Use a
+    # copy of it, because only a real build should report those reads.
     boundary = model.findings.boundary.quiet()
 
     def check(file_path: Path) -> None:

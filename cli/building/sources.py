@@ -123,8 +123,8 @@ class _Sources:
             context / ".dockerignore",
             context / ".containerignore",
         ]
-        ignored = _IgnoreRules(self._text(next((path for path in ignore_files if path.is_file()), None)))
-        return [dockerfile, self._hash_tree(context, ignored, copied_paths(dockerfile))]
+        ignore_rules = _IgnoreRules(self._text(next((path for path in ignore_files if path.is_file()), None)))
+        return [dockerfile, self._hash_tree(context, ignore_rules, copied_paths(dockerfile))]
 
     def _text(self, path: Path | None) -> str:
         if path is None:
@@ -132,14 +132,14 @@ class _Sources:
         self._check(path)
         return _read_text(path)
 
-    def _hash_tree(self, root: Path, ignored: _IgnoreRules, copied: Collection[str] | None) -> str:
+    def _hash_tree(self, root: Path, ignore_rules: _IgnoreRules, copy_sources: Collection[str] | None) -> str:
         self._check(root)
-        if not all(os.path.lexists(root / path) for path in copied or ()):
+        if not all(os.path.lexists(root / path) for path in copy_sources or ()):
             raise _SourcesUnavailable  # for example, the output of an earlier CI job is missing
-        if any(os.path.realpath(root / path) != str(root / path) for path in copied or ()):
-            copied = None  # a symlink points elsewhere in the context
+        if any(os.path.realpath(root / path) != str(root / path) for path in copy_sources or ()):
+            copy_sources = None  # a symlink points elsewhere in the context
         digest = hashlib.sha256()
-        for name, entry in self._walk(root, "", ignored, copied):
+        for name, entry in self._walk(root, "", ignore_rules, copy_sources):
             info = entry.stat(follow_symlinks=False)
             self._file_count = self._file_count + 1
             self._byte_count = self._byte_count + info.st_size
@@ -154,22 +154,26 @@ class _Sources:
         return digest.hexdigest()
 
     def _walk(
-        self, root: Path, subfolder: str, ignored: _IgnoreRules, copied: Collection[str] | None
+        self, root: Path, subfolder: str, ignore_rules: _IgnoreRules, copy_sources: Collection[str] | None
     ) -> Iterator[tuple[str, os.DirEntry[str]]]:
         """Yields the files that the build may read. Folders are omitted because Git does not keep empty ones."""
         with os.scandir(root / subfolder) as listing:
             entries = sorted(listing, key=lambda entry: entry.name)
         for entry in entries:
             name = posixpath.join(subfolder, entry.name)
-            related = (
-                path for path in copied or () if f"{name}/".startswith(f"{path}/") or path.startswith(f"{name}/")
+            related_paths = (
+                path for path in copy_sources or () if f"{name}/".startswith(f"{path}/") or path.startswith(f"{name}/")
             )
-            if entry.name == ".git" or Path(entry.path) in self._excluded or not (copied is None or any(related)):
+            if (
+                entry.name == ".git"
+                or Path(entry.path) in self._excluded
+                or not (copy_sources is None or any(related_paths))
+            ):
                 continue
             if entry.is_dir(follow_symlinks=False):
-                if ignored.has_exceptions or name not in ignored:
-                    yield from self._walk(root, name, ignored, copied)
-            elif name not in ignored:
+                if ignore_rules.has_exceptions or name not in ignore_rules:
+                    yield from self._walk(root, name, ignore_rules, copy_sources)
+            elif name not in ignore_rules:
                 yield name, entry
 
 
