@@ -1,4 +1,7 @@
-"""Derives shell completion data from the command catalogue. Pure."""
+"""Derives shell completion data from the command catalogue, which declares all commands and their options. Pure.
+
+A family is a group of subcommands, such as `volume`. `STORED` lists the kinds of objects that the cluster stores.
+"""
 
 from __future__ import annotations
 

@@ -30,7 +30,8 @@ def read_model(paths: Sequence[str], choices: model.Choices) -> model.Model:
 def read_project(options: argparse.Namespace, region: str = "", services: Sequence[str] = ()) -> project.Project:
     """Loads the project that the command's Compose options select, and prints any warnings.
 
-    `services` are the positional arguments that are not files.
+    `services` are the positional arguments that are not files. `region` names the linked cluster whose override files
+    are read too.
     """
     choices = model.Choices(
         options.name,
@@ -48,7 +49,10 @@ def read_project(options: argparse.Namespace, region: str = "", services: Sequen
 
 
 def files_here() -> tuple[Sequence[str], model.Choices]:
-    """Returns the Compose files and options given before the command. Without any, the current folder is searched."""
+    """Returns the Compose files and options that precede the command, as in `fairway -f FILE ps`.
+
+    If there are none, the result makes `model.load` search the current folder.
+    """
     if (options := CHOSEN_PROJECT.get()) is None:
         return [], model.Choices()
     return options.files, model.Choices(

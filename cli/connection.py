@@ -21,12 +21,12 @@ def connect(options: argparse.Namespace, *, prompts: bool = True, all_tenants: b
 
     `all_tenants` is for commands about hosts, which all tenants share.
     """
-    for_people = getattr(options, "output", "json") != "json"
+    is_human_output = getattr(options, "output", "json") != "json"
     tenant = ALL_TENANTS if all_tenants else chosen_tenant(options)
     target = choose_target(options.context, options.socket, os.environ)
     if prompts and holds_join_token(os.environ):
         print("warning: FAIRWAY_TOKEN holds a join token for hosts, so this command does not use it", file=sys.stderr)
-    return Cluster(target, for_people=for_people, tenant=tenant, prompts=prompts)
+    return Cluster(target, for_people=is_human_output, tenant=tenant, prompts=prompts)
 
 
 def chosen_tenant(options: argparse.Namespace) -> str:

@@ -23,7 +23,7 @@ class EditedFiles:
 
     def of(self, service: Service) -> Iterator[str]:
         """Yields the changed paths as written in the Compose file, or nothing if the app's project is not here."""
-        shipped_mounts = (
+        shipped_mounts = (  # a `no_copy` volume may be initialised with uploaded files
             mount for mount in service.spec.container.mounts if mount.kind == Mount.KIND_SHIPPED or mount.no_copy
         )
         deployed_digests = {

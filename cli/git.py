@@ -27,7 +27,7 @@ def commit_of(folder: Path) -> GitCommit | None:
 
 
 def common_ancestor(folder: Path, first: str, second: str) -> str | None:
-    """Returns the newest commit that both contain, or None if this clone cannot tell."""
+    """Returns the merge base of two commits, or None if this clone cannot determine it."""
     # One of the IDs was supplied by whoever deployed before, so it cannot be trusted.
     if not all(re.fullmatch(r"[0-9a-f]{40,64}", commit) for commit in (first, second)):
         return None

@@ -1,4 +1,7 @@
-"""Checks servers and installs Fairway on them, through the user's own `ssh`."""
+"""Checks servers and installs Fairway on them, through the user's own `ssh`.
+
+`report` returns a shell command with which a remote script sends a key and value back, such as its current step.
+"""
 
 from __future__ import annotations
 
@@ -65,9 +68,9 @@ _CHECK_SERVER = f"""{requirements.FACTS_SCRIPT}
 state=$(dpkg-query -W -f '${{db:Status-Status}}' fairway 2>/dev/null || true)
 [ "$state" = installed ] || [ -x /usr/local/bin/fairwayd ] || exit {_EXIT_ABSENT}
 {_START}"""
-# On a new server, cloud-init or apt-daily may be running. apt waits for dpkg's lock, but not for that of the lists.
-# sudo drops the proxy that a login gets from /etc/environment.
-# /var/tmp is often mounted noexec, which would keep a build from loading its libraries.
+# On a new server, cloud-init or apt-daily may be running. apt waits for dpkg's lock but not for the lock of the package
+# lists, so the script waits for that one. It also restores the proxy variables of /etc/environment, which sudo drops.
+# It works in /var/lib because /var/tmp is often mounted noexec, which would keep a build from loading its libraries.
 _PREPARE = f"""
 export DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1
 proxies=$(grep -siE '^ *(export )?(https?|no)_proxy=' /etc/environment | tr -d '"[:blank:]'"'")
@@ -145,7 +148,7 @@ class Server:
     address: str  # the server's address in the SSH connection, or ""
     is_installed: bool = True  # Fairway is installed and fairwayd is running
     has_own_settings: bool = False  # its fairwayd.toml sets ports or addresses
-    default_name: str = ""  # its future host name; empty if existing settings or state may give it another
+    default_name: str = ""  # its future name in the cluster; empty if existing settings or state may give it another
 
 
 def source_of(location: str, key_file: str) -> Source | None:
@@ -212,7 +215,8 @@ class Installer:
     def __init__(self, location: str = "", key_file: str = "") -> None:
         self._source = source_of(location, key_file)
         self._files = contextlib.ExitStack()
-        self.level_min = 0  # the feature level (version of features) of the cluster that the hosts will join
+        # The feature level of the cluster that the hosts will join: a version number that each host must support.
+        self.level_min = 0
         self.cluster_versions: list[str] = []  # the Fairway versions of that cluster's hosts
 
     def close(self) -> None:
@@ -248,8 +252,8 @@ class Installer:
             server = Server(host_argument, url, False, script.address, False, facts.get("settings", "0") != "0")
             if script.status != _EXIT_ABSENT:
                 return _require_started(server, script, facts)
-        builds = self._source is None or bool(self._source.version)
-        if problems := list(requirements.unmet(facts, builds=builds)):
+        builds_package = self._source is None or bool(self._source.version)
+        if problems := list(requirements.unmet(facts, builds=builds_package)):
             raise CommandFailed(_operation(url), "\n".join(problems))
         return replace(server, default_name=node_name_from_hostname(facts["hostname"]) if "hostname" in facts else "")
 
@@ -348,8 +352,10 @@ def _require_started(server: Server, script: Script, facts: Mapping[str, str]) -
         raise CommandFailed(script.operation, problem)
     if script.status not in (0, _EXIT_BUILT_ON_HOST):
         raise script.failure()
-    if missing := facts.get("missing"):
-        output.warn(f"{server.given} lacks packages that some features need; run this there: apt-get install {missing}")
+    if missing_packages := facts.get("missing"):
+        output.warn(
+            f"{server.given} lacks packages that some features need; run this there: apt-get install {missing_packages}"
+        )
     return replace(server, built_here=script.status == _EXIT_BUILT_ON_HOST, is_installed=True)
 
 

@@ -93,6 +93,7 @@ def _run(argv: list[str]) -> int:
             raise
         from cli.commands.auth.refusals import for_whole_command
 
+        # If access was denied, name the role that the whole command needs, not only the failed call.
         raise for_whole_command(options, failure) from None
     assert isinstance(code, int)
     return code

@@ -48,14 +48,14 @@ def repository(url: str) -> str:
     return text.lower().rstrip("/").removesuffix(".git").replace("//", "/")
 
 
-def _remotes(git: Path) -> Iterable[str]:
+def _remotes(git_path: Path) -> Iterable[str]:
     """Yields the URLs of a repository's remotes. In worktrees and submodules, `.git` is a file."""
-    if git.is_file():
-        git = git.parent / _read_text(git).partition("gitdir:")[2].strip()
-        if common := _read_text(git / "commondir").strip():
-            git = git / common
+    if git_path.is_file():
+        git_path = git_path.parent / _read_text(git_path).partition("gitdir:")[2].strip()
+        if common_dir := _read_text(git_path / "commondir").strip():
+            git_path = git_path / common_dir
     in_remote = False
-    for line in _read_text(git / "config").splitlines():
+    for line in _read_text(git_path / "config").splitlines():
         if section := _SECTION.match(line):
             in_remote = section["name"].lower() == "remote"
         elif in_remote and (match := _URL.match(line)):

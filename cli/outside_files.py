@@ -1,4 +1,7 @@
-"""Reports reads outside a Compose project as warnings, or as an error if the cluster is strict."""
+"""Reports the files that a Compose project has read from outside its folder, which `Boundary` records.
+
+Each is a warning, or an error on a strict cluster, which is one with tighter security defaults.
+"""
 
 from __future__ import annotations
 

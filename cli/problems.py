@@ -65,7 +65,7 @@ def service_state(view: control_pb2.ServiceView, reply: ListProblemsReply | None
 def print_problems(problems: Sequence[CurrentProblem]) -> None:
     """Prints each problem with its causes, and the advice for the root cause.
 
-    Problems that have the same root cause stand together, and share its advice.
+    Problems that have the same root cause are grouped, and its advice is printed once.
     """
     groups: dict[tuple[str, str, str], list[CurrentProblem]] = {}
     for problem in _without_causes(problems):

@@ -28,7 +28,10 @@ def agrees(question: str) -> bool:
 
 
 def confirm_deleting(operation: str, volumes: Sequence[Volume], to_trash: bool = False) -> None:
-    """Raises CommandFailed unless the person agrees, or there are no volumes."""
+    """Asks before volumes are deleted, and raises CommandFailed if the user declines.
+
+    `to_trash` means that their data stay on their host for a while, and can be restored.
+    """
     if not volumes:
         return
     names = sorted(escape_controls("/".join(filter(None, (volume.app, volume.meta.name)))) for volume in volumes)

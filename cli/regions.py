@@ -1,4 +1,4 @@
-"""Opens connections to other regions."""
+"""Opens connections to other regions, which are independent clusters that are linked to this one."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def chosen_regions(text: str, listing: ListRegionsReply) -> list[str]:
 def named_failures(region: str) -> Iterator[None]:
     """Prefixes errors with the region's name.
 
-    It drops their `__cause__`, from which advice on missing rights would be derived for the wrong region.
+    It drops their `__cause__`, because the CLI would otherwise suggest a missing grant for the wrong region.
     """
     try:
         yield
@@ -99,7 +99,7 @@ def in_region(cluster: Cluster, name: str, listing: ListRegionsReply | None = No
 def reading_region(cluster: Cluster, name: str, listing: ListRegionsReply) -> Iterator[Cluster]:
     """Works like `in_region`, but for listings.
 
-    It has a short timeout, and fails at once for a region that is known not to answer.
+    It has a short timeout, and fails at once for a region that is known to be unresponsive (STATE_SILENT).
     """
     if any(region.meta.name == name and region.state == Region.STATE_SILENT for region in listing.regions):
         raise CommandFailed("", f"region {name} does not answer", EXIT_UNREACHABLE)
@@ -130,7 +130,7 @@ def peers_if_known(cluster: Cluster) -> ListRegionsReply:
 def _context_of(cluster: Cluster, cluster_id: str) -> Cluster | None:
     """Returns a connection through the stored context for a cluster, if there is one.
 
-    A command that uses a token gets None: a pipeline must not switch to credentials that happen to be on its machine.
+    A command that uses a token gets None: a CI job must not switch to credentials that happen to be on its machine.
     """
     if cluster.target.refresh is not None and cluster.target.folder is None:
         return None

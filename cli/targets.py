@@ -54,7 +54,7 @@ def chosen_app() -> str:
 
 
 def _app_here() -> str:
-    from cli.compose_files import app_here  # takes longer to load than all the rest of `ps`
+    from cli.compose_files import app_here  # imported late, since it takes longer to load than the rest of `ps`
 
     return app_here()
 
@@ -87,8 +87,8 @@ def deployed_app_here(
     if CHOSEN_PROJECT.get():
         raise CommandFailed(operation, f"the app {local_app} is not deployed")
     reason = f"the app {local_app} of this folder is not deployed" if local_app else "this folder has no Compose file"
-    available = f"the apps are {', '.join(apps)}" if apps else "there are no apps yet"
-    raise CommandFailed(operation, f"{advice}: {reason}, and {available}", EXIT_USAGE)
+    apps_text = f"the apps are {', '.join(apps)}" if apps else "there are no apps yet"
+    raise CommandFailed(operation, f"{advice}: {reason}, and {apps_text}", EXIT_USAGE)
 
 
 def full_name(view: control_pb2.ServiceView) -> str:
@@ -101,8 +101,8 @@ def one_service(cluster: Cluster, operation: str, name: str) -> control_pb2.Serv
     if not matches:
         raise CommandFailed(operation, "there is no such service; see 'fairway ls' and 'fairway ps'")
     if len(matches) > 1:
-        if name != (resolved := resolve(cluster, operation, name)):
-            return one_service(cluster, operation, resolved)
+        if name != (qualified_name := resolve(cluster, operation, name)):
+            return one_service(cluster, operation, qualified_name)
         raise CommandFailed(operation, several_apps_text(name, (view.service.app for view in matches)))
     return matches[0]
 

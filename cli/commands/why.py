@@ -62,14 +62,15 @@ def why(options: argparse.Namespace) -> int:
 def _print_trashed_anonymous_volumes(cluster: Cluster, target: str) -> None:
     """Prints where the old data is for tasks that restarted with an empty anonymous volume.
 
-    Skips a trash entry once it is `reviewed`, which means that an operator has restored data of that volume since.
+    The trash retains removed or replaced volume data on its host for a while. An entry is skipped once it is
+    `reviewed`, which means that an operator has restored data of that volume since the entry was created.
     """
     entries: list[TrashEntry] = []
     with contextlib.suppress(CommandFailed):  # an older cluster has no trash
         if target:
             for entry in list_trash(cluster):
                 task = entry.volume.partition("@")[0]
-                names = {task, slot_stem(task)}
+                names = {task, slot_stem(task)}  # such as "web.1" and "web"
                 matches_target = target in {entry.app, *names, *(f"{entry.app}/{name}" for name in names)}
                 if matches_target and entry.cause == Trashed.CAUSE_LEFT_BEHIND and not entry.reviewed:
                     entries.append(entry)

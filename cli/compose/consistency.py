@@ -1,6 +1,7 @@
 """Checks that the parts of a Compose project agree with each other, and that every reference is defined.
 
-`findings` collects the errors and warnings. A node's `place` is its file and line, and a `Path` is a path of keys.
+`findings` collects the errors (`refuse`) and warnings. A `Node` is a YAML value, its `place` is its file and line, and
+a `Path` is a path of keys.
 """
 
 from __future__ import annotations
@@ -138,7 +139,7 @@ def _check_references(root: Node, service: Node, path: Path, findings: Findings)
 
 
 def _check_cycles(services: Mapping[str, Node], findings: Findings) -> None:
-    finished: set[str] = set()
+    finished_services: set[str] = set()
     for start in services:
         current_path: dict[str, None] = {}  # used as an ordered set
         stack = [(start, False)]
@@ -146,14 +147,14 @@ def _check_cycles(services: Mapping[str, Node], findings: Findings) -> None:
             name, leaving = stack.pop()
             if leaving:
                 del current_path[name]
-                finished.add(name)
+                finished_services.add(name)
             elif name in current_path:
                 names = list(current_path)
                 cycle = [*names[names.index(name) :], name]
                 dependency = services[cycle[-2]].entries("depends_on")[name]
                 message = f"depends on itself: {' -> '.join(cycle)}"
                 findings.refuse(dependency.place, ("services", cycle[-2], "depends_on", name), message)
-            elif name in services and name not in finished:
+            elif name in services and name not in finished_services:
                 current_path[name] = None
                 stack.append((name, True))
                 stack.extend((dependency_name, False) for dependency_name in services[name].entries("depends_on"))
@@ -182,12 +183,13 @@ def used_parts(root: Node) -> Node:
             for text in _texts(variables):
                 used_names["secrets"].update(PLACEHOLDER.findall(text) or [text.rpartition("=")[2]])  # also NAME=SECRET
         if (http := service.at("x-fairway", "http")) is not None:
-            # Count every string as a name. spec/ knows which ones really are, and reads only their files.
+            # Treat every string as a possible name of a config or secret. The spec package later reads the files of
+            # only those that a route refers to.
             for kind in ("configs", "secrets"):
                 used_names[kind].update(_texts(http))
             if http.get("from_gateway") is not None:  # the Gateway's listeners may refer to any secret
                 used_names["secrets"].update(root.entries("secrets"))
-    used_names["volumes"].update(filter(is_path_volume_name, _backed_up(root)))
+    used_names["volumes"].update(filter(is_path_volume_name, _backup_nodes(root)))
     result = root.without(*used_names, "models")
     for kind, names in used_names.items():
         definitions = {name: entry for name, entry in root.entries(kind).items() if name in names}
@@ -198,13 +200,13 @@ def used_parts(root: Node) -> Node:
 
 def warn_of_unused_backups(root: Node, findings: Findings) -> None:
     """Warns about backups of volumes that no service mounts. `root` must include the services of all profiles."""
-    used = used_parts(root).entries("volumes")
-    for name, key in _backed_up(root).items():
-        if name not in used:
+    used_volumes = used_parts(root).entries("volumes")
+    for name, key in _backup_nodes(root).items():
+        if name not in used_volumes:
             findings.warn(key.place, ("volumes", name, "x-fairway", "backup"), UNMOUNTED)
 
 
-def _backed_up(root: Node) -> dict[str, Node]:
+def _backup_nodes(root: Node) -> dict[str, Node]:
     """Returns the `x-fairway.backup` node of each volume that has one."""
     keys = {name: volume.at("x-fairway", "backup") for name, volume in root.entries("volumes").items()}
     return {name: key for name, key in keys.items() if key is not None}

@@ -1,6 +1,6 @@
 """Limits how far a project expands through aliases, variables, `extends` and `include`.
 
-A few lines can name a billion values, so the size of the files says little about the cost of reading them.
+A few lines can expand to a billion values, so the size of the files says little about the cost of reading them.
 """
 
 from __future__ import annotations

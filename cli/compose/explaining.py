@@ -47,7 +47,7 @@ def _key_descriptions(table: Table) -> dict[str, str]:
     """Returns the description of each key, taken from the first row that has one."""
     descriptions: dict[str, str] = {}
     for key, field in table.rows():
-        for name in (key, *field.also):
+        for name in (key, *field.also):  # `also` lists the key's aliases
             descriptions[name] = descriptions.get(name) or _strip_markup(field.about)
     return descriptions
 

@@ -83,7 +83,10 @@ def find(
 
 
 def region_overrides(paths: Sequence[str], region: str, working_dir: str, findings: Findings) -> list[str]:
-    """Returns the NAME.REGION.yaml or .yml next to each NAME.yaml, in the order of `paths`."""
+    """Returns the override files for a region (one of several linked clusters), in the order of `paths`.
+
+    The override of NAME.yaml is NAME.REGION.yaml or NAME.REGION.yml in the same folder.
+    """
     base_files = [join_path(working_dir, file) for file in paths if file != STANDARD_INPUT]
     overrides: list[str] = []
     for path in map(Path, base_files if region else ()):

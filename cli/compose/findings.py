@@ -28,6 +28,7 @@ class Findings:
         self._size = Size()
 
     def refuse(self, place: Place, path: Path, message: str) -> None:
+        """Records an error, without raising."""
         self._problems.setdefault((place, message), path)
         self.refused.add(path[:2])
 

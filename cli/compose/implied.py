@@ -1,4 +1,7 @@
-"""Adds what a project leaves implicit: default networks, names, dependencies and values from env files."""
+"""Adds what a Compose project leaves implicit: default networks, names, dependencies and values from env files.
+
+A `Node` is a YAML value, and its `place` is its file and line. `findings` collects the errors (`refuse`) and warnings.
+"""
 
 from __future__ import annotations
 

@@ -2,9 +2,12 @@
 
 https://github.com/compose-spec/compose-spec/blob/main/spec.md
 
-The shapes are defined in shapes.py. Those that end in _SET are printed even if they are false or 0. `short` expands a
-key's short form, `always` holds defaults that are always printed, `identity` tells which list items are duplicates, and
-`replaces` makes a later file replace a value instead of merging with it.
+The shapes are defined in shapes.py. Those that end in _SET are printed even if they are false or 0. WORDS is a list of
+strings, TEXTS is one without duplicates, and ONE_OR_MORE also accepts a single string.
+
+`short` expands a key's short form, `always` holds defaults that are always printed, `identity` determines which list
+items are duplicates, and `replaces` makes a later file replace a value instead of merging with it. `listed` supplies
+the value of a name that is given in list form.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Merges a project's files into one tree, resolving `extends` and `include`. Later files override earlier ones.
 
 https://github.com/compose-spec/compose-spec/blob/main/13-merge.md and 14-include.md
+
+A `Node` is a YAML value, its `place` is its file and line, and a `Path` is a path of keys. `findings` collects the
+errors (`refuse`) and warnings. A `Reading` is the context for parsing a file's values: its folder and variables.
 """
 
 from __future__ import annotations
@@ -58,7 +61,8 @@ class Loader:
     values: dict[Path, str] = field(default_factory=dict)
     _include_count: int = 0
     _files: dict[str, File | None] = field(default_factory=dict)
-    # Keyed by file and id(variables). The value holds a reference to the variables so that their id is not reused.
+    # Caches the files that `extends` refers to, by path and id(variables). Each entry holds a reference to the
+    # variables so that their id is not reused.
     _bases: dict[tuple[str, int], tuple[Node | None, Mapping[str, str]]] = field(default_factory=dict)
 
     def file(self, path: str, name: str, source: Node | None = None, source_path: Path = ()) -> File | None:
@@ -176,10 +180,10 @@ class Loader:
         services: Mapping[str, Node],
         file: File,
         level: Level,
-        trail: tuple[tuple[str, str], ...],
+        extends_chain: tuple[tuple[str, str], ...],
         resolved: dict[str, Node],
     ) -> Node:
-        """Resolves `extends` for one of the `services` of `file`. `trail` lists the services that led here."""
+        """Resolves `extends` for one of the `services` of `file`. `extends_chain` lists the services that led here."""
         if name in resolved:
             return resolved[name]
         service = services[name]
@@ -187,7 +191,7 @@ class Loader:
         if extends is None:
             return service
         merged = service.without("extends")
-        base = self._resolve_base(name, extends, services, file, level, (*trail, (file.path, name)), resolved)
+        base = self._resolve_base(name, extends, services, file, level, (*extends_chain, (file.path, name)), resolved)
         if base is not None:
             self.findings.count(size_of(base), extends.place)
             for document in file.documents:
@@ -204,7 +208,7 @@ class Loader:
         services: Mapping[str, Node],
         file: File,
         level: Level,
-        trail: tuple[tuple[str, str], ...],
+        extends_chain: tuple[tuple[str, str], ...],
         resolved: dict[str, Node],
     ) -> Node | None:
         path: Path = ("services", name, "extends")
@@ -223,16 +227,20 @@ class Loader:
                 extends.place, path, f"names the service {base_name!r}, which {file.name} does not define"
             )
             return None
-        if (file.path, base_name) in trail:
+        if (file.path, base_name) in extends_chain:
             cycle = " -> ".join(
-                service for _, service in (*trail[trail.index((file.path, base_name)) :], (file.path, base_name))
+                service
+                for _, service in (
+                    *extends_chain[extends_chain.index((file.path, base_name)) :],
+                    (file.path, base_name),
+                )
             )
             self.findings.refuse(extends.place, path, f"leads back to itself: {cycle}")
             return None
-        if len(trail) > EXTENDS_MAX:
+        if len(extends_chain) > EXTENDS_MAX:
             self.findings.refuse(extends.place, path, f"goes over more than {EXTENDS_MAX} services")
             return None
-        return self._resolve_service(base_name, services, file, level, trail, resolved)
+        return self._resolve_service(base_name, services, file, level, extends_chain, resolved)
 
     def _raw_services(self, file: File, level: Level) -> Mapping[str, Node]:
         """Returns a file's services without resolving `extends` or `include`."""

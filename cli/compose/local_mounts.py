@@ -1,6 +1,7 @@
 """Collects mounts of local paths, such as `./conf:/etc/app`, with their `x-fairway.mounts` settings.
 
-cli/shipping decides whether each becomes a set of uploaded files or a volume.
+cli/shipping decides whether each becomes a set of uploaded files or a volume. A `Choice` is a setting that overrides
+this decision. A `KeyPath` points at a key in the file, and its `refuse` records an error for that key.
 """
 
 from __future__ import annotations

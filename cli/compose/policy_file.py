@@ -1,4 +1,4 @@
-"""Parses a policy file into `Policy` objects, reporting all errors with their lines."""
+"""Parses a YAML file of network policies into `Policy` objects, reporting all errors with their lines."""
 
 from __future__ import annotations
 

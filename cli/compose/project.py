@@ -56,48 +56,49 @@ def parse(text: str, file: str, folder: Path, variables: Mapping[str, str], choi
     return _project(model.parse(text, file, folder, variables, choices))
 
 
-def validate(loaded: Model) -> tuple[list[str], bool]:
+def validate(compose_model: Model) -> tuple[list[str], bool]:
     """Returns the error lines that a deploy would print, and whether it would fail on every machine."""
-    diagnostics = _new_diagnostics(loaded)
+    diagnostics = _new_diagnostics(compose_model)
     try:
-        _project(loaded, diagnostics)
+        _project(compose_model, diagnostics)
     except ComposeRefused as refusal:
-        is_local = [_may_be_local(loaded, diagnostics, problem) for problem in diagnostics.problems]
+        is_local = [_may_be_local(compose_model, diagnostics, problem) for problem in diagnostics.problems]
         return str(refusal).splitlines(), not (is_local and all(is_local))
     return [], False
 
 
-def _may_be_local(loaded: Model, diagnostics: Diagnostics, problem: Problem) -> bool:
+def _may_be_local(compose_model: Model, diagnostics: Diagnostics, problem: Problem) -> bool:
     """Returns whether the problem may come from a file or variable that only this machine lacks."""
     if problem.path in diagnostics.unknown_keys:
         return False
-    nodes = all_nodes(nearest(loaded.tree, problem.path))
+    nodes = all_nodes(nearest(compose_model.tree, problem.path))
     return problem.path in diagnostics.missing_here or any(
-        node.place in loaded.findings.unset_variable_places for node in nodes
+        node.place in compose_model.findings.unset_variable_places for node in nodes
     )
 
 
-def _new_diagnostics(loaded: Model) -> Diagnostics:
-    return Diagnostics(read_file=partial(_read_file, loaded), variables=loaded.environment)
+def _new_diagnostics(compose_model: Model) -> Diagnostics:
+    return Diagnostics(read_file=partial(_read_file, compose_model), variables=compose_model.environment)
 
 
-def _project(loaded: Model, diagnostics: Diagnostics | None = None) -> Project:
-    loaded = with_routes(loaded)
-    diagnostics = diagnostics or _new_diagnostics(loaded)
-    app = read_app(loaded.data, diagnostics, loaded.values)
-    mounts = list(collect(app, loaded, diagnostics))
+def _project(compose_model: Model, diagnostics: Diagnostics | None = None) -> Project:
+    compose_model = with_routes(compose_model)
+    diagnostics = diagnostics or _new_diagnostics(compose_model)
+    app = read_app(compose_model.data, diagnostics, compose_model.values)
+    mounts = list(collect(app, compose_model, diagnostics))
     if not diagnostics.problems:  # else a mount may be missing only because it could not be read
-        remove_unmounted_volumes(app, mounts, loaded, diagnostics)
+        remove_unmounted_volumes(app, mounts, compose_model, diagnostics)
     for name, network in app.networks.items():
         if network.ipv6_wanted_line:  # the line of `enable_ipv6`, which a cluster without IPv6 names in its error
-            network.ipv6_wanted_line = loaded.place(("networks", name, "enable_ipv6")).line
-    if loaded.hidden and not app.services:  # every service is disabled by its profiles
-        names = ", ".join(sorted({profile for profiles in loaded.hidden.values() for profile in profiles}))
-        loaded.refuse([(("services",), f"has profiles on every service; choose one with --profile: {names}")])
+            network.ipv6_wanted_line = compose_model.place(("networks", name, "enable_ipv6")).line
+    if compose_model.hidden and not app.services:  # every service is disabled by its profiles
+        names = ", ".join(sorted({profile for profiles in compose_model.hidden.values() for profile in profiles}))
+        compose_model.refuse([(("services",), f"has profiles on every service; choose one with --profile: {names}")])
     problems = diagnostics.problems
-    if not loaded.findings.refused:  # otherwise the checks would complain about parts that failed to load
+    if not compose_model.findings.refused:  # otherwise the checks would complain about parts that failed to load
         problem_paths = [problem.path for problem in problems]
         app_warnings: list[Problem] = []
+        # `written` translates a problem's path in the AppSpec message into its path in the file.
         app_problems = map(diagnostics.written, check_app(app, app_warnings))
         diagnostics.warnings += [
             warning for warning in map(diagnostics.written, app_warnings) if warning not in diagnostics.warnings
@@ -105,9 +106,9 @@ def _project(loaded: Model, diagnostics: Diagnostics | None = None) -> Project:
         problems += [
             problem for problem in app_problems if not any(_paths_overlap(problem.path, path) for path in problem_paths)
         ]
-    loaded.refuse((problem.path, problem.message) for problem in problems)
-    warnings = [*loaded.warnings, *_warnings(loaded, diagnostics.warnings)]
-    return Project(app, warnings, mounts, loaded)
+    compose_model.refuse((problem.path, problem.message) for problem in problems)
+    warnings = [*compose_model.warnings, *_warnings(compose_model, diagnostics.warnings)]
+    return Project(app, warnings, mounts, compose_model)
 
 
 def _paths_overlap(first: tuple[str | int, ...], second: tuple[str | int, ...]) -> bool:
@@ -116,21 +117,23 @@ def _paths_overlap(first: tuple[str | int, ...], second: tuple[str | int, ...]) 
     return first[:shorter] == second[:shorter]
 
 
-def _read_file(loaded: Model, path: str, bytes_max: int) -> bytes:
+def _read_file(compose_model: Model, path: str, bytes_max: int) -> bytes:
     """Reads the file of a secret, config or seccomp profile, if the project is allowed to."""
     keys = (
         (kind, name, "file")
         for kind in ("secrets", "configs")
-        for name, definition in (loaded.data.get(kind) or {}).items()
+        for name, definition in (compose_model.data.get(kind) or {}).items()
         if isinstance(definition, dict) and definition.get("file") == path
     )
     key = next(keys, ("services",))
-    loaded.findings.boundary.check(Path(loaded.folder, path), loaded.findings.key(loaded.place(key), key))
-    with Path(loaded.folder, path).open("rb") as file:
+    compose_model.findings.boundary.check(
+        Path(compose_model.folder, path), compose_model.findings.key(compose_model.place(key), key)
+    )
+    with Path(compose_model.folder, path).open("rb") as file:
         return file.read(bytes_max)
 
 
-def _warnings(loaded: Model, problems: Iterable[Problem]) -> Iterator[str]:
+def _warnings(compose_model: Model, problems: Iterable[Problem]) -> Iterator[str]:
     """Yields one line per distinct warning, with its first location and the other keys it applies to."""
     paths_by_message: dict[str, list[tuple[str | int, ...]]] = {}
     for problem in problems:
@@ -140,4 +143,4 @@ def _warnings(loaded: Model, problems: Iterable[Problem]) -> Iterator[str]:
         also_text = (
             f" (also {', '.join(format_key_path(path) for path in others[:PLACES_SHOWN])}{more_text})" if others else ""
         )
-        yield loaded.findings.line(loaded.place(first), first, message + also_text)
+        yield compose_model.findings.line(compose_model.place(first), first, message + also_text)

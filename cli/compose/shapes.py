@@ -1,7 +1,10 @@
 """Defines the shapes, or types, of values in a Compose file.
 
 Each shape parses a value into a canonical form, merges it with the value from an earlier file, and formats it as
-Compose prints it. `keys.py` assigns a shape to each key.
+`docker compose config` prints it. `keys.py` assigns a shape to each key.
+
+A `Node` is a YAML value, its `place` is its file and line, and a `Path` is a path of keys. A `Reading` is the context
+of the file being parsed: it interpolates variables, resolves paths and records errors (`refuse`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Expands Compose's short forms, such as "8080:80" and "./conf:/etc/app:ro", into mappings."""
+"""Expands Compose's short forms, such as "8080:80" and "./conf:/etc/app:ro", into mappings.
+
+A `Reading` is the context of the file being parsed. Its `refuse` records an error at a YAML node and its key path.
+"""
 
 from __future__ import annotations
 

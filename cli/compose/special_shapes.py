@@ -1,7 +1,8 @@
 """Defines the shapes of keys that have special rules, such as ports, mounts and extra hosts.
 
 A shape is a type of value. `read` parses it, `merged` merges it over the value from an earlier file, and `printed`
-returns it as `docker compose config` prints it.
+returns it as `docker compose config` prints it. A `Node` is a YAML value, and its `place` is its file and line. A
+`Reading` is the context of the file being parsed: it interpolates variables and records errors (`refuse`).
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Interpolates $NAME, ${NAME}, ${NAME:-default} and similar forms in Compose files and env files.
 
-Follows https://github.com/compose-spec/compose-spec/blob/main/12-interpolation.md, and Compose itself where that is
-silent: a dollar sign that starts no variable is kept, and the text after an operator may contain braces.
+Follows https://github.com/compose-spec/compose-spec/blob/main/12-interpolation.md. Unspecified cases behave as in
+Compose: a dollar sign that starts no variable is kept, and the text after an operator may contain braces.
 """
 
 from __future__ import annotations

@@ -78,7 +78,7 @@ def _is_tab_indented(text: str, number: int) -> bool:
 
 @dataclass(slots=True)
 class _ParsedNode:
-    """Holds a parsed node with its tag and its height, which is 1 for a scalar."""
+    """Holds a parsed node with its YAML tag and the height of its subtree, which is 1 for a scalar."""
 
     node: Node
     height: int

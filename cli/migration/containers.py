@@ -1,7 +1,8 @@
 """Converts the running Compose containers on one Docker host into apps, omitting their images' defaults.
 
 https://docs.docker.com/reference/api/engine/version/v1.41/#tag/Container has the fields. Throughout, `key` is a
-service's name in the generated Compose file.
+service's name in the generated Compose file. An `App` collects that file's content, the commands that the user must run
+beforehand (`prepare`), and notes about what is not migrated (`note`).
 """
 
 from __future__ import annotations
@@ -101,40 +102,48 @@ class _Converter:
     def service(self, project: str, service: str, containers: list[JsonObject]) -> None:
         app = self.apps.setdefault(name_of(project), App(name_of(project), f"the Compose project {project}"))
         key = name_of(service)
-        running = [container for container in containers if container["State"]["Running"]]
-        first = (running or containers)[0]
-        if not running:
-            code = first["State"]["ExitCode"]
+        running_containers = [container for container in containers if container["State"]["Running"]]
+        first_container = (running_containers or containers)[0]
+        if not running_containers:
+            code = first_container["State"]["ExitCode"]
             app.note(f"{key} is not running (exit code {code}) and is left out.")
             return
-        names = [shlex.quote(container["Name"].lstrip("/")) for container in running]
+        names = [shlex.quote(container["Name"].lstrip("/")) for container in running_containers]
         for commands, verb in ((app.stops, "stop"), (app.starts_again, "start"), (app.removals, "rm")):
             if not commands:
                 commands.append(f"docker {verb}")
             commands[0] += f" {' '.join(names)}"
-        self._note_compose_file(app, first["Config"]["Labels"])
-        config = first["Config"]
-        settings = first["HostConfig"]
-        image = (self._host.images.get(first["Image"]) or {}).get("Config") or {}
-        from_registry = (self._host.images.get(first["Image"]) or {}).get("RepoDigests") or []
-        digest = from_registry[0].partition("@")[2] if from_registry and self._digests else ""
+        self._note_compose_file(app, first_container["Config"]["Labels"])
+        config = first_container["Config"]
+        settings = first_container["HostConfig"]
+        image = (self._host.images.get(first_container["Image"]) or {}).get("Config") or {}
+        repo_digests = (self._host.images.get(first_container["Image"]) or {}).get("RepoDigests") or []
+        digest = repo_digests[0].partition("@")[2] if repo_digests and self._digests else ""
         compose_service: JsonObject = {"image": image_of(config["Image"], digest=digest)}
-        name = first["Name"].lstrip("/")
-        if len(running) == 1 and name != key and not re.fullmatch(rf".*[-_]{re.escape(service)}[-_]\d+", name):
+        name = first_container["Name"].lstrip("/")
+        if (
+            len(running_containers) == 1
+            and name != key
+            and not re.fullmatch(rf".*[-_]{re.escape(service)}[-_]\d+", name)
+        ):
             compose_service["container_name"] = name
         app.services[key] = compose_service
-        self._add_process_settings(app, key, compose_service, config, image, first["Id"])
+        self._add_process_settings(app, key, compose_service, config, image, first_container["Id"])
         self._add_host_settings(app, key, compose_service, settings)
-        self._add_mounts(app, key, compose_service, first, image)
-        self._add_copied_secrets(app, compose_service, first)
-        self._add_networks(app, key, compose_service, first, service)
-        published = settings.get("PortBindings") or {}
-        exposed = sorted(set(config.get("ExposedPorts") or {}) - set(image.get("ExposedPorts") or {}) - set(published))
-        put_non_empty(compose_service, ports=_ports(published), expose=[port.removesuffix("/tcp") for port in exposed])
+        self._add_mounts(app, key, compose_service, first_container, image)
+        self._add_copied_secrets(app, compose_service, first_container)
+        self._add_networks(app, key, compose_service, first_container, service)
+        port_bindings = settings.get("PortBindings") or {}
+        exposed_ports = sorted(
+            set(config.get("ExposedPorts") or {}) - set(image.get("ExposedPorts") or {}) - set(port_bindings)
+        )
+        put_non_empty(
+            compose_service, ports=_ports(port_bindings), expose=[port.removesuffix("/tcp") for port in exposed_ports]
+        )
         put_non_empty(compose_service, depends_on=_dependencies(config["Labels"].get(f"{_LABEL}depends_on", "")))
         put_non_empty(compose_service, restart=_restart(app, key, settings.get("RestartPolicy") or {}))
-        put_non_empty(compose_service, deploy=_deploy(settings, len(running)))
-        if not from_registry:
+        put_non_empty(compose_service, deploy=_deploy(settings, len(running_containers)))
+        if not repo_digests:
             app.prepare("Images that no registry has", f"docker save {compose_service['image']} | fairway image load -")
 
     def _note_compose_file(self, app: App, labels: JsonObject) -> None:

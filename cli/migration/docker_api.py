@@ -43,7 +43,7 @@ class Docker:
                 raise CommandFailed(
                     self._operation, f"Docker's answer to {path} is larger than {ANSWER_BYTES_MAX >> 20} MiB"
                 )
-            answer = json.loads(body)
+            response_json = json.loads(body)
         except FileNotFoundError:
             message = f"there is no {self.path}; name Docker's socket by --docker-host unix:///PATH"
             raise CommandFailed(self._operation, message, EXIT_UNREACHABLE) from None
@@ -56,9 +56,9 @@ class Docker:
         finally:
             connection.close()
         if response.status != http.client.OK:
-            reason = answer.get("message") if isinstance(answer, dict) else ""
+            reason = response_json.get("message") if isinstance(response_json, dict) else ""
             raise CommandFailed(self._operation, f"Docker refuses {path}: {reason or response.status}")
-        return answer
+        return response_json
 
 
 class _Connection(http.client.HTTPConnection):

@@ -88,7 +88,7 @@ def bind(
 
 
 def allow(app: App, arguments: str) -> None:
-    """Adds a `fairway allow` command to the app's migration steps."""
+    """Adds a migration step that runs `fairway allow`, which permits a service to use a resource of the host."""
     app.prepare("Permissions on the hosts", f"fairway allow {arguments}")
 
 

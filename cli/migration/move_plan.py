@@ -23,7 +23,7 @@ def page(app: App, host: str, omits_secrets: bool) -> str:
         "## Before",
         "",
         "The old app keeps running during these steps.",
-        *(_needs(app)),
+        *(_dependency_lines(app)),
         *(_variables(app, omits_secrets)),
     ]
     for purpose, commands in app.preparations.items():
@@ -63,7 +63,7 @@ def page(app: App, host: str, omits_secrets: bool) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _needs(app: App) -> Iterable[str]:
+def _dependency_lines(app: App) -> Iterable[str]:
     if app.needs:
         yield ""
         yield f"It uses networks or volumes of {', '.join(sorted(app.needs))}, which has to be moved first."

@@ -1,7 +1,8 @@
 """Converts Docker Swarm services into apps: one per stack, and one per standalone service.
 
 https://docs.docker.com/reference/api/engine/version/v1.41/#tag/Service has the fields. In the converter, `key` is a
-service's name in the generated Compose file.
+service's name in the generated Compose file. An `App` collects that file's content, the commands that the user must run
+beforehand (`prepare`), and notes about what is not migrated (`note`).
 """
 
 from __future__ import annotations
@@ -176,8 +177,8 @@ class _Converter:
         """Returns the host of the first running task, and the names of the service's other hosts."""
         tasks = [task for task in self._swarm.tasks if task["ServiceID"] == service["ID"] and task.get("NodeID")]
         tasks.sort(key=lambda task: (task["Status"]["State"] != "running", task.get("Slot", 0), task["NodeID"]))
-        running = [task for task in tasks if task["Status"]["State"] == "running"] or tasks[:1]
-        nodes = list(dict.fromkeys(task["NodeID"] for task in running)) or [self._local_node_id]
+        running_tasks = [task for task in tasks if task["Status"]["State"] == "running"] or tasks[:1]
+        nodes = list(dict.fromkeys(task["NodeID"] for task in running_tasks)) or [self._local_node_id]
         names = [self._hosts.get(node, node) for node in nodes]
         return mounts.DataHost(names[0], nodes[0] == self._local_node_id, readable=False), names[1:]
 

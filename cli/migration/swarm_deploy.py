@@ -81,21 +81,21 @@ def _placement(app: App, key: str, placement: JsonObject, nodes: Iterable[JsonOb
 
 
 def _note_host_label(app: App, nodes: Iterable[JsonObject], label: str) -> None:
-    labelled = [
+    labelled_hosts = [
         f"{node['Description']['Hostname']} {label}={node['Spec']['Labels'][label]}"
         for node in nodes
         if label in (node["Spec"].get("Labels") or {})
     ]
     app.note(
         f"Hosts need the label `{label}` (`fairway host label HOST {label}=VALUE`). "
-        f"In the Swarm: {', '.join(labelled) or 'none'}."
+        f"In the Swarm: {', '.join(labelled_hosts) or 'none'}."
     )
 
 
 def ports_of(service: JsonObject) -> list[str | JsonObject]:
     """Returns the currently published ports, including those that Swarm assigned."""
-    requested = (service["Spec"].get("EndpointSpec") or {}).get("Ports") or []
-    return [_port(port) for port in (service.get("Endpoint") or {}).get("Ports") or requested]
+    requested_ports = (service["Spec"].get("EndpointSpec") or {}).get("Ports") or []
+    return [_port(port) for port in (service.get("Endpoint") or {}).get("Ports") or requested_ports]
 
 
 def _port(port: JsonObject) -> str | JsonObject:

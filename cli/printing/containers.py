@@ -26,7 +26,7 @@ def format_hooks(container: objects_pb2.ContainerSpec) -> str:
     hooks = [("post_start", hook) for hook in container.post_start] + [
         ("pre_stop", hook) for hook in container.pre_stop
     ]
-    return ", ".join(f"{when} {_shorten(hook.command)}" for when, hook in hooks)
+    return ", ".join(f"{hook_kind} {_shorten(hook.command)}" for hook_kind, hook in hooks)
 
 
 def format_logging(container: objects_pb2.ContainerSpec) -> str:
@@ -71,8 +71,10 @@ def format_isolation(isolation: objects_pb2.Isolation) -> str:
 
 def format_sharing(sharing: objects_pb2.Sharing) -> str:
     """Formats the shared namespaces, such as "processes and IPC of web"."""
-    shared = " and ".join(filter(None, ["processes" if sharing.processes else "", "IPC" if sharing.ipc else ""]))
-    return f"{shared} of {sharing.processes or sharing.ipc}" if shared else ""
+    shared_namespaces = " and ".join(
+        filter(None, ["processes" if sharing.processes else "", "IPC" if sharing.ipc else ""])
+    )
+    return f"{shared_namespaces} of {sharing.processes or sharing.ipc}" if shared_namespaces else ""
 
 
 def _shorten(command: Iterable[str]) -> str:

@@ -12,27 +12,27 @@ HEADINGS = ("DEVICE", "SHARED", "PROPERTIES", "HELD BY")
 
 
 def rows(node: objects_pb2.Node, tasks: Iterable[objects_pb2.Task]) -> list[tuple[str, str, str, str]]:
-    """Returns a row for each of the host's devices, then for each missing device that a task still holds.
+    """Returns a row for each of the host's devices, then for each missing device that is still assigned to a task.
 
     A device's `units` are its physical parts. Devices that share a unit are the same hardware, and show the same tasks.
     """
-    holders: dict[str, list[str]] = {}
+    task_names_by_unit: dict[str, list[str]] = {}
     missing_devices: dict[str, list[str]] = {}
-    present = {(device.kind, device.name) for device in node.description.devices}
+    present_devices = {(device.kind, device.name) for device in node.description.devices}
     for task in tasks:
-        if task.node_id == node.meta.id and task.address:  # a task releases its devices with its address
+        if task.node_id == node.meta.id and task.address:  # a task has its devices for as long as its IP address
             name = in_tenant(f"{task.app}/{task.meta.name}", task.meta.tenant)
             for assigned_device in task.devices:
                 for unit in assigned_device.units:
-                    holders.setdefault(unit, []).append(name)
-                if (assigned_device.kind, assigned_device.name) not in present:
+                    task_names_by_unit.setdefault(unit, []).append(name)
+                if (assigned_device.kind, assigned_device.name) not in present_devices:
                     missing_devices.setdefault(f"{assigned_device.kind}={assigned_device.name}", []).append(name)
     present_rows = [
         (
             f"{device.kind}={device.name}",
             _format_sharing(device),
             ", ".join(f"{name}={value}" for name, value in sorted(device.properties.items())),
-            ", ".join(dict.fromkeys(name for unit in device.units for name in holders.get(unit, ()))),
+            ", ".join(dict.fromkeys(name for unit in device.units for name in task_names_by_unit.get(unit, ()))),
         )
         for device in node.description.devices
     ]

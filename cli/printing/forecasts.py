@@ -25,11 +25,11 @@ def forecast_lines(
         else:
             yield f"{host.name}: {change}{humanize.plural(host.moved_count, 'task')} would move without interruption"
         yield from (f"  {text}" for text in _warnings_of(host))
-    if blocked := [host.name for host in hosts if host.obstacles]:
+    if blocked_hosts := [host.name for host in hosts if host.obstacles]:
         if spec.on_blocked == ON_BLOCKED_SKIP:
-            yield f"The run would skip {', '.join(blocked)}."
+            yield f"The run would skip {', '.join(blocked_hosts)}."
         else:
-            yield f"The run would pause {'at' if drains_only_for_reboot(spec) else 'before'} {blocked[0]}."
+            yield f"The run would pause {'at' if drains_only_for_reboot(spec) else 'before'} {blocked_hosts[0]}."
 
 
 def dry_run_ending(hosts: Sequence[HostForecast]) -> str:

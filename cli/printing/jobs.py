@@ -1,4 +1,4 @@
-"""Formats the runs and schedules of jobs. Pure."""
+"""Formats the runs and schedules of jobs. A service's `generation` is its current revision. Pure."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ def is_job(service: objects_pb2.Service) -> bool:
 
 def find_run(service: objects_pb2.Service, number: int = 0) -> objects_pb2.JobRun | None:
     """Returns run `number`, or by default the current generation's latest run. Returns None if there is none."""
-    matching = [
+    matching_runs = [
         run for run in service.runs if (run.number == number if number else run.generation == service.generation)
     ]
-    return matching[-1] if matching else None
+    return matching_runs[-1] if matching_runs else None
 
 
 def format_outcome(run: objects_pb2.JobRun) -> str:
@@ -47,7 +47,7 @@ def format_run(run: objects_pb2.JobRun, now_unix_ms: int) -> str:
 def format_schedule(service: objects_pb2.Service, held: bool = False) -> str:
     """Formats a schedule, such as "0 3 * * * (Europe/Berlin), next at 2026-03-02T03:00:00.000+0100".
 
-    `held` means that the job does not run because the cluster is a rehearsal.
+    `held` means that the job does not run because the cluster is a rehearsal: a practice cluster made from a backup.
     """
     schedule = service.spec.schedule
     next_run = (
@@ -55,7 +55,8 @@ def format_schedule(service: objects_pb2.Service, held: bool = False) -> str:
     )
     if service.schedule_paused:
         next_run = f"paused until `fairway service resume {service.app}/{service.meta.name}`"
-    elif service.transition.HasField("kept_generation"):  # during a release, it runs this older revision; 0: none
+    elif service.transition.HasField("kept_generation"):
+        # While a release is starting, the job runs this older revision, or does not run at all if the value is 0.
         next_run = "on its previous version" if service.transition.kept_generation else "held"
         next_run += " until the release has started"
     return f"{schedule.cron} ({schedule.time_zone or 'UTC'}), {HELD_BACK if held else next_run}"
@@ -81,7 +82,9 @@ def run_progress(
         if service.spec.HasField("schedule") and not number:  # the job will run again, so the deploy has not failed
             return "done", f"{format_schedule(service)}; run {run.number} {format_outcome(run)}", ()
         return "failed", f"{text}, {format_outcome(run)}", (run.message,)
-    running = sum(task.run == run.number and task.status.state == objects_pb2.TASK_STATE_RUNNING for task in tasks)
+    running_count = sum(
+        task.run == run.number and task.status.state == objects_pb2.TASK_STATE_RUNNING for task in tasks
+    )
     if service.spec.HasField("schedule") and not number:
         return "done", f"{format_schedule(service)}; run {run.number} goes on", ()
-    return "going", f"{text}, {running} running", ()
+    return "going", f"{text}, {running_count} running", ()

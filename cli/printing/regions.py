@@ -1,4 +1,4 @@
-"""Prints the state of other regions for `status`."""
+"""Prints the state of the other regions (linked clusters) for `fairway status`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Formats releases for display. Pure."""
+"""Formats releases, the numbered versions of an app, for display. Pure."""
 
 from __future__ import annotations
 
@@ -48,6 +48,6 @@ def describe_running(listing: ListReleasesReply) -> list[str]:
 
 def rollback_notes(reply: control_pb2.DeployAppReply) -> list[str]:
     notes = ["Data are not rolled back: volumes stay as they are."]
-    if skipped := list(reply.plan.services_skipped):
-        notes.append(f"Not run again: {names_text(skipped, 'services')}.")
+    if skipped_services := list(reply.plan.services_skipped):
+        notes.append(f"Not run again: {names_text(skipped_services, 'services')}.")
     return notes

@@ -31,5 +31,5 @@ def sparkline(values: Sequence[float], columns: int, levels: str = BLOCKS) -> st
 
 def mean(values: Sequence[float]) -> float | None:
     """Returns the mean of the values that are not NaN, or None if there are none."""
-    measured = [value for value in values if not math.isnan(value)]
-    return sum(measured) / len(measured) if measured else None
+    measured_values = [value for value in values if not math.isnan(value)]
+    return sum(measured_values) / len(measured_values) if measured_values else None

@@ -40,7 +40,7 @@ class Live:
         self.stream.flush()
 
     def give_up(self) -> None:
-        """Prints what the command was still waiting for, except on a terminal, which already shows it."""
+        """Prints what was still pending when the command timed out, except on a terminal, which already shows it."""
         for line in self._progress_log.unreported_waits():
             self.note(line)
 

@@ -45,9 +45,8 @@ class Outputs:
         self._cluster = cluster
         self._run_id = run.meta.id
         self._offsets: dict[str, int] = {}
-        self._state_when_read: dict[
-            str, MaintenanceHost
-        ] = {}  # each host's state when its output was last read to the end
+        # Each host's state when its output was last read to the end.
+        self._state_when_read: dict[str, MaintenanceHost] = {}
 
     def skip_output(self, host: MaintenanceHost) -> None:
         """Skips a host's output until its state changes."""
@@ -58,20 +57,20 @@ class Outputs:
         has_output = host.programs_ended or step_of(host) >= maintenance.MAINTENANCE_STEP_ACTION
         if not has_output or self._state_when_read.get(host.node_id) == host:
             return
-        running = host.state == MaintenanceHost.STATE_RUNNING
+        is_running = host.state == MaintenanceHost.STATE_RUNNING
         while data := self._read(host):
             complete_lines = data[: data.rfind(b"\n") + 1]
-            if not complete_lines and running and not to_the_end and len(data) < LINE_BYTES_MAX:
+            if not complete_lines and is_running and not to_the_end and len(data) < LINE_BYTES_MAX:
                 return
             self._offsets[host.node_id] = self._offsets.get(host.node_id, 0) + len(complete_lines or data)
             for line in (complete_lines or data).removesuffix(b"\n").split(b"\n"):
                 visible_text = line.rstrip(b"\r").rpartition(b"\r")[2]  # dpkg overwrites its progress
                 yield f"{host.name} | {escape_controls(visible_text.decode(errors='replace'))}"
-        if not running:
+        if not is_running:
             self._state_when_read[host.node_id] = host
 
     def available_lines(self, hosts: Sequence[MaintenanceHost]) -> Iterator[str]:
-        """Yields the unread lines of all reachable hosts. The others are read when they return."""
+        """Yields the unread lines of all reachable hosts. The others are read once they are reachable again."""
         for host in hosts:
             if (host.state, step_of(host)) != (MaintenanceHost.STATE_RUNNING, maintenance.MAINTENANCE_STEP_REBOOT):
                 with contextlib.suppress(CommandFailed):
@@ -142,18 +141,18 @@ def host_row(host: MaintenanceHost, now_unix_ms: int) -> list[str]:
 
 def progress_text(run: Maintenance, now_unix_ms: int) -> str:
     """Formats progress, such as "1 of 3 hosts done, about 4m left", estimated from the finished hosts' mean time."""
-    done = hosts_in(run, MaintenanceHost.STATE_DONE)
-    text = f"{len(done)} of {humanize.plural(len(run.hosts), 'host')} done"
-    running = hosts_in(run, MaintenanceHost.STATE_RUNNING)
-    waiting = hosts_in(run, MaintenanceHost.STATE_WAITING)
-    if not done or has_ended(run) or not (running or waiting):
+    done_hosts = hosts_in(run, MaintenanceHost.STATE_DONE)
+    text = f"{len(done_hosts)} of {humanize.plural(len(run.hosts), 'host')} done"
+    running_hosts = hosts_in(run, MaintenanceHost.STATE_RUNNING)
+    waiting_hosts = hosts_in(run, MaintenanceHost.STATE_WAITING)
+    if not done_hosts or has_ended(run) or not (running_hosts or waiting_hosts):
         return text
-    mean_ms = sum(_took_ms(host, now_unix_ms) for host in done) // len(done)
-    if any(_took_ms(host, now_unix_ms) > 2 * mean_ms for host in running):  # an outlier, so no estimate
+    mean_ms = sum(_took_ms(host, now_unix_ms) for host in done_hosts) // len(done_hosts)
+    if any(_took_ms(host, now_unix_ms) > 2 * mean_ms for host in running_hosts):  # an outlier makes an estimate useless
         return text
-    left_ms = len(waiting) * (mean_ms + run.spec.pause_between_ms)
-    left_ms += sum(max(mean_ms - _took_ms(host, now_unix_ms), 0) for host in running)
-    return f"{text}, about {humanize.duration(max(left_ms // max(len(running), 1), 1000))} left"
+    remaining_ms = len(waiting_hosts) * (mean_ms + run.spec.pause_between_ms)
+    remaining_ms += sum(max(mean_ms - _took_ms(host, now_unix_ms), 0) for host in running_hosts)
+    return f"{text}, about {humanize.duration(max(remaining_ms // max(len(running_hosts), 1), 1000))} left"
 
 
 def state_text(run_or_host: Maintenance | MaintenanceHost) -> str:
@@ -165,6 +164,7 @@ def _step(step: int) -> str:
 
 
 def _took_ms(host: MaintenanceHost, now_unix_ms: int) -> int:
+    """Returns how long the run has worked on the host."""
     return (host.ended_unix_ms or now_unix_ms) - host.steps[0].started_unix_ms
 
 

@@ -33,7 +33,7 @@ class ProgressLog:
         self._last_progress = Progress(())
 
     def unreported_waits(self) -> list[str]:
-        """Returns the waits that have not been reported yet, for when the command gives up."""
+        """Returns the waits that have not been reported yet, for when the command times out."""
         return [
             _format_waiting(line)
             for line in self._last_progress.lines

@@ -1,7 +1,8 @@
 """Waits for a release to finish, and reports which versions are running if it fails.
 
-The verdict is the leader's decision on a release: done, failed, or still in progress (STATE_GOING). Unproven services
-belong to an earlier release that is still in progress.
+A release is a numbered version of an app. The verdict is the leader's decision on it: done, failed, or still in
+progress (STATE_GOING). Unproven services belong to an earlier release that is still in progress. EXIT_OVERTAKEN means
+that somebody else changed the app during the wait.
 """
 
 from __future__ import annotations
@@ -98,9 +99,16 @@ def follow_rollback(cluster: Cluster, reply: control_pb2.DeployAppReply, timeout
     """Waits for a rollback with `FollowedRollout.follow`."""
     app = reply.app.meta.name
     tasks = control_pb2.ListTasksRequest(app=app, all=True)
-    changed = {change.service for change in reply.plan.changes if change.action != control_pb2.ServiceChange.UNCHANGED}
+    changed_services = {
+        change.service for change in reply.plan.changes if change.action != control_pb2.ServiceChange.UNCHANGED
+    }
     rollout = FollowedRollout(
-        f"rollback {app}", tasks, reply.revision, changed, generation=reply.app.generation, verdict=reply.verdict
+        f"rollback {app}",
+        tasks,
+        reply.revision,
+        changed_services,
+        generation=reply.app.generation,
+        verdict=reply.verdict,
     )
     return rollout.follow(cluster, timeout_ms, Live(stream), f"Rolled back {app} to release {reply.back_to}")
 

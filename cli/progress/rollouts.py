@@ -73,7 +73,7 @@ class FollowedRollout:
     unproven: Collection[str] = ()  # services that must settle too, since an earlier deploy has just changed them
     only_changed: bool = False  # of the other services, wait only for those that the changed ones depend on
     only_services: bool = False  # wait only for `services` and for those that their transitions wait for
-    stops: bool = False  # `services` are to be stopped
+    stops: bool = False  # the operation stops `services`, instead of starting them
     verdict: Release = field(default_factory=Release)  # the leader's initial verdict; if empty, the client decides
     confirm: Callable[[Wait], None] = lambda _wait: None  # a final check before success is reported
 
@@ -83,7 +83,7 @@ class FollowedRollout:
         Raises CommandFailed with a specific exit code if the rollout fails, is rolled back, pauses or times out, or if
         somebody else changes or removes its services.
         """
-        started = time.monotonic()
+        started_s = time.monotonic()
         app = self.request.app
         verdict = Verdict(cluster, app, self.verdict)
         detach_hint = f"The {self.operation.split()[0]} continues; to watch it, run: fairway ps {app}"
@@ -98,7 +98,7 @@ class FollowedRollout:
         if remark:
             print(f"Release {verdict.release.number} has worked, and {remark}.", file=live.stream)
         else:
-            print(f"{success_text} in {time.monotonic() - started:.1f}s.", file=live.stream)
+            print(f"{success_text} in {time.monotonic() - started_s:.1f}s.", file=live.stream)
         return EXIT_OK
 
     def _wait(self, cluster: Cluster, deadline_s: float, live: Live, verdict: Verdict) -> str:
@@ -106,14 +106,18 @@ class FollowedRollout:
 
         Returns "", or a remark if the release has succeeded but the wait ended early.
         """
-        unsettled = {*self.changed, *self.unproven}  # services recovering from earlier failures are added below
-        settling = SettleTimer(unsettled, self.settle_s)
+        unsettled_services = {
+            *self.changed,
+            *self.unproven,
+        }  # services recovering from earlier failures are added below
+        settle_timer = SettleTimer(unsettled_services, self.settle_s)
         failures = _Failures(cluster, live, self.changed)
         next_check_s: float | None = None  # when to check again, once all tasks are ready
         earlier_task_ids: set[str] | None = None
         serving_lines: tuple[Line, ...] = ()  # the app's progress line, once only its routes and ports are pending
         earliest_recheck_s = 0.0  # the earliest time to ask the leader again
-        only_old_tasks_left = only_verdict_left = False  # whether this is all that the command still waits for
+        # Whether the command waits only for old tasks to stop, or only for the leader's verdict.
+        only_old_tasks_left = only_verdict_left = False
         while True:
             watch_deadline_s = deadline_s if next_check_s is None else min(next_check_s, deadline_s)
             try:
@@ -126,7 +130,7 @@ class FollowedRollout:
                         return "another deploy has followed it"
                     if earlier_task_ids is None:
                         earlier_task_ids = self._earlier_tasks(reply)
-                        unsettled.update(
+                        unsettled_services.update(
                             task.service
                             for task in reply.tasks
                             if task.attempt and not (task.status.ready or ended(task))
@@ -134,7 +138,7 @@ class FollowedRollout:
                     progress = self._progress(reply, earlier_task_ids)
                     now_s = time.monotonic()
                     previous_check_s = next_check_s
-                    settled_s = settling.settled_at_s(reply, now_s)
+                    settled_s = settle_timer.settled_at_s(reply, now_s)
                     next_check_s = max(settled_s, earliest_recheck_s) if progress.done else None
                     is_settled = next_check_s is not None and next_check_s <= now_s
                     displayed_progress = progress
@@ -143,8 +147,8 @@ class FollowedRollout:
                         verdict.has_succeeded and self._progress(_without_old_tasks(reply), earlier_task_ids).done
                     )
                     only_verdict_left = verdict.accepts_ready_at_timeout and progress.done and settled_s <= now_s
-                    if not is_settled and (unstable := settling.unstable(now_s)):
-                        displayed_progress = self._progress(reply, earlier_task_ids, unstable)
+                    if not is_settled and (unstable_services := settle_timer.unstable(now_s)):
+                        displayed_progress = self._progress(reply, earlier_task_ids, unstable_services)
                     failures.report(reply)
                     live.show(Progress((*displayed_progress.lines, *serving_lines)))
                     if self._is_blocked_by_fault(progress, reply):
@@ -181,12 +185,14 @@ class FollowedRollout:
                     if only_verdict_left and self._serving_line(cluster).mark == "done":
                         return ""
                     raise
-                next_check_s = None  # one more listing: this process may have stalled, or lost its watch
+                # Fetch one more listing before deciding, since this process may have stalled or lost its watch.
+                next_check_s = None
 
     def _ends_early(self, reply: control_pb2.ListTasksReply, verdict: Verdict) -> bool:
         """Returns whether another deploy followed this release after it had succeeded.
 
-        Raises CommandFailed for any other concurrent change or removal.
+        Raises CommandFailed for any other concurrent change or removal. A service's `deployed` is the app generation
+        (a counter of deploys) that last changed it.
         """
         try:
             self._check_no_concurrent_change(reply)
@@ -201,20 +207,23 @@ class FollowedRollout:
             return True
         return False
 
-    def _earlier_tasks(self, first: control_pb2.ListTasksReply) -> set[str]:
+    def _earlier_tasks(self, first_listing: control_pb2.ListTasksReply) -> set[str]:
         """Returns the ids of the tasks whose counts of failed attempts date from before this command."""
         return {
             task.meta.id
-            for task in first.tasks
+            for task in first_listing.tasks
             if task.service not in self.changed or 0 < task.meta.version < self.revision
         }
 
     def _progress(
-        self, reply: control_pb2.ListTasksReply, earlier_task_ids: Collection[str], unstable: Collection[str] = ()
+        self,
+        reply: control_pb2.ListTasksReply,
+        earlier_task_ids: Collection[str],
+        unstable_services: Collection[str] = (),
     ) -> Progress:
         """Returns the progress of the services that the command waits for."""
         progress = deploy_progress(
-            reply, self.changed, earlier_task_ids, unstable, awaits_removals=bool(self.generation)
+            reply, self.changed, earlier_task_ids, unstable_services, awaits_removals=bool(self.generation)
         )
         if self.only_services:
             selected_services = (service for service in reply.services if service.meta.name in self.services)
@@ -237,9 +246,9 @@ class FollowedRollout:
 
         A fault is an error that the leader has met while planning one of the app's objects.
         """
-        waited_for = {f"{self.request.app}/{line.name}" for line in progress.lines if line.mark != "done"}
+        awaited_services = {f"{self.request.app}/{line.name}" for line in progress.lines if line.mark != "done"}
         return any(
-            fault.blocking and (fault.subject in waited_for or fault.subject_kind != "service")
+            fault.blocking and (fault.subject in awaited_services or fault.subject_kind != "service")
             for fault in reply.faults
         )
 
@@ -265,11 +274,11 @@ class FollowedRollout:
 
         Unrelated earlier failures are reported when the other services are done.
         """
-        unfinished = {line.name for line in progress.lines if line.mark == "going"}
+        unfinished_services = {line.name for line in progress.lines if line.mark == "going"}
         needed_services = {
             dependency.service
             for service in reply.services
-            if service.meta.name in unfinished
+            if service.meta.name in unfinished_services
             for dependency in _dependencies(service)
         }
         return any(
@@ -288,12 +297,14 @@ class FollowedRollout:
                     f"another deploy of {self.request.app} has changed {names} in the meantime; that one continues"
                 )
                 raise CommandFailed(self.operation, message, EXIT_OVERTAKEN)
-        removed = sorted(name for name in self.services if name not in by_name or by_name[name].removing)
-        if removed:
-            subject = f"app {self.request.app}" if len(removed) == len(self.services) else ", ".join(removed)
+        removed_names = sorted(name for name in self.services if name not in by_name or by_name[name].removing)
+        if removed_names:
+            subject = (
+                f"app {self.request.app}" if len(removed_names) == len(self.services) else ", ".join(removed_names)
+            )
             raise CommandFailed(self.operation, f"{subject} was removed meanwhile", EXIT_REMOVED)
-        if toggled := sorted(name for name in self.services if by_name[name].stopped != self.stops):
-            message = f"somebody has {'started' if self.stops else 'stopped'} {', '.join(toggled)} meanwhile"
+        if toggled_names := sorted(name for name in self.services if by_name[name].stopped != self.stops):
+            message = f"somebody has {'started' if self.stops else 'stopped'} {', '.join(toggled_names)} meanwhile"
             raise CommandFailed(self.operation, message, EXIT_OVERTAKEN)
 
     def _failure(
@@ -310,8 +321,8 @@ class FollowedRollout:
         if line.mark == "failed":
             cause = "; ".join(line.reasons) or "tasks ended and are not to be restarted"
             message = f"{line.name}: {cause}{_describe_dependants(line, reply)}; see: fairway logs {app}/{line.name}"
-            failed = {entry.name for entry in progress.lines if entry.mark in _FAILING}
-            return ServicesFailed(self.operation, message, failed)
+            failed_services = {entry.name for entry in progress.lines if entry.mark in _FAILING}
+            return ServicesFailed(self.operation, message, failed_services)
         if line.mark == "back":
             message = f"{line.name} was rolled back: {'; '.join(line.reasons) or 'by an operator'}"
             return CommandFailed(self.operation, message, EXIT_ROLLED_BACK)
@@ -320,19 +331,23 @@ class FollowedRollout:
 
 def _with_verdict(progress: Progress, verdict: Verdict) -> Progress:
     """Marks failed services as still in progress while the leader has yet to decide on them."""
-    undecided = {line.name for line in progress.lines if line.mark == "failed" and verdict.decides(line.name)}
-    return Progress(tuple(replace(line, mark="going") if line.name in undecided else line for line in progress.lines))
+    undecided_services = {line.name for line in progress.lines if line.mark == "failed" and verdict.decides(line.name)}
+    return Progress(
+        tuple(replace(line, mark="going") if line.name in undecided_services else line for line in progress.lines)
+    )
 
 
 def _is_rolling_back(progress: Progress, reply: control_pb2.ListTasksReply) -> bool:
     """Returns whether a service is rolling back without its app, or has done so while others still roll out."""
     names = {line.name for line in progress.lines if line.mark == "going"}
-    unfinished = [service for service in reply.services if service.meta.name in names]
-    if any(service.rollout.back_to and not service.rollout.of_app for service in unfinished):
+    unfinished_services = [service for service in reply.services if service.meta.name in names]
+    if any(service.rollout.back_to and not service.rollout.of_app for service in unfinished_services):
         return True
     has_rolled_back = any(line.mark == "back" for line in progress.lines)
     # `released` means that the rollout no longer waits for dependencies.
-    return has_rolled_back and any(service.rollout.released or not _dependencies(service) for service in unfinished)
+    return has_rolled_back and any(
+        service.rollout.released or not _dependencies(service) for service in unfinished_services
+    )
 
 
 def _dependencies(service: objects_pb2.Service) -> list[objects_pb2.Dependency]:
@@ -361,14 +376,14 @@ class _Failures:
         self._reported_failures: set[tuple[str, int]] = set()  # (service, exit code)
 
     def report(self, reply: control_pb2.ListTasksReply) -> None:
-        newly_ended = [
+        newly_ended_tasks = [
             task
             for task in reply.tasks
             if ended(task) and self._ended_task_ids is not None and task.meta.id not in self._ended_task_ids
         ]
         self._ended_task_ids = {task.meta.id for task in reply.tasks if ended(task)}
         generations = {service.meta.id: service.generation for service in reply.services}
-        for task in newly_ended:
+        for task in newly_ended_tasks:
             failure_key = task.service, task.status.exit_code
             is_current = task.service in self._services and task.generation == generations.get(task.service_id)
             if (
@@ -386,12 +401,12 @@ class _Failures:
             print("\n  ".join([f"{task.meta.name} wrote last:", *lines]), file=sys.stderr)
 
 
-def _describe_dependants(failed: Line, reply: control_pb2.ListTasksReply) -> str:
+def _describe_dependants(failed_line: Line, reply: control_pb2.ListTasksReply) -> str:
     """Describes what happens to the services that depend on the failed one."""
     dependants = [
         service
         for service in reply.services
-        if any(dependency.service == failed.name for dependency in _dependencies(service))
+        if any(dependency.service == failed_line.name for dependency in _dependencies(service))
         and not any(
             task.service_id == service.meta.id and _is_current_and_placed(task, service) for task in reply.tasks
         )
@@ -420,12 +435,12 @@ def _is_current_and_placed(task: objects_pb2.Task, service: objects_pb2.Service)
 
 def failed_task(tasks: Iterable[objects_pb2.Task], service: str) -> objects_pb2.Task | None:
     """Returns the service's latest task that ran and did not succeed."""
-    failed = [
+    failed_tasks = [
         task
         for task in tasks
         if task.service == service and ended(task) and task.status.started_unix_ms and not _succeeded(task.status)
     ]
-    return max(failed, key=lambda task: (task.generation, task.status.finished_unix_ms), default=None)
+    return max(failed_tasks, key=lambda task: (task.generation, task.status.finished_unix_ms), default=None)
 
 
 def _last_lines(cluster: Cluster, task: objects_pb2.Task) -> list[str]:

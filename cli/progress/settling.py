@@ -25,21 +25,21 @@ class SettleTimer:
 
     def settled_at_s(self, reply: control_pb2.ListTasksReply, now_s: float) -> float:
         """Returns when all ready tasks will have been ready long enough. Call it for every listing."""
-        ready = [
+        ready_tasks = [
             task
             for task in reply.tasks
             if task.service in self._services
             and task.status.ready
             and task.desired != objects_pb2.DESIRED_STATE_STOPPED
         ]
-        self._ready_since_s = {task.meta.id: self._ready_since_s.get(task.meta.id, now_s) for task in ready}
+        self._ready_since_s = {task.meta.id: self._ready_since_s.get(task.meta.id, now_s) for task in ready_tasks}
         self._began_s = now_s if self._began_s is None else self._began_s
         self._stable_at_s = {}
-        for task in ready:
+        for task in ready_tasks:
             since_s = self._ready_since_s[task.meta.id]
             needed_s = STABLE_S if task.attempt and since_s > self._began_s else self._needed_s(task)
             self._stable_at_s[task.service] = max(self._stable_at_s.get(task.service, since_s), since_s + needed_s)
-        return max((self._ready_since_s[task.meta.id] + self._needed_s(task) for task in ready), default=now_s)
+        return max((self._ready_since_s[task.meta.id] + self._needed_s(task) for task in ready_tasks), default=now_s)
 
     def unstable(self, now_s: float) -> set[str]:
         """Returns the services in the latest listing whose tasks have not been ready long enough."""

@@ -2,7 +2,8 @@
 
 Some fields of a service need explaining. `generation` is its current revision. `transition.retiring` means that the new
 release lacks the service, which is removed once that release has succeeded. `skipped` means that a rollback restored
-this revision without running it again. `traffic.switched` means that only the new tasks get traffic.
+this revision without running it again. `traffic.switched` means that only the new tasks get traffic. A task's `attempt`
+counts the consecutive failures in its slot before it.
 """
 
 from __future__ import annotations
@@ -100,8 +101,8 @@ def deploy_progress(
             line = with_rollout(line, service, service.meta.name in changed)
         lines.append(line if stable or line.mark != "done" else replace(line, mark="going"))
     if any(line.mark not in ("going", "done") for line in lines):  # retiring services stay if the release stops
-        retiring = {service.meta.name for service in services if service.transition.retiring}
-        lines = [replace(line, mark="done") if line.name in retiring else line for line in lines]
+        retiring_names = {service.meta.name for service in services if service.transition.retiring}
+        lines = [replace(line, mark="done") if line.name in retiring_names else line for line in lines]
     return Progress(tuple(lines))
 
 
@@ -167,16 +168,16 @@ def _service_line(
     if resumable_slots := _resumable_slots(service, tasks):
         slots = set(slots) - resumable_slots
     desired_count = len(slots)
-    newest: dict[int, objects_pb2.Task] = {}
+    newest_by_slot: dict[int, objects_pb2.Task] = {}
     for task in tasks:
         if task.generation != service.generation or task.slot not in slots:
             continue
         if service.stopped_generation and task.desired != objects_pb2.DESIRED_STATE_RUNNING:
             continue  # the task predates the service's last stop
-        previous = newest.get(task.slot)
+        previous = newest_by_slot.get(task.slot)
         if previous is None or _recency(task) > _recency(previous):
-            newest[task.slot] = task
-    current_ids = {task.meta.id for task in newest.values()}
+            newest_by_slot[task.slot] = task
+    current_ids = {task.meta.id for task in newest_by_slot.values()}
     old_tasks = [task for task in tasks if not ended(task) and task.meta.id not in current_ids]
     unhealthy_slots = {task.slot for task in tasks if task.generation == service.generation and _was_unhealthy(task)}
     marks = Counter(
@@ -186,24 +187,24 @@ def _service_line(
             if task.meta.id in earlier_task_ids
             else tries_max(service.spec, task.slot in unhealthy_slots),
         )
-        for task in newest.values()
+        for task in newest_by_slot.values()
     )
-    ready = marks["ready"] + marks["completed"]
-    reasons = _reasons(newest.values())
+    ready_count = marks["ready"] + marks["completed"]
+    reasons = _reasons(newest_by_slot.values())
     state = "completed" if marks["completed"] and not marks["ready"] else "ready"
     if not stable and marks["ready"] == desired_count:
         state = "started, not stable yet"
     if serving_count := sum(
         task.status.ready and task.desired == objects_pb2.DESIRED_STATE_RUNNING for task in old_tasks
     ):
-        text = f"{humanize.plural(serving_count, 'older task')} serving, {ready}/{desired_count} new {state}"
+        text = f"{humanize.plural(serving_count, 'older task')} serving, {ready_count}/{desired_count} new {state}"
     else:
-        text = f"{ready}/{desired_count} {state}" + (
+        text = f"{ready_count}/{desired_count} {state}" + (
             f", {humanize.plural(len(old_tasks), 'older task')} still running" if old_tasks else ""
         )
     if resumable_slots:
         text += f"; {len(resumable_slots)} more cut off, to follow on their return"
-    if ready == desired_count and (not old_tasks or service.traffic.switched):
+    if ready_count == desired_count and (not old_tasks or service.traffic.switched):
         return Line(service.meta.name, "done", text)
     if marks["failed"]:
         return Line(service.meta.name, "failed", text, reasons)
@@ -219,9 +220,9 @@ def job_line(service: objects_pb2.Service, tasks: list[objects_pb2.Task], number
             task for task in tasks if task.run == run.number and task.desired == objects_pb2.DESIRED_STATE_RUNNING
         ]
         reasons = _reasons(task for task in run_tasks if task.status.state != objects_pb2.TASK_STATE_RUNNING)
-    older = (task for task in tasks if task.generation != service.generation and task.node_id and not ended(task))
-    if mark == "going" and not (reasons or number) and (active := next(older, None)) is not None:
-        reasons = (f"waits for the run at work; `fairway cancel {service.app}/{active.service}` ends it",)
+    older_tasks = (task for task in tasks if task.generation != service.generation and task.node_id and not ended(task))
+    if mark == "going" and not (reasons or number) and (active_task := next(older_tasks, None)) is not None:
+        reasons = (f"waits for the run at work; `fairway cancel {service.app}/{active_task.service}` ends it",)
     return Line(service.meta.name, mark, text, reasons)
 
 
@@ -233,7 +234,7 @@ def _slots(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -> Colle
 
 
 def _resumable_slots(service: objects_pb2.Service, tasks: list[objects_pb2.Task]) -> set[int]:
-    """Returns the slots that are kept for tasks on a disconnected host. A deploy does not wait for them."""
+    """Returns the slots reserved for tasks that may resume when their host reconnects. A deploy does not await them."""
     desired_tasks = [task for task in tasks if task.desired == objects_pb2.DESIRED_STATE_RUNNING]
     resumable_slots = {task.slot for task in desired_tasks if task.absence.kept and task.absence.resumable}
     return resumable_slots and resumable_slots.intersection(_slots(service, tasks)) - {
@@ -269,8 +270,8 @@ def _slot_mark(task: objects_pb2.Task, tries: int = TRIES_WITH_DEPENDENCIES_MAX)
     if state == objects_pb2.TASK_STATE_LOST and restart.condition == policy.CONDITION_NONE:
         return "failed"  # its outcome is unknown, and it will not run again
     if state in (objects_pb2.TASK_STATE_EXITED, objects_pb2.TASK_STATE_FAILED):
-        exhausted = 0 < restart.max_attempts <= task.attempt
-        if restart.condition == policy.CONDITION_NONE or exhausted:
+        attempts_exhausted = 0 < restart.max_attempts <= task.attempt
+        if restart.condition == policy.CONDITION_NONE or attempts_exhausted:
             return "failed"
     return "failed" if task.attempt >= tries else "going"
 
@@ -335,7 +336,7 @@ def drain_progress(
 
 
 def successor_line(drained: control_pb2.DrainedService, reply: control_pb2.ListTasksReply) -> Line:
-    """Returns the progress of replacing a service's tasks from a drained host."""
+    """Returns the progress of replacing the tasks that a service had on a drained host."""
     name = in_tenant(f"{drained.app}/{drained.service}", drained.tenant)
     tasks = [
         task
@@ -347,14 +348,18 @@ def successor_line(drained: control_pb2.DrainedService, reply: control_pb2.ListT
     service = next((candidate for candidate in reply.services if candidate.meta.id == drained.service_id), None)
     if service is None or service.removing or not (slots := {*drained.slots}.intersection(_slots(service, tasks))):
         return Line(name, "done", "no longer wanted")
-    ready = [task for task in tasks if _slot_mark(task) in ("ready", "completed")]
-    if not (missing := slots - {task.slot for task in ready}):
-        hosts = {node.meta.name for node in reply.nodes if any(task.node_id == node.meta.id for task in ready)}
+    ready_tasks = [task for task in tasks if _slot_mark(task) in ("ready", "completed")]
+    if not (missing_slots := slots - {task.slot for task in ready_tasks}):
+        hosts = {node.meta.name for node in reply.nodes if any(task.node_id == node.meta.id for task in ready_tasks)}
         return Line(name, "done", f"ready on {_list_names(sorted(hosts))}")
     if not drained.awaited:  # the drain does not wait for this service's replacements
-        return Line(name, "done", f"stopped; {humanize.plural(len(missing), 'task')} not replaced yet", _reasons(tasks))
-    failed = any(_slot_mark(task, tries_max(service.spec)) == "failed" for task in tasks)
-    return Line(name, "failed" if failed else "going", f"{len(slots - missing)}/{len(slots)} moved", _reasons(tasks))
+        return Line(
+            name, "done", f"stopped; {humanize.plural(len(missing_slots), 'task')} not replaced yet", _reasons(tasks)
+        )
+    has_failed = any(_slot_mark(task, tries_max(service.spec)) == "failed" for task in tasks)
+    return Line(
+        name, "failed" if has_failed else "going", f"{len(slots - missing_slots)}/{len(slots)} moved", _reasons(tasks)
+    )
 
 
 _MARKS = {
@@ -368,14 +373,16 @@ _MARKS = {
 
 def render(progress: Progress, width_columns: int, colour: bool) -> list[str]:
     """Formats the progress as lines that fit the terminal's width."""
-    rendered = []
-    longest = max((len(line.name) for line in progress.lines), default=0)
+    rendered_lines = []
+    name_width = max((len(line.name) for line in progress.lines), default=0)
     for line in progress.lines:
         mark, mark_colour = _MARKS[line.mark]
-        body = _truncate(f"{line.name.ljust(longest)}   {line.text}", width_columns - 4)
-        rendered.append(f"  {paint(mark, mark_colour, colour)} {body}")
-        rendered.extend("      " + paint(_truncate(text, width_columns - 6), "yellow", colour) for text in line.reasons)
-    return rendered
+        body = _truncate(f"{line.name.ljust(name_width)}   {line.text}", width_columns - 4)
+        rendered_lines.append(f"  {paint(mark, mark_colour, colour)} {body}")
+        rendered_lines.extend(
+            "      " + paint(_truncate(text, width_columns - 6), "yellow", colour) for text in line.reasons
+        )
+    return rendered_lines
 
 
 def _truncate(text: str, width_columns: int) -> str:

@@ -1,4 +1,4 @@
-"""Asks the leader whether a release has succeeded or failed."""
+"""Polls the leader for its verdict on a release (a numbered version of an app): whether it has succeeded or failed."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Verdict:
         self.revision = 0  # the store's revision in the latest reply
         self._cluster = cluster
         self._request = CheckServingRequest(app=app, release=first.number)
-        self._was_in_progress = first.state == Release.STATE_GOING  # else the deploy has changed nothing
+        self._was_in_progress = first.state == Release.STATE_GOING  # false if the deploy changed nothing
         self._polled_s = -math.inf
 
     @property
@@ -50,7 +50,7 @@ class Verdict:
         return self.release.state == Release.STATE_GOING and not self.release.roll_back_on_failure
 
     def decides(self, service: str) -> bool:
-        """Returns whether the leader, rather than the client, says when this service has failed."""
+        """Returns whether the leader, rather than the client, decides when this service has failed."""
         return self.release.state == Release.STATE_GOING and service in self.release.changed
 
     def poll(self, *, now: bool) -> None:

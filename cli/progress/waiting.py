@@ -41,12 +41,12 @@ class Wait:
 
         Raises CommandFailed for a refusal, or if the outage lasts too long.
         """
-        give_up_s = min(time.monotonic() + self.outage_s_max, self.deadline_s)
+        retry_deadline_s = min(time.monotonic() + self.outage_s_max, self.deadline_s)
         while True:
             try:
                 return call()
             except CommandFailed as failure:
-                if failure.exit_code not in (EXIT_UNREACHABLE, EXIT_TIMED_OUT) or time.monotonic() > give_up_s:
+                if failure.exit_code not in (EXIT_UNREACHABLE, EXIT_TIMED_OUT) or time.monotonic() > retry_deadline_s:
                     raise
             time.sleep(RECONNECT_PAUSE_S)
             self.cluster.reconnect()

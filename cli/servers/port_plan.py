@@ -59,7 +59,10 @@ class Path:
 
 
 def overlay_ports(network: objects.NetworkSettings, addresses: Iterable[str], *, strict: bool) -> tuple[int, ...]:
-    """Returns the UDP ports that will carry the traffic of tasks. A strict cluster encrypts it on the internet."""
+    """Returns the UDP ports that will carry the traffic of tasks.
+
+    A strict cluster, which has tighter security defaults, turns on encryption if any host has a public address.
+    """
     enables_encryption = strict and not network.encryption and any(map(is_on_internet, addresses))
     if enables_encryption or network.encryption == objects.ENCRYPTION_WIREGUARD:
         return ports.WIREGUARD, ports.WIREGUARD + 1

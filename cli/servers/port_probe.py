@@ -145,8 +145,9 @@ class Probes:
     """Runs the probes of one check. Close it after use."""
 
     def __init__(self, hosts_max: int) -> None:
-        first = SOURCE_PORTS.start + secrets.randbelow(max(len(SOURCE_PORTS) - hosts_max, 1))
-        self._source_ports = range(first, first + hosts_max)  # random, since firewalls remember earlier checks
+        # The source ports are random, because firewalls may still track the connections of an earlier check.
+        first_port = SOURCE_PORTS.start + secrets.randbelow(max(len(SOURCE_PORTS) - hosts_max, 1))
+        self._source_ports = range(first_port, first_port + hosts_max)
         self._resources = contextlib.ExitStack()
         self.running: dict[str, Probe] = {}  # by the name of the host
 

@@ -2,7 +2,8 @@
 
 A host behind its provider's NAT knows only its private address. The user's `ssh` knows the public one.
 
-A ticket is the decoded content of a token or invitation, which lists the voters' addresses.
+A context is the stored addresses and credentials of a cluster, as in Docker. A ticket is the decoded content of a token
+or invitation, which lists the voters' addresses.
 """
 
 from __future__ import annotations
@@ -68,7 +69,7 @@ def record_address(cluster: Cluster, url: str, node_id: str, *, overwrite: bool)
 
 
 def add_to_context(target: Target, url: str, node: objects_pb2.Node) -> None:
-    """Adds a voter to the stored context that a command uses, unless the cluster tells the context how to reach it."""
+    """Adds a voter's address to the stored context of `target`, unless the context learns it from the cluster."""
     if target.folder is None or node.role != objects_pb2.NODE_ROLE_VOTER:
         return
     try:
@@ -106,13 +107,13 @@ def with_context_addresses(text: str, target: Target) -> str:
         for host in hosts
     ]
     # Clients try the addresses in turn, and a private one delays a client outside that network by some seconds.
-    ordered = (
+    ordered_addresses = (
         [*ticket_addresses, *new_addresses]
         if any(is_on_internet(address.host) for address in ticket_addresses)
         else _interleave(new_addresses, ticket_addresses)
     )
     del ticket.addresses[:]
-    ticket.addresses.extend(ordered[: tickets.ADDRESSES_MAX])
+    ticket.addresses.extend(ordered_addresses[: tickets.ADDRESSES_MAX])
     return tickets.encode(tickets.kind_of(text), ticket) if new_addresses else text
 
 

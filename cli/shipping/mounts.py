@@ -70,8 +70,8 @@ class ResolvedMounts:
         return self
 
     def __exit__(self, *_: object) -> None:
-        for packed in self.packed:
-            packed.close()
+        for packed_files in self.packed:
+            packed_files.close()
 
 
 class ShippingRefused(Exception):
@@ -105,8 +105,10 @@ def resolve_mounts(
 def unmounted_volumes(app: control_pb2.AppSpec) -> list[str]:
     """Returns the volumes with x-fairway.backup that no service mounts."""
     mounts = (mount for service in app.services.values() for mount in service.container.mounts)
-    mounted = {mount.source for mount in mounts if mount.kind == objects_pb2.Mount.KIND_VOLUME}
-    return sorted(name for name, volume in app.volumes.items() if volume.HasField("backup") and name not in mounted)
+    mounted_names = {mount.source for mount in mounts if mount.kind == objects_pb2.Mount.KIND_VOLUME}
+    return sorted(
+        name for name, volume in app.volumes.items() if volume.HasField("backup") and name not in mounted_names
+    )
 
 
 _NOT_SENT_NOTES = {
@@ -136,7 +138,7 @@ class _MountResolver:
             self._by_path[mount.path].append(mount)
         self._path_states = {path: _path_state(path) for path in self._by_path}
         self._nested_mounts: dict[Path, dict[Path, LocalMount]] = {}  # see `_find_nested`
-        self._packed: dict[Path, PackedFiles] = {}
+        self._packed_by_path: dict[Path, PackedFiles] = {}
         self._missing_files: dict[str, list[str]] = {}  # missing file -> services that mount it
         self._result = ResolvedMounts()
 
@@ -157,10 +159,10 @@ class _MountResolver:
         for description, names in services.items():
             more_text = f" and {len(names) - SERVICES_SHOWN} more" if len(names) > SERVICES_SHOWN else ""
             self._result.lines.append(f"{', '.join(names[:SERVICES_SHOWN])}{more_text}: {description}")
-        for written, names in self._missing_files.items():
+        for written_path, names in self._missing_files.items():
             verb = "finds" if len(names) == 1 else "find"
             consequence = f"{names_text(names, 'services')} {verb} an empty folder"
-            self._result.warnings.append(f"there is no {written} here: {consequence}")
+            self._result.warnings.append(f"there is no {written_path} here: {consequence}")
         for name in (volume for volume in unmounted_volumes(self._app) if volume in self._backup_only_volumes):
             del self._app.volumes[name]
             reason = "its path is deployed with the app, or lies in the volume of a folder above"
@@ -173,12 +175,12 @@ class _MountResolver:
 
     def _find_nested(self, choices: Mapping[int, Choice]) -> dict[Path, dict[Path, LocalMount]]:
         """Returns, for each mounted folder, the paths within it that have volumes of their own."""
-        nested = defaultdict[Path, dict[Path, LocalMount]](dict)
+        nested_mounts = defaultdict[Path, dict[Path, LocalMount]](dict)
         for mount in self._mounts:
             if choices[id(mount)] is not Choice.SHIP and self._containing_mount(mount, choices) is None:
                 for outer in filter(self._by_path.__contains__, mount.path.parents):
-                    nested[outer].setdefault(mount.path.relative_to(outer), mount)
-        return nested
+                    nested_mounts[outer].setdefault(mount.path.relative_to(outer), mount)
+        return nested_mounts
 
     def _containing_mount(self, local_mount: LocalMount, choices: Mapping[int, Choice]) -> LocalMount | None:
         """Returns the mount of a parent folder whose volume contains this path, if any."""
@@ -220,17 +222,17 @@ class _MountResolver:
         if mount.choice is not None:
             return mount.choice
         same_path_mounts = self._by_path[mount.path]
-        if explicit := {other.choice for other in same_path_mounts if other.choice is not None}:
-            return next(choice for choice in (Choice.DATA, Choice.SEED, Choice.SHIP) if choice in explicit)
+        if explicit_choices := {other.choice for other in same_path_mounts if other.choice is not None}:
+            return next(choice for choice in (Choice.DATA, Choice.SEED, Choice.SHIP) if choice in explicit_choices)
         writable = not all(other.read_only for other in same_path_mounts)
-        seeded = self._existing_volumes.get(self._volume_name(mount))
-        if self._is_file(mount) and seeded:
+        was_seeded = self._existing_volumes.get(self._volume_name(mount))
+        if self._is_file(mount) and was_seeded:
             return Choice.SEED
-        if seeded is False:
+        if was_seeded is False:
             return Choice.DATA
         if state in (_PathState.MISSING, _PathState.EMPTY_FOLDER, _PathState.EMPTY_FILE):
             # A path that nobody writes to stays empty, and a volume would only pin tasks to its host.
-            return Choice.DATA if writable or seeded or self._parent_mount(mount) else Choice.SHIP
+            return Choice.DATA if writable or was_seeded or self._parent_mount(mount) else Choice.SHIP
         if state is _PathState.FOLDER and (writable or self._parent_mount(mount)):
             return Choice.SEED
         return Choice.SEED if writable and mount.path.suffix in _DATABASE_SUFFIXES else Choice.SHIP
@@ -256,10 +258,12 @@ class _MountResolver:
             mount.subpath = local_mount.path.relative_to(parent_mount.path).as_posix()
             mount.make_subpath = True
             return f"{mount.subpath} in volume {mount.source}"
-        packed = self._use_volume(local_mount, choice, mount)
-        if choice is Choice.SEED and packed is not None:
+        packed_files = self._use_volume(local_mount, choice, mount)
+        if choice is Choice.SEED and packed_files is not None:
             hint = "" if local_mount.read_only else "; with :ro it goes to every host"
-            return f"volume {mount.source} on one host, which begins with what is here ({_size_text(packed)}){hint}"
+            return (
+                f"volume {mount.source} on one host, which begins with what is here ({_size_text(packed_files)}){hint}"
+            )
         if self._is_file(local_mount):
             return f"data, a file in volume {mount.source}"
         self._warn_missing(local_mount, mount)
@@ -278,47 +282,47 @@ class _MountResolver:
         """Points `mount` at the path's volume. Returns its initial content, or None if the content is left alone."""
         mount.source = self._declare_volume(local_mount)
         if choice is Choice.SEED:
-            packed = self._pack(local_mount)
+            packed_files = self._pack(local_mount)
             self._app.volumes[mount.source].seeded = True
-            self._result.seeds[mount.source] = packed
+            self._result.seeds[mount.source] = packed_files
         elif self._is_file(local_mount):
-            packed = pack_empty_file(local_mount.path.name)
+            packed_files = pack_empty_file(local_mount.path.name)
         elif self._existing_volumes.get(mount.source):
             return None  # the volume was seeded until now, and seeding it with nothing would delete its files
         else:
-            packed = pack_empty_folder(self._mount_points(local_mount))
-        self._attach(mount, packed, local_mount.written)
-        mount.subpath = packed.file
-        mount.no_copy = choice is Choice.SEED or bool(packed.file)
-        return packed
+            packed_files = pack_empty_folder(self._mount_points(local_mount))
+        self._attach(mount, packed_files, local_mount.written)
+        mount.subpath = packed_files.file
+        mount.no_copy = choice is Choice.SEED or bool(packed_files.file)
+        return packed_files
 
-    def _attach(self, mount: objects_pb2.Mount, packed: PackedFiles, written: str) -> None:
-        if packed not in self._result.packed:
-            self._result.packed.append(packed)
-        self._result.uploads[packed.digest] = packed
-        mount.shipped.CopyFrom(packed.shipped(written))
+    def _attach(self, mount: objects_pb2.Mount, packed_files: PackedFiles, written_path: str) -> None:
+        if packed_files not in self._result.packed:
+            self._result.packed.append(packed_files)
+        self._result.uploads[packed_files.digest] = packed_files
+        mount.shipped.CopyFrom(packed_files.shipped(written_path))
 
     def _ship(self, local_mount: LocalMount, mount: objects_pb2.Mount) -> str:
-        missing = self._path_states[local_mount.path] is _PathState.MISSING and local_mount.choice is None
-        packed = pack_empty_folder(self._mount_points(local_mount)) if missing else self._pack(local_mount)
+        is_missing = self._path_states[local_mount.path] is _PathState.MISSING and local_mount.choice is None
+        packed_files = pack_empty_folder(self._mount_points(local_mount)) if is_missing else self._pack(local_mount)
         mount.kind = objects_pb2.Mount.KIND_SHIPPED
         mount.source = ""
-        self._attach(mount, packed, local_mount.written)
-        if missing:
+        self._attach(mount, packed_files, local_mount.written)
+        if is_missing:
             self._warn_missing(local_mount, mount)
             return "an empty folder (there is none here)"
         copy_note = "" if local_mount.read_only else "; each task has a copy of its own to write to"
-        left_out_note = f"; {', '.join(packed.left_out[:MOUNTS_SHOWN])} left out" if packed.left_out else ""
-        return f"deployed with the app ({_size_text(packed)}){copy_note}{left_out_note}"
+        left_out_note = f"; {', '.join(packed_files.left_out[:MOUNTS_SHOWN])} left out" if packed_files.left_out else ""
+        return f"deployed with the app ({_size_text(packed_files)}){copy_note}{left_out_note}"
 
     def _pack(self, local_mount: LocalMount) -> PackedFiles:
-        if local_mount.path not in self._packed:
+        if local_mount.path not in self._packed_by_path:
             self._boundary.check(local_mount.path, local_mount.key)
-            self._packed[local_mount.path] = pack(
+            self._packed_by_path[local_mount.path] = pack(
                 local_mount.path, local_mount.written, mount_points=self._mount_points(local_mount)
             )
-            self._result.packed.append(self._packed[local_mount.path])
-        return self._packed[local_mount.path]
+            self._result.packed.append(self._packed_by_path[local_mount.path])
+        return self._packed_by_path[local_mount.path]
 
     def _is_file(self, local_mount: LocalMount) -> bool:
         """Returns whether the path is a file, or is missing now but was a file in an earlier deploy."""
@@ -348,7 +352,7 @@ class _MountResolver:
         file_count = sum(upload.file_count for upload in uploads)
         if size_bytes <= APP_BYTES_MAX and file_count <= APP_FILES_MAX:
             return
-        largest = sorted(uploads, key=lambda upload: (upload.size_bytes, upload.file_count), reverse=True)[
+        largest_uploads = sorted(uploads, key=lambda upload: (upload.size_bytes, upload.file_count), reverse=True)[
             :MOUNTS_SHOWN
         ]
         names = {
@@ -357,7 +361,7 @@ class _MountResolver:
             for mount in service.container.mounts
             for digest in [mount.shipped.digest]
         }
-        largest_text = ", ".join(f"{names.get(upload.digest, '')} {_size_text(upload)}" for upload in largest)
+        largest_text = ", ".join(f"{names.get(upload.digest, '')} {_size_text(upload)}" for upload in largest_uploads)
         yield (
             f"{humanize.size(size_bytes)} in {file_count} files are too much for a deploy; the maximum is "
             f"{humanize.size(APP_BYTES_MAX)} in {APP_FILES_MAX} files (largest: {largest_text}); {_REMEDY}"
@@ -396,5 +400,5 @@ def _path_state(path: Path) -> _PathState:
         return _PathState.FOLDER  # packing reports that it is unreadable
 
 
-def _size_text(packed: PackedFiles) -> str:
-    return f"{humanize.plural(packed.file_count, 'file')}, {humanize.size(packed.size_bytes)}"
+def _size_text(packed_files: PackedFiles) -> str:
+    return f"{humanize.plural(packed_files.file_count, 'file')}, {humanize.size(packed_files.size_bytes)}"

@@ -63,12 +63,12 @@ def _build(source: Path, folder: Path) -> Path:
 
 def _repack(package: Path, folder: Path) -> Path:
     """Packs the installed files again. The same installation always gives the same bytes."""
-    installed = next(iter(importlib.metadata.distributions(name="fairway", path=[str(package.parent)])), None)
-    if installed is None or not installed.files:
+    distribution = next(iter(importlib.metadata.distributions(name="fairway", path=[str(package.parent)])), None)
+    if distribution is None or not distribution.files:
         raise FileNotFoundError(f"{package} has no list of its files; install Fairway again with pip or pipx")
-    info = f"fairway-{installed.version}.dist-info"
-    wheel = folder / f"fairway-{installed.version}-py3-none-any.whl"
-    names = [file.as_posix() for file in installed.files if file.parts[0] == package.name and file.suffix != ".pyc"]
+    info = f"fairway-{distribution.version}.dist-info"
+    wheel = folder / f"fairway-{distribution.version}-py3-none-any.whl"
+    names = [file.as_posix() for file in distribution.files if file.parts[0] == package.name and file.suffix != ".pyc"]
     record = []
     with zipfile.ZipFile(wheel, "w") as archive:
         for name in (*sorted(names), *(f"{info}/{file}" for file in _METADATA)):

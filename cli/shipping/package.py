@@ -38,18 +38,18 @@ def pack_package(path: Path, sha256: str | None, package: FairwayPackage) -> Pac
             )
             raise CommandFailed(OPERATION, message)
         build = identify(path)
-        packed = pack_file(path)
+        packed_files = pack_file(path)
     except OSError as error:
         raise CommandFailed(OPERATION, f"{error.filename or path}: {error.strerror}", EXIT_USAGE) from error
     except CannotPack as error:
         raise CommandFailed(OPERATION, str(error)) from error
-    if (actual_digest := packed.tree.entries[-1].content.hex()) != package.sha256:
-        packed.close()
+    if (actual_digest := packed_files.tree.entries[-1].content.hex()) != package.sha256:
+        packed_files.close()
         raise CommandFailed(OPERATION, f"{path} is damaged: its SHA-256 is {actual_digest}, not {package.sha256!r}")
-    package.files_digest = packed.digest
+    package.files_digest = packed_files.digest
     package.version = build.version
     package.build = build.digest
-    return packed
+    return packed_files
 
 
 def check_hosts(nodes: Sequence[objects_pb2.Node], path: Path, size_bytes: int) -> None:

@@ -107,8 +107,8 @@ def pack(
     """
     owners = own_users() if owners is None else owners
     if path.is_dir():
-        entries, left_out = _scan_folder(path, display_name)
-        return _pack_entries(path, display_name, entries, "", owners, left_out, mount_points)
+        entries, skipped_paths = _scan_folder(path, display_name)
+        return _pack_entries(path, display_name, entries, "", owners, skipped_paths, mount_points)
     info = path.stat()
     if not stat.S_ISREG(info.st_mode):
         raise CannotPack(f"{display_name} is neither a file nor a folder")
@@ -149,8 +149,8 @@ def own_users() -> frozenset[int]:
 def _scan_folder(root: Path, display_name: str) -> tuple[list[PackEntry], list[str]]:
     """Returns a folder's entries in packing order, and the special files that are skipped."""
     entries = [PackEntry(b"", root.stat())]
-    left_out = list[str]()
-    unreadable = list[str]()
+    skipped_paths = list[str]()
+    unreadable_paths = list[str]()
 
     def scan(folder: bytes, path: bytes, depth: int) -> None:
         if depth > DEPTH_MAX:
@@ -159,7 +159,7 @@ def _scan_folder(root: Path, display_name: str) -> tuple[list[PackEntry], list[s
             with os.scandir(folder) as listing:
                 names = sorted(entry.name for entry in listing)
         except PermissionError:
-            unreadable.append(os.fsdecode(path) or ".")
+            unreadable_paths.append(os.fsdecode(path) or ".")
             return
         for name in names:
             if name in LEFT_OUT:
@@ -168,7 +168,7 @@ def _scan_folder(root: Path, display_name: str) -> tuple[list[PackEntry], list[s
             absolute = folder + b"/" + name
             info = os.lstat(absolute)
             if stat.S_ISREG(info.st_mode) and not os.access(absolute, os.R_OK, effective_ids=_EFFECTIVE_IDS):
-                unreadable.append(os.fsdecode(relative))
+                unreadable_paths.append(os.fsdecode(relative))
             elif stat.S_ISREG(info.st_mode) or stat.S_ISLNK(info.st_mode) or stat.S_ISDIR(info.st_mode):
                 entries.append(PackEntry(relative, info))
                 if len(entries) > MOUNT_FILES_MAX:
@@ -176,14 +176,14 @@ def _scan_folder(root: Path, display_name: str) -> tuple[list[PackEntry], list[s
                 if stat.S_ISDIR(info.st_mode):
                     scan(absolute, relative, depth + 1)
             else:
-                left_out.append(os.fsdecode(relative))
+                skipped_paths.append(os.fsdecode(relative))
 
     scan(os.fsencode(os.path.realpath(root)), b"", 0)
-    if unreadable:
-        more = f" and {len(unreadable) - 1} more" if len(unreadable) > 1 else ""
-        raise NotReadable(f"{display_name}/{unreadable[0]}{more}: permission denied")
+    if unreadable_paths:
+        more_text = f" and {len(unreadable_paths) - 1} more" if len(unreadable_paths) > 1 else ""
+        raise NotReadable(f"{display_name}/{unreadable_paths[0]}{more_text}: permission denied")
     _check_size(entries, display_name)
-    return entries, left_out
+    return entries, skipped_paths
 
 
 def _check_size(entries: list[PackEntry], display_name: str) -> None:
@@ -226,7 +226,7 @@ def _pack_entries(
     entries: list[PackEntry],
     file: str,
     owners: frozenset[int],
-    left_out: list[str],
+    skipped_paths: list[str],
     mount_points: Iterable[Path] = (),
 ) -> PackedFiles:
     base = os.fsencode(os.path.realpath(root))
@@ -254,7 +254,7 @@ def _pack_entries(
                     raise NotReadable(f"{name}: permission denied") from None
                 raise CannotPack(f"{name}: {error.strerror}") from None
         writer.add_folders(mount_points)
-        return writer.packed(file, left_out)
+        return writer.packed(file, skipped_paths)
 
 
 def _attributes(info: os.stat_result, owners: frozenset[int]) -> tuple[int, int, int]:
@@ -335,15 +335,18 @@ class _LayerWriter:
             with tempfile.SpooledTemporaryFile(max_size=IN_MEMORY_BYTES_MAX) as copy:
                 descriptor = os.open(source_path, system.open_flags("O_RDONLY", "O_NOFOLLOW", "O_NONBLOCK", "O_BINARY"))
                 with os.fdopen(descriptor, "rb") as file:
-                    before = os.fstat(descriptor)
+                    stat_before = os.fstat(descriptor)
                     hasher = hashlib.sha256()
                     size_bytes = 0
                     while (data := file.read(CHUNK_BYTES)) and size_bytes <= bytes_max:
                         hasher.update(data)
                         copy.write(data)
                         size_bytes += len(data)
-                    after = os.fstat(descriptor)
-                if before.st_mtime_ns == after.st_mtime_ns and before.st_size == after.st_size == size_bytes:
+                    stat_after = os.fstat(descriptor)
+                if (
+                    stat_before.st_mtime_ns == stat_after.st_mtime_ns
+                    and stat_before.st_size == stat_after.st_size == size_bytes
+                ):
                     copy.seek(0)
                     self.add(path, ShippedEntry.KIND_FILE, mode, uid, gid, hasher.digest(), copy, size_bytes)
                     return

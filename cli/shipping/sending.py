@@ -53,20 +53,24 @@ def ship(
     request = shipped_pb2.CheckShippedRequest(tenant=app.tenant, app=app.name)
     existing_volumes = {volume.name: volume.seeded for volume in _check(cluster, operation, request).volumes}
     try:
-        resolved = resolve_mounts(app, mounts, project, existing_volumes, boundary)
+        resolved_mounts = resolve_mounts(app, mounts, project, existing_volumes, boundary)
     except ShippingRefused as refusal:
         raise CommandFailed("", str(refusal)) from refusal
-    with resolved:
+    with resolved_mounts:
         report_outside_reads(cluster, operation, boundary)
-        request.digests.extend(sorted(resolved.uploads))
-        for volume, packed in sorted(resolved.seeds.items()):
+        request.digests.extend(sorted(resolved_mounts.uploads))
+        for volume, packed_files in sorted(resolved_mounts.seeds.items()):
             if volume in existing_volumes:
-                request.updates.add(volume=volume, tree=packed.tree)
+                request.updates.add(volume=volume, tree=packed_files.tree)
         reply = _check(cluster, operation, request)
         if not plan_only:
             for digest in reply.missing:
-                _send(cluster, operation, resolved.uploads[digest], app.name)
-        return resolved.lines, [*resolved.warnings, *_warnings(reply), *_left_out(resolved)]
+                _send(cluster, operation, resolved_mounts.uploads[digest], app.name)
+        return resolved_mounts.lines, [
+            *resolved_mounts.warnings,
+            *_warnings(reply),
+            *_special_file_warnings(resolved_mounts),
+        ]
 
 
 def send_if_missing(cluster: Cluster, operation: str, packed: PackedFiles) -> None:
@@ -79,14 +83,14 @@ def _check(cluster: Cluster, operation: str, request: shipped_pb2.CheckShippedRe
     return cluster.read(operation).CheckShipped(request)
 
 
-def _send(cluster: Cluster, operation: str, packed: PackedFiles, app: str = "") -> None:
+def _send(cluster: Cluster, operation: str, packed_files: PackedFiles, app: str = "") -> None:
     first_message = control_pb2.LoadImageRequest(app=app)
-    image_archives.load(cluster, operation, lambda: _chunks(packed), first_message, timeout_s=SEND_SECONDS_MAX)
+    image_archives.load(cluster, operation, lambda: _chunks(packed_files), first_message, timeout_s=SEND_SECONDS_MAX)
 
 
-def _chunks(packed: PackedFiles) -> Iterator[bytes]:
+def _chunks(packed_files: PackedFiles) -> Iterator[bytes]:
     buffer = bytearray()
-    for piece in packed.archive():
+    for piece in packed_files.archive():
         buffer += piece
         if len(buffer) >= MESSAGE_BYTES:
             yield bytes(buffer)
@@ -108,8 +112,8 @@ def _warnings(reply: shipped_pb2.CheckShippedReply) -> Iterator[str]:
             yield f"volume {volume.volume} keeps {volume.kept_count - KEPT_SHOWN} more files that the app has changed"
 
 
-def _left_out(resolved: ResolvedMounts) -> Iterator[str]:
-    for packed in resolved.uploads.values():
-        if packed.left_out:
-            names = ", ".join(packed.left_out[:KEPT_SHOWN])
-            yield f"{humanize.plural(len(packed.left_out), 'socket or device')} stays here: {names}"
+def _special_file_warnings(resolved_mounts: ResolvedMounts) -> Iterator[str]:
+    for packed_files in resolved_mounts.uploads.values():
+        if packed_files.left_out:
+            names = ", ".join(packed_files.left_out[:KEPT_SHOWN])
+            yield f"{humanize.plural(len(packed_files.left_out), 'socket or device')} stays here: {names}"

@@ -1,6 +1,7 @@
 """Formats what an upgrade would do, and the versions of hosts.
 
-A forecast is the result of a dry run for one host.
+A forecast is the result of a dry run for one host. `plan.continued` is an unfinished upgrade that would be resumed, and
+`plan.left_out()` returns the hosts that the upgrade would not change.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Installs a package on the hosts that lack its build, by starting a maintenance run or continuing one.
 
 A maintenance run works through the hosts and performs an action on each, here the installation. A build is one exact
-package of a version. A forecast is the result of a dry run.
+package of a version. A forecast is the result of a dry run. `steer` pauses, resumes or aborts a run, or skips a host.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def install(
     cluster.tenant = ""  # the package belongs to no tenant, and the daemons may predate tenants
     path = Path(options.package)
     spec.no_drain |= not may_reboot(spec)
-    with contextlib.closing(pack_package(path, options.sha256, spec.package)) as packed:
+    with contextlib.closing(pack_package(path, options.sha256, spec.package)) as packed_files:
         require_level(cluster, OPERATION, COMPOSE_LEVEL, "upgrades by one command")
         # Do a dry run first, so that nothing is uploaded for a request that the cluster rejects.
         forecast = cluster.ask(OPERATION, repeatable=True).StartMaintenance(
@@ -66,12 +66,12 @@ def install(
         if not named and not options.allow_downgrade:
             _check_client(spec, runs)
         plan = plan_upgrade(spec, selected_nodes, runs, downgrade=options.allow_downgrade)
-        check_hosts(plan.changed(), path, packed.size_bytes)
+        check_hosts(plan.changed(), path, packed_files.size_bytes)
         _check_downgrade(plan, spec, options, named)
         if options.dry_run:
             return _report_dry_run(plan, spec, forecast, options)
         if plan.changes and plan.continued is None:
-            send_if_missing(cluster, OPERATION, packed)
+            send_if_missing(cluster, OPERATION, packed_files)
     if not plan.changes:
         _remove_from_earlier_runs(cluster, plan, None)
         empty_run = Maintenance(spec=spec, state=Maintenance.STATE_DONE, message="0 done")
@@ -135,8 +135,8 @@ def _start(
         return output.print_result(options, reply, "No host needs it.")
     run = reply.run
     _remove_from_earlier_runs(cluster, plan, run)
-    started = f"Started {run.meta.name} on {humanize.plural(len(run.hosts), 'host')}: {work_text(spec)}"
-    message = "\n".join([*_left_out_lines(plan), started])
+    started_text = f"Started {run.meta.name} on {humanize.plural(len(run.hosts), 'host')}: {work_text(spec)}"
+    message = "\n".join([*_left_out_lines(plan), started_text])
     if options.detach:
         return output.print_result(options, run, message)
     return follow(cluster, options, run, message, lambda _run: None)
@@ -147,11 +147,11 @@ def _continue(
 ) -> int:
     _remove_from_earlier_runs(cluster, plan, run)
     message = "\n".join([*_left_out_lines(plan), f"Continuing {run.meta.name}: {work_text(run.spec)}"])
-    left_out = {node.meta.id for node in plan.left_out()}
+    left_out_ids = {node.meta.id for node in plan.left_out()}
     for host in untouched_hosts(run):
-        if host.node_id in left_out:
+        if host.node_id in left_out_ids:
             steer(cluster, run, SteerMaintenanceRequest.VERB_SKIP, host.node_id)
-    interrupted = interrupted_hosts(run, plan.nodes)
+    interrupted_ids = interrupted_hosts(run, plan.nodes)
     if run.state == Maintenance.STATE_PAUSED:
         run = steer(cluster, run, SteerMaintenanceRequest.VERB_RESUME)
     if options.detach:
@@ -162,7 +162,9 @@ def _continue(
         failed_hosts = hosts_in(stopped_run, MaintenanceHost.STATE_FAILED)
         if stopped_run.state != Maintenance.STATE_PAUSED or stopped_run.paused_by_operator or not failed_hosts:
             return None
-        if any(host.node_id not in interrupted or step_of(host) != MAINTENANCE_STEP_ACTION for host in failed_hosts):
+        if any(
+            host.node_id not in interrupted_ids or step_of(host) != MAINTENANCE_STEP_ACTION for host in failed_hosts
+        ):
             return None
         return steer(cluster, stopped_run, SteerMaintenanceRequest.VERB_RESUME)
 
@@ -170,7 +172,7 @@ def _continue(
 
 
 def _remove_from_earlier_runs(cluster: Cluster, plan: UpgradePlan, new_run: Maintenance | None) -> None:
-    """Takes the chosen hosts out of earlier upgrades, so that only one run says which build a host gets."""
+    """Removes the selected hosts from earlier upgrades, so that only one run determines which build a host gets."""
     for run in _list_upgrades(cluster):
         if new_run is None or run.number < new_run.number:
             take_hosts(cluster, run, {node.meta.id for node in plan.nodes})

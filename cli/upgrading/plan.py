@@ -1,4 +1,8 @@
-"""Plans `upgrade`: which hosts it changes, and whether it continues a maintenance run or starts one. Pure."""
+"""Plans `fairway upgrade`: which hosts it changes, and whether it continues a maintenance run or starts one. Pure.
+
+A maintenance run works through hosts in turn. Its action step installs the package, and its untouched hosts are those
+that it has not finished and is not working on.
+"""
 
 from __future__ import annotations
 
@@ -38,19 +42,19 @@ def plan_upgrade(
     history = UpgradeHistory(runs)
     changes = {node.meta.name: history.change(spec, node) for node in nodes}
     changes = {name: change for name, change in changes.items() if change is not Change.NONE}
-    latest = next(reversed(upgrades_among(runs)), None)
-    if latest is None or has_ended(latest) or _work_of(latest.spec) != _work_of(spec):
+    latest_run = next(reversed(upgrades_among(runs)), None)
+    if latest_run is None or has_ended(latest_run) or _work_of(latest_run.spec) != _work_of(spec):
         return UpgradePlan(nodes, changes, None)
     newer_names = {
-        node.meta.name for node in nodes if is_outdated(latest.spec.package, node.description.fairway_version)
+        node.meta.name for node in nodes if is_outdated(latest_run.spec.package, node.description.fairway_version)
     }
     if newer_names and downgrade:
         return UpgradePlan(nodes, changes, None)
     changes = {name: change for name, change in changes.items() if name not in newer_names}
     needed_ids = {node.meta.id for node in nodes if node.meta.name in changes}
-    unfinished_ids = _ids(untouched_hosts(latest)) | _ids(hosts_in(latest, MaintenanceHost.STATE_RUNNING))
-    can_continue = needed_ids <= _ids(latest.hosts) and unfinished_ids <= {node.meta.id for node in nodes}
-    return UpgradePlan(nodes, changes, latest if can_continue and needed_ids & unfinished_ids else None)
+    unfinished_ids = _ids(untouched_hosts(latest_run)) | _ids(hosts_in(latest_run, MaintenanceHost.STATE_RUNNING))
+    can_continue = needed_ids <= _ids(latest_run.hosts) and unfinished_ids <= {node.meta.id for node in nodes}
+    return UpgradePlan(nodes, changes, latest_run if can_continue and needed_ids & unfinished_ids else None)
 
 
 def _work_of(spec: MaintenanceSpec) -> MaintenanceSpec:
@@ -68,11 +72,11 @@ def _ids(hosts: Iterable[MaintenanceHost]) -> set[str]:
 
 
 def interrupted_hosts(run: Maintenance, nodes: Iterable[Node]) -> set[str]:
-    """Returns the ids of hosts that may have lost power during the installation, unknown to the run so far."""
-    acting_hosts = [
+    """Returns the ids of hosts that may have lost power during the installation, which the run has not noticed yet."""
+    installing_hosts = [
         host for host in hosts_in(run, MaintenanceHost.STATE_RUNNING) if step_of(host) == MAINTENANCE_STEP_ACTION
     ]
-    return _ids(acting_hosts) & {
+    return _ids(installing_hosts) & {
         node.meta.id
         for node in nodes
         if node.state != NODE_STATE_READY or node.life.last_end == DaemonLife.END_HOST_FAILURE

@@ -86,12 +86,14 @@ def routes_of(placed: Sequence[Rule]) -> dict[str, list[Node]]:
     """Returns the routes by service, combining consecutive rules that differ only in their host name."""
     routes: dict[str, dict[str, Node]] = {}
     for _, group in itertools.groupby(placed, lambda rule: (rule.name, rule.effect, rule.host == ANY_HOST)):
-        first, *others = group
-        service_routes = routes.setdefault(first.service, {})
-        stem = route_name(first.name)
+        first_rule, *other_rules = group
+        service_routes = routes.setdefault(first_rule.service, {})
+        stem = route_name(first_rule.name)
         names = itertools.chain([stem], (f"{stem}-{number}" for number in itertools.count(2)))
         name = next(candidate for candidate in names if candidate not in service_routes)
-        service_routes[name] = _route(first, name, [rule.host for rule in (first, *others) if rule.host != ANY_HOST])
+        service_routes[name] = _route(
+            first_rule, name, [rule.host for rule in (first_rule, *other_rules) if rule.host != ANY_HOST]
+        )
     return {service: list(service_routes.values()) for service, service_routes in routes.items()}
 
 
@@ -132,7 +134,7 @@ def _is_inherited(rule: Rule, host: str) -> bool:
 
 
 def _without_exclusions(rules: Sequence[Rule]) -> list[Rule]:
-    """Emulates excluded paths, which routes lack, by inserting the rules that would handle them first."""
+    """Emulates excluded paths, which routes lack. Before each rule, inserts the later rules that handle those paths."""
     later_rules: list[Rule] = []  # in reverse order
     for rule in reversed(rules):
         paths = [

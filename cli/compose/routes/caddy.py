@@ -1,7 +1,8 @@
 """Translates caddy-docker-proxy labels into rules. Pure.
 
 A site is a Caddy site block. A `Source` is an input value with its location, and `Keys` are a route's settings. Labels
-are consumed as they are read, and `strictly()` reports those that a block leaves unread.
+are consumed as they are read, and a `with ...strictly()` block reports those that it leaves unread as errors. A rule is
+a routing rule in Caddy's terms, which arranging.py converts into a Fairway route.
 """
 
 from __future__ import annotations

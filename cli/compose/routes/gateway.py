@@ -1,7 +1,8 @@
 """Translates HTTPRoute and Gateway objects into rules, attaching each route to its listeners. Pure.
 
 A `Source` is an input value with its location. Its `strictly()` block reports every key that was not read as an error,
-so some values are read only to accept them.
+so some values are read only to accept them. arranging.py converts the rules into Fairway routes. A rule's `Keys` are
+the settings of its route, and rules with a lower `rank` are tried first.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ def gateway_rules(documents: Sequence[Source], service: str, tls: Node | None) -
     rules = collect_rules(_rules_of_routes(objects["HTTPRoute"], gateways, service, tls))
     routed_hosts = {rule.host for rule in rules}
     # A listener without routes still hides its host name from wildcard routes.
-    unrouted_hosts = {
+    unrouted_hosts = {  # `not_for` holds the host names that a wildcard rule excludes
         host: rule
         for rule in rules
         for host in sorted(rule.not_for - routed_hosts)

@@ -1,7 +1,8 @@
-"""Replaces `from_labels` and `from_gateway` by routes, each with the file and line that it came from.
+"""Imports routes from Traefik or Caddy labels (`from_labels`) and from Gateway API files (`from_gateway`).
 
-The labels or Gateway API objects are first translated into rules of the other proxy, which are then arranged into
-routes. A `Source` is an input value with its location; its `strictly()` block reports unread keys as errors.
+The input is first translated into rules, which keep the other proxy's semantics, and then into Fairway's routes. These
+replace the two `x-fairway.http` keys, and keep the file and line that they came from. `Keys` are a route's settings.
+A `Source` is an input value with its location; its `strictly()` block reports unread keys as errors.
 """
 
 from __future__ import annotations
@@ -49,19 +50,19 @@ def with_routes(model: Model) -> Model:
     changed_services: dict[str, Node] = {}
     secrets: dict[str, Node] = {}
     with contextlib.suppress(Refused):
-        implied: dict[str, Keys] = {name: {} for name in importing_services}
+        implied_settings: dict[str, Keys] = {name: {} for name in importing_services}
         options = {name: http["from_labels"] for name, http in importing_services.items()}
         options = {name: option for name, option in options.items() if option.node.is_mapping or option.flag()}
         labels = {name: _labels(service) for name, service in services.items()} if options else {}
         traefik = Traefik(labels)
         rule_streams = (
-            _label_rules(traefik, Caddy(labels), options, implied),
+            _label_rules(traefik, Caddy(labels), options, implied_settings),
             _rules_from_gateways(importing_services, Path(model.folder)),
         )
         rules = collect_rules(_with_single_format(itertools.chain(*rule_streams)))
-        placed = placed_rules(rules)
-        warn_of_plain_http(placed, {rule.at for rule in rules if rule.rank[0] != _GATEWAY})
-        routes = routes_of(placed)
+        per_host_rules = placed_rules(rules)
+        warn_of_plain_http(per_host_rules, {rule.at for rule in rules if rule.rank[0] != _GATEWAY})
+        routes = routes_of(per_host_rules)
         secrets = traefik.secrets
         services_without_port = {
             rule.service
@@ -70,9 +71,9 @@ def with_routes(model: Model) -> Model:
         }
         for name in importing_services:
             if name in services_without_port:
-                implied[name].setdefault("port", _only_port(services[name]))
+                implied_settings[name].setdefault("port", _only_port(services[name]))
             changed_services[name] = _with_routes(
-                services[name], implied[name], [*routes.get(name, ()), *traefik.tcp.get(name, ())]
+                services[name], implied_settings[name], [*routes.get(name, ()), *traefik.tcp.get(name, ())]
             )
     for name in secrets.keys() & model.tree.entries("secrets").keys():
         model.findings.refuse(secrets[name].place, ("secrets", name), "is defined by the file and by a middleware")
@@ -113,12 +114,12 @@ def _only_port(service: Source) -> Node | None:
     )
 
 
-def _with_routes(service: Source, implied: Keys, routes: list[Node]) -> Node:
+def _with_routes(service: Source, implied_settings: Keys, routes: list[Node]) -> Node:
     http = service["x-fairway"]["http"]
     extension = service["x-fairway"].node.without("http")
     if http["routes"] and not http["routes"].node.is_list:
         raise http["routes"].refusal("must be a list")
-    keys = implied | http.node.without(*_KEYS).value
+    keys = implied_settings | http.node.without(*_KEYS).value
     if routes:
         keys["routes"] = [*(http["routes"].node.value or ()), *routes]
     if keys:
@@ -136,7 +137,7 @@ def _with_single_format(rules: Iterable[tuple[str, Rule]]) -> Iterator[Rule]:
 
 
 def _label_rules(
-    traefik: Traefik, caddy: Caddy, options: Mapping[str, Source], implied: Mapping[str, Keys]
+    traefik: Traefik, caddy: Caddy, options: Mapping[str, Source], implied_settings: Mapping[str, Keys]
 ) -> Iterator[tuple[str, Rule]]:
     readers = (traefik, caddy)
     for name, option in options.items():
@@ -147,7 +148,7 @@ def _label_rules(
             rules = [
                 (type(reader).__name__, rule)
                 for reader in readers
-                for rule in collect_rules(reader.rules(name, settings, implied[name]))
+                for rule in collect_rules(reader.rules(name, settings, implied_settings[name]))
             ]
             if not rules and not traefik.tcp.get(name) and not option.findings.refused:
                 option.refusal("needs traefik.http.routers or caddy labels on this service")

@@ -1,6 +1,7 @@
-"""Warns about imported labels that result in plain HTTP.
+"""Warns when routes imported from Traefik or Caddy labels would be served over plain HTTP.
 
-The old proxy often enabled TLS, or a redirect to it, for a whole entry point, which the labels do not show.
+The old proxy often enabled TLS, or a redirect to it, for a whole entry point, which the labels do not show. A `Rule` is
+one of that proxy's routing rules: `at` is the label that defines it, and `keys` are the settings of its route.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Translates the routers in `traefik.*` labels into rules. Pure.
 
 A `Source` is an input value with its location, and `Keys` are a route's settings. Labels are consumed as they are read,
-and `strictly()` reports those that a block leaves unread.
+and a `with ...strictly()` block reports those that it leaves unread as errors. A rule is a router's entry for one host
+name and scheme, which arranging.py converts into a Fairway route.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ class Traefik:
             name: service_labels.below("http.middlewares").groups() for name, service_labels in self._labels.items()
         }
         self._balancers = _plain_balancers(self._labels)
-        self._used: set[str] = set()
+        self._used_middlewares: set[str] = set()
         self.tcp: dict[str, list[Node]] = {}  # routes by service
         self.secrets: dict[str, Node] = {}  # the content of the secrets that routes refer to
 
@@ -68,7 +69,7 @@ class Traefik:
 
     def warn_of_unused_labels(self) -> None:
         for middlewares in self._middlewares.values():
-            for name in sorted(middlewares.keys() - self._used):
+            for name in sorted(middlewares.keys() - self._used_middlewares):
                 middlewares[name].at.warn("has no effect: no imported router uses this middleware")
 
     def _router(self, service: str, name: str, router: Labels, options: Source, backend_keys: Keys) -> Iterator[Rule]:
@@ -96,7 +97,7 @@ class Traefik:
             if not pending:
                 return chain
             name = without_provider(pending.popleft())
-            self._used.add(name)
+            self._used_middlewares.add(name)
             if override_name := next(
                 (key for key in options.node.entries("middlewares") if without_provider(key) == name), None
             ):
@@ -207,7 +208,7 @@ def _check_order(names: Source, earlier_keys: Keys, keys: Keys) -> None:
     if "auth" in keys and not node_of(keys["auth"], names.node.place).get("basic"):
         changes = to_plain_values(earlier_keys["request_headers"]) if "request_headers" in earlier_keys else {}
         harmless = isinstance(changes, dict) and {"set": {}, "remove": []} | changes in (
-            {"set": sent, "remove": []} for sent in ({}, {"x-forwarded-proto": "https"})
+            {"set": set_headers, "remove": []} for set_headers in ({}, {"x-forwarded-proto": "https"})
         )
         if "rewrite" in earlier_keys or not harmless:
             raise names.refusal("must list authentication before middlewares that change the request")

@@ -1,7 +1,7 @@
 """Translates Traefik middlewares into route keys. Pure.
 
 Route keys are a route's settings, as in a Compose file. An option that is never taken from its `Labels` is reported as
-an error, so some are taken only to accept them.
+an error, so some are taken only to accept them. `take` consumes an optional label, and `need` a required one.
 """
 
 from __future__ import annotations
