@@ -1,7 +1,9 @@
 """Connects to a cluster, makes API calls, and turns their failures into readable errors.
 
 A `Target` says where to connect. Each of its endpoints is a Unix socket path, a host:port address or an ssh:// URL.
-The Control API serves the whole cluster, and the Local API only one host.
+The Control API serves the whole cluster, and the Local API only one host. A context is a cluster's stored addresses and
+credentials, and a region is another cluster that is linked to this one. A refusal code is the machine-readable reason,
+such as TOO_FAST (rate limited), that a daemon attaches to a rejected call.
 """
 
 from __future__ import annotations
@@ -92,7 +94,7 @@ class Cluster:
         self._failed_endpoints: list[str] = []  # most recent last
         self._has_alternatives = True  # false if the latest connection was a last resort after trying all addresses
         self._channel: grpc.Channel | None = None
-        self._tenant_checked_channel: grpc.Channel | None = None  # its daemon is known to support tenants
+        self._tenant_checked_channel: grpc.Channel | None = None  # a channel whose daemon is known to support tenants
         self._tunnel: ssh.Tunnel | None = None
         self._connect_lock = threading.Lock()
         self._voter_checked_s = 0.0  # when the voter was last seen to have a leader
@@ -274,6 +276,7 @@ class Cluster:
                 return without_colours(reply) if self._for_people else reply
             except grpc.RpcError as error:
                 failure = self._explain(operation, error)
+                # REGION_SILENT means that the voter answered, but the region to which it forwarded the call did not.
                 voter_unreachable = failure.exit_code == EXIT_UNREACHABLE and refusal_code(error) != REGION_SILENT
                 if not voter_unreachable or attempt == attempts - 1 or not self._has_alternatives:
                     raise failure from error
@@ -288,9 +291,9 @@ class Cluster:
             return
         if time.monotonic() - self._voter_checked_s < UNCHECKED_SECONDS_MAX:
             return
-        usable = self.has_leader()
+        is_usable = self.has_leader()
         self._voter_checked_s = time.monotonic()
-        if not usable:
+        if not is_usable:
             self.reconnect()
 
     def _explain(self, operation: str, error: grpc.RpcError) -> CommandFailed:

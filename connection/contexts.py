@@ -135,18 +135,22 @@ def _edit_contexts(folder: Path) -> Iterator[Contexts]:
 
 def use(contexts: Contexts, name: str) -> None:
     """Sets the current context. An empty name unsets it."""
-    with _edit_contexts(contexts.folder) as latest:
+    with _edit_contexts(contexts.folder) as latest_contexts:
         if name:
-            latest.find(name)
-        _write(latest.folder, name, latest.known)
+            latest_contexts.find(name)
+        _write(latest_contexts.folder, name, latest_contexts.known)
 
 
 def remove(contexts: Contexts, name: str) -> None:
-    with _edit_contexts(contexts.folder) as latest:
-        latest.find(name)
-        remaining_contexts = {key: value for key, value in latest.known.items() if key != name}
-        _write(latest.folder, "" if latest.current == name else latest.current, remaining_contexts)
-        shutil.rmtree(latest.folder / name, ignore_errors=True)
+    with _edit_contexts(contexts.folder) as latest_contexts:
+        latest_contexts.find(name)
+        remaining_contexts = {key: value for key, value in latest_contexts.known.items() if key != name}
+        _write(
+            latest_contexts.folder,
+            "" if latest_contexts.current == name else latest_contexts.current,
+            remaining_contexts,
+        )
+        shutil.rmtree(latest_contexts.folder / name, ignore_errors=True)
 
 
 def check_name(name: str) -> None:
@@ -168,41 +172,51 @@ def add(
     the cluster. The context becomes current if no other is.
     """
     check_name(name)
-    with _edit_contexts(contexts.folder) as latest:
+    with _edit_contexts(contexts.folder) as latest_contexts:
         unique_name = name
         number = 1
-        while unique_name in latest.known and (not cluster_id or latest.known[unique_name].cluster_id != cluster_id):
+        while unique_name in latest_contexts.known and (
+            not cluster_id or latest_contexts.known[unique_name].cluster_id != cluster_id
+        ):
             number += 1
             unique_name = f"{name}-{number}"
         paths = _default_pem_paths(unique_name) if pem else dict.fromkeys(_PEM_FILES, "")
         context = Context(name=unique_name, addresses=addresses, cluster_id=cluster_id, **paths)
         if pem:
-            replace_pem(latest, context, pem)
-            _write_voters(latest, context, voters)
-        _write(latest.folder, latest.current or unique_name, {**latest.known, unique_name: context})
+            replace_pem(latest_contexts, context, pem)
+            _write_voters(latest_contexts, context, voters)
+        _write(
+            latest_contexts.folder,
+            latest_contexts.current or unique_name,
+            {**latest_contexts.known, unique_name: context},
+        )
     return unique_name
 
 
 def change_addresses(contexts: Contexts, name: str, added: Sequence[str], removed: Sequence[str]) -> list[str]:
     """Adds and removes addresses, and returns the new list. Added addresses come first."""
-    with _edit_contexts(contexts.folder) as latest:
-        context = latest.find(name)
-        if unknown := [address for address in removed if address not in context.addresses]:
-            raise CommandFailed(f"context {name}", f"it has no address {unknown[0]}; see: fairway context ls")
+    with _edit_contexts(contexts.folder) as latest_contexts:
+        context = latest_contexts.find(name)
+        if unknown_addresses := [address for address in removed if address not in context.addresses]:
+            raise CommandFailed(f"context {name}", f"it has no address {unknown_addresses[0]}; see: fairway context ls")
         addresses = [address for address in dict.fromkeys([*added, *context.addresses]) if address not in removed]
         if not addresses:
             raise CommandFailed(f"context {name}", "it needs at least one address")
-        _write(latest.folder, latest.current, {**latest.known, name: replace(context, addresses=addresses)})
+        _write(
+            latest_contexts.folder,
+            latest_contexts.current,
+            {**latest_contexts.known, name: replace(context, addresses=addresses)},
+        )
     return addresses
 
 
 def append_address(contexts: Contexts, name: str, address: str) -> None:
     """Adds an address that is tried last, unless the context has it."""
-    with _edit_contexts(contexts.folder) as latest:
-        context = latest.find(name)
+    with _edit_contexts(contexts.folder) as latest_contexts:
+        context = latest_contexts.find(name)
         if address not in context.addresses:
-            extended = replace(context, addresses=[*context.addresses, address])
-            _write(latest.folder, latest.current, {**latest.known, name: extended})
+            extended_context = replace(context, addresses=[*context.addresses, address])
+            _write(latest_contexts.folder, latest_contexts.current, {**latest_contexts.known, name: extended_context})
 
 
 def learn_addresses(
@@ -231,11 +245,12 @@ def learn_addresses(
 
     if not voters or not plan_update(read(folder))[1] or not _is_owned_and_writable(_contexts_file(folder).parent):
         return
-    with _edit_contexts(folder) as latest:
-        context = plan_update(latest)[0]
-        if read_pem(latest, context)["ca"] == used_pem["ca"]:  # else the name may now stand for another cluster
-            _write(folder, latest.current, {**latest.known, name: context})
-            _write_voters(latest, context, voters)
+    with _edit_contexts(folder) as latest_contexts:
+        context = plan_update(latest_contexts)[0]
+        # If the CA differs, the context's name may have been reused for another cluster.
+        if read_pem(latest_contexts, context)["ca"] == used_pem["ca"]:
+            _write(folder, latest_contexts.current, {**latest_contexts.known, name: context})
+            _write_voters(latest_contexts, context, voters)
 
 
 def voters_of(contexts: Contexts, context: Context) -> list[str]:

@@ -1,4 +1,4 @@
-"""Has the logger for what a user should know while a call goes on, such as a context that was not renewed."""
+"""Defines the logger for messages to the user during a call, such as a warning that a certificate was not renewed."""
 
 import logging
 

@@ -1,4 +1,7 @@
-"""Escapes terminal sequences in API replies. Unlike plain_text.py, it is not loaded by every command."""
+"""Escapes terminal control sequences in API replies.
+
+This is separate from plain_text.py, which every command loads, because it imports protobuf.
+"""
 
 from __future__ import annotations
 

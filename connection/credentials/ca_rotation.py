@@ -1,7 +1,7 @@
 """Updates a stored context when the cluster's CA rotates.
 
-The context keeps its key, since the new CA signs only keys that the cluster knows. A voter's join port accepts clients
-that have no valid certificate.
+A context is the stored addresses and credentials of a cluster. It keeps its private key, since the new CA signs only
+keys that the cluster knows. A voter's join port accepts clients that have no valid certificate.
 """
 
 from __future__ import annotations

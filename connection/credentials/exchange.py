@@ -77,10 +77,10 @@ class _AddressUnusable(Exception):
 
 
 def redeem(operation: str, ticket: Ticket, key: keys.PrivateKey, *, patient: bool = True) -> Answer:
-    """Obtains a certificate for `key` and the ticket's account."""
+    """Obtains a certificate for `key` and the ticket's account, proving the secret without sending it in the clear."""
     request_pem = keys.certificate_request_pem(key)
-    masked = tickets.mask(ticket.secret, tickets.digest(ticket.secret), request_pem)
-    proof = AccountProof(account_id=ticket.account_id, masked_secret=masked)
+    masked_secret = tickets.mask(ticket.secret, tickets.digest(ticket.secret), request_pem)
+    proof = AccountProof(account_id=ticket.account_id, masked_secret=masked_secret)
     return exchange(
         operation, ticket, ExchangeRequest(certificate_request_pem=request_pem, account=proof), patient=patient
     )

@@ -61,6 +61,7 @@ def _renew_credentials(name: str, control: ControlStub) -> dict[str, bytes]:
     except grpc.RpcError as error:
         raise CommandFailed("", error.details() or "the leader does not answer") from error
     validity = expiry.Validity.of(reply.certificate_pem)
-    if validity is None or validity.problem(name):  # it would stop working when the leader's clock is corrected
+    # A certificate from a leader whose clock is wrong would stop working once that clock is corrected.
+    if validity is None or validity.problem(name):
         raise CommandFailed("", "the new certificate is not valid now; check the clocks of this machine and the hosts")
     return {"certificate": reply.certificate_pem, "key": private_key_pem(key), "ca": reply.ca_pem}

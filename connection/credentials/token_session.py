@@ -58,14 +58,16 @@ class TokenSession:
         with self._lock:
             now_s = time.time_ns() / 1e9  # unlike the monotonic clock, it runs while a laptop sleeps
             age_s = abs(now_s - self._renewed_s)
-            usable = not outdated and self._answer is not None and age_s < self._answer.reply.credential.valid_ms / 1000
-            if not usable or age_s > REUSE_SECONDS_MAX:
+            is_usable = (
+                not outdated and self._answer is not None and age_s < self._answer.reply.credential.valid_ms / 1000
+            )
+            if not is_usable or age_s > REUSE_SECONDS_MAX:
                 try:
-                    self._renew(now_s, patient=not usable)
+                    self._renew(now_s, patient=not is_usable)
                 except CommandFailed as failure:
                     if failure.exit_code != EXIT_UNREACHABLE:
                         raise
-                    if not usable:
+                    if not is_usable:
                         hint = f"{failure}. If the voters have moved, set {ADDRESS_VARIABLE}"
                         raise CommandFailed("", hint, EXIT_UNREACHABLE) from None
             assert self._answer is not None

@@ -33,25 +33,27 @@ def begin(operation: str, link: Ticket, key: keys.PrivateKey) -> tuple[OidcReply
 
 def log_in(operation: str, link: Ticket, key: keys.PrivateKey, show: Callable[[OidcReply.Device], None]) -> Result:
     """Passes the code and URL to `show`, and waits until the user has confirmed the login."""
-    device, poll = begin(operation, link, key)
+    device, poll_step = begin(operation, link, key)
     show(device)
     deadline_s = time.monotonic() + device.expires_in_s
     interval_s = device.interval_s
     pause_s = device.interval_s
-    expired = problem = CommandFailed(operation, "the code expired before the login was confirmed", EXIT_TIMED_OUT)
+    expired_error = last_error = CommandFailed(
+        operation, "the code expired before the login was confirmed", EXIT_TIMED_OUT
+    )
     while time.monotonic() < deadline_s:
         time.sleep(pause_s)
         try:
-            result = take_step(operation, link, poll, key)
+            result = take_step(operation, link, poll_step, key)
             if result.reply.outcome not in (OidcReply.OUTCOME_PENDING, OidcReply.OUTCOME_SLOW_DOWN):
                 return result.require_done(operation)
         except CommandFailed as failure:
             if failure.exit_code != EXIT_UNREACHABLE:
                 raise
             pause_s = max(interval_s, delay_after(2, pause_s, INTERVAL_SECONDS_MAX))
-            problem = failure
+            last_error = failure
             continue
         interval_s += SLOW_DOWN_SECONDS if result.reply.outcome == OidcReply.OUTCOME_SLOW_DOWN else 0
         pause_s = interval_s
-        problem = expired
-    raise problem
+        last_error = expired_error
+    raise last_error

@@ -51,8 +51,8 @@ def store(folder: Path, name: str, link: Ticket, result: Result, key_pem: bytes)
 def refresh(folder: Path, name: str, *, early: bool = False) -> None:
     """Refreshes the certificate once half of its lifetime has passed.
 
-    `early` forces a refresh when the cluster rejects the certificate, as after a change of the rules or the CA. Raises
-    CommandFailed if the context has become unusable.
+    `early` forces a refresh when the cluster rejects the certificate, as after a change of the CA or of the rules that
+    map the provider's users to roles. Raises CommandFailed if the context has become unusable.
     """
     unlocked_login = stored_login(contexts.read(folder), name)
     if unlocked_login is None or (_now_ms() < unlocked_login.refresh_unix_ms and not early):
@@ -62,13 +62,13 @@ def refresh(folder: Path, name: str, *, early: bool = False) -> None:
         login = stored_login(stored_contexts, name)
         if login is None or login.expires_unix_ms != unlocked_login.expires_unix_ms:
             return
-        usable = not early and _now_ms() < login.expires_unix_ms
+        is_usable = not early and _now_ms() < login.expires_unix_ms
         try:
-            _refresh(stored_contexts, name, login, patient=not usable)
+            _refresh(stored_contexts, name, login, patient=not is_usable)
         except CommandFailed as failure:
-            transient = failure.exit_code == EXIT_UNREACHABLE
-            hint = "" if transient else f". Log in again with `fairway auth login --context {name}`"
-            if not usable:
+            is_transient = failure.exit_code == EXIT_UNREACHABLE
+            hint = "" if is_transient else f". Log in again with `fairway auth login --context {name}`"
+            if not is_usable:
                 problem = f"the login has expired: {failure}{hint}"
                 raise CommandFailed(f"context {name}", problem, failure.exit_code) from None
             if login.HasField("session"):

@@ -55,13 +55,13 @@ def race(endpoints: Sequence[str], probe: Callable[[str], None]) -> Iterator[Pro
         except Exception as error:
             results.put(error)
 
-    not_started = list(endpoints)
+    pending_endpoints = list(endpoints)
     remaining_count = len(endpoints)
     while remaining_count:
-        if not_started:
-            threading.Thread(target=run, args=(not_started.pop(0),), daemon=True).start()
+        if pending_endpoints:
+            threading.Thread(target=run, args=(pending_endpoints.pop(0),), daemon=True).start()
         try:
-            result = results.get(timeout=HEAD_START_S if not_started else None)
+            result = results.get(timeout=HEAD_START_S if pending_endpoints else None)
         except queue.Empty:
             continue
         if isinstance(result, Exception):

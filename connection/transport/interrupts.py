@@ -1,7 +1,7 @@
 """Keeps Ctrl-C from making a command hang in gRPC.
 
-An interrupt can leave a call half made: no thread reads it, or its lock stays held. Closing or freeing that channel
-would wait for the call forever. So the channel stays open until the process ends, in `cli.main.program`.
+An interrupt can leave a call half started: no thread reads its reply, or its lock is never released. Closing or freeing
+that channel would wait for the call forever. So the channel stays open until `cli.main.program` ends the process.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import grpc
 
-_INTERRUPTED: set[grpc.Channel] = set()
+_INTERRUPTED_CHANNELS: set[grpc.Channel] = set()
 
 
 @contextlib.contextmanager
@@ -20,11 +20,11 @@ def interruptible(channel: grpc.Channel) -> Iterator[grpc.Channel]:
     try:
         yield channel
     except KeyboardInterrupt:
-        _INTERRUPTED.add(channel)
+        _INTERRUPTED_CHANNELS.add(channel)
         raise
 
 
 def close_channel(channel: grpc.Channel) -> None:
     """Closes the channel, unless a call on it was interrupted."""
-    if channel not in _INTERRUPTED:
+    if channel not in _INTERRUPTED_CHANNELS:
         channel.close()

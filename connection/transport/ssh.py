@@ -20,7 +20,7 @@ from connection.transport import ssh_config, ssh_sharing
 
 SCHEME = "ssh://"
 REMOTE_COMMAND = ("fairway", "context", "dial-stdio")
-GREETING = b"\0fairway dial-stdio 1\0"  # what comes before it is the output of login scripts
+GREETING = b"\0fairway dial-stdio 1\0"  # sent by the remote command; any earlier output is from login scripts
 CHUNK_BYTES = 1 << 17
 NOISE_BYTES_MAX = 1 << 20  # the most that login scripts may print before the greeting
 GREETING_S_MAX = 120.0  # a person may have to type a passphrase
@@ -43,7 +43,7 @@ _OPTIONS = (
     "ConnectTimeout=15",
     "ServerAliveInterval=15",
 )
-# Ctrl-C reaches the whole process group, and commands still use the connection after it.
+# ssh must ignore Ctrl-C, which reaches the whole process group, because commands still use the connection after it.
 _IGNORING_INTERRUPTS = ("/bin/sh", "-c", 'trap "" INT QUIT; exec "$@"', "sh")
 # No part of a matching URL can be read as an ssh option or as shell syntax.
 _URL = re.compile(
@@ -123,7 +123,7 @@ class Tunnel:
         destination = Destination.parse(url)
         if (program := shutil.which("ssh")) is None:
             raise SshFailed(f"{url} needs the program ssh; install OpenSSH's client")
-        self._shared = shared = destination.shared_connection()
+        self._shared_connection = shared = destination.shared_connection()
         command = [program, *(shared.options if shared else ()), *destination.arguments(prompts=prompts)]
         if shared is not None and shared.is_open():
             try:
@@ -149,7 +149,7 @@ class Tunnel:
 
         from connection.transport import windows_tunnel
 
-        # A file, not a pipe: a ControlPersist master keeps it open.
+        # ssh's error output goes to a file, since a ControlPersist master would keep a pipe open.
         self._errors = resources.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
         remote, ssh_end = socket.socketpair()
         resources.enter_context(remote)
@@ -171,8 +171,8 @@ class Tunnel:
         else:
             is_too_long = len(os.fsencode(tempfile.gettempdir())) > SOCKET_FOLDER_BYTES_MAX
             accept = self._listen(resources, tempfile.mkdtemp(prefix="fairway-", dir="/tmp" if is_too_long else None))  # noqa: S108
-        self._ended = threading.Event()
-        threading.Thread(target=_relay, args=(accept, remote, initial_data, self._ended), daemon=True).start()
+        self._relay_ended = threading.Event()
+        threading.Thread(target=_relay, args=(accept, remote, initial_data, self._relay_ended), daemon=True).start()
 
     def _listen(self, resources: contextlib.ExitStack, folder: str) -> Callable[[], socket.socket]:
         resources.callback(shutil.rmtree, folder, ignore_errors=True)
@@ -191,10 +191,10 @@ class Tunnel:
 
     def _await_greeting(self, remote: socket.socket, greeting_s_max: float) -> bytes:
         """Waits for the greeting, and returns the bytes received after it."""
-        received = b""
+        received_data = b""
         remote.settimeout(greeting_s_max)
-        while GREETING not in received:
-            if len(received) > NOISE_BYTES_MAX:
+        while GREETING not in received_data:
+            if len(received_data) > NOISE_BYTES_MAX:
                 raise SshFailed(f"{self._url}: the login scripts print more than {NOISE_BYTES_MAX >> 20} MiB")
             try:
                 data = remote.recv(CHUNK_BYTES)
@@ -204,14 +204,14 @@ class Tunnel:
             except ConnectionError:
                 data = b""
             if not data:
-                raise SshFailed(self._why_not_started(received))
-            received += data
+                raise SshFailed(self._why_not_started(received_data))
+            received_data += data
         remote.settimeout(None)
-        return received.partition(GREETING)[2]
+        return received_data.partition(GREETING)[2]
 
     @property
     def is_open(self) -> bool:
-        return not self._ended.is_set() and self._process.poll() is None
+        return not self._relay_ended.is_set() and self._process.poll() is None
 
     def why_closed(self) -> str:
         self._wait_for_exit()
@@ -221,7 +221,7 @@ class Tunnel:
         status = self._wait_for_exit()
         message = tail(self._errors) or _nonblank_lines(output[-ERROR_BYTES_MAX:]) or f"exit status {status}"
         if status == EXIT_SSH_FAILED:
-            return f"{self._url}: {why_ssh_failed(message, is_shared=self._shared is not None)}"
+            return f"{self._url}: {why_ssh_failed(message, is_shared=self._shared_connection is not None)}"
         if status == EXIT_NOT_FOUND:
             return f"{self._url}: fairway is not installed there, or not in the PATH of ssh commands ({message})"
         if status == EXIT_USAGE:
@@ -235,7 +235,7 @@ class Tunnel:
 
 
 def _relay(
-    accept: Callable[[], socket.socket], remote: socket.socket, initial_data: bytes, ended: threading.Event
+    accept: Callable[[], socket.socket], remote: socket.socket, initial_data: bytes, relay_ended: threading.Event
 ) -> None:
     """Accepts gRPC's connection, and copies data between it and ssh until either side closes."""
     with contextlib.suppress(OSError), accept() as local:
@@ -248,11 +248,11 @@ def _relay(
         sender = threading.Thread(target=send, daemon=True)
         sender.start()
         _copy(remote, local, initial_data)
-        ended.set()  # before gRPC sees the connection close, so that ssh's error is the one reported
+        relay_ended.set()  # before gRPC sees the connection close, so that ssh's error is the one reported
         _shut_down(local)
         _shut_down(remote)
         sender.join()
-    ended.set()
+    relay_ended.set()
 
 
 def _copy(source: socket.socket, sink: socket.socket, initial_data: bytes = b"") -> None:

@@ -60,7 +60,7 @@ class SharedConnection:
 
 
 def shared_connection(login: Sequence[str]) -> SharedConnection | None:
-    """Returns the connection for ssh's arguments, or None if it cannot be shared or the user's settings decide."""
+    """Returns the connection for ssh's arguments, or None if sharing is impossible or the user has configured it."""
     if not IS_SUPPORTED:
         return None
     settings = ssh_config.read(login)
@@ -73,11 +73,11 @@ def shared_connection(login: Sequence[str]) -> SharedConnection | None:
         return None
     # ssh's own %C would give one name to two hosts that have the same private address behind different jump hosts.
     name = hashlib.sha256(settings.text.encode()).hexdigest()[:NAME_CHARACTERS]
-    shared = SharedConnection(folder / name, tuple(login))
+    connection = SharedConnection(folder / name, tuple(login))
     with contextlib.suppress(OSError):
-        if time.time_ns() / 1e9 - shared.path.stat().st_mtime > AGE_S_MAX:
-            shared.retire()
-    return shared
+        if time.time_ns() / 1e9 - connection.path.stat().st_mtime > AGE_S_MAX:
+            connection.retire()
+    return connection
 
 
 def _private_folder() -> Path | None:

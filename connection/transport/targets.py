@@ -1,4 +1,4 @@
-"""Selects the daemon or cluster to connect to."""
+"""Selects the daemon or cluster to connect to. A context is a cluster's stored addresses and credentials."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def choose_target(context: str | None, socket_path: str | None, environment: Map
 
 
 def holds_join_token(environment: Mapping[str, str]) -> bool:
-    """Returns whether FAIRWAY_TOKEN holds a join token, which scripts may keep under that name."""
+    """Returns whether FAIRWAY_TOKEN holds a token for joining hosts, not an API token. Scripts use it for both."""
     return environment.get("FAIRWAY_TOKEN", "").strip().startswith(("fairway-voter-", "fairway-worker-"))
 
 
@@ -103,10 +103,10 @@ def stored_target(stored_contexts: contexts.Contexts, name: str) -> Target:
     if sessions.stored_login(stored_contexts, name) is None:
         return replace(target, recover=_with_exchanged_certificate)
 
-    def refresh(current: Target, early: bool = False) -> Target:
+    def refresh(current_target: Target, early: bool = False) -> Target:
         sessions.refresh(stored_contexts.folder, name, early=early)
-        latest = contexts.read(stored_contexts.folder)
-        return replace(current, pem=contexts.read_pem(latest, latest.find(name)))
+        latest_contexts = contexts.read(stored_contexts.folder)
+        return replace(current_target, pem=contexts.read_pem(latest_contexts, latest_contexts.find(name)))
 
     return replace(target, refresh=refresh, recover=partial(refresh, early=True))
 

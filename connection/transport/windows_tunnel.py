@@ -51,7 +51,7 @@ class Gate:
     def __init__(self) -> None:
         self.listener = socket.create_server(("127.0.0.1", 0))
         credentials = f"fairway:{os.urandom(16).hex()}"
-        self._expected = b"Basic " + base64.b64encode(credentials.encode())
+        self._expected_authorization = b"Basic " + base64.b64encode(credentials.encode())
         self.proxy = f"http://{credentials}@127.0.0.1:{self.listener.getsockname()[1]}"
 
     def accept(self) -> socket.socket:
@@ -72,4 +72,4 @@ class Gate:
         while b"\r\n\r\n" not in request and (data := connection.recv(REQUEST_BYTES_MAX - len(request))):
             request += data
         values = (line.partition(b":")[2].strip() for line in request.splitlines())
-        return any(hmac.compare_digest(value, self._expected) for value in values)
+        return any(hmac.compare_digest(value, self._expected_authorization) for value in values)
