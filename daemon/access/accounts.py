@@ -1,9 +1,11 @@
 """Plans changes to accounts and their grants. Pure.
 
-An operator is an admin whose certificate root on a voter has issued, so it works without a stored account. The first
-operator is the admin that is created with the cluster. A pipeline is a CI job that logs in by OIDC. A ticket is the
-content of a token or invitation: the voters' addresses, the CA's fingerprint and a secret. Clients exchange it for a
-certificate at a voter's join port.
+A grant is an account's role in the cluster, a tenant or an app. A `Draft` collects the changes of one transaction.
+
+An operator is an admin whose certificate was issued by the root user on a voter, so it works without a stored account.
+The first operator is the admin that is created with the cluster. A pipeline is a CI job that logs in by OIDC. A ticket
+is the content of a token or invitation: the voters' addresses, the CA's fingerprint and a secret. Clients exchange it
+for a certificate at a voter's join port, which accepts clients that have none yet.
 """
 
 from __future__ import annotations
@@ -178,7 +180,11 @@ def normalised_grant(store: Store, requested: Grant) -> Grant:
         for use in requested.uses
     )
     grant = Grant(
-        role=requested.role, tenant=requested.tenant, app=requested.app, uses=dict.fromkeys(uses), domains=domains
+        role=requested.role,
+        tenant=requested.tenant,
+        app=requested.app,
+        uses=dict.fromkeys(uses),
+        domains=domains,
     )
     grant.previews = requested.previews
     return grant
@@ -256,12 +262,12 @@ def _plan_free_name(draft: Draft, request: api.CreateAccountRequest, revocation_
 
 
 def voters_of(store: Store, address: Callable[[objects.Node], str] = own_address) -> list[api.VoterAddress]:
-    """Returns one address for each voter-role host with a join port."""
+    """Returns one address for each host that has the voter role and a join port."""
     return _voter_addresses(store, lambda node: [address(node)])
 
 
 def _voter_addresses(store: Store, hosts: Callable[[objects.Node], Sequence[str]]) -> list[api.VoterAddress]:
-    """Returns the addresses of voter-role hosts with a join port, those that are up and have a vote first."""
+    """Returns the addresses of hosts with the voter role and a join port. Ready hosts with a vote come first."""
     nodes = [node for node in store.table(objects.Node) if node.role == objects.NODE_ROLE_VOTER and node.join_port]
     nodes.sort(key=lambda node: (node.state != objects.NODE_STATE_READY, not node.voter, node.meta.name))
     return [
@@ -341,8 +347,10 @@ def _remove_grant(account: Account, matching_grant: Grant | None, grant: Grant) 
         )
         hint = "an OIDC rule gives it one" if by_rule else f"see `fairway auth show {account.meta.name}`"
         raise Refused(f"no admin has given {actor_of(account)} such a grant in {scope}; {hint}", Kind.NOT_FOUND)
-    if missing := [use for use in grant.uses if use not in matching_grant.uses]:
-        raise Refused(f"the grant of {actor_of(account)} in {scope} does not use {missing[0][:64]}", Kind.NOT_FOUND)
+    if missing_uses := [use for use in grant.uses if use not in matching_grant.uses]:
+        raise Refused(
+            f"the grant of {actor_of(account)} in {scope} does not use {missing_uses[0][:64]}", Kind.NOT_FOUND
+        )
     if grant.uses:
         matching_grant.uses[:] = [use for use in matching_grant.uses if use not in grant.uses]
     else:
@@ -355,44 +363,44 @@ def _scope(grant: Grant) -> tuple[str, str, str]:
 
 def plan_revoke(draft: Draft, request: api.RevokeAccountRequest, actor: str, revocation_key: bytes) -> api.AccountReply:
     store = draft.store
-    stored = find_account(store, request.name, any_operator=True)
-    account = deepcopy(stored)
+    stored_account = find_account(store, request.name, any_operator=True)
+    account = deepcopy(stored_account)
     account.revoked_unix_ms = account.revoked_unix_ms or draft.now_unix_ms
     add_revocation(draft, account, revocation_key, bans=not request.remove)
     if request.remove:
         if account.meta.id:
-            draft.delete(stored)
+            draft.delete(stored_account)
     elif not account.meta.id:
         if store.table(Account).unique("name", account.meta.name) is None:
             account.meta.id = new_id()
             draft.create(account)
-    elif not stored.revoked_unix_ms:
+    elif not stored_account.revoked_unix_ms:
         draft.update(account)
-    for old_secret in (old_secrets := old_secrets_of(store, stored)):
+    for old_secret in (old_secrets := old_secrets_of(store, stored_account)):
         add_revocation(draft, old_secret, revocation_key)
         draft.delete(old_secret)
     reply = api.AccountReply(account=redacted(account))
-    successor = store.get(Account, stored.old_secret.successor_id)
+    successor = store.get(Account, stored_account.old_secret.successor_id)
     if successor is not None:
         reply.warnings.append(f"this is only an old secret; `fairway auth revoke {successor.meta.name}` ends the token")
-    if not stored.meta.id and not stored.revoked_unix_ms and account.meta.name != FIRST_OPERATOR:
+    if not stored_account.meta.id and not stored_account.revoked_unix_ms and account.meta.name != FIRST_OPERATOR:
         reply.warnings.append(f"the cluster had no record of {actor_of(account)}; check the spelling")
     if actor_of(account) == actor:
         reply.warnings.append("you have revoked yourself; root on a voter can run `fairway context add-admin`")
-    others = (account for account in store.table(Account) if account not in (stored, *old_secrets))
-    created = [other for other in others if is_created_by(other, actor_of(account))]
-    if usable := [
+    other_accounts = (account for account in store.table(Account) if account not in (stored_account, *old_secrets))
+    created_accounts = [other for other in other_accounts if is_created_by(other, actor_of(account))]
+    if usable_names := [
         account.meta.name
-        for account in created
+        for account in created_accounts
         if state_of(account, draft.now_unix_ms) in (State.ACTIVE, State.INVITED)
     ]:
-        names = names_text(sorted(usable), "accounts", NAMES_SHOWN_MAX)
+        names = names_text(sorted(usable_names), "accounts", NAMES_SHOWN_MAX)
         reply.warnings.append(f"{actor_of(account)} created {names}, which this does not revoke")
     operators = (other for other in store.table(Account) if other.kind == account.kind == Account.KIND_OPERATOR)
-    if active := sorted(
-        operator.meta.name for operator in operators if operator != stored and not operator.revoked_unix_ms
+    if active_operators := sorted(
+        operator.meta.name for operator in operators if operator != stored_account and not operator.revoked_unix_ms
     ):
-        names = names_text(active, "admins", NAMES_SHOWN_MAX)
+        names = names_text(active_operators, "admins", NAMES_SHOWN_MAX)
         reply.warnings.append(f"root on a voter also created {names}; check that the same person does not hold them")
     reply.warnings.extend(leftover_warnings(store, actor_of(account), draft.now_unix_ms))
     return reply
@@ -403,15 +411,15 @@ def plan_prune(draft: Draft) -> None:
 
     Also deletes the revocations of accounts that have expired, and so would be unusable even if a backup restored them.
     """
-    prunable: list[Account | Revocation] = [
+    prunable_objects: list[Account | Revocation] = [
         account for account in draft.store.table(Account) if _is_prunable(account, draft.now_unix_ms)
     ]
-    prunable += [
+    prunable_objects += [
         revocation
         for revocation in draft.store.table(Revocation)
         if 0 < revocation.expires_unix_ms < draft.now_unix_ms - LISTED_AFTER_END_MS
     ]
-    for entry in prunable[:PRUNE_BATCH_MAX]:
+    for entry in prunable_objects[:PRUNE_BATCH_MAX]:
         draft.delete(entry)
 
 

@@ -88,10 +88,10 @@ def admit(
         raise rights.refusal(verb, tenant, apps.pop() if len(apps) == 1 else "")
     if metadata_tenant and not forwarded and store.table(objects.Tenant).unique("name", metadata_tenant) is None:
         raise Refused(f"there is no tenant {metadata_tenant!r}; `fairway tenant ls` lists them", Kind.NOT_FOUND)
-    isolated = isolated_tenants(store)
-    if metadata_tenant or tenant in isolated or not rights.has(verb):
-        return Access(rights, verb, tenant, tenant_scoped=True, isolated=tenant in isolated)
-    return Access(rights, verb, tenant, hidden=isolated)
+    isolated_names = isolated_tenants(store)
+    if metadata_tenant or tenant in isolated_names or not rights.has(verb):
+        return Access(rights, verb, tenant, tenant_scoped=True, isolated=tenant in isolated_names)
+    return Access(rights, verb, tenant, hidden=isolated_names)
 
 
 def _default_tenant_for(rights: Rights) -> str:

@@ -1,4 +1,7 @@
-"""Records the caller in the service revisions and the objects that its change creates. Pure."""
+"""Records who made a change, in the service revisions and other objects that the change creates. Pure.
+
+The actor is the caller's name, such as "user/anna". A service's `generation` is its current revision.
+"""
 
 from __future__ import annotations
 
@@ -17,10 +20,10 @@ _WITH_CREATOR = frozenset(kind_of_message(kind).table for kind in COMMANDS)
 
 
 def set_actor(builder: TransactionBuilder, store: Store, actor: str, peer: PeerIdentity | None) -> None:
-    """Records the actor in new service revisions, and in the objects that `auth revoke` lists.
+    """Records the actor in new service revisions, and in the objects that `auth revoke` lists as created by an account.
 
     `service history` shows the actor of a revision. A rollout or release that may be rolled back automatically also
-    gets the caller's identity as its author, with whose rights the leader then rolls it back.
+    gets the caller's identity as its author. The leader performs such a rollback with the author's rights.
     """
     author = Author(kind=peer.kind.value, name=peer.name, on_behalf=peer.on_behalf) if peer is not None else None
     for change in builder.changes(store.get, ("services",)):

@@ -1,4 +1,8 @@
-"""Defines `Call`, through which a handler of the control API reads and changes the cluster."""
+"""Defines `Call`, through which a handler of the control API reads and changes the cluster.
+
+A plan is a function that makes its changes in a `Draft`, which the leader's writer then commits as one transaction.
+`member.store` is this voter's unfiltered store. A verb is a kind of right, such as DEPLOY.
+"""
 
 from __future__ import annotations
 
@@ -58,8 +62,8 @@ class Call(VoterContext):
     def access_now(self) -> Access:
         store = self.member.store
         rights = rights_of(store, self.caller.peer, clock.unix_ms())
-        forwarded = bool(self.caller.region) and self.caller.region != cluster_of(store).region
-        return admit(store, rights, self.method.rule, self.caller.tenant, self.named_tenant, forwarded=forwarded)
+        is_forwarded = bool(self.caller.region) and self.caller.region != cluster_of(store).region
+        return admit(store, rights, self.method.rule, self.caller.tenant, self.named_tenant, forwarded=is_forwarded)
 
     @property
     def actor(self) -> str:
@@ -85,7 +89,7 @@ class Call(VoterContext):
 
     async def current_store(self) -> Store:
         if self.method.rule.served_by is ServedBy.CURRENT_VOTER and self.leadership.current is None:
-            return self.store  # a follower has caught up before it took the call
+            return self.store  # this follower caught up with the leader before it accepted the call
         return await super().current_store()
 
     def require_entry(self, task: objects.Task, debug: bool = False) -> objects.Task:
@@ -121,10 +125,12 @@ class Call(VoterContext):
         await self.leading().writer.commit(unless_revoked, self.actor)
 
     async def audit(self, *subjects: Any) -> None:
-        """Records an action on `subjects` that writes nothing to the store; call it before acting. Raises Refused,
-        also if the caller lacks the call's right on one of them."""
+        """Records an action on `subjects` that writes nothing to the store. Call it before acting.
+
+        Raises Refused if the record cannot be stored, or if the caller lacks the call's right on one of the subjects.
+        """
         check_action(self.access, subjects)
-        note_effect()
+        note_effect()  # from here on, the call must not be retried at another leader
         if self.auditor is not None:
             await self.auditor.record_action(self, subjects)
 

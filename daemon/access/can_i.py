@@ -1,6 +1,7 @@
 """Answers `auth can-i` by the rules that decide real calls. Pure.
 
-A verb is a kind of right, such as VIEW or DEPLOY. To enter a task is to run something in it or read from it.
+A verb is a kind of right, such as VIEW or DEPLOY. To enter a task is to run something in it or read from it. A grant's
+`uses` name shared objects that its app may use, and `previews` limits it to apps that expire.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Decides whether, when and for how long client certificates are renewed, and records accounts' keys. Pure.
 
-An operator is an admin whose certificate root on a voter has issued, so it may have no stored account.
+An operator is an admin whose certificate was issued by the root user on a voter, so it may have no stored account.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from raft.cluster_level import feature_level_of
 from raft.store import Store
 
 DAY_MS = 86_400_000
-RENEW_EVERY_MS = 30 * DAY_MS  # early, so that a context survives eleven months without use
+RENEW_EVERY_MS = 30 * DAY_MS  # renewing this early keeps credentials valid through eleven months without use
 GAIN_MS_MIN = 60_000  # a renewal must extend the certificate's validity by more than this
 KEYS_MAX = 16  # public keys recorded per account
 
@@ -66,9 +66,9 @@ def knows_key(account: Account, key: PublicKey) -> bool:
 
 
 def is_unrecorded(store: Store, peer: PeerIdentity, key: PublicKey) -> bool:
-    """Returns whether the key has yet to be recorded in an account, which a renewal does and a CA rotation needs.
+    """Returns whether the key has yet to be recorded in an account. A renewal records it, and a CA rotation needs that.
 
-    That applies to the cluster's first operator, to an operator whose issuing voter was lost before it recorded the
+    This applies to the cluster's first operator, to an operator whose issuing voter was lost before it recorded the
     key, and to any key that is newer than a restored backup.
     """
     if feature_level_of(store) < ACCESS_LEVEL:
@@ -93,25 +93,25 @@ def plan_new_key(draft: Draft, peer: PeerIdentity, key: PublicKey) -> None:
 
 def plan_admin(draft: Draft, admin: RecordAdminRequest) -> None:
     """Creates or completes an operator's account. A revoked account stays revoked."""
-    stored = draft.store.table(Account).unique("name", admin.name)
-    if stored is not None and stored.kind != Account.KIND_OPERATOR:
+    stored_account = draft.store.table(Account).unique("name", admin.name)
+    if stored_account is not None and stored_account.kind != Account.KIND_OPERATOR:
         return
     new_account = Account(
         meta=Meta(id=draft.new_id(), name=admin.name), kind=Account.KIND_OPERATOR, grants=[Grant(role=ROLE_ADMIN)]
     )
-    account = _with_key(stored or new_account, admin.public_key_sha256)
+    account = _with_key(stored_account or new_account, admin.public_key_sha256)
     if not account.issued_on:
         account.issued_on = admin.issued_on
         account.issued_unix_ms = admin.issued_unix_ms
-    if stored is None:
+    if stored_account is None:
         draft.create(account)
         return
-    if account != stored:
+    if account != stored_account:
         draft.update(account)
 
 
 def _with_key(account: Account, key_sha256: bytes) -> Account:
-    changed = deepcopy(account)
-    if key_sha256 and key_sha256 not in changed.renewed_keys_sha256:
-        changed.renewed_keys_sha256[:] = [*account.renewed_keys_sha256, key_sha256][-KEYS_MAX:]
-    return changed
+    updated_account = deepcopy(account)
+    if key_sha256 and key_sha256 not in updated_account.renewed_keys_sha256:
+        updated_account.renewed_keys_sha256[:] = [*account.renewed_keys_sha256, key_sha256][-KEYS_MAX:]
+    return updated_account

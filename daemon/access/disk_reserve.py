@@ -23,7 +23,7 @@ REQUEST_BYTES_MAX = 32 << 10
 async def guard_disk_reserve(
     statvfs: Callable[[Path], os.statvfs_result], call: Call, request: Any
 ) -> AsyncIterator[None]:
-    """Refuses a large change while the leader's disk is full; registered in `Feature.interceptors`."""
+    """Refuses a large change while the leader's disk is full. It is an interceptor of the control API."""
     rule = call.method.rule
     if rule.mutates and rule.served_by is ServedBy.LEADER and isinstance(request, Message):
         with contextlib.suppress(OSError):

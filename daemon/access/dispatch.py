@@ -1,4 +1,8 @@
-"""Passes every call of the control API through limits and access checks, on the voter that handles it."""
+"""Passes every call of the control API through rate limits and access checks, on the voter that handles it.
+
+A method's `rule` declares the right (`verb`) that it needs, its scope, and the feature level: the version of features
+that all hosts must support. Sealed values are encrypted.
+"""
 
 from __future__ import annotations
 
@@ -80,7 +84,8 @@ async def _serve(
             app = requested_app if isinstance(requested_app := getattr(request, "app", ""), str) else ""
             if refused.kind is Kind.NOT_FOUND and access.tenant_scoped and not rights.has(verb, access.tenant, app):
                 hint = rights.refusal(verb, access.tenant).message  # the named object may belong to another app
-                code = refused.code or ("" if verb is Verb.VIEW else MISSING_RIGHT)  # clients probe for names
+                # A read is not marked as denied, because clients routinely look up names that may not exist.
+                code = refused.code or ("" if verb is Verb.VIEW else MISSING_RIGHT)
                 raise Refused(f"{refused.message}. {hint}", refused.kind, code) from refused
             if refused.kind is Kind.NOT_FOUND and access.hidden and method.rule.scope is Scope.TENANT:
                 hint = "Isolated tenants are searched only with --tenant"

@@ -1,7 +1,7 @@
 """Makes a loss of rights take effect within seconds.
 
 It ends open streams, and refuses accounts on a voter that cannot tell whether they were revoked. Operators are exempt
-from the latter: they are admins whose certificates root on a voter has issued, and need no account.
+from the latter: they are admins whose certificates were issued by the root user on a voter, and need no account.
 """
 
 from __future__ import annotations
@@ -47,8 +47,8 @@ class Enforcement:
         self._voter = voter
         self._revocations = revocations
         self._streams: dict[_Stream, None] = {}
-        self._opened = trio.Event()
-        self._confirming = trio.Lock()
+        self._stream_opened = trio.Event()
+        self._confirm_lock = trio.Lock()
         self._confirmed_s = -math.inf  # the store holds every change that was committed before this time
 
     @contextlib.asynccontextmanager
@@ -70,7 +70,7 @@ class Enforcement:
         stream = _Stream(call, call.access.rights)
         self._set_deadline(stream)
         self._streams[stream] = None
-        self._opened.set()
+        self._stream_opened.set()
         try:
             with stream.scope:
                 yield
@@ -82,8 +82,8 @@ class Enforcement:
     async def run(self) -> None:
         while True:
             if not self._streams:
-                self._opened = trio.Event()
-                await self._opened.wait()
+                self._stream_opened = trio.Event()
+                await self._stream_opened.wait()
             await trio.sleep(POLL_INTERVAL_S)
             if any(stream.call.caller.has_account for stream in self._streams):
                 await self._confirm_store_is_current(POLL_INTERVAL_S)
@@ -102,7 +102,7 @@ class Enforcement:
 
     async def _confirm_store_is_current(self, stale_s_max: float) -> None:
         requested_s = trio.current_time()
-        async with self._confirming:
+        async with self._confirm_lock:
             if self._confirmed_s >= requested_s - stale_s_max:
                 return
             started_s = trio.current_time()

@@ -38,7 +38,7 @@ Exchange = Callable[[ExchangeRequest, str], Awaitable[ExchangeReply]]
 logger = logging.getLogger(__name__)
 
 SHORT_CERTIFICATE_MS = HOUR_MS
-REGION_CERTIFICATE_MS = 30 * DAY_MS  # long, because each exchange is written to the audit log
+REGION_CERTIFICATE_MS = 30 * DAY_MS  # for linked clusters; long, because each exchange is written to the audit log
 EXCHANGES_PER_SECOND_MAX = 20  # per account; each command that uses a token makes one
 _TRACKED_ACCOUNTS_MAX = 1024
 
@@ -101,10 +101,10 @@ class AccountExchange:
         if account.invitation_expires_unix_ms:
 
             def plan(draft: Draft) -> None:
-                accepted = deepcopy(_authenticate(draft.store, request, key, draft.now_unix_ms))
-                accepted.public_key_sha256 = keys.public_key_sha256(key)
-                accepted.invitation_expires_unix_ms = 0
-                draft.update(accepted)
+                accepted_account = deepcopy(_authenticate(draft.store, request, key, draft.now_unix_ms))
+                accepted_account.public_key_sha256 = keys.public_key_sha256(key)
+                accepted_account.invitation_expires_unix_ms = 0
+                draft.update(accepted_account)
 
             await voter.leading().writer.commit(plan, actor_of(account))
             logger.info("%s accepted its invitation from %s", actor_of(account), address)
@@ -112,7 +112,10 @@ class AccountExchange:
 
 
 def _authenticate(store: Store, request: ExchangeRequest, key: keys.PublicKey, now_unix_ms: int) -> Account:
-    """Returns the account whose secret the request proves. Raises Refused (DENIED), revealing nothing to others."""
+    """Returns the account whose secret the request proves. Raises Refused (DENIED).
+
+    A caller without the secret learns nothing about the account.
+    """
     account = store.get(Account, request.account.account_id) or Account()
     secret = tickets.mask(request.account.masked_secret, account.secret_sha256, request.certificate_request_pem)
     if not hmac.compare_digest(tickets.digest(secret), account.secret_sha256):

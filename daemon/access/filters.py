@@ -1,4 +1,4 @@
-"""Refuses a list that would be empty only because the caller may not see what it asks for. Pure."""
+"""Refuses a list request whose result would be empty only because the caller may not see what it asks for. Pure."""
 
 from __future__ import annotations
 

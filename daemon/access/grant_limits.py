@@ -1,5 +1,8 @@
 """Refuses a change that goes beyond the limits of the caller's grants for an app. Pure.
 
+A grant is an account's role for an app. It may be limited to `previews` (apps that expire) or to routes within certain
+`domains`. Its `uses` name the shared objects that the app may use, as `use_name` spells them.
+
 Grants add up, so it is enough that one of them allows all changes to an app. Routes, names and images that the app
 already has may stay.
 """
@@ -51,11 +54,13 @@ class _ChangedApp:
         self._tenant = tenant
         self._app = app
         self._changes = changes
-        self._before = [
+        self._services_before = [
             service for service in store.table(objects.Service).by("app", (tenant, app)) if not service.removing
         ]
-        after = {service.meta.id: service for service in self._before} | {change.id: change.after for change in changes}
-        self._after = [
+        after = {service.meta.id: service for service in self._services_before} | {
+            change.id: change.after for change in changes
+        }
+        self._services_after = [
             service for service in after.values() if isinstance(service, objects.Service) and not service.removing
         ]
 
@@ -63,26 +68,32 @@ class _ChangedApp:
         if grant.previews:
             yield from self._lifetime_problems()
             yield from self._image_problems(grant)
-            if (task_count := _task_count(self._after)) > max(PREVIEW_TASKS_MAX, _task_count(self._before)):
+            if (task_count := _task_count(self._services_after)) > max(
+                PREVIEW_TASKS_MAX, _task_count(self._services_before)
+            ):
                 yield f"may give a preview at most {PREVIEW_TASKS_MAX} tasks, and {self._app} would have {task_count}"
         if grant.domains:
             yield from self._route_problems(grant)
         yield from self._name_problems(grant)
 
     def _lifetime_problems(self) -> Iterator[str]:
-        stored = self._store.table(objects.App).unique("name", (self._tenant, self._app))
-        app = stored or next((change.after for change in self._changes if isinstance(change.after, objects.App)), None)
+        stored_app = self._store.table(objects.App).unique("name", (self._tenant, self._app))
+        app = stored_app or next(
+            (change.after for change in self._changes if isinstance(change.after, objects.App)), None
+        )
         if app is None and all(isinstance(change.after or change.before, objects.Image) for change in self._changes):
             return  # images arrive before the first deploy
         if app is None or not app.lifetime_ms:
-            advice = "; deploy it with --expires" if stored is None else ""
+            advice = "; deploy it with --expires" if stored_app is None else ""
             yield f"may change only previews, and app {self._app} is not one{advice}"
 
     def _image_problems(self, grant: Grant) -> Iterator[str]:
         scopes = app_scopes(self._store, self._tenant, self._app)
         table = self._store.table(objects.Image)
-        current_digests = {digest for service in self._before for digest in digests_of(service)}
-        for digest in sorted({digest for service in self._after for digest in digests_of(service)} - current_digests):
+        current_digests = {digest for service in self._services_before for digest in digests_of(service)}
+        for digest in sorted(
+            {digest for service in self._services_after for digest in digests_of(service)} - current_digests
+        ):
             images = [image for image in table.by("manifest", digest) if scope_of(image) in scopes]
             if images and not any(allows_image(grant, image) for image in images):
                 name = images[0].meta.name
@@ -92,7 +103,9 @@ class _ChangedApp:
                 )
 
     def _route_problems(self, grant: Grant) -> Iterator[str]:
-        for host in sorted({host for host, _ in _route_matches(self._after) - _route_matches(self._before)}):
+        for host in sorted(
+            {host for host, _ in _route_matches(self._services_after) - _route_matches(self._services_before)}
+        ):
             if not any(is_within(host, domain) for domain in grant.domains):
                 advice = f"for {host}, ask an admin to add `--domain {host.removeprefix('*.')}` to the grant"
                 advice = "give each route `hosts`" if host == ANY_HOST else advice
@@ -120,11 +133,13 @@ class _ChangedApp:
             for app in (name[:index] for index, character in enumerate(name) if character == "_")
         )
 
-    def _owns_latest_version(self, stored: Any) -> bool:
+    def _owns_latest_version(self, stored_object: Any) -> bool:
         """Returns whether the object is a secret or config whose latest stored version belongs to this app."""
-        if not isinstance(stored, objects.TaskFile):
+        if not isinstance(stored_object, objects.TaskFile):
             return False
-        versions = self._store.table(objects.TaskFile).by("name", (self._tenant, stored.kind, stored.meta.name))
+        versions = self._store.table(objects.TaskFile).by(
+            "name", (self._tenant, stored_object.kind, stored_object.meta.name)
+        )
         return bool(versions) and max(versions, key=lambda version: version.version).app == self._app
 
 

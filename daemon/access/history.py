@@ -15,9 +15,8 @@ from raft.schema import Owner
 from raft.store import Store
 from spec.app import DEFAULT_TENANT
 
-REQUESTED_TENANT_KEY = (
-    "asked_tenant"  # details key for the tenant that a call named, if its record is filed under another
-)
+# The key in a record's details for the tenant that the call named, if the record is filed under another tenant.
+REQUESTED_TENANT_KEY = "asked_tenant"
 
 
 def may_see_event(store: Store, access: Access, event: objects.Event) -> bool:
@@ -41,8 +40,10 @@ def may_see_record(store: Store, access: Access, record: AuditRecord) -> bool:
 
 
 def record_owner(store: Store, caller: Caller, rule: Rule, requested_tenant: str) -> tuple[str, str]:
-    """Returns the actor and the tenant of a call's record, even for a revoked caller. The tenant is never one in
-    which the caller has no grant, so that nobody writes into another tenant's log."""
+    """Returns the actor (the caller's name) and the tenant of a call's record, even for a revoked caller.
+
+    The tenant is never one in which the caller has no grant, so that nobody writes into another tenant's log.
+    """
     peer = caller.peer
     account = store.get(Account, peer.name) if peer is not None and caller.has_account else None
     if account is None or peer is None:
@@ -51,10 +52,10 @@ def record_owner(store: Store, caller: Caller, rule: Rule, requested_tenant: str
     else:
         actor = actor_in_call(account, peer)
         tenants = {grant.tenant for grant in account.grants}
-    exists = (
+    tenant_exists = (
         requested_tenant == DEFAULT_TENANT or store.table(objects.Tenant).unique("name", requested_tenant) is not None
     )
-    if rule.scope is not Scope.CLUSTER and exists and tenants & {"", requested_tenant}:
+    if rule.scope is not Scope.CLUSTER and tenant_exists and tenants & {"", requested_tenant}:
         return actor, requested_tenant
     return actor, tenants.pop() if len(tenants) == 1 else ""
 

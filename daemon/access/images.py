@@ -56,8 +56,8 @@ def storing_importer(access: Access, app: str) -> Importer:
 def allows_image(grant: Grant, image: objects.Image) -> bool:
     """Returns whether the grant may use the image.
 
-    A grant for previews may not use an image that was built or loaded for the whole tenant, unless it names that image:
-    it may contain any app's code.
+    A grant that is limited to previews (apps that expire) may not use an image that was built or loaded for the whole
+    tenant, unless it names that image. Such an image may contain any app's code.
     """
     return not grant.previews or bool(image.app or image.pulled_unix_ms) or f"image/{image.meta.name}" in grant.uses
 
@@ -90,8 +90,12 @@ def readable_config(access: Access, image: objects.Image, config: bytes) -> byte
     if rights.has(Verb.DEPLOY, tenant, image.app) if image.app else rights.has_within(Verb.DEPLOY, tenant):
         return config
     document = json.loads(config)
-    redacted = {key: document[key] for key in ("architecture", "os", "variant", "created", "rootfs") if key in document}
+    redacted_document = {
+        key: document[key] for key in ("architecture", "os", "variant", "created", "rootfs") if key in document
+    }
     settings = document.get("config") or {}
-    redacted["config"] = {key: value for key, value in settings.items() if key.lower() not in ("env", "onbuild")}
-    redacted["config"]["Env"] = [f"{text.partition('=')[0]}={HIDDEN}" for text in settings.get("Env") or ()]
-    return json.dumps(redacted).encode()
+    redacted_document["config"] = {
+        key: value for key, value in settings.items() if key.lower() not in ("env", "onbuild")
+    }
+    redacted_document["config"]["Env"] = [f"{text.partition('=')[0]}={HIDDEN}" for text in settings.get("Env") or ()]
+    return json.dumps(redacted_document).encode()

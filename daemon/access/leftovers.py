@@ -1,4 +1,7 @@
-"""Lists the objects that outlive the revoked account that created them, and give access or send out data. Pure."""
+"""Warns about objects that a revoked account created and that still give access or send out data. Pure.
+
+An actor is an account's name with its kind, such as "user/anna". A `confined` webhook belongs to one tenant.
+"""
 
 from __future__ import annotations
 
@@ -36,18 +39,20 @@ def is_created_by(stored: Any, actor: str) -> bool:
 
 def leftover_warnings(store: Store, actor: str, now_unix_ms: int) -> Iterator[str]:
     for kind, (noun, command) in COMMANDS.items():
-        active = [stored for stored in store.table(kind) if kind is not JoinToken or is_usable(stored, now_unix_ms)]
-        created = sorted(
-            (stored for stored in active if is_created_by(stored, actor)), key=lambda stored: stored.meta.name
+        active_objects = [
+            stored for stored in store.table(kind) if kind is not JoinToken or is_usable(stored, now_unix_ms)
+        ]
+        created_objects = sorted(
+            (stored for stored in active_objects if is_created_by(stored, actor)), key=lambda stored: stored.meta.name
         )
-        for stored in created[:LINES_MAX]:
+        for stored in created_objects[:LINES_MAX]:
             name = stored.meta.id if kind is JoinToken else stored.meta.name
             advice = f"`fairway {command} {shlex.quote(name)}` ends it"
             yield f"{actor} created the {noun} {name}, which stays; " + (
                 advice_on(stored, advice) if kind is Webhook and stored.confined else advice
             )
         listing = f"`fairway {command.rpartition(' ')[0]} ls`"
-        if len(created) > LINES_MAX:
-            yield f"{actor} created {plural(len(created) - LINES_MAX, f'more {noun}')}; see {listing}"
-        if unknown_count := sum(not stored.created_by for stored in active):
+        if len(created_objects) > LINES_MAX:
+            yield f"{actor} created {plural(len(created_objects) - LINES_MAX, f'more {noun}')}; see {listing}"
+        if unknown_count := sum(not stored.created_by for stored in active_objects):
             yield f"the cluster does not know who created {plural(unknown_count, noun)}; check {listing}"

@@ -1,6 +1,7 @@
 """Authorises and audits a change that the leader makes on somebody's behalf, such as an automatic rollback.
 
-The change is checked as if that person had asked for it now. A `Cause` names the person, the app and the action.
+The change is checked as if that person had asked for it now. A `Cause` names the person, the app and the action. A plan
+is a function that makes its changes in a `Draft`, which collects one transaction.
 """
 
 from __future__ import annotations
@@ -48,13 +49,13 @@ def admit(draft: Draft, cause: Cause, plan: Plan[object]) -> None:
 def _rights_now(store: Store, cause: Cause) -> Rights:
     """Returns the rights that the author of a change has now.
 
-    Expiry does not count, since a pipeline's token ends with its job. An author who is gone or unknown keeps only the
-    right to the app itself, so that an ordinary app still returns to a release that works.
+    Expiry is ignored, since a CI pipeline's token ends with its job. An author who is revoked, deleted or unknown keeps
+    only the right to deploy the app itself, so that an ordinary app can still be rolled back to a working release.
     """
     author = cause.author
-    root = rights_of(store, None, 0)
-    if author is None or (not author.kind and cause.actor == root.actor):
-        return root
+    root_rights = rights_of(store, None, 0)
+    if author is None or (not author.kind and cause.actor == root_rights.actor):
+        return root_rights
     if author.kind:
         with suppress(Refused):
             return rights_of(store, PeerIdentity(PeerKind(author.kind), author.name, author.on_behalf), 0)

@@ -1,4 +1,4 @@
-"""Admits few calls while the leader is busy, so that it can catch up. The others are told to try again.
+"""Throttles API calls while the leader is busy, so that it can catch up. Excess calls are rejected as retryable.
 
 Tenants that make few calls ("light" tenants) have a separate rate limit, so that another tenant's flood does not hold
 up their deploys.
@@ -20,7 +20,7 @@ CALLS_PER_SECOND_WHILE_BUSY = 2  # for admins together, and the same again for a
 BURST_S = 2.0
 LIGHT_CALLS_PER_SECOND = 1  # for each light tenant
 LIGHT_BURST_S = 20.0
-LIGHT_TENANTS_AT_ONCE = 4  # all light tenants together may make this many times the calls of one
+LIGHT_TENANTS_AT_ONCE = 4  # the limit for all light tenants together is this multiple of one tenant's
 WAIT_S_MAX = 2.0
 REFUSAL_PAUSE_S_MIN = 1.0  # a refusal is delayed, because clients call again as soon as they get it
 REFUSAL_PAUSE_S_MAX = 3.0
@@ -36,7 +36,7 @@ ALWAYS_ADMITTED = frozenset(
 
 
 class BusyGate:
-    """Throttles the calls of one voter while it is a busy leader. Streams pass, since clients cannot repeat them."""
+    """Throttles one voter's calls while it is a busy leader. Streams are exempt, as clients cannot retry them."""
 
     def __init__(self, voter: VoterContext) -> None:
         self._voter = voter
@@ -82,5 +82,5 @@ class BusyGate:
         return True
 
     def _is_busy(self) -> bool:
-        leading = self._voter.leadership.current
-        return leading is not None and leading.is_busy()
+        leader_state = self._voter.leadership.current
+        return leader_state is not None and leader_state.is_busy()

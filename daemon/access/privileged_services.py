@@ -1,7 +1,10 @@
 """Keeps limited callers (non-admins) out of services with more host access than an admin has delegated. Pure.
 
-Whoever can change what a service runs, or run something in it, has all its permissions. An admin who allowed one for
-their own deploys has not agreed to that. So only delegated permissions count here: those that name the tenant.
+A permission is an admin's consent that tasks use something of a host, such as a folder. Whoever can change what a
+service runs, or run something in it, gains all its permissions. An admin who added a permission for their own deploys
+has not agreed to that. So only delegated permissions count here: those that name the tenant.
+
+A `HostAccess` is one thing that needs a permission, and a `Requester` is the service that needs it.
 
 To enter a task is to run something in it or read from it, as by exec or cp.
 """
@@ -54,20 +57,24 @@ def check_privileged_changes(store: Store, rights: Rights, changes: Sequence[Cha
             apps[after.app] = dict(deployed_specs(store, requester))
         apps[after.app][after.meta.name] = after.spec
     for before, after in services:
-        previous = before if isinstance(before, objects.Service) else None
-        if previous is None or _what_runs(previous) != _what_runs(after):
-            missing = _missing_permissions(store, after, apps[after.app])
+        previous_service = before if isinstance(before, objects.Service) else None
+        if previous_service is None or _what_runs(previous_service) != _what_runs(after):
+            missing_requirements = _missing_permissions(store, after, apps[after.app])
             _refuse_if_missing(
                 rights,
                 f"change what {after.app}/{after.meta.name} runs",
-                [*missing, *_missing_address_permissions(store, previous, after)],
+                [*missing_requirements, *_missing_address_permissions(store, previous_service, after)],
             )
     for change in changes:
         if isinstance(volume := change.after, objects.Volume) and _begins_load(change.before, volume):
             for service, _ in users_of(Draft(store, 0, str), volume):
                 if has_dump(service.spec.backup):
-                    missing = _missing_permissions(store, service, deployed_specs(store, _requester_for(service)))
-                    _refuse_if_missing(rights, f"load a dump into {service.app}/{service.meta.name}", missing)
+                    missing_requirements = _missing_permissions(
+                        store, service, deployed_specs(store, _requester_for(service))
+                    )
+                    _refuse_if_missing(
+                        rights, f"load a dump into {service.app}/{service.meta.name}", missing_requirements
+                    )
 
 
 def _begins_load(before: object, after: objects.Volume) -> bool:
@@ -94,12 +101,12 @@ def check_entry(store: Store, rights: Rights, task: objects.Task, debug: bool) -
         requirements.append((HostAccess(CAPABILITY, "SYS_PTRACE", why="among the processes of its host"), requester))
     node = store.get(objects.Node, task.node_id) or objects.Node()
     permissions = permissions_of(store)
-    missing = [
+    missing_requirements = [
         (host_access, access_requester)
         for host_access, access_requester in requirements
         if denied_on_node(node, [host_access], access_requester, permissions)
     ]
-    _refuse_if_missing(rights, f"enter {task.app}/{task.meta.name}", missing)
+    _refuse_if_missing(rights, f"enter {task.app}/{task.meta.name}", missing_requirements)
 
 
 def strictness_warnings(store: Store, grants: Sequence[Grant]) -> list[str]:
@@ -122,8 +129,10 @@ def strictness_warnings(store: Store, grants: Sequence[Grant]) -> list[str]:
             f"tenant {name} is strict from now on: capabilities, unconfined profiles, log receivers on hosts and "
             "floating addresses need a permission, and new tasks get Fairway's AppArmor profile"
         )
-        if blocked := [service for service in services if _needs_permission(store, service)]:
-            warnings.append(f"the next deploy of {_names(blocked)} needs permissions; `fairway plan` says which")
+        if blocked_services := [service for service in services if _needs_permission(store, service)]:
+            warnings.append(
+                f"the next deploy of {_names(blocked_services)} needs permissions; `fairway plan` says which"
+            )
         # Non-admins are locked out of these services.
         if locked := [
             service
@@ -144,8 +153,12 @@ def _names(services: Sequence[objects.Service]) -> str:
 
 def _needs_permission(store: Store, service: objects.Service) -> bool:
     requester = Requester(service.meta.tenant, service.app, service.meta.name, strict=True)
-    required = [host_access for host_access in required_access(service.spec.container) if host_access.kind in LIMITED]
-    return all(denied_on_node(node, required, requester, permissions_of(store)) for node in store.table(objects.Node))
+    required_accesses = [
+        host_access for host_access in required_access(service.spec.container) if host_access.kind in LIMITED
+    ]
+    return all(
+        denied_on_node(node, required_accesses, requester, permissions_of(store)) for node in store.table(objects.Node)
+    )
 
 
 def _requester_for(service: objects.Service) -> Requester:
@@ -214,21 +227,21 @@ def _missing_address_permissions(
         return []
     previous_addresses = before.spec.floating_addresses if before is not None else ()
     requester = _requester_for(after)
-    required = [
+    required_accesses = [
         HostAccess(ADDRESS, address) for address in after.spec.floating_addresses if address not in previous_addresses
     ]
     return [
         (host_access, requester)
-        for host_access in denied_on_node(objects.Node(), required, requester, permissions_of(store))
+        for host_access in denied_on_node(objects.Node(), required_accesses, requester, permissions_of(store))
     ]
 
 
-def _refuse_if_missing(rights: Rights, action: str, missing: Sequence[Requirement]) -> None:
-    if missing:
+def _refuse_if_missing(rights: Rights, action: str, missing_requirements: Sequence[Requirement]) -> None:
+    if missing_requirements:
         lines = [
             f"{rights.actor} may not {action}, since that would let them:",
-            *dict.fromkeys(f"  {host_access.description}" for host_access, _ in missing),
+            *dict.fromkeys(f"  {host_access.description}" for host_access, _ in missing_requirements),
             "an admin who trusts them with this runs:",
-            *dict.fromkeys(f"  {host_access.command(requester)}" for host_access, requester in missing),
+            *dict.fromkeys(f"  {host_access.command(requester)}" for host_access, requester in missing_requirements),
         ]
         raise Refused("\n".join(lines), Kind.DENIED)

@@ -28,7 +28,7 @@ from spec.app import DEFAULT_TENANT
 
 CALLS_PER_SECOND_DEFAULT = 50
 STREAMS_DEFAULT = 128
-TENANT_FACTOR = 2  # all identities of a tenant together may do this many times what one may
+TENANT_FACTOR = 2  # the limits for all callers of a tenant together are this multiple of one caller's
 BURST_S = 10.0  # a caller may save up this many seconds' worth of unused calls
 WAIT_S_MAX = 10.0
 REFUSAL_PAUSE_S = 2.0
@@ -145,7 +145,8 @@ class Limits:
         rate = quota.calls_per_second or CALLS_PER_SECOND_DEFAULT
         streams = quota.streams if quota.HasField("streams") else STREAMS_DEFAULT
         self._sweep()
-        # A region can name any caller, so its callers share one budget. The region's own calls have a separate one.
+        # Another region (a linked cluster) can forward calls under any caller's name, so those calls share one budget.
+        # The region's own calls have a separate one.
         owner = (
             f"everybody from {rights.forwarding_region}"
             if rights.forwarding_region not in ("", rights.actor)
@@ -188,7 +189,7 @@ def _limited_rights(store: Store, caller: Caller) -> Rights | None:
     """Returns the caller's rights, or None for an admin."""
     try:
         rights = rights_of(store, caller.peer, clock.unix_ms())
-    except Refused:  # it gets the refusal after the rate limit's wait
+    except Refused:  # the caller is refused later, after it has waited for the rate limit
         return Rights(caller.actor, ())
     return None if rights.is_admin else rights
 

@@ -74,11 +74,11 @@ def without_values(stored: Any) -> Any:
     """Returns the object with sensitive values hidden, for a caller who may view it but not deploy it."""
     if not _has_values(stored.DESCRIPTOR):
         return stored
-    public = deepcopy(stored)
-    _hide(public)
-    if isinstance(public, objects.Task) and public.revision_id:
-        redact_revision(public, _hide)
-    return public
+    redacted_copy = deepcopy(stored)
+    _hide(redacted_copy)
+    if isinstance(redacted_copy, objects.Task) and redacted_copy.revision_id:
+        redact_revision(redacted_copy, _hide)
+    return redacted_copy
 
 
 def for_tenants(store: Store, stored: Any, rights: Rights) -> Any:
@@ -87,8 +87,8 @@ def for_tenants(store: Store, stored: Any, rights: Rights) -> Any:
         return stored if rights.has(Verb.VIEW, stored.meta.tenant) else None
     if isinstance(stored, Issuer):
         tenants = (isolated_tenant(store, grant.tenant) for grant in rights.with_verb(Verb.VIEW))
-        usable = any(tenant is None or stored.meta.name in tenant.issuers for tenant in tenants)
-        return Issuer(meta=stored.meta, directory=stored.directory, challenge=stored.challenge) if usable else None
+        is_usable = any(tenant is None or stored.meta.name in tenant.issuers for tenant in tenants)
+        return Issuer(meta=stored.meta, directory=stored.directory, challenge=stored.challenge) if is_usable else None
     if isinstance(stored, objects.Cluster):
         cluster = deepcopy(stored)
         cluster.ClearField("rebalancing")
@@ -129,8 +129,8 @@ def _hide(message: Any) -> None:
 
 
 def _hide_arguments(arguments: Any) -> None:
-    visible = [word for word in arguments[:1] if _PROGRAM.fullmatch(word)]
-    arguments[:] = visible + [HIDDEN] * (len(arguments) > len(visible))
+    visible_words = [word for word in arguments[:1] if _PROGRAM.fullmatch(word)]
+    arguments[:] = visible_words + [HIDDEN] * (len(arguments) > len(visible_words))
 
 
 def _hide_field(message: Any, field: FieldDescriptor, value: Any) -> None:

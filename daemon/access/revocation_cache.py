@@ -1,4 +1,4 @@
-"""Caches on disk the revocations that this host has received.
+"""Caches on disk the revocations of accounts that this host has received.
 
 The cache survives when the host leaves or joins the cluster, and when the cluster is restored from a backup. The host
 sends revocations back to a leader that lacks them. The view is the part of the cluster's state that the leader sends to
@@ -38,7 +38,7 @@ class RevocationCache:
         self._path = state_folder / "revocations" / f"{cluster_id}.pb"
         self._view = view
         self._revocations = {revocation.meta.id: revocation for revocation in self._load()}
-        self._unsaved = False
+        self._has_unsaved_changes = False
         self._view_versions = (-1, -1)
         self._changed = trio.Event()
 
@@ -56,7 +56,7 @@ class RevocationCache:
         for _, item in self._view.items_of(_VIEW_ITEM_KIND):
             if item.revocation.meta.id not in self._revocations:
                 self._revocations[item.revocation.meta.id] = item.revocation
-                self._unsaved = True
+                self._has_unsaved_changes = True
         self._changed.set()
 
     async def run(self, peers: Peers, leader: Callable[[], Leader | None]) -> None:
@@ -68,9 +68,9 @@ class RevocationCache:
                 await changed.wait()
 
     async def _save(self) -> bool:
-        if not self._unsaved:
+        if not self._has_unsaved_changes:
             return True
-        self._unsaved = False
+        self._has_unsaved_changes = False
         revocations = sorted(self._revocations.values(), key=self._importance, reverse=True)[:REVOCATIONS_MAX]
         self._revocations = {revocation.meta.id: revocation for revocation in revocations}
         try:
@@ -79,7 +79,7 @@ class RevocationCache:
             )
         except OSError as error:
             logger.debug("cannot write %s: %s", self._path, error)
-            self._unsaved = True
+            self._has_unsaved_changes = True
             return False
         return True
 
@@ -90,17 +90,17 @@ class RevocationCache:
     async def _send_back_missing(self, peers: Peers, leader: Leader | None) -> bool:
         if not self._view.complete:
             return True
-        reported = {item.revocation.meta.id for _, item in self._view.items_of(_VIEW_ITEM_KIND)}
-        missing = [
+        leader_ids = {item.revocation.meta.id for _, item in self._view.items_of(_VIEW_ITEM_KIND)}
+        missing_revocations = [
             revocation
             for revocation in self._revocations.values()
-            if revocation.meta.id not in reported and not _has_expired(revocation)
+            if revocation.meta.id not in leader_ids and not _has_expired(revocation)
         ]
-        for start in range(0, len(missing), RETURNED_AT_ONCE_MAX):
+        for start in range(0, len(missing_revocations), RETURNED_AT_ONCE_MAX):
             if leader is None:
                 return False
             stub = peers.host(leader.node_id, leader.address, leader.api_port)
-            request = ReturnRevocationsRequest(revocations=missing[start : start + RETURNED_AT_ONCE_MAX])
+            request = ReturnRevocationsRequest(revocations=missing_revocations[start : start + RETURNED_AT_ONCE_MAX])
             try:
                 await call(stub.ReturnRevocations(request, timeout=RETURN_S_MAX))  # type: ignore[arg-type]
             except grpc.aio.AioRpcError as error:

@@ -3,7 +3,7 @@
 A revocation carries a proof that only voters can make, so a worker can send back the revocations that it received but
 cannot invent any.
 
-An operator is an admin whose certificate root on a voter has issued.
+An operator is an admin whose certificate was issued by the root user on a voter.
 """
 
 from __future__ import annotations
@@ -61,13 +61,13 @@ def add_revocation(draft: Draft, account: Account, key: bytes, *, bans: bool = F
         return
     draft.create(_revocation(account, key, bans))
     if len(table) >= REVOCATIONS_MAX:
-        droppable = [
+        droppable_revocations = [
             revocation
             for revocation in table
             if revocation.meta.id not in draft.store.table(Account) and not is_of_operator(revocation)
         ]
-        if droppable:
-            draft.delete(min(droppable, key=lambda revocation: revocation.meta.created_unix_ms))
+        if droppable_revocations:
+            draft.delete(min(droppable_revocations, key=lambda revocation: revocation.meta.created_unix_ms))
 
 
 def is_of_operator(revocation: Revocation) -> bool:
@@ -76,8 +76,10 @@ def is_of_operator(revocation: Revocation) -> bool:
 
 
 def plan_restore_revocations(draft: Draft, returned: Iterable[Revocation], trusted: bool, key: bytes) -> list[str]:
-    """Restores revocations that a host sent back, and returns the actors that are revoked again. `trusted` skips the
-    proof, for a voter, which could revoke anybody anyway."""
+    """Restores revocations that a host sent back, and returns the names of the accounts that are revoked again.
+
+    `trusted` skips the check of the proof. It is set for a voter, which could revoke anybody anyway.
+    """
     actors = []
     accounts = {revocation_id_of(account): account for account in draft.store.table(Account)}
     names = {account.meta.name for account in accounts.values()}

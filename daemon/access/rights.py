@@ -1,7 +1,11 @@
 """Derives a caller's rights from its account. Pure.
 
 A verb is a kind of right, such as VIEW or DEPLOY; each role has a set of them. An actor is a caller's name, as in the
-audit log. An operator is an admin whose certificate root on a voter has issued, and who needs no account.
+audit log. An operator is an admin whose certificate was issued by the root user on a voter, and who needs no account.
+A region is a linked cluster, which may forward calls on behalf of its own users.
+
+A grant gives a role in the cluster, a tenant or an app. It may be limited to `previews` (apps that expire) or to
+certain `domains`, and its `uses` name shared objects that its app may use.
 """
 
 from __future__ import annotations
@@ -80,7 +84,10 @@ class Rights:
 
 
 def rights_of(store: Store, peer: PeerIdentity | None, now_unix_ms: int) -> Rights:
-    """Returns a peer's rights; None is root on a voter. Raises Refused (DENIED) if unknown, revoked or expired."""
+    """Returns a peer's rights. Raises Refused (DENIED) if the peer is unknown, revoked or expired.
+
+    `peer` is None for the root user on a voter.
+    """
     if peer is None:
         return Rights("local/root")
     if revocation := store.get(Revocation, revocation_id(peer)):
@@ -97,17 +104,17 @@ def rights_of(store: Store, peer: PeerIdentity | None, now_unix_ms: int) -> Righ
         raise revoked_refusal(actor)
     if 0 < account.expires_unix_ms <= now_unix_ms:
         raise Refused(f"{actor} has expired; ask an admin for new credentials", Kind.DENIED, EXPIRED)
-    if (behalf := _on_behalf(account, peer)) is not None:
-        grants = tuple(_common(account.grants, [*behalf.grants, *behalf.limited_grants]))
+    if (on_behalf := _on_behalf(account, peer)) is not None:
+        grants = tuple(_common(account.grants, [*on_behalf.grants, *on_behalf.limited_grants]))
         return Rights(actor_in_call(account, peer), grants, account.expires_unix_ms, actor)
-    through = actor if account.kind == Account.KIND_REGION else ""
-    return Rights(actor, tuple(account.grants), account.expires_unix_ms, through)
+    forwarding_region = actor if account.kind == Account.KIND_REGION else ""
+    return Rights(actor, tuple(account.grants), account.expires_unix_ms, forwarding_region)
 
 
 def actor_in_call(account: Account, peer: PeerIdentity) -> str:
     """Returns `actor_of(account)`, or "region/eu:user/anna" if a region calls on somebody's behalf."""
-    behalf = _on_behalf(account, peer)
-    suffix = "" if behalf is None else ":" + "".join(filter(str.isprintable, behalf.actor[:ACTOR_CHARACTERS_MAX]))
+    on_behalf = _on_behalf(account, peer)
+    suffix = "" if on_behalf is None else ":" + "".join(filter(str.isprintable, on_behalf.actor[:ACTOR_CHARACTERS_MAX]))
     return actor_of(account) + suffix
 
 
@@ -116,10 +123,10 @@ def behalf_of(actor: str, grants: Sequence[Grant]) -> OnBehalf:
 
     Grants with limits go into a separate field, so that an older region, which cannot enforce them, ignores them.
     """
-    behalf = OnBehalf(actor=actor)
+    on_behalf = OnBehalf(actor=actor)
     for grant in grants:
-        (behalf.limited_grants if grant.previews or grant.domains else behalf.grants).append(grant)
-    return behalf
+        (on_behalf.limited_grants if grant.previews or grant.domains else on_behalf.grants).append(grant)
+    return on_behalf
 
 
 def _on_behalf(account: Account, peer: PeerIdentity) -> OnBehalf | None:

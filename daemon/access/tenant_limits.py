@@ -107,23 +107,28 @@ def _check_references(store: Store, access: Access, changes: Sequence[Change]) -
 
     Each must belong to the service's app, be named in the caller's grant, or already be in use by the app.
     """
-    written = {change.id: change.after for change in changes if change.after is not None}
+    written_objects = {change.id: change.after for change in changes if change.after is not None}
     names_in_use: dict[str, set[str]] = {}  # by app
 
     def used_by(service: objects.Service) -> list[Any]:
-        referenced = (written.get(key) or store.get(kind, key) for kind, key in _references(service.spec))
-        return [stored for stored in referenced if stored is not None]
+        referenced_objects = (
+            written_objects.get(key) or store.get(kind, key) for kind, key in _references(service.spec)
+        )
+        return [stored for stored in referenced_objects if stored is not None]
 
-    for service in written.values():
+    for service in written_objects.values():
         if isinstance(service, objects.Service) and not service.removing:
             tenant = service.meta.tenant
             for stored in used_by(service):
                 if tenant_of(stored) == tenant and may_use(access, stored):
                     continue
                 if service.app not in names_in_use:
-                    deployed = store.table(objects.Service).by("app", (tenant, service.app))
+                    deployed_services = store.table(objects.Service).by("app", (tenant, service.app))
                     names_in_use[service.app] = {
-                        use_name(used) for service in deployed if not service.removing for used in used_by(service)
+                        use_name(used)
+                        for service in deployed_services
+                        if not service.removing
+                        for used in used_by(service)
                     }
                 if use_name(stored) not in names_in_use[service.app]:
                     raise _not_granted(access, service, use_name(stored))
@@ -135,11 +140,11 @@ def _references(spec: objects.ServiceSpec) -> Iterator[tuple[Any, str]]:
     yield from ((objects.Network, network_id) for network_id in spec.external_networks.values())
 
 
-def _not_granted(access: Access, service: objects.Service, used: str) -> Refused:
+def _not_granted(access: Access, service: objects.Service, used_name: str) -> Refused:
     actor = access.rights.actor
-    options = f"--role {least_role(access.verb)} --tenant {service.meta.tenant} --app {service.app} --use {used}"
+    options = f"--role {least_role(access.verb)} --tenant {service.meta.tenant} --app {service.app} --use {used_name}"
     return Refused(
-        f"service {service.meta.name} uses {used.replace('/', ' ', 1)}, which is not of app {service.app} and not "
+        f"service {service.meta.name} uses {used_name.replace('/', ' ', 1)}, which is not of app {service.app} and not "
         f"granted to {actor}; an admin grants it with `fairway auth grant {actor.partition('/')[2]} {options}`",
         Kind.DENIED,
     )

@@ -42,35 +42,39 @@ def plan_renew(draft: Draft, request: RenewTokenRequest, actor: str, revocation_
     token = find_account(store, request.name)
     _check(token, request)
     valid_ms = request.valid_ms if request.HasField("valid_ms") else _lifetime_ms(token)
-    renewed = new_account(token.meta.name, Account.KIND_TOKEN, token.grants, valid_ms and now_unix_ms + valid_ms)
+    renewed_token = new_account(token.meta.name, Account.KIND_TOKEN, token.grants, valid_ms and now_unix_ms + valid_ms)
     addresses = request.addresses or [VoterAddress.FromString(address) for address in token.addresses]
-    reply = RenewTokenReply(text=issue_secret(store, renewed, actor, addresses))
+    reply = RenewTokenReply(text=issue_secret(store, renewed_token, actor, addresses))
     end_unix_ms = now_unix_ms + min(request.overlap_ms, valid_ms or request.overlap_ms)
     overlapping_secrets = []
-    for old in (*old_secrets_of(store, token), token):
-        if request.overlap_ms and state_of(old, now_unix_ms) is State.ACTIVE:
-            overlapping_secrets.append(_keep_until(draft, old, renewed, end_unix_ms))
+    for old_account in (*old_secrets_of(store, token), token):
+        if request.overlap_ms and state_of(old_account, now_unix_ms) is State.ACTIVE:
+            overlapping_secrets.append(_keep_until(draft, old_account, renewed_token, end_unix_ms))
         else:
-            _revoke_and_delete(draft, old, revocation_key)
+            _revoke_and_delete(draft, old_account, revocation_key)
     if overlapping_secrets:
         _check_overlap(draft, overlapping_secrets)
         reply.overlap_ends_unix_ms = max(account.expires_unix_ms for account in overlapping_secrets)
     if overlapping_secrets and reply.overlap_ends_unix_ms < now_unix_ms + request.overlap_ms:
         until = utc_text(reply.overlap_ends_unix_ms)
         reply.warnings.append(f"the overlap ends early, at {until}: the old or the new secret expires then")
-    reply.account.CopyFrom(redacted(draft.create(renewed)))
+    reply.account.CopyFrom(redacted(draft.create(renewed_token)))
     return reply
 
 
 def plan_revoke_old_secrets(draft: Draft, revocation_key: bytes) -> None:
     """Revokes and deletes old secrets that have expired, or whose token a leader of an older version revoked."""
 
-    def has_ended(old: Account) -> bool:
-        token = draft.store.get(Account, old.old_secret.successor_id)
-        return token is None or bool(token.revoked_unix_ms) or state_of(old, draft.now_unix_ms) is not State.ACTIVE
+    def has_ended(old_account: Account) -> bool:
+        token = draft.store.get(Account, old_account.old_secret.successor_id)
+        return (
+            token is None or bool(token.revoked_unix_ms) or state_of(old_account, draft.now_unix_ms) is not State.ACTIVE
+        )
 
-    ended = [account for account in draft.store.table(Account) if account.HasField("old_secret") and has_ended(account)]
-    for account in ended[:PRUNE_BATCH_MAX]:
+    ended_accounts = [
+        account for account in draft.store.table(Account) if account.HasField("old_secret") and has_ended(account)
+    ]
+    for account in ended_accounts[:PRUNE_BATCH_MAX]:
         _revoke_and_delete(draft, account, revocation_key)
 
 
@@ -106,18 +110,18 @@ def _lifetime_ms(token: Account) -> int:
     return max(seconds, 1) * 1000 if token.expires_unix_ms else 0
 
 
-def _keep_until(draft: Draft, old: Account, successor: Account, end_unix_ms: int) -> Account:
-    after = draft.edit(old)
-    if not old.HasField("old_secret"):
+def _keep_until(draft: Draft, old_account: Account, successor: Account, end_unix_ms: int) -> Account:
+    updated_account = draft.edit(old_account)
+    if not old_account.HasField("old_secret"):
         table = draft.store.table(Account)
-        names = (f"{old.meta.name}:old-{number}" for number in range(1, len(table) + 1))
-        after.meta.name = next(name for name in names if table.unique("name", name) is None)
-        after.old_secret.expires_unix_ms = old.expires_unix_ms
-    after.old_secret.successor_id = successor.meta.id
-    after.expires_unix_ms = min(old.expires_unix_ms or end_unix_ms, end_unix_ms)
-    return after
+        names = (f"{old_account.meta.name}:old-{number}" for number in range(1, len(table) + 1))
+        updated_account.meta.name = next(name for name in names if table.unique("name", name) is None)
+        updated_account.old_secret.expires_unix_ms = old_account.expires_unix_ms
+    updated_account.old_secret.successor_id = successor.meta.id
+    updated_account.expires_unix_ms = min(old_account.expires_unix_ms or end_unix_ms, end_unix_ms)
+    return updated_account
 
 
-def _revoke_and_delete(draft: Draft, old: Account, revocation_key: bytes) -> None:
-    add_revocation(draft, old, revocation_key)
-    draft.delete(old)
+def _revoke_and_delete(draft: Draft, old_account: Account, revocation_key: bytes) -> None:
+    add_revocation(draft, old_account, revocation_key)
+    draft.delete(old_account)

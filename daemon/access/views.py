@@ -1,6 +1,7 @@
 """Filters the store down to what a call may see. Pure.
 
-A verb is the kind of right that the call needs, such as VIEW or DEPLOY.
+A verb is the kind of right that the call needs, such as VIEW or DEPLOY. `stored` is any object in the store. Its
+`Owner` says whether it belongs to a tenant, is shared with tenants, or is only for the cluster or its admins.
 """
 
 from __future__ import annotations
@@ -53,15 +54,15 @@ def may_use(access: Access, stored: Any) -> bool:
     if images.is_hidden(access, stored):
         return False
     if isinstance(stored, objects.Volume) and stored.trash.foreign and not rights.is_admin:
-        return False
+        return False  # a volume in the trash whose tenant is not known
     if rights.has(verb, tenant, app_of(stored)):
         return True
     if isinstance(stored, objects.Image) and not stored.app:
         return any(grant.tenant == tenant and images.allows_image(grant, stored) for grant in rights.with_verb(verb))
     if isinstance(stored, _FOR_ALL_APPS) and not app_of(stored):
         return rights.has_within(verb, tenant)
-    granted = {name for grant in rights.with_verb(verb) if grant.tenant == tenant for name in grant.uses}
-    return verb in (Verb.VIEW, Verb.DEPLOY) and use_name(stored) in granted - {""}
+    granted_names = {name for grant in rights.with_verb(verb) if grant.tenant == tenant for name in grant.uses}
+    return verb in (Verb.VIEW, Verb.DEPLOY) and use_name(stored) in granted_names - {""}
 
 
 def _in_tenants(access: Access, stored: Any) -> Any:

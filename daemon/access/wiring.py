@@ -1,4 +1,4 @@
-"""Declares the loops and handlers of accounts, logins and the audit log.
+"""Registers the background loops and API handlers of accounts, logins and the audit log with the daemon.
 
 Each function gets the daemon's components (`Parts`), and yields `Feature` objects that list what to run and serve.
 """

@@ -1,7 +1,7 @@
 """Refuses a change that exceeds the caller's rights. Pure.
 
 A verb is a kind of right, such as DEPLOY or MANAGE. A `Lease` object reserves a resource, such as an address, for its
-holder.
+holder. A `confined` webhook belongs to one tenant. `stored` is any object in the store.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def check_writes(store: Store, access: Access, changes: Iterable[Change]) -> Non
 
 
 def check_action(access: Access, subjects: Iterable[Any]) -> None:
-    """Raises Refused unless the caller may act on these objects; for actions on hosts, which store nothing."""
+    """Raises Refused unless the caller may act on these objects. It is for actions, like exec, that store nothing."""
     for stored in subjects:
         _check(access, stored, access.verb)
 

@@ -1,1 +1,1 @@
-"""Keeps the audit log: records in the store of who did what."""
+"""Maintains the audit log, which records in the cluster's store who did what."""

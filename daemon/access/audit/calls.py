@@ -1,4 +1,8 @@
-"""Records the calls of the control API: changes, actions that write nothing, and refusals."""
+"""Writes audit records for calls of the control API: changes, actions that write nothing (such as exec), and refusals.
+
+A method's `rule` declares the right (`verb`) that it needs, its scope, and whether it mutates. `call.member` is this
+voter's Raft member, whose `store` is not filtered by the caller's rights.
+"""
 
 from __future__ import annotations
 
@@ -33,14 +37,16 @@ OPERATION_BYTES_MAX = 192  # overhead of one operation in a transaction, in addi
 RECORD_BYTES_MAX = 16 << 10
 
 _RIGHTS_CODES = (MISSING_RIGHT, REVOKED, EXPIRED)
-_UNRECORDED = ("GetContext",)  # precedes each command's real call, whose refusal is recorded instead
+_UNRECORDED_METHODS = (
+    "GetContext",
+)  # clients call it before each command's real call, whose refusal is recorded instead
 NOT_STORED = "the audit log cannot be written"
 
 
 @contextlib.asynccontextmanager
 async def audited(recorder: Recorder, call: Call, request: Any) -> AsyncIterator[tuple[Call, Any]]:
-    """Wraps a call in order to audit it; registered in `Feature.interceptors`."""
-    if not is_recording(call.member.store) or call.method.descriptor.name in _UNRECORDED:
+    """Wraps a call in order to audit it. It is registered as an interceptor of the control API."""
+    if not is_recording(call.member.store) or call.method.descriptor.name in _UNRECORDED_METHODS:
         yield call, request
         return
     audit = _CallAudit(recorder, call, request)
@@ -69,8 +75,8 @@ class _CallAudit:
         self._planned_record_ids: list[str] = []  # ids of records that were planned, and may have been committed
         self._oversized_record: AuditRecord | None = None  # a record that did not fit into its transaction
         request_id = getattr(self._request, "request_id", "")
-        leading = call.leadership.current
-        self._is_retry = leading is not None and leading.writer.has_committed(request_id)
+        leader_state = call.leadership.current
+        self._is_retry = leader_state is not None and leader_state.writer.has_committed(request_id)
         if call.method.rule.verb is not Verb.VIEW and self._request is not None:
             self._describe()  # before the handler changes the request
 
@@ -90,8 +96,9 @@ class _CallAudit:
         record = self._record()
         describe_changes(record, changes, call.method.rule.scope)
         size_bytes = builder.size_bytes + len(builder) * OPERATION_BYTES_MAX + RECORD_BYTES_MAX
+        # The transaction needs space for two more operations: the record, and one that the writer may add.
         if len(builder) + 2 > OPERATIONS_MAX or size_bytes > call.member.settings.transaction_bytes_max:
-            self._oversized_record = record  # the 2 operations are the record and one that the writer may add
+            self._oversized_record = record
             return builder
         self._planned_record_ids.append(record.meta.id)
         return builder.create(record)

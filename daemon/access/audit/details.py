@@ -87,7 +87,8 @@ def describe_request(record: AuditRecord, request: Any) -> None:
 def describe_changes(record: AuditRecord, changes: Iterable[Change], scope: Scope) -> None:
     """Adds the changed objects to the record.
 
-    Leases and revisions are omitted and tasks come last, because they are side effects.
+    Leases (reservations of addresses and the like) and revisions are omitted and tasks come last, because they are side
+    effects.
     """
     relevant_changes = (change for change in changes if change.table not in ("leases", TASK_REVISIONS))
     ordered_changes = sorted(relevant_changes, key=lambda change: change.table == "tasks")
@@ -105,11 +106,11 @@ def describe_objects(record: AuditRecord, subjects: Sequence[Any], scope: Scope)
             kind=kind_name_of(subject), name=safe_text(name_of(subject)), id=subject.meta.id, app=app_of(subject)
         )
     record.objects_omitted = len(subjects) - len(record.objects)
-    owned = [subject for subject in subjects if owner_of(subject) is Owner.TENANT]
-    tenants = set(map(tenant_of, owned))
+    tenant_subjects = [subject for subject in subjects if owner_of(subject) is Owner.TENANT]
+    tenants = set(map(tenant_of, tenant_subjects))
     if len(tenants) > 1:
         record.meta.tenant = ""
-    elif tenants and (scope is Scope.TENANT or len(owned) == len(subjects)):
+    elif tenants and (scope is Scope.TENANT or len(tenant_subjects) == len(subjects)):
         record.meta.tenant = tenants.pop()
     apps = set(filter(None, map(app_of, subjects)))
     record.app = apps.pop() if len(apps) == 1 else ""

@@ -15,7 +15,7 @@ def with_audit(exchange: Exchange, recorder: Recorder) -> Exchange:
         try:
             reply = await exchange(request, address)
         except Refused as refused:
-            if refused.kind is not Kind.UNAVAILABLE:  # the client tries again
+            if refused.kind is not Kind.UNAVAILABLE:  # a temporary failure is not recorded, since the client retries
                 recorder.note(ANONYMOUS, ACTION, origin=address, refused=refused.message)
             raise
         recorder.note(reply.credential.caller.actor, ACTION, origin=address)

@@ -20,37 +20,39 @@ class Folding:
     """Folds the records of one window. Allowed calls are folded only with identical ones, so no flood hides them."""
 
     def __init__(self) -> None:
-        self._stored: Counter[object] = Counter()
-        self._folded: dict[bytes, AuditRecord] = {}
+        self._stored: Counter[object] = Counter()  # records stored individually, by content and by (actor, outcome)
+        self._summaries: dict[bytes, AuditRecord] = {}
 
     def folds(self, record: AuditRecord) -> bool:
         """Adds the record to a summary, or returns False if it must be stored by itself."""
         key = _key(record)
-        budget = (record.actor, record.outcome)
+        actor_key = (record.actor, record.outcome)
         if self._stored[key] >= REPEATS_MAX:
             self._fold(record, record.origin)
-        elif record.outcome != AuditRecord.OUTCOME_ALLOWED and self._stored[budget] >= REFUSALS_MAX:
-            various = AuditRecord(unix_ms=record.unix_ms, actor=record.actor, action=VARIOUS, outcome=record.outcome)
-            various.meta.CopyFrom(record.meta)
-            self._fold(various, record.origin)
+        elif record.outcome != AuditRecord.OUTCOME_ALLOWED and self._stored[actor_key] >= REFUSALS_MAX:
+            catch_all_record = AuditRecord(
+                unix_ms=record.unix_ms, actor=record.actor, action=VARIOUS, outcome=record.outcome
+            )
+            catch_all_record.meta.CopyFrom(record.meta)
+            self._fold(catch_all_record, record.origin)
         else:
-            self._stored.update((key, budget))
+            self._stored.update((key, actor_key))
             return False
         return True
 
     def summaries(self) -> list[AuditRecord]:
-        return list(self._folded.values())
+        return list(self._summaries.values())
 
     def _fold(self, record: AuditRecord, origin: str) -> None:
         """Counts the record in its summary, which keeps an origin only if all its calls share it."""
-        summary = self._folded.setdefault(_key(record), deepcopy(record))
+        summary = self._summaries.setdefault(_key(record), deepcopy(record))
         summary.origin = origin if not summary.count or summary.origin == origin else ""
         summary.count += 1
         summary.last_unix_ms = record.unix_ms
 
 
 def _key(record: AuditRecord) -> bytes:
-    timeless = deepcopy(record)
-    timeless.meta.id = ""
-    timeless.unix_ms = 0
-    return timeless.SerializeToString(deterministic=True)
+    record_copy = deepcopy(record)
+    record_copy.meta.id = ""
+    record_copy.unix_ms = 0
+    return record_copy.SerializeToString(deterministic=True)

@@ -63,10 +63,12 @@ class AuditIndex:
     def page(self, after_revision: int, predicate: Callable[[AuditRecord], bool]) -> AuditPage:
         """Returns the next records. The work is bounded, so a page may be empty although more follow."""
         page = AuditPage(revision=after_revision)
-        first = bisect_right(self.entries, after_revision, key=attrgetter("revision"))
-        for position in range(first, len(self.entries)):
+        first_position = bisect_right(self.entries, after_revision, key=attrgetter("revision"))
+        for position in range(first_position, len(self.entries)):
             entry = self.entries[position]
-            if entry.revision > page.revision and (position - first >= READ_MAX or len(page.records) >= PAGE_RECORDS):
+            if entry.revision > page.revision and (
+                position - first_position >= READ_MAX or len(page.records) >= PAGE_RECORDS
+            ):
                 break
             page.revision = entry.revision
             record = self.store.get(AuditRecord, entry.id)
@@ -76,15 +78,15 @@ class AuditIndex:
 
     def _apply(self, batch: ChangeBatch) -> None:
         if batch.resync:
-            records = self.store.table(AuditRecord).held()
+            records = self.store.table(AuditRecord).held()  # each record is either serialised or parsed
             self.entries = []
             self.size_bytes = 0
             self._append(AuditRecord.FromString(entry) if isinstance(entry, bytes) else entry for entry in records)
             self._revision = self.store.revision
         elif batch.revision > self._revision:
             changes = [change for change in batch.changes if change.table == TABLE]
-            if removed := {change.id for change in changes if change.after is None}:
-                self.entries = [entry for entry in self.entries if entry.id not in removed]
+            if removed_ids := {change.id for change in changes if change.after is None}:
+                self.entries = [entry for entry in self.entries if entry.id not in removed_ids]
                 self.size_bytes = sum(entry.size_bytes for entry in self.entries)
             self._append(cast(AuditRecord, change.after) for change in changes if change.after is not None)
             self._revision = batch.revision

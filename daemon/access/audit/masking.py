@@ -40,37 +40,41 @@ _PASSWORD_OPTIONS = {"redis-cli": "-a", "valkey-cli": "-a", "mongo": "-p", "mong
 
 
 def safe_text(text: str, bytes_max: int = TEXT_BYTES_MAX) -> str:
-    masked = text[: 2 * bytes_max]
+    masked_text = text[: 2 * bytes_max]
     for secret in _SECRETS:
-        masked = secret.sub(rf"\1{MASK}", masked)
-    encoded = masked.encode(errors="replace")
+        masked_text = secret.sub(rf"\1{MASK}", masked_text)
+    encoded = masked_text.encode(errors="replace")
     is_whole = len(text) <= 2 * bytes_max and len(encoded) <= bytes_max
     return encoded[:bytes_max].decode(errors="ignore") + ("" if is_whole else CUT)
 
 
 def safe_command(command: Sequence[str]) -> list[str]:
     program = command[0].rpartition("/")[2] if command else ""
-    masked: list[str] = []
+    masked_arguments: list[str] = []
     remaining_bytes = COMMAND_BYTES_MAX
-    previous = ""
+    previous_argument = ""
     for argument in command:
-        if remaining_bytes <= 0 or len(masked) >= ARGUMENTS_MAX:
-            return [*masked, CUT]
-        if _SECRET_OPTION.fullmatch(previous) or previous == _PASSWORD_OPTIONS.get(program):
-            masked.append(MASK)
-        elif previous in ("-u", "--user") and ":" in argument:
-            masked.append(f"{safe_text(argument.partition(':')[0])}:{MASK}")
+        if remaining_bytes <= 0 or len(masked_arguments) >= ARGUMENTS_MAX:
+            return [*masked_arguments, CUT]
+        if _SECRET_OPTION.fullmatch(previous_argument) or previous_argument == _PASSWORD_OPTIONS.get(program):
+            masked_arguments.append(MASK)
+        elif previous_argument in ("-u", "--user") and ":" in argument:
+            masked_arguments.append(f"{safe_text(argument.partition(':')[0])}:{MASK}")
         elif program.startswith(("mysql", "mariadb")) and argument.startswith("-p") and argument != "-p":
-            masked.append(f"-p{MASK}")
-        elif (name := _SECRET_ASSIGNMENT.match(argument)) and not _is_script(previous, argument):
-            masked.append(name[0] + MASK)
+            masked_arguments.append(f"-p{MASK}")
+        elif (name := _SECRET_ASSIGNMENT.match(argument)) and not _is_script(previous_argument, argument):
+            masked_arguments.append(name[0] + MASK)
         else:
-            masked.append(safe_text(argument, remaining_bytes))
-        remaining_bytes -= max(len(masked[-1].encode()), len(argument) // 16)  # masking costs time too
-        previous = argument
-    return masked
+            masked_arguments.append(safe_text(argument, remaining_bytes))
+        remaining_bytes -= max(len(masked_arguments[-1].encode()), len(argument) // 16)  # masking costs time too
+        previous_argument = argument
+    return masked_arguments
 
 
-def _is_script(previous: str, argument: str) -> bool:
+def _is_script(previous_argument: str, argument: str) -> bool:
     """Returns whether the argument is a shell script, as after `sh -c` or `bash -lc`."""
-    return previous.startswith("-") and previous.endswith("c") and _SHELL_SYNTAX.search(argument) is not None
+    return (
+        previous_argument.startswith("-")
+        and previous_argument.endswith("c")
+        and _SHELL_SYNTAX.search(argument) is not None
+    )

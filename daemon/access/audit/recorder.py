@@ -1,4 +1,4 @@
-"""Stores the audit records that are not written in the transaction of a change. Runs on every voter.
+"""Stores the audit records that are not part of a change's transaction, such as refusals. Runs on every voter.
 
 During a flood, similar records are folded: they are counted in one summary record per time window.
 """
@@ -75,9 +75,9 @@ class Recorder:
     def __init__(self, voter: VoterContext, statvfs: Callable[[Path], os.statvfs_result]) -> None:
         self._voter = voter
         self._statvfs = statvfs
-        self._waiting: deque[_PendingRecord] = deque()
+        self._pending_records: deque[_PendingRecord] = deque()
         self._folding = Folding()
-        self._added = trio.Event()
+        self._record_added = trio.Event()
         self._window_ends_s = float("inf")
         self._problem = ""  # why the last attempt to store records failed
         self._full_disk_bytes = 0  # size of the records stored since the disk became full
@@ -106,13 +106,13 @@ class Recorder:
 
         For a record that is folded into a summary, this waits for the records that were queued before it.
         """
-        pending = self._queue_or_fold(record)
-        if pending is None:
+        pending_record = self._queue_or_fold(record)
+        if pending_record is None:
             return True
-        with trio.move_on_after(wait_s_max if pending in self._waiting else 0):
-            await pending.stored.wait()
+        with trio.move_on_after(wait_s_max if pending_record in self._pending_records else 0):
+            await pending_record.stored.wait()
             return True
-        pending.log(self._problem or "the leader is slow")
+        pending_record.log(self._problem or "the leader is slow")
         return False
 
     async def commit(self, records: Sequence[AuditRecord]) -> None:
@@ -137,18 +137,18 @@ class Recorder:
         """Stores queued records until cancelled."""
         try:
             while True:
-                self._added = trio.Event()
+                self._record_added = trio.Event()
                 if trio.current_time() >= self._window_ends_s:
                     self._end_window()
-                if not self._waiting:
+                if not self._pending_records:
                     with trio.move_on_at(self._window_ends_s):
-                        await self._added.wait()
-                elif not await self._store_waiting():
+                        await self._record_added.wait()
+                elif not await self._store_pending():
                     await trio.sleep(RETRY_S)
         except trio.Cancelled:
             self._end_window()
-            for pending in self._waiting:
-                pending.log("the daemon stops")
+            for pending_record in self._pending_records:
+                pending_record.log("the daemon stops")
             raise
 
     def _is_disk_full(self) -> bool:
@@ -163,18 +163,18 @@ class Recorder:
         if not is_recording(self._voter.store):
             return None
         self._window_ends_s = min(self._window_ends_s, trio.current_time() + WINDOW_S)
-        self._added.set()
+        self._record_added.set()
         if self._folding.folds(record):
-            return self._waiting[-1] if self._waiting else None
+            return self._pending_records[-1] if self._pending_records else None
         return self._queue(record)
 
     def _queue(self, record: AuditRecord) -> _PendingRecord:
-        pending = _PendingRecord(record)
-        if len(self._waiting) < WAITING_MAX:
-            self._waiting.append(pending)
+        pending_record = _PendingRecord(record)
+        if len(self._pending_records) < WAITING_MAX:
+            self._pending_records.append(pending_record)
         else:
-            pending.log(f"{WAITING_MAX} others are waiting")
-        return pending
+            pending_record.log(f"{WAITING_MAX} others are waiting")
+        return pending_record
 
     def _end_window(self) -> None:
         for summary in self._folding.summaries():
@@ -182,18 +182,18 @@ class Recorder:
         self._folding = Folding()
         self._window_ends_s = float("inf")
 
-    async def _store_waiting(self) -> bool:
-        records = [entry.record for entry in islice(self._waiting, BATCH_RECORDS_MAX)]
+    async def _store_pending(self) -> bool:
+        records = [entry.record for entry in islice(self._pending_records, BATCH_RECORDS_MAX)]
         try:
             await self._send(records)
         except Refused as refused:
             self._problem = refused.message
-            for pending in self._waiting:
-                pending.log(refused.message)
+            for pending_record in self._pending_records:
+                pending_record.log(refused.message)
             return False
         self._problem = ""
         for _ in records:
-            self._waiting.popleft().stored.set()
+            self._pending_records.popleft().stored.set()
         return True
 
     async def _send(self, records: Sequence[AuditRecord]) -> None:

@@ -1,4 +1,7 @@
-"""Validates a token's claims, and finds the rules that they match. Pure."""
+"""Validates an OIDC token's claims, and finds the rules that they match. Pure.
+
+A rule gives a role to the people or CI jobs whose tokens match it.
+"""
 
 from __future__ import annotations
 
@@ -74,9 +77,11 @@ def values_of(claims: Claims, name: str) -> list[str]:
     """Returns a claim as a list of strings. A name that is not a claim is read as a path: `realm_access.roles`."""
     value = _value_at(claims, name)
     items = value if isinstance(value, list | dict) else [value]  # some providers list roles as an object's keys
-    flat = [value for item in items for value in (item if isinstance(item, list) else [item])]
+    flat_items = [value for item in items for value in (item if isinstance(item, list) else [item])]
     return [
-        str(value).lower() if isinstance(value, bool) else str(value) for value in flat if isinstance(value, str | int)
+        str(value).lower() if isinstance(value, bool) else str(value)
+        for value in flat_items
+        if isinstance(value, str | int)
     ]
 
 
@@ -124,8 +129,8 @@ def mismatch(provider: OidcProvider, rules: Iterable[OidcRule], claims: Claims) 
     if has_email_rule and values_of(claims, "email_verified") != ["true"]:
         summary = "it does not say that your e-mail address is verified, so only rules for groups count"
     elif groups:
-        more = f" and {len(groups) - GROUPS_SHOWN_MAX} more" if len(groups) > GROUPS_SHOWN_MAX else ""
-        summary = f"your groups are {', '.join(map(quote_untrusted, groups[:GROUPS_SHOWN_MAX]))}{more}"
+        more_text = f" and {len(groups) - GROUPS_SHOWN_MAX} more" if len(groups) > GROUPS_SHOWN_MAX else ""
+        summary = f"your groups are {', '.join(map(quote_untrusted, groups[:GROUPS_SHOWN_MAX]))}{more_text}"
     elif provider.groups_claim in values_of(claims, "_claim_names"):
         summary = (
             "you are in too many groups for its tokens; have it send only those that are assigned to the application"
@@ -173,8 +178,8 @@ def _value_at(value: Any, path: str) -> Any:
         return None
     if path in value:
         return value[path]
-    inner = (_value_at(value[key], path[len(key) + 1 :]) for key in value if path.startswith(f"{key}."))
-    return next((candidate for candidate in inner if candidate is not None), None)
+    nested_values = (_value_at(value[key], path[len(key) + 1 :]) for key in value if path.startswith(f"{key}."))
+    return next((candidate for candidate in nested_values if candidate is not None), None)
 
 
 def _text(claims: Claims, name: str) -> str:

@@ -33,7 +33,7 @@ class OAuthError(Refused):
 
 
 @dataclass(frozen=True)
-class _Discovered:
+class _Discovery:
     configuration: Mapping[str, Any]
     keys: list[Any]
     at_s: float
@@ -46,8 +46,8 @@ class Issuer:
         self.provider = provider
         self._client_secret = client_secret
         self._web = web
-        self._cache: _Discovered | None = None
-        self._fetching = trio.Lock()
+        self._cache: _Discovery | None = None
+        self._fetch_lock = trio.Lock()
         self._failure: Refused | None = None
         self._failed_s = self._unknown_key_s = -math.inf
         self._requests_in_flight = 0
@@ -126,8 +126,8 @@ class Issuer:
         return {**userinfo, **claims}
 
     async def _userinfo(self, access_token: str) -> Mapping[str, Any]:
-        usable = access_token and access_token.isascii() and access_token.isprintable()
-        if not usable or "userinfo_endpoint" not in (await self._discover()).configuration:
+        is_usable = access_token and access_token.isascii() and access_token.isprintable()
+        if not is_usable or "userinfo_endpoint" not in (await self._discover()).configuration:
             return {}
         url = await self._endpoint("userinfo_endpoint")
         status, response = await self._send(url, authorization=f"Bearer {access_token}")
@@ -182,17 +182,21 @@ class Issuer:
             raise self._unusable(f"its {name} is a loopback address")
         return url
 
-    async def _discover(self, key_unknown: bool = False) -> _Discovered:
+    async def _discover(self, key_unknown: bool = False) -> _Discovery:
         """Returns the provider's configuration and keys.
 
         Only one caller fetches them at a time, and callers that can use the cache do not wait for it.
         """
-        if not key_unknown and (cached := self._cached_within(STALE_S_MAX if self._fetching.locked() else FRESH_S)):
-            return cached
-        async with self._fetching:
+        if not key_unknown and (
+            cached_discovery := self._cached_within(STALE_S_MAX if self._fetch_lock.locked() else FRESH_S)
+        ):
+            return cached_discovery
+        async with self._fetch_lock:
             now_s = trio.current_time()
-            due = now_s - self._unknown_key_s >= REFETCH_S_MIN if key_unknown else self._cached_within(FRESH_S) is None
-            if due and now_s - self._failed_s >= REFETCH_S_MIN:
+            needs_fetch = (
+                now_s - self._unknown_key_s >= REFETCH_S_MIN if key_unknown else self._cached_within(FRESH_S) is None
+            )
+            if needs_fetch and now_s - self._failed_s >= REFETCH_S_MIN:
                 self._unknown_key_s = now_s if key_unknown else self._unknown_key_s
                 try:
                     self._cache = await self._fetch()
@@ -200,15 +204,15 @@ class Issuer:
                 except Refused as refused:
                     self._failure = refused
                     self._failed_s = trio.current_time()
-        if cached := self._cached_within(STALE_S_MAX):
-            return cached
+        if cached_discovery := self._cached_within(STALE_S_MAX):
+            return cached_discovery
         assert self._failure is not None
         raise Refused(self._failure.message, self._failure.kind)
 
-    def _cached_within(self, age_s: float) -> _Discovered | None:
+    def _cached_within(self, age_s: float) -> _Discovery | None:
         return self._cache if self._cache and trio.current_time() - self._cache.at_s < age_s else None
 
-    async def _fetch(self) -> _Discovered:
+    async def _fetch(self) -> _Discovery:
         configuration = await self._get(f"{self.provider.issuer}/.well-known/openid-configuration")
         if _text(configuration, "issuer").rstrip("/") != self.provider.issuer:
             raise self._unusable(
@@ -221,7 +225,7 @@ class Issuer:
         keys = await trio.to_thread.run_sync(signatures.signing_keys, key_set)
         if not keys:
             raise self._unusable("it publishes no RSA, EC or OKP key for signatures")
-        return _Discovered(configuration, keys, trio.current_time())
+        return _Discovery(configuration, keys, trio.current_time())
 
     async def _get(self, url: str) -> Mapping[str, Any]:
         status, response = await self._send(url)

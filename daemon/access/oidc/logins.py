@@ -28,10 +28,10 @@ EXTENSION_SHARE_MIN = 0.1
 
 def wanted_claims(store: Store, provider: OidcProvider) -> list[str]:
     rules = rules_of(store, provider)
-    wanted = {name for rule in rules for name in rule.claims} | {provider.name_claim or NAME_CLAIMS[0]}
+    claim_names = {name for rule in rules for name in rule.claims} | {provider.name_claim or NAME_CLAIMS[0]}
     if any(rule.group for rule in rules):
-        wanted.add(provider.groups_claim)
-    return sorted(wanted | ({"email_verified"} if "email" in wanted else set()))
+        claim_names.add(provider.groups_claim)
+    return sorted(claim_names | ({"email_verified"} if "email" in claim_names else set()))
 
 
 def plan_login(draft: Draft, verifying_provider: OidcProvider, claims: Claims) -> Account | Refused:
@@ -57,7 +57,7 @@ def plan_login(draft: Draft, verifying_provider: OidcProvider, claims: Claims) -
     is_person = provider.kind == OidcProvider.KIND_LOGIN
     rules = matching_rules(provider, all_rules, claims)
     ids = {rule.meta.id for rule in rules}
-    existing = next(
+    existing_account = next(
         (
             account
             for account in subject_accounts
@@ -66,14 +66,14 @@ def plan_login(draft: Draft, verifying_provider: OidcProvider, claims: Claims) -
         None,
     )
     if not rules:
-        if existing is not None and rule_ids(existing):
-            draft.update(without_rules(existing, rule_ids(existing), draft.now_unix_ms))
+        if existing_account is not None and rule_ids(existing_account):
+            draft.update(without_rules(existing_account, rule_ids(existing_account), draft.now_unix_ms))
         return Refused(mismatch(provider, all_rules, claims), Kind.DENIED)
     if len(rules) > GRANTS_MAX:
         raise Refused(f"{len(rules)} rules match; an account can have at most {GRANTS_MAX} grants", Kind.EXHAUSTED)
     grants = list(map(_grant, rules))
     ends_unix_ms = draft.now_unix_ms + provider.valid_ms
-    if existing is None:
+    if existing_account is None:
         kind = Account.KIND_LOGIN if is_person else Account.KIND_PIPELINE
         check_account_limit(store, kind)
         account = new_account(_free_name(store, provider, claims), kind, grants, ends_unix_ms)
@@ -81,11 +81,11 @@ def plan_login(draft: Draft, verifying_provider: OidcProvider, claims: Claims) -
         draft.create(account)
         return account
     if (
-        rule_ids(existing) == ids
-        and 0 <= ends_unix_ms - existing.expires_unix_ms < EXTENSION_SHARE_MIN * provider.valid_ms
+        rule_ids(existing_account) == ids
+        and 0 <= ends_unix_ms - existing_account.expires_unix_ms < EXTENSION_SHARE_MIN * provider.valid_ms
     ):
-        return existing
-    account = without_rules(existing, rule_ids(existing), draft.now_unix_ms)
+        return existing_account
+    account = without_rules(existing_account, rule_ids(existing_account), draft.now_unix_ms)
     account.grants.extend(grants)
     account.expires_unix_ms = ends_unix_ms
     draft.update(account)

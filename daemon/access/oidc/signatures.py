@@ -12,7 +12,7 @@ from joserfc.errors import JoseError
 
 from daemon.node.errors import Kind, Refused
 
-# Never `none`, and no HMAC: its key would be something that others know too.
+# `none` is never accepted. Neither is HMAC, since its key would be a secret that others know too.
 ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA", "Ed25519")
 TOKEN_BYTES_MAX = 48 << 10
 KEYS_MAX = 100
@@ -46,10 +46,10 @@ def verified_claims(token: str, keys: Sequence[jwk.Key]) -> dict[str, Any] | Non
     if len(token) > TOKEN_BYTES_MAX:
         raise Refused(f"the token is larger than {TOKEN_BYTES_MAX >> 10} KiB", Kind.DENIED)
     try:
-        signed = jws.extract_compact(token.encode(), registry=_REGISTRY)
-        algorithm = signed.headers()["alg"]
-        key_id = signed.headers().get("kid")
-        claims = json.loads(signed.payload)
+        signed_token = jws.extract_compact(token.encode(), registry=_REGISTRY)
+        algorithm = signed_token.headers()["alg"]
+        key_id = signed_token.headers().get("kid")
+        claims = json.loads(signed_token.payload)
     except _MALFORMED:
         claims = None
     if not isinstance(claims, dict):
@@ -62,6 +62,6 @@ def verified_claims(token: str, keys: Sequence[jwk.Key]) -> dict[str, Any] | Non
     for key in keys:
         if key_id is None or key.kid in (None, key_id):
             with contextlib.suppress(*_MALFORMED):
-                if jws.validate_compact(signed, key, registry=_REGISTRY):
+                if jws.validate_compact(signed_token, key, registry=_REGISTRY):
                     return claims
     return None

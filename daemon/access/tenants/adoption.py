@@ -1,7 +1,8 @@
 """Computes the grants and permissions that keep an existing tenant's apps running once it is isolated. Pure.
 
 An isolated tenant is separated from the others, and may use only the domains, ports, pools and other resources that it
-is granted. Isolating a tenant that already has apps is called adoption.
+is granted. Isolating a tenant that already has apps is called adoption. A permission is an admin's consent that tasks
+use something of a host, such as a folder. In a strict tenant or cluster, more kinds of host access need one.
 """
 
 from __future__ import annotations
@@ -41,17 +42,17 @@ from spec.volumes.storage import DEFAULT_POOL, reservations
 def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
     """Adds grants to `tenant` in place, and yields messages about what changes for it."""
     name = tenant.meta.name
-    owned = TenantObjects(store, tenant.meta.name)
-    services = owned.all(objects.Service)
-    volumes = owned.all(objects.Volume)
+    tenant_objects = TenantObjects(store, tenant.meta.name)
+    services = tenant_objects.all(objects.Service)
+    volumes = tenant_objects.all(objects.Volume)
     specs = [service.spec for service in services]
     routes = [route for spec in specs for route in spec.http.routes]
     hosts = sorted({host for route in routes for host in hosts_of(route)}, key=lambda host: (len(host), host))
     ports = {port.published for spec in specs for port in spec.ports if port.published}
-    backed_up_to = {
+    backup_target_names = {
         name for volume in volumes for name in (volume.backup.target, volume.backup_status.good.snapshot.target)
     }
-    used = {
+    used_by_field = {
         "domains": [
             host.removeprefix("*.") for host in hosts if host != ANY_HOST and not _is_covered(host, tenant.domains)
         ],
@@ -61,14 +62,14 @@ def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
         "addresses": [_cidr(address) for spec in specs for address in spec.floating_addresses],
         "issuers": [route.tls.issuer for route in routes if route.tls.issuer not in ("", CLUSTER_ISSUER)],
         "pools": [pool for volume in volumes for pool in _pools(volume) if pool not in ("", DEFAULT_POOL)],
-        "backup_targets": [target for target in usable_targets(store, name) if target in backed_up_to],
+        "backup_targets": [target for target in usable_targets(store, name) if target in backup_target_names],
         "csi_plugins": [volume.storage.plugin for volume in volumes if volume.storage.plugin],
         "csi_parameters": [
             f"{key}={value}" for volume in volumes for key, value in sorted(volume.storage.parameters.items())
         ],
     }
     yield (
-        f"its {plural(len(owned.all(objects.App)), 'app')} can be reached only with `--tenant {name}` or "
+        f"its {plural(len(tenant_objects.all(objects.App)), 'app')} can be reached only with `--tenant {name}` or "
         "FAIRWAY_TENANT; running tasks keep running"
     )
     yield "its tasks and those of other tenants reach each other only where policies of both sides allow it"
@@ -77,7 +78,9 @@ def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
     yield "it gets its own copies of the images that it uses; registry logins are not copied"
     for field in TENANT.fields:
         if new_values := [
-            value for value in dict.fromkeys(used.get(field.target, ())) if value not in getattr(tenant, field.target)
+            value
+            for value in dict.fromkeys(used_by_field.get(field.target, ()))
+            if value not in getattr(tenant, field.target)
         ]:
             getattr(tenant, field.target).extend(new_values)
             yield f"it is granted what it uses: {' '.join(f'--{field.key} {value}' for value in new_values)}"
@@ -91,25 +94,33 @@ def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
 def permissions_to_keep(store: Store, tenant: objects.Tenant) -> list[Permission]:
     """Returns admin-only permissions that preserve the host access that the tenant's services would lose when it
     becomes isolated or, for a tenant that is not isolated, when the cluster becomes strict."""
-    owned = TenantObjects(store, tenant.meta.name)
+    tenant_objects = TenantObjects(store, tenant.meta.name)
     permissions = permissions_of(store)
     nodes = list(store.table(objects.Node))
-    running = [(service.app, service.meta.name, service.spec) for service in owned.all(objects.Service)]
-    running += [(task.app, task.service, spec_of(task)) for task in owned.all(objects.Task) if alive(task)]
+    running_specs = [(service.app, service.meta.name, service.spec) for service in tenant_objects.all(objects.Service)]
+    running_specs += [
+        (task.app, task.service, spec_of(task)) for task in tenant_objects.all(objects.Task) if alive(task)
+    ]
     requests: dict[tuple[Requester, HostAccess], None] = {}
-    for app, service, spec in running:
+    for app, service, spec in running_specs:
         requester = Requester(tenant.meta.name, app, permission_service_name(service, spec))
-        implied = implied_access(store, tenant if tenant.isolated else None, spec, deployed_specs(store, requester))
+        implied_accesses = implied_access(
+            store, tenant if tenant.isolated else None, spec, deployed_specs(store, requester)
+        )
         if not tenant.isolated:
-            implied.extend(_log_receiver_by_hostname(spec))
+            implied_accesses.extend(_log_receiver_by_hostname(spec))
         requests.update(
-            dict.fromkeys((requester, access) for access in (*required_and_optional_access(spec.container), *implied))
+            dict.fromkeys(
+                (requester, access) for access in (*required_and_optional_access(spec.container), *implied_accesses)
+            )
         )
     result = []
     for requester, access in requests:
         allowed_nodes = [node for node in nodes if not denied_on_node(node, [access], requester, permissions)]
-        restricted = replace(requester, scope=TENANT_SCOPE) if tenant.isolated else replace(requester, strict=True)
-        if any(denied_on_node(node, [access], restricted, permissions) for node in allowed_nodes):
+        restricted_requester = (
+            replace(requester, scope=TENANT_SCOPE) if tenant.isolated else replace(requester, strict=True)
+        )
+        if any(denied_on_node(node, [access], restricted_requester, permissions) for node in allowed_nodes):
             permission = Permission(
                 kind=access.kind,
                 value=access.value,

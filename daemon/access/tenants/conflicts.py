@@ -33,18 +33,19 @@ def check_conflicts(store: Store, before: objects.Tenant, after: objects.Tenant)
     """Raises Refused (CONFLICT) if a grant that is new in `after` overlaps what another tenant has or uses."""
     name = after.meta.name
     services = [service for service in store.table(objects.Service) if service.meta.tenant != name]
-    for noun, field, overlap, in_use in _EXCLUSIVE:
-        for granted in (value for value in getattr(after, field) if value not in getattr(before, field)):
+    for noun, field, overlap, in_use in _EXCLUSIVE_GRANTS:
+        for grant in (value for value in getattr(after, field) if value not in getattr(before, field)):
             for other in other_isolated_tenants(store, name):
                 for other_value in getattr(other, field):
-                    if overlap(other_value, granted) or overlap(granted, other_value):
+                    if overlap(other_value, grant) or overlap(grant, other_value):
                         raise Refused(
-                            f"the {noun} {granted} overlaps {other_value} of tenant {other.meta.name}", Kind.CONFLICT
+                            f"the {noun} {grant} overlaps {other_value} of tenant {other.meta.name}",
+                            Kind.CONFLICT,
                         )
             for service in services:
-                for used in (value for value in in_use(service.spec) if overlap(value, granted)):
+                for value_used in (value for value in in_use(service.spec) if overlap(value, grant)):
                     raise Refused(
-                        f"the {noun} {granted} cannot be granted: service {name_in_cluster(service)} uses {used}",
+                        f"the {noun} {grant} cannot be granted: service {name_in_cluster(service)} uses {value_used}",
                         Kind.CONFLICT,
                     )
     if after.exclusive_hosts and not after.host_constraints:
@@ -57,11 +58,11 @@ def warnings_of(store: Store, tenant: objects.Tenant) -> Iterator[str]:
     for issuer in tenant.issuers:
         if issuer != CLUSTER_ISSUER and store.table(Issuer).unique("name", issuer) is None:
             yield f"there is no issuer {issuer} yet; `fairway issuer ls` lists them"
-    for resource, limited, default in (
+    for resource, has_quota, default in (
         ("cpu", quota.HasField("cpu_limit_millis"), tenant.cpu_limit_default_millis),
         ("memory", quota.HasField("memory_limit_bytes"), tenant.memory_limit_default_bytes),
     ):
-        if limited and not default:
+        if has_quota and not default:
             yield f"with --{resource}-limit and without --default-{resource}, every service must set a limit of its own"
     if tenant.isolated and written_bytes_max(tenant) is None:
         yield f"nothing limits what its tasks write outside sized volumes: `fairway quota set {name} --written SIZE`"
@@ -71,18 +72,18 @@ def warnings_of(store: Store, tenant: objects.Tenant) -> Iterator[str]:
     if not pool:
         yield f"no host is free and matches {' and '.join(tenant.host_constraints)}: tasks of {name} stay pending"
 
-    def misplaced(stored: objects.Task | objects.Volume) -> bool:
+    def is_misplaced(stored: objects.Task | objects.Volume) -> bool:
         if tenant_of(stored) == name:
             return bool(stored.node_id) and stored.node_id not in pool
         return tenant.exclusive_hosts and stored.node_id in pool
 
-    if moving_count := sum(alive(task) and misplaced(task) for task in store.table(objects.Task)):
+    if moving_count := sum(alive(task) and is_misplaced(task) for task in store.table(objects.Task)):
         yield f"{plural(moving_count, 'task')} will move because of the pool, if another host fits"
-    if stranded := sorted(
-        name_in_cluster(volume) for volume in store.table(objects.Volume).where(is_named) if misplaced(volume)
+    if stranded_volumes := sorted(
+        name_in_cluster(volume) for volume in store.table(objects.Volume).where(is_named) if is_misplaced(volume)
     ):
         yield (
-            f"tasks cannot start again where {names_text(stranded, 'volumes', 10)} are; "
+            f"tasks cannot start again where {names_text(stranded_volumes, 'volumes', 10)} are; "
             "move them with `fairway volume move`"
         )
 
@@ -90,13 +91,15 @@ def warnings_of(store: Store, tenant: objects.Tenant) -> Iterator[str]:
 def hosts_for(store: Store, tenant: objects.Tenant) -> list[objects.Node]:
     """Returns the hosts that accept the tenant's tasks, even before the leader has recorded the pools in the nodes."""
     tenant_constraints = constraints.parse_all(tenant.host_constraints)
-    others = [other for other in other_isolated_tenants(store, tenant.meta.name) if other.exclusive_hosts]
-    reserved = [] if tenant.exclusive_hosts else [constraints.parse_all(other.host_constraints) for other in others]
+    exclusive_tenants = [other for other in other_isolated_tenants(store, tenant.meta.name) if other.exclusive_hosts]
+    reserved_constraints = (
+        [] if tenant.exclusive_hosts else [constraints.parse_all(other.host_constraints) for other in exclusive_tenants]
+    )
     return [
         node
         for node in store.table(objects.Node)
         if constraints.first_refusal(tenant_constraints, node) is None
-        and all(constraints.first_refusal(constraint_set, node) for constraint_set in reserved)
+        and all(constraints.first_refusal(constraint_set, node) for constraint_set in reserved_constraints)
     ]
 
 
@@ -105,7 +108,7 @@ def _ports_overlap(first: str, second: str) -> bool:
 
 
 # Each row: name in messages, field of Tenant, test whether one value begins within another, values a service uses.
-_EXCLUSIVE: tuple[tuple[str, str, Overlap, Callable[[objects.ServiceSpec], Iterable[str]]], ...] = (
+_EXCLUSIVE_GRANTS: tuple[tuple[str, str, Overlap, Callable[[objects.ServiceSpec], Iterable[str]]], ...] = (
     ("domain", "domains", is_within, lambda spec: (host for route in spec.http.routes for host in hosts_of(route))),
     (
         "port range",

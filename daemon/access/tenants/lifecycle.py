@@ -1,7 +1,8 @@
 """Implements `fairway tenant create`, `update`, `ls` and `rm`. Pure; raises Refused.
 
 An isolated tenant is separated from the others, and may use only the domains, backup targets and other resources that
-it is granted.
+it is granted. A `Draft` collects the changes of one transaction. The feature level is a version number that says which
+features all hosts support.
 """
 
 from __future__ import annotations
@@ -148,11 +149,11 @@ def _require_feature_level(draft: Draft, request: SetTenantRequest) -> None:
 def _apply(request: SetTenantRequest, tenant: objects.Tenant) -> None:
     """Applies the request to the tenant in place. It can change only the fields in `SETTINGS`."""
     # A field's `target` is its path in the protobuf message.
-    if unknown := set(request.clear) - {field.target for field in SETTINGS.fields}:
-        raise Refused(f"a tenant has no setting {min(unknown)[:64]!r}")
+    if unknown_settings := set(request.clear) - {field.target for field in SETTINGS.fields}:
+        raise Refused(f"a tenant has no setting {min(unknown_settings)[:64]!r}")
     for field in SETTINGS.fields:
         message, name = message_and_field(tenant, field)
-        requested, _ = message_and_field(request.set, field)
+        requested_message, _ = message_and_field(request.set, field)
         if field.target in request.clear and (message is tenant or tenant.HasField("quota")):
             message.ClearField(name)
         if isinstance(field.kind, TextList):
@@ -162,8 +163,8 @@ def _apply(request: SetTenantRequest, tenant: objects.Tenant) -> None:
                     raise Refused(f"tenant {tenant.meta.name} has no {field.key} {entry}", Kind.NOT_FOUND)
                 entries.remove(entry)
             entries.extend(entry for entry in _entries(field, request.set) if entry not in entries)
-        elif any(field.name == name for field, _ in requested.ListFields()):
-            setattr(message, name, getattr(requested, name))
+        elif any(field.name == name for field, _ in requested_message.ListFields()):
+            setattr(message, name, getattr(requested_message, name))
     diagnostics = Diagnostics()
     check_written_quota(tenant)
     SETTINGS.check(tenant, KeyPath(diagnostics))
@@ -173,12 +174,12 @@ def _apply(request: SetTenantRequest, tenant: objects.Tenant) -> None:
 
 def _entries(field: Field, tenant: objects.Tenant) -> list[str]:
     """Returns the entries of a list field in canonical form, whichever client sent them."""
-    parsed = objects.Tenant()
+    parsed_tenant = objects.Tenant()
     diagnostics = Diagnostics()
-    field.kind.fill(list(getattr(tenant, field.target)), parsed, field.target, KeyPath(diagnostics)[field.key])
+    field.kind.fill(list(getattr(tenant, field.target)), parsed_tenant, field.target, KeyPath(diagnostics)[field.key])
     if diagnostics.problems:
         raise Refused("; ".join(map(str, diagnostics.problems)))
-    return list(getattr(parsed, field.target))
+    return list(getattr(parsed_tenant, field.target))
 
 
 def _validate_and_build_reply(
@@ -213,18 +214,18 @@ def tenant_views(store: Store, name: str, without_usage: bool = False) -> list[T
     strictness = Strictness(store)
     if without_usage:
         return [TenantView(tenant=tenant) for tenant in sorted(tenants, key=tenant_of)]
-    owned = TenantObjects(store, name)
-    ordered = (_with_backup_targets(store, tenant) for tenant in sorted(tenants, key=tenant_of))
-    return [_view(owned.of(tenant.meta.name), tenant, strictness) for tenant in ordered]
+    tenant_objects = TenantObjects(store, name)
+    sorted_tenants = (_with_backup_targets(store, tenant) for tenant in sorted(tenants, key=tenant_of))
+    return [_view(tenant_objects.of(tenant.meta.name), tenant, strictness) for tenant in sorted_tenants]
 
 
-def _view(owned: TenantObjects, tenant: objects.Tenant, strictness: Strictness) -> TenantView:
+def _view(tenant_objects: TenantObjects, tenant: objects.Tenant, strictness: Strictness) -> TenantView:
     return TenantView(
         tenant=tenant,
-        used=usage_of(owned),
-        app_count=len(owned.all(objects.App)),
-        hosts=sorted(node.meta.name for node in hosts_for(owned.store, tenant)),
-        strict=tenant.isolated or owned.tenant in strictness,
+        used=usage_of(tenant_objects),
+        app_count=len(tenant_objects.all(objects.App)),
+        hosts=sorted(node.meta.name for node in hosts_for(tenant_objects.store, tenant)),
+        strict=tenant.isolated or tenant_objects.tenant in strictness,
     )
 
 
@@ -233,8 +234,8 @@ def plan_remove_tenant(draft: Draft, name: str) -> RemoveTenantReply:
     store = draft.store
     if find_tenant(store, name).meta.name == DEFAULT_TENANT:
         raise Refused(f"tenant {name} cannot be removed", Kind.NOT_POSSIBLE)
-    owned = TenantObjects(store, name)
-    for problem in _removal_blockers(owned, name):
+    tenant_objects = TenantObjects(store, name)
+    for problem in _removal_blockers(tenant_objects, name):
         raise Refused(problem, Kind.NOT_POSSIBLE)
     draft.require_feature_level(ACCESS_LEVEL)
     reply = RemoveTenantReply()
@@ -242,20 +243,21 @@ def plan_remove_tenant(draft: Draft, name: str) -> RemoveTenantReply:
     def note(label: str, count: int) -> None:
         reply.removed.extend([f"{label}: {count}"] if count else [])
 
-    for volume in map(draft.edit, owned.all(objects.Volume)):  # they are in the trash; only admins see them now
+    # The remaining volumes are removed ones that are retained in the trash. `foreign` hides them from non-admins.
+    for volume in map(draft.edit, tenant_objects.all(objects.Volume)):
         volume.meta.tenant = DEFAULT_TENANT
         volume.trash.foreign = True
         volume.settings.ClearField("backup")
         volume.settings.ClearField("backup_status")
     for kind in KINDS:
         if kind.owner is Owner.TENANT and kind.message is not objects.Volume:
-            stored_objects: list[Any] = owned.all(kind.message)
+            stored_objects: list[Any] = tenant_objects.all(kind.message)
             for stored in stored_objects:
                 for item in (stored, *leases_held_by(store, stored.meta.id)):
                     draft.delete(item)
             if kind.message is not objects.Tenant:
                 note("secrets and configs" if kind.message is objects.TaskFile else kind.table, len(stored_objects))
-    for certificate in owned.all(Certificate):
+    for certificate in tenant_objects.all(Certificate):
         draft.delete(certificate)
     other_permissions = [permission for permission in permissions_of(store) if permission.tenant != name]
     if count := len(permissions_of(store)) - len(other_permissions):
@@ -281,14 +283,14 @@ def plan_remove_tenant(draft: Draft, name: str) -> RemoveTenantReply:
     return reply
 
 
-def _removal_blockers(owned: TenantObjects, name: str) -> Iterator[str]:
-    if apps := sorted(app.meta.name for app in owned.all(objects.App)):
+def _removal_blockers(tenant_objects: TenantObjects, name: str) -> Iterator[str]:
+    if apps := sorted(app.meta.name for app in tenant_objects.all(objects.App)):
         names = names_text(apps, "apps", NAMES_SHOWN_MAX)
         yield f"tenant {name} still has apps ({names}); remove each with `fairway rm APP --volumes --tenant {name}`"
-    if volumes := sorted(full_name(volume) for volume in owned.all(objects.Volume) if is_listed(volume)):
+    if volumes := sorted(full_name(volume) for volume in tenant_objects.all(objects.Volume) if is_listed(volume)):
         names = names_text(volumes, "volumes", NAMES_SHOWN_MAX)
         yield f"tenant {name} still has volumes ({names}); remove each with `fairway volume rm NAME --tenant {name}`"
-    if len(owned.all(objects.Service)) + len(owned.all(objects.Task)):
+    if len(tenant_objects.all(objects.Service)) + len(tenant_objects.all(objects.Task)):
         yield f"tasks of tenant {name} are still stopping; try again"
 
 

@@ -1,4 +1,7 @@
-"""Gives a new tenant a default memory limit in strict clusters, and warns if it has none. Pure."""
+"""Gives a new tenant a default memory limit in a strict cluster, and warns if it has none. Pure.
+
+A strict cluster is one with tighter security defaults.
+"""
 
 from __future__ import annotations
 

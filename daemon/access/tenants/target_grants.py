@@ -1,4 +1,4 @@
-"""Manages which tenants may use a backup target. Pure.
+"""Manages which tenants may use a backup target, which is a place for backups such as an S3 bucket. Pure.
 
 The grants are stored only in `BackupTarget.tenants`, so they are deleted with the target. `Tenant.backup_targets`
 carries them in requests and replies.
@@ -39,8 +39,8 @@ def explicitly_granted_targets(store: Store, tenant: str) -> list[str]:
 
 def grant_target(store: Store, target: BackupTarget, tenants: Iterable[str]) -> None:
     """Grants the target to these tenants, in place. Its current users keep their access."""
-    non_isolated = [NOT_ISOLATED] if feature_level_of(store) >= RECOVERY_LEVEL else _not_isolated(store)
-    target.tenants[:] = sorted({*(target.tenants or non_isolated), *tenants} - {NOBODY})
+    non_isolated_names = [NOT_ISOLATED] if feature_level_of(store) >= RECOVERY_LEVEL else _not_isolated(store)
+    target.tenants[:] = sorted({*(target.tenants or non_isolated_names), *tenants} - {NOBODY})
 
 
 def plan_grants(draft: Draft, tenant: Tenant, target_names: Iterable[str]) -> None:
@@ -53,14 +53,14 @@ def plan_grants(draft: Draft, tenant: Tenant, target_names: Iterable[str]) -> No
     wanted_ids = {find_target(store, target_name).meta.id for target_name in target_names}
     for before in unfiltered(store).table(BackupTarget):
         is_open = not before.tenants or NOT_ISOLATED in before.tenants
-        implied = is_open and not tenant.isolated
-        if (implied or name in before.tenants) == (before.meta.id in wanted_ids):
+        is_implied = is_open and not tenant.isolated
+        if (is_implied or name in before.tenants) == (before.meta.id in wanted_ids):
             continue
         after = draft.edit(before)
         if before.meta.id in wanted_ids:
             grant_target(store, after, [name])
         else:
-            users = {*before.tenants, *_not_isolated(store)} - {NOT_ISOLATED} if implied else {*before.tenants}
+            users = {*before.tenants, *_not_isolated(store)} - {NOT_ISOLATED} if is_implied else {*before.tenants}
             after.tenants[:] = sorted(users - {name}) or [NOBODY]
 
 
@@ -70,16 +70,18 @@ def stopped_backups(store: Store, tenant: str, target: str) -> Iterator[str]:
     if names := sorted(name_in_cluster(volume) for volume in volumes if tenant_of(volume) == tenant):
         if len(names) > NAMES_SHOWN_MAX:
             names[NAMES_SHOWN_MAX:] = [f"{len(names) - NAMES_SHOWN_MAX} more volumes"]
-        listed = names_text(names, "volumes", len(names))
+        volumes_text = names_text(names, "volumes", len(names))
         hint = grant_hint(tenant, "backup-target", target)
-        yield f"backups and restores of {listed} will fail without the target {target}; {hint}"
+        yield f"backups and restores of {volumes_text} will fail without the target {target}; {hint}"
 
 
 def sharing_warnings(target: BackupTarget, tenants: Iterable[Tenant]) -> Iterator[str]:
     """Warns about isolated tenants that share the target: restic has no keys for part of a repository."""
     users = {*target.tenants} - {NOBODY} if target.tenants else {NOT_ISOLATED}
-    sharing = {tenant.meta.name: tenant.quota for tenant in tenants if tenant.isolated and users - {tenant.meta.name}}
-    for name, quota in sorted(sharing.items()):
+    quota_by_sharing_tenant = {
+        tenant.meta.name: tenant.quota for tenant in tenants if tenant.isolated and users - {tenant.meta.name}
+    }
+    for name, quota in sorted(quota_by_sharing_tenant.items()):
         quota_warning = "without a quota of --backups it can fill it, and " * (not quota.HasField("backup_bytes"))
         yield (
             f"tenant {name} shares the target {target.meta.name}: {quota_warning}root on its hosts can "

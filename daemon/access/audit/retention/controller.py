@@ -29,7 +29,7 @@ class RetentionController:
         self._voter = voter
         self._index = index
         self._clock_offset_s = _clock_offset_s()
-        self._expires_from_s = -math.inf
+        self._expiry_resumes_s = -math.inf
 
     def loop(self) -> Loop:
         return Loop("audit retention", POLL_INTERVAL_S, self._trim, wakes=self._may_be_exceeded, settle_s=1.0)
@@ -48,18 +48,18 @@ class RetentionController:
         oldest_unix_ms = clock.unix_ms() - retention.age_ms_max if self._trusts_clock() else 0
         if not self._is_full() and all(entry.unix_ms >= oldest_unix_ms for entry in entries[:DELETE_BATCH_MAX]):
             return
-        excess = await trio.to_thread.run_sync(to_delete, entries[:], oldest_unix_ms, retention.bytes_max)
-        for first in range(0, len(excess), DELETE_BATCH_MAX):
+        excess_entries = await trio.to_thread.run_sync(to_delete, entries[:], oldest_unix_ms, retention.bytes_max)
+        for start in range(0, len(excess_entries), DELETE_BATCH_MAX):
             await self._voter.leading().writer.commit(
-                partial(_delete, entries=excess[first : first + DELETE_BATCH_MAX])
+                partial(_delete, entries=excess_entries[start : start + DELETE_BATCH_MAX])
             )
 
     def _trusts_clock(self) -> bool:
         previous_offset_s = self._clock_offset_s
         self._clock_offset_s = _clock_offset_s()
         if self._clock_offset_s - previous_offset_s >= CLOCK_JUMP_S_MIN:
-            self._expires_from_s = clock.monotonic_s() + EXPIRY_PAUSE_S
-        return clock.monotonic_s() >= self._expires_from_s
+            self._expiry_resumes_s = clock.monotonic_s() + EXPIRY_PAUSE_S
+        return clock.monotonic_s() >= self._expiry_resumes_s
 
 
 def _delete(draft: Draft, entries: Sequence[Entry]) -> None:

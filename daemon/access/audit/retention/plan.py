@@ -34,11 +34,11 @@ def to_delete(entries: Sequence[Entry], oldest_unix_ms: int, bytes_max: int) -> 
     All expired entries are deleted. If the log is still too large, the tenants and actors that use more than an equal
     share of it lose their oldest entries.
     """
-    expired = [entry for entry in entries if entry.unix_ms < oldest_unix_ms]
-    recent = [entry for entry in entries if entry.unix_ms >= oldest_unix_ms]
-    if _size(recent) <= bytes_max:
-        return expired
-    return [*expired, *_excess_entries(recent, int(bytes_max * FILL_AFTER_TRIM), _GROUPING_KEYS)]
+    expired_entries = [entry for entry in entries if entry.unix_ms < oldest_unix_ms]
+    recent_entries = [entry for entry in entries if entry.unix_ms >= oldest_unix_ms]
+    if _size(recent_entries) <= bytes_max:
+        return expired_entries
+    return [*expired_entries, *_excess_entries(recent_entries, int(bytes_max * FILL_AFTER_TRIM), _GROUPING_KEYS)]
 
 
 def _excess_entries(
@@ -54,9 +54,9 @@ def _excess_entries(
     for entry in entries:
         groups.setdefault(grouping_keys[0](entry), []).append(entry)
     for index, group in enumerate(sorted(groups.values(), key=_size)):
-        excess = list(_excess_entries(group, available_bytes // (len(groups) - index), grouping_keys[1:]))
-        available_bytes -= _size(group) - _size(excess)
-        yield from excess
+        group_excess = list(_excess_entries(group, available_bytes // (len(groups) - index), grouping_keys[1:]))
+        available_bytes -= _size(group) - _size(group_excess)
+        yield from group_excess
 
 
 def _size(entries: Sequence[Entry]) -> int:
