@@ -4,7 +4,8 @@ The *view* (`HostView`) is this host's copy of the cluster state that concerns i
 complete state, it also stops and removes *orphans*: containers and task networks that belong to no task of the cluster.
 
 A *withdrawal* is the removal of a task from the load balancers of all hosts. A *revision* here is a version number of
-the cluster state.
+the cluster state. The view is `complete` once a leader has sent all of it; until then it is the copy saved on disk. A
+runner is `gone` once its task's container has been removed.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ SAVE_RETRY_S = 10.0
 POLL_INTERVAL_S = 30.0  # containers are listed at least this often, regardless of events
 RETRY_S = 1.0
 EXIT_POLL_S_MAX = 5.0
-GONE_REMEMBERED_MAX = 1_000  # ids of removed tasks; more than can end while one container listing is in flight
+GONE_REMEMBERED_MAX = 1_000  # ids of removed tasks to remember; more than can end while containers are being listed
 ORPHAN_WAIT_S_MAX = 2.0
 OLDER_REFUSED_S = 20.0  # how long state older than the view is refused; a leader without a quorum steps down far sooner
 ALL_KINDS = frozenset({"image", "volume", "floating", "log", "frontend"})
@@ -113,12 +114,12 @@ class Agent:
         self._loads = loads
         self._containers: dict[str, ObservedContainer] = {}
         self._containers_known = False
-        self._removed_task_ids: deque[str] = deque(maxlen=GONE_REMEMBERED_MAX)  # ids of removed tasks; never reused
+        self._removed_task_ids: deque[str] = deque(maxlen=GONE_REMEMBERED_MAX)  # task ids are never reused
         self._trusts_saved_view = False
         self._state_received_s = trio.current_time()  # when a leader last sent state
         self._withdrawals = Withdrawals()
         self._withdrawals_changed = Signal()
-        self._unsaved = trio.Event()
+        self._needs_save = trio.Event()
         self._nursery: trio.Nursery | None = None
         self._leaving = False
         self._shutting_down = False
@@ -148,7 +149,7 @@ class Agent:
             if not instruction.state.unconfirmed:
                 self._reports.confirm(instruction.state.revision)
             self._view_changed(ALL_KINDS | kinds if instruction.state.complete else kinds)
-            self._unsaved.set()
+            self._needs_save.set()
         if (withdrawals := Withdrawals.from_instruction(instruction)) != self._withdrawals:
             self._withdrawals = withdrawals
             self._notify_withdrawals()
@@ -198,11 +199,11 @@ class Agent:
         """Returns the ids of the tasks that may get traffic, or None until the containers have been listed."""
         if not self._containers_known:
             return None
-        ready = (task for task in self.view.tasks if is_ready_for_clients(task.status, task.spec))
-        unclaimed = (task for task in ready if task.meta.id not in self._runners)
-        containers = filter(None, (self._containers.get(task.meta.id) for task in unclaimed))
-        running = [container.id for container in containers if container.state == "running"]
-        return running + [task_id for task_id, runner in self._runners.items() if runner.serves]
+        ready_tasks = (task for task in self.view.tasks if is_ready_for_clients(task.status, task.spec))
+        tasks_without_runner = (task for task in ready_tasks if task.meta.id not in self._runners)
+        containers = filter(None, (self._containers.get(task.meta.id) for task in tasks_without_runner))
+        running_ids = [container.id for container in containers if container.state == "running"]
+        return running_ids + [task_id for task_id, runner in self._runners.items() if runner.serves]
 
     def endpoints_corrected(self) -> None:
         """Propagates the endpoint monitor's changes to the readiness of endpoints."""
@@ -213,8 +214,10 @@ class Agent:
     # ---- operator requests ---------------------------------------------------------------------------
 
     async def stop_task(self, task_id: str, grace_ms: int) -> objects.TaskStatus:
-        """Drains a task, stops it as if it had exited by itself, and returns its final status. A `grace_ms` of 0
-        uses the service's grace period. Raises Refused if it does not run here."""
+        """Drains a task, stops it as if it had exited by itself, and returns its final status.
+
+        A `grace_ms` of 0 uses the service's grace period. Raises Refused if the task does not run here.
+        """
         runner = self._runners.get(task_id)
         if runner is None or not runner.end_for_operator(grace_ms):
             raise Refused("the task is no longer running on its host", Kind.NOT_POSSIBLE)
@@ -248,16 +251,16 @@ class Agent:
         return not self.settled() or (task_id in self._runners and not self._runners[task_id].gone)
 
     def may_still_write(self, volume: objects.Volume) -> bool:
-        """Returns whether a task that the cluster gave up, and so does not wait for, may still use the volume here.
+        """Returns whether a task that the cluster considers lost, and does not wait for, may still use the volume here.
 
         This happens after the cluster was restored from a backup, or after this host joined with a new key. A task that
         the cluster does not know is assumed to use the volume.
         """
         for task_id, runner in self._runners.items():
             task = runner.task
-            lost = task.status.state == objects.TASK_STATE_LOST and task.desired != objects.DESIRED_STATE_RUNNING
-            given_up = runner.status.state not in ENDED and (lost or self.view.item(f"task/{task_id}") is None)
-            if given_up and (not task.service_id or uses(task, volume)):
+            is_lost = task.status.state == objects.TASK_STATE_LOST and task.desired != objects.DESIRED_STATE_RUNNING
+            is_abandoned = runner.status.state not in ENDED and (is_lost or self.view.item(f"task/{task_id}") is None)
+            if is_abandoned and (not task.service_id or uses(task, volume)):
                 return True
         return False
 
@@ -279,9 +282,9 @@ class Agent:
         """Runs until cancelled. `host` manages the containers; `followers` are called whenever the view changes."""
         self._host = host
         self._view_listeners = followers
-        saved = await trio.to_thread.run_sync(self._saved_view.load)
+        saved_state = await trio.to_thread.run_sync(self._saved_view.load)
         if not self.view.complete:
-            self.view.restore(*saved)
+            self.view.restore(*saved_state)
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self._network.run)
@@ -355,7 +358,8 @@ class Agent:
             if task_id in self._runners:
                 self._runners[task_id].update(task)
             elif self.view.complete or task_id in self._containers or task.status.state >= objects.TASK_STATE_RUNNING:
-                # a task from the saved view never gets its first start: it may have ended since, and lost its volume
+                # A task that is known only from the saved view is never started for the first time, because it may
+                # have ended since, and its volume may have moved.
                 self._start_runner(task)
         for task_id, runner in list(self._runners.items()):
             if task_id not in assigned_tasks:
@@ -388,7 +392,7 @@ class Agent:
             container = dataclasses.replace(container, state="created")
         runner.observe(container)
         self._runners[task.meta.id] = runner
-        # clear the saved status at once, or a task that depends on this one would rely on it
+        # Clear the saved status at once, or a task that depends on this one would consider it running.
         if not (self.view.complete or runner.runs):
             runner.status.ready = False
             runner.status.pid = 0
@@ -396,7 +400,7 @@ class Agent:
         self._nursery.start_soon(self._run_task, runner)
 
     async def _run_task(self, runner: TaskRunner) -> None:
-        # No other host knows an orphan, but this one may still send traffic to it.
+        # No other host routes to an orphan, but this host may until it has applied its network state.
         if runner.runs and not runner.task.service_id:
             with trio.move_on_after(ORPHAN_WAIT_S_MAX):
                 await self._network.wait_applied()
@@ -415,8 +419,9 @@ class Agent:
         self._reports.task(runner.task.meta.id, runner.status, runner.gone, self._now_unix_ms())
         self.view.note_status(runner.task.meta.id, runner.status)
         if stays_on_disconnect(runner.task.spec) or may_be_pinned(runner.task.spec):
-            # the host may restart this task after a reboot, and must then know whether it had started or ended
-            self._unsaved.set()
+            # The host may restart this task without a leader after a reboot, and must then know whether it had
+            # started or ended.
+            self._needs_save.set()
 
     async def _follow_events(self) -> None:
         async for event in self._runtime.subscribe():
@@ -433,14 +438,14 @@ class Agent:
 
     async def _list(self) -> None:
         try:
-            listed = await self._runtime.list()
+            listed_containers = await self._runtime.list()
         except RuntimeFailure as error:
             logger.warning("containers cannot be listed: %s", error)
             return
         # A container that was removed while the listing was in flight is not an orphan.
         containers = {
             container.id: container
-            for container in listed
+            for container in listed_containers
             if log_ids.task_of(container.id) not in self._removed_task_ids and LABEL_DEBUG not in container.labels
         }
         self._containers = containers
@@ -451,7 +456,7 @@ class Agent:
 
     async def _handle_exit(self, container_id: str) -> None:
         runner = self._runners.get(container_id)
-        # if unstarted, a half-created container was removed for a retry
+        # For a task that has not started yet, the event only means that a half-created container was removed.
         if runner is None or self._task_state.unstarted(container_id):
             return
         try:
@@ -464,15 +469,15 @@ class Agent:
 
     async def _save(self) -> None:
         while True:
-            await self._unsaved.wait()
-            self._unsaved = trio.Event()
+            await self._needs_save.wait()
+            self._needs_save = trio.Event()
             try:
                 await self._saved_view.save(self.view)
                 self._task_state.keep_ends(self._runners.keys() | {task.meta.id for task in self.view.tasks})
             except OSError as error:
                 logger.warning("the state of this host cannot be saved: %s", error)
                 await trio.sleep(SAVE_RETRY_S)
-                self._unsaved.set()
+                self._needs_save.set()
             await trio.sleep(SAVE_INTERVAL_S)
 
 

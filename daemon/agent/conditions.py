@@ -1,4 +1,7 @@
-"""Checks this host for shortages and failures, and reports them as conditions (daemon/node/host/conditions.py)."""
+"""Checks this host for resource shortages and failures, and reports them to the leader as node conditions.
+
+daemon/node/host/conditions.py derives the conditions from the readings that are taken here.
+"""
 
 from __future__ import annotations
 
@@ -40,12 +43,12 @@ class ConditionAgent:
         self._system = system
         self._containerd_error = containerd_error
         self._reports = reports
-        self._answered_s: float | None = None  # when containerd last answered without an error
-        self._written_s = float("-inf")
-        self._errors: dict[Path, str] = {}
+        self._containerd_answered_s: float | None = None  # when containerd last answered without an error
+        self._test_write_s = float("-inf")
+        self._write_errors: dict[Path, str] = {}
         self._check_done = threading.Event()
         self._check_done.set()
-        self._reported: list[NodeCondition] = []
+        self._reported_conditions: list[NodeCondition] = []
         self._is_healthy = False
 
     async def run(self) -> None:
@@ -60,10 +63,10 @@ class ConditionAgent:
             return
         now_s = trio.current_time()
         error = self._containerd_error()
-        # a healthy host is polled rarely, so the failure may be recent
-        if self._answered_s is None or self._is_healthy or not error:
-            self._answered_s = now_s
-        test_write = now_s - self._written_s >= TEST_WRITE_INTERVAL_S
+        # A healthy host is polled rarely, so count a new containerd failure from now rather than from the last poll.
+        if self._containerd_answered_s is None or self._is_healthy or not error:
+            self._containerd_answered_s = now_s
+        test_write = now_s - self._test_write_s >= TEST_WRITE_INTERVAL_S
         file_systems: list[FileSystem] | None = None
         with trio.move_on_after(POLL_INTERVAL_S_MAX):
             self._check_done.clear()
@@ -71,18 +74,18 @@ class ConditionAgent:
         if file_systems is None:
             file_systems = [FileSystem("a folder of fairwayd", error="it does not answer")]
         elif test_write:
-            self._written_s = now_s
+            self._test_write_s = now_s
         readings = replace(
             self._system.pressure(),
             file_systems=file_systems,
             containerd_error=error,
-            containerd_silent_s=now_s - self._answered_s,
+            containerd_silent_s=now_s - self._containerd_answered_s,
         )
-        conditions = conditions_of(readings, {condition.kind for condition in self._reported})
+        conditions = conditions_of(readings, {condition.kind for condition in self._reported_conditions})
         for condition in conditions:
-            if condition not in self._reported:
+            if condition not in self._reported_conditions:
                 logger.warning("%s: %s", condition.kind, condition.message)
-        self._reported = conditions
+        self._reported_conditions = conditions
         self._is_healthy = is_clean(readings)
         self._reports.conditions(SOURCE, conditions)
 
@@ -100,10 +103,10 @@ class ConditionAgent:
             return FileSystem(label, error=error.strerror or str(error))
         read_only = bool(status.f_flag & os.ST_RDONLY)
         if test_write and not read_only:
-            self._errors[folder] = self._system.write_error(folder)
-        free = status.f_bavail / status.f_blocks if status.f_blocks else 1.0
-        inodes = status.f_favail / status.f_files if status.f_files else 1.0
-        return FileSystem(label, free, inodes, read_only, self._errors.get(folder, ""))
+            self._write_errors[folder] = self._system.write_error(folder)
+        free_fraction = status.f_bavail / status.f_blocks if status.f_blocks else 1.0
+        free_inode_fraction = status.f_favail / status.f_files if status.f_files else 1.0
+        return FileSystem(label, free_fraction, free_inode_fraction, read_only, self._write_errors.get(folder, ""))
 
 
 class ClockWatch:
@@ -111,14 +114,16 @@ class ClockWatch:
 
     def __init__(self, reports: Reports) -> None:
         self._reports = reports
-        self._reported: list[NodeCondition] = []
+        self._reported_conditions: list[NodeCondition] = []
 
     def answered(self, took_s: float, leader_unix_ms: int, now_unix_ms: int) -> None:
-        """Records a time that the leader's clock showed within the last `took_s` seconds; 0 means that the leader sent
-        none."""
+        """Reports clock skew, given the leader's timestamp in a reply whose round trip took `took_s`.
+
+        A `leader_unix_ms` of 0 means that the reply had no timestamp.
+        """
         if leader_unix_ms:
             half_round_trip_ms = took_s * 500
-            self._reported = clock_condition(
-                now_unix_ms - half_round_trip_ms - leader_unix_ms, half_round_trip_ms, bool(self._reported)
+            self._reported_conditions = clock_condition(
+                now_unix_ms - half_round_trip_ms - leader_unix_ms, half_round_trip_ms, bool(self._reported_conditions)
             )
-            self._reports.conditions(CLOCK_SOURCE, self._reported)
+            self._reports.conditions(CLOCK_SOURCE, self._reported_conditions)

@@ -1,4 +1,4 @@
-"""Reports this host's description to the leader.
+"""Reports this host's description to the leader: its resources, addresses, listening ports and missing features.
 
 A report is sent at once when containerd exits, hangs or recovers, and soon after a host program starts listening on a
 port or the host's addresses change.
@@ -37,8 +37,8 @@ class DescriptionAgent:
         with trio.move_on_after(FIRST_ANSWER_S_MAX):
             await self._runtime.wait_healthy()
         while True:
-            missing = await self._poll()
-            with trio.move_on_at(ticker.next_tick(LACKING_INTERVAL_S if missing else INTERVAL_S)):
+            missing_features = await self._poll()
+            with trio.move_on_at(ticker.next_tick(LACKING_INTERVAL_S if missing_features else INTERVAL_S)):
                 await self._wait_changed()
 
     async def _wait_changed(self) -> None:
@@ -66,25 +66,26 @@ class DescriptionAgent:
         """Reports the description and returns the missing features, which block new tasks but not running ones."""
         runtime = self._runtime
         error = self._runtime.error
-        missing = await self._system.missing_features(runtime.version)
+        missing_features = await self._system.missing_features(runtime.version)
         if error:
-            missing.append(f"a containerd that answers ({error})")
-        description = await trio.to_thread.run_sync(self._describe, missing)
+            missing_features.append(f"a containerd that answers ({error})")
+        description = await trio.to_thread.run_sync(self._describe, missing_features)
         self._addresses = list(description.addresses)
         self._reports.description(description)
-        return missing
+        return missing_features
 
-    def _describe(self, missing: list[str]) -> objects.NodeDescription:
+    def _describe(self, missing_features: list[str]) -> objects.NodeDescription:
         missing_for_containers = self._system.containers_lack()
-        desired = self._network.desired
+        desired_network = self._network.desired
         self._known_listeners = self._network.listeners
-        open_ports = (
-            self._known_listeners or self._listeners.scan()
-        )  # a script may deploy before the network's first poll
-        listeners = self._listeners.describe(open_ports, [desired.local.tunnel_address] if desired is not None else ())
+        # Scan directly if the network has not polled the listeners yet, since a script may deploy that early.
+        open_ports = self._known_listeners or self._listeners.scan()
+        listeners = self._listeners.describe(
+            open_ports, [desired_network.local.tunnel_address] if desired_network is not None else ()
+        )
         description = self._system.describe()
         description.containerd_version = self._runtime.version
-        description.missing_features.extend(missing)
+        description.missing_features.extend(missing_features)
         description.lacks.extend(missing_for_containers)
         description.listeners.extend(listeners)
         return description

@@ -15,7 +15,7 @@ from runtime.cdi.folders import CdiFolders, missing_device_file
 
 logger = logging.getLogger(__name__)
 
-POLL_INTERVAL_S = 2.0  # a poll is a few stat(2) calls; devices come and go with drivers and hot-plugging
+POLL_INTERVAL_S = 2.0  # a poll is a few stat(2) calls; drivers and hot-plugging add and remove devices
 CONDITION = "device specification"
 PROBLEM_CHARACTERS_MAX = 240
 
@@ -25,7 +25,7 @@ class DeviceAgent:
 
     def __init__(self, folders: CdiFolders, shared: Sequence[str], reports: Reports) -> None:
         self._folders = folders
-        self._shared = frozenset(shared)
+        self._shareable_devices = frozenset(shared)
         self._reports = reports
         self._logged_problems: list[str] = []
         self._has_specs = False  # whether the host has any device specification, valid or not
@@ -43,7 +43,7 @@ class DeviceAgent:
         """
         try:
             devices, problems = await trio.to_thread.run_sync(self._poll)
-        except Exception:  # whatever is in a file must not end the daemon
+        except Exception:  # a malformed specification must not crash the daemon
             logger.exception("the host's devices cannot be looked at")
             return
         self._has_specs = bool(devices or problems)
@@ -59,12 +59,14 @@ class DeviceAgent:
         problems = list(registry.problems)
         present_devices = []
         for device in registry.devices.values():
-            missing = missing_device_file(device)
-            if missing is None:
+            missing_file = missing_device_file(device)
+            if missing_file is None:
                 present_devices.append(device)
             else:
-                problems.append(f"{device.full_name} is not there: the host has no device file {missing.host_path}")
-        devices, device_problems = host_devices(present_devices, self._shared)
+                problems.append(
+                    f"{device.full_name} is not there: the host has no device file {missing_file.host_path}"
+                )
+        devices, device_problems = host_devices(present_devices, self._shareable_devices)
         return devices, problems + device_problems
 
 
@@ -72,5 +74,5 @@ def conditions(problems: Sequence[str]) -> list[objects.NodeCondition]:
     """Returns at most one condition, since a host has one per kind: the first problem and a count of the rest."""
     if not problems:
         return []
-    more = f" (and {len(problems) - 1} more: see the log of fairwayd)" if len(problems) > 1 else ""
-    return [objects.NodeCondition(kind=CONDITION, message=problems[0][:PROBLEM_CHARACTERS_MAX] + more)]
+    more_text = f" (and {len(problems) - 1} more: see the log of fairwayd)" if len(problems) > 1 else ""
+    return [objects.NodeCondition(kind=CONDITION, message=problems[0][:PROBLEM_CHARACTERS_MAX] + more_text)]

@@ -3,8 +3,8 @@
 A task is *pinned* if no leader can give its slot or its volumes to another host (see pinned.py). The *view* is this
 host's copy of the cluster state, which it saves to disk.
 
-A task waits for its restart with its old container in place. A volume moves only after the containers of its tasks are
-removed, so that container proves to the next boot that the saved view is still right about the task.
+While a task waits for its restart, its old container is not removed. A volume moves only after the containers of its
+tasks are removed. So if the container still exists at the next boot, the saved view is still right about the task.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Boot:
     def __init__(
         self, view: HostView, contact: Contact, has_files: Callable[[str], bool], now_unix_ms: Callable[[], int]
     ) -> None:
-        # whether the endpoint's host has said that it is ready
+        # Returns whether the endpoint's own host has reported it as ready.
         self.is_confirmed: Callable[[Endpoint], bool] = lambda _: False
         self.shuts_down = False
         self._view = view
@@ -59,15 +59,16 @@ class Boot:
         """
         if (restart := restart_after(task, end, attempt, self._now_unix_ms())) is None:
             return None
-        due_s = trio.current_time() + (restart.not_before_unix_ms - self._now_unix_ms()) / 1000
+        restart_at_s = trio.current_time() + (restart.not_before_unix_ms - self._now_unix_ms()) / 1000
         dependencies = [
             (dependency, self._endpoints_of(frontend.service_id))
             for dependency, frontend in pinned.dependencies(task, self._view)
-            if not frontend.idle
+            if not frontend.idle  # a service is idle if its ended tasks are not replaced
         ]
         last_message = ""
         while is_wanted() and not self._contact.is_copy():
-            if trio.current_time() >= due_s and self._contact.alone and not self.shuts_down:
+            # `is_copy` means that this machine is a clone of another host, and `alone` that no leader responds.
+            if trio.current_time() >= restart_at_s and self._contact.alone and not self.shuts_down:
                 if not (reason := self._wait_reason(task, dependencies)):
                     return replace(restart, not_before_unix_ms=0, message="it starts without a leader")
                 if reason != last_message:
@@ -90,8 +91,10 @@ class Boot:
         return NO_FILES if task.spec.container.files and not self._has_files(task.meta.id) else ""
 
     def _is_met(self, dependency: Dependency, endpoints: list[Endpoint], local_tasks: list[Task]) -> bool:
-        """Returns whether the dependency is up on any host, or has no tasks at all, so that this task ran without it
-        before."""
+        """Returns whether the dependency is up on any host.
+
+        A dependency that has no tasks at all counts as met, since this task ran without it before.
+        """
         local_replicas = [
             task
             for task in local_tasks

@@ -13,8 +13,8 @@ from daemon.node.rpc.heartbeats import SILENCE_HEARTBEATS_MAX, lengthened_heartb
 class Contact:
     """Tracks the leader's last acknowledgement.
 
-    `majority_silent_s` returns for how long this host, if it is the leader, has not heard from a majority. `is_copy`
-    returns whether a leader has refused this machine as a clone of another host.
+    `majority_silent_s` returns for how long this host, if it is the leader, has had no response from a majority of
+    voters. `is_copy` returns whether a leader has refused this machine as a clone of another host.
     """
 
     def __init__(
@@ -29,7 +29,7 @@ class Contact:
 
     def acknowledged(self, sent_s: float) -> None:
         """Records that the leader received the report sent at `sent_s` (trio's clock)."""
-        # A leader that is cut off itself still acknowledges its own reports.
+        # A leader that is partitioned from the majority still acknowledges its own reports.
         self._last_ack_s = max(self._last_ack_s, min(sent_s, trio.current_time() - self._majority_silent_s()))
         self._waiters.unpark_all()
 
@@ -47,7 +47,7 @@ class Contact:
 
     @property
     def alone(self) -> bool:
-        """Returns whether the leader has been silent for so long that the host acts without it."""
+        """Returns whether the leader has been unresponsive for so long that the host acts without it."""
         return self.left_s <= 0
 
     async def leader_answers(self) -> bool:

@@ -1,14 +1,15 @@
 """Keeps load balancing and DNS correct while no leader reports which endpoints are ready.
 
-An *endpoint* is a task's address in a load balancer. This host checks that the hosts with endpoints are reachable,
-which their kernels answer even if their daemons are down. It also asks the daemons of its own zone which of their tasks
-are ready. This can only remove endpoints, or restore those that were ready or belong to kept tasks. After a boot it
-asks the daemons of all zones, and also restores the endpoints that were taken out of balancing when their hosts shut
-down.
+An *endpoint* is a task's address in a load balancer. A *kept* task is one that stays assigned to its host while that
+host is disconnected. The *view* is this host's copy of the cluster state.
 
-A *kept* task is one that stays on its host while that host is disconnected. The hosts of a site reconnect one by one,
-and the leader marks the kept tasks of those that have not reconnected yet as *away*: not ready, but only for lack of a
-report. For these endpoints, probing continues for a while.
+This host probes the hosts that have endpoints, whose kernels respond even if their daemons are down. It also asks the
+daemons of its own zone which of their tasks are ready. The results can only remove endpoints, or restore those that
+were ready or belong to kept tasks. After a boot it asks the daemons of all zones, and also restores the endpoints that
+were *suspended*: taken out of load balancing when their hosts shut down.
+
+After a partition, hosts reconnect one by one. The leader marks the kept tasks of those that have not reconnected yet as
+*away*: not ready, but only for lack of a report. For these endpoints, probing continues for a while.
 """
 
 from __future__ import annotations
@@ -66,19 +67,19 @@ class EndpointMonitor:
         self._sockets = sockets
         self._ready_here = ready_here
         self._changed = changed
-        # ready task ids by node id; for other hosts, the leader's state applies
-        self._ready: dict[str, frozenset[str]] = {}
-        self._misses: Counter[str] = Counter()
+        # The ids of ready tasks by node id. For a host without an entry, the leader's last state applies.
+        self._ready_by_node: dict[str, frozenset[str]] = {}
+        self._failed_probes: Counter[str] = Counter()
         self._last_probe_s: dict[str, float] = {}
         self._disconnected_s = -math.inf  # when the host was last without a leader
-        self._booted = False
-        self._restorable: set[str] = set()  # ids of the services whose endpoints may be restored after a boot
+        self._is_after_boot = False
+        self._restorable_services: set[str] = set()  # ids of the services whose endpoints may be restored after a boot
 
     async def list_ready_tasks(self, request: ListReadyTasksRequest, caller: Caller) -> ListReadyTasksReply:
         require_node(caller)
-        if (ready := self._ready_here()) is None:
+        if (ready_ids := self._ready_here()) is None:
             raise Refused("this host has not looked at its containers yet", Kind.UNAVAILABLE)
-        return ListReadyTasksReply(task_ids=sorted(ready))
+        return ListReadyTasksReply(task_ids=sorted(ready_ids))
 
     async def run(self) -> None:
         """Monitors until cancelled."""
@@ -91,7 +92,7 @@ class EndpointMonitor:
             try:
                 await self._probe_while_leaderless()
             finally:
-                for cache in (self._ready, self._misses, self._last_probe_s):
+                for cache in (self._ready_by_node, self._failed_probes, self._last_probe_s):
                     cache.clear()
                 if self._view.correct_endpoints(None):
                     self._changed()
@@ -102,14 +103,13 @@ class EndpointMonitor:
         return len(zones) > 1 or any(item.endpoint.kept for _, item in self._view.items_of("endpoint"))
 
     def _has_booted(self) -> bool:
-        """Returns whether this daemon has never heard from a leader, and tasks of its saved view have lost their
-        process."""
+        """Returns whether the host seems to have rebooted: no leader has sent state, and tasks lost their process."""
         statuses = () if self._view.complete else [task.status for task in self._view.tasks if wanted(task)]
         return any(status.host_restarts or (status.started_unix_ms and not status.pid) for status in statuses)
 
     def is_confirmed(self, endpoint: Endpoint) -> bool:
-        """Returns whether the endpoint's host has itself said that it is ready."""
-        return endpoint.task_id in self._ready.get(endpoint.node_id, ())
+        """Returns whether the endpoint's host has itself reported it as ready."""
+        return endpoint.task_id in self._ready_by_node.get(endpoint.node_id, ())
 
     async def _probe_while_leaderless(self) -> None:
         while True:
@@ -123,9 +123,9 @@ class EndpointMonitor:
                 self._disconnected_s = began_s
             elif not node_ids or began_s > self._disconnected_s + RETURN_S_MAX:
                 return
-            if self._booted != self._has_booted():
-                self._booted = not self._booted
-                self._restorable = _single_version_services(self._view) if self._booted else set()
+            if self._is_after_boot != self._has_booted():
+                self._is_after_boot = not self._is_after_boot
+                self._restorable_services = _single_version_services(self._view) if self._is_after_boot else set()
             self._correct()
             nodes = list(filter(None, map(self._view.node, sorted(node_ids - {self._node_id}))))
             nodes.sort(key=lambda node: (self._last_probe_s.get(node.meta.id, -math.inf), not self._is_same_zone(node)))
@@ -142,16 +142,16 @@ class EndpointMonitor:
 
     def _correct(self) -> None:
         if (local_ready := self._ready_here()) is not None:
-            self._ready[self._node_id] = frozenset(local_ready)
+            self._ready_by_node[self._node_id] = frozenset(local_ready)
         if self._view.correct_endpoints(self._is_ready):
             self._changed()
 
     def _is_ready(self, endpoint: Endpoint) -> bool:
-        ready = self._ready.get(endpoint.node_id)
-        if ready is None or not (endpoint.away or self._contact.alone):
+        ready_ids = self._ready_by_node.get(endpoint.node_id)
+        if ready_ids is None or not (endpoint.away or self._contact.alone):
             return endpoint.ready
-        may_serve = endpoint.ready or endpoint.kept or endpoint.service_id in self._restorable
-        return may_serve and endpoint.task_id in ready
+        may_serve = endpoint.ready or endpoint.kept or endpoint.service_id in self._restorable_services
+        return may_serve and endpoint.task_id in ready_ids
 
     def _is_same_zone(self, node: Node) -> bool:
         local_node = self._view.node(self._node_id) or Node()
@@ -161,13 +161,13 @@ class EndpointMonitor:
         """Probes one host. If only its daemon is down, its containers still run and keep their last known state."""
         node_id = node.meta.id
         if not await self._sockets.answers(self._peers.address_of(node_id, node.address), node.api_port, ANSWER_S_MAX):
-            self._misses[node_id] += 1
-            if self._misses[node_id] >= MISSES_MAX:
-                self._ready[node_id] = frozenset()
+            self._failed_probes[node_id] += 1
+            if self._failed_probes[node_id] >= MISSES_MAX:
+                self._ready_by_node[node_id] = frozenset()
             return
-        del self._misses[node_id]
-        if not (self._is_same_zone(node) or self._booted):
-            self._ready.pop(node_id, None)
+        del self._failed_probes[node_id]
+        if not (self._is_same_zone(node) or self._is_after_boot):
+            self._ready_by_node.pop(node_id, None)
             return
         target = node_id, node.address, node.api_port
         channel = (
@@ -180,10 +180,10 @@ class EndpointMonitor:
                 reply: ListReadyTasksReply = await call(
                     stub.ListReadyTasks(ListReadyTasksRequest(), timeout=ANSWER_S_MAX)  # type: ignore[arg-type]
                 )
-            self._ready[node_id] = frozenset(reply.task_ids)
+            self._ready_by_node[node_id] = frozenset(reply.task_ids)
         except grpc.aio.AioRpcError as error:
             if error.code() is grpc.StatusCode.UNIMPLEMENTED:  # an older build
-                self._ready.pop(node_id, None)
+                self._ready_by_node.pop(node_id, None)
 
 
 def _single_version_services(view: HostView) -> set[str]:

@@ -1,7 +1,8 @@
 """Decides which tasks a host may start from its saved cluster state, and which services they wait for. Pure.
 
-A task is pinned if no leader can give its slot or its volumes to another host while this one is silent. To start it
-again is then as safe as to let it run through a partition.
+A task is pinned if no leader can give its slot or its volumes to another host while this one is unreachable. Restarting
+it is then as safe as letting it run through a partition. The view is this host's copy of the cluster state. A volume's
+`claim` is a host's right to write to it.
 """
 
 from __future__ import annotations
@@ -59,6 +60,7 @@ def _can_move_to_other_host(volume: Volume) -> bool:
     """Returns whether a leader would fail the volume over, or create it again on another host."""
     if driver_of(volume.storage) not in (LOCAL, IMAGE, BLOCK) or fails_over(volume.storage):
         return True
+    # `unchanged` means that the volume holds only its initial files, so it can be created again anywhere.
     return bool(volume.claim.lease_ms) or volume.unchanged or not has_held_data(volume)
 
 
@@ -66,6 +68,7 @@ def _is_busy(volume: Volume) -> bool:
     if volume.HasField("claim") and (volume.claim.state != Claim.STATE_ACTIVE or volume.claim.revoked):
         return True
     is_being_restored = is_staging(volume) or bool(volume.backup_status.loading or waits_for_restore(volume))
+    # `search` is set while the volume's data may be missing, and `discard` once their deletion has begun.
     return is_being_restored or is_changing(volume) or volume.HasField("search") or volume.removing or volume.discard
 
 
@@ -75,11 +78,13 @@ def dependencies(task: Task, view: HostView) -> list[tuple[Dependency, Frontend]
     A dependency that runs to completion, such as a migration, does not run again. Its own dependencies replace it.
     """
     frontends = {frontend.service: frontend for frontend in view.frontends_of(task.meta.tenant, task.app)}
-    required = []
+    required_dependencies = []
     for dependency in task.spec.depends_on:
         if dependency.condition != dependency.CONDITION_COMPLETED:
-            required.append(dependency)
+            required_dependencies.append(dependency)
         elif dependency.service in frontends:
             names = frontends[dependency.service].depends_on
-            required += (Dependency(service=name, condition=dependency.CONDITION_HEALTHY) for name in names)
-    return [(dependency, frontends.get(dependency.service, Frontend())) for dependency in required]
+            required_dependencies += (
+                Dependency(service=name, condition=dependency.CONDITION_HEALTHY) for name in names
+            )
+    return [(dependency, frontends.get(dependency.service, Frontend())) for dependency in required_dependencies]

@@ -19,7 +19,7 @@ from daemon.state.tasks import Restart, alive, next_restart
 from proto import objects_pb2 as objects
 from spec.zones import stays_on_disconnect
 
-# limit on the wait for dependencies; with a leader, a restarting task would not wait for them at all
+# The wait for dependencies is limited, because with a leader a restarting task would not wait for them at all.
 TURN_WAIT_S_MAX = 120.0
 POLL_INTERVAL_S = 0.25
 
@@ -69,8 +69,10 @@ class Restarts:
         self._now_unix_ms = now_unix_ms
 
     async def after(self, task: objects.Task, end: objects.TaskStatus, attempt: int) -> Restart | None:
-        """Returns the restart to perform, or None if a leader can replace the task or its restart policy allows no
-        restart. A clone of a host restarts nothing, since the original runs the task."""
+        """Returns the restart to perform, or None if a leader can replace the task or its restart policy allows none.
+
+        A clone of a host (`is_copy`) restarts nothing, since the original runs the task.
+        """
         if await self._contact.leader_answers() or self._contact.is_copy():
             return None
         return restart_after(task, end, attempt, self._now_unix_ms())

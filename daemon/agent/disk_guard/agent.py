@@ -2,7 +2,8 @@
 
 The loop sleeps until the tasks change or a file system's usage changes by a threshold, the *step*. Only then are the
 *locations* measured: the folders that tasks write to, and the deleted files that they hold open. The *ballast* is disk
-space that the daemon reserves, and releases when the disk is full.
+space that the daemon reserves, and releases when the disk is full. A `Verdict` names a task that must stop. The *view*
+is this host's copy of the cluster state.
 """
 
 from __future__ import annotations
@@ -61,26 +62,26 @@ class DiskGuard:
         self._node_id = node_id
         self._runners = runners
         self._reports = reports
-        self._calls = DiskCalls()
+        self._calls = DiskCalls()  # its `ask` runs a blocking call in a thread, and returns None if it fails or hangs
         self._file_systems: dict[int, FileSystem] = {}  # by device
         self._devices: dict[Path, int] = {}  # by root
         self._located_s = -math.inf
         self._has_unlocated_roots = False
         self._locations: dict[Location, LocationInfo] = {}
         self._versions: list[int] = []
-        self._changed = trio.Event()
+        self._wake = trio.Event()
         self._quota_enforcer = quota.QuotaEnforcer()
-        self._reported: dict[str, int] = {}
+        self._reported_bytes: dict[str, int] = {}
 
     def changed(self) -> None:
         """Wakes the guard if the relevant parts of the view have changed. Call it after each change of the view."""
         if self._versions != self._view_versions():
-            self._changed.set()
+            self._wake.set()
 
     def status_changes(self, task: Task, status: TaskStatus) -> None:
         """Wakes the loop when a task's state or process changes. It is one of `HostView.status_watchers`."""
         if (task.status.state, task.status.pid) != (status.state, status.pid):
-            self._changed.set()
+            self._wake.set()
 
     async def run(self) -> None:
         """Watches until cancelled."""
@@ -96,7 +97,7 @@ class DiskGuard:
 
     async def _round(self) -> dict[FileSystem, DiskUsage]:
         """Measures the file systems and applies the quotas. Returns the usage of each file system that answered."""
-        self._changed = trio.Event()
+        self._wake = trio.Event()
         runners = self._runners()
         if runners is not None and (self._versions != self._view_versions() or not self._location_finder.is_complete):
             self._versions = self._view_versions()
@@ -132,8 +133,8 @@ class DiskGuard:
             device, folder = mount
             self._devices[root] = device
             if device not in self._file_systems:
-                existing = old_systems.pop(device, None) if old_devices.get(root) == device else None
-                self._file_systems[device] = existing or FileSystem(self._meter, folder, keeps_ballast)
+                existing_system = old_systems.pop(device, None) if old_devices.get(root) == device else None
+                self._file_systems[device] = existing_system or FileSystem(self._meter, folder, keeps_ballast)
         self._has_unlocated_roots = roots.keys() != self._devices.keys()
         for file_system in old_systems.values():
             file_system.close()
@@ -161,12 +162,12 @@ class DiskGuard:
             snapshot = file_system.measure(locations, full_scan, now_s)
             return snapshot.usage, snapshot
 
-        if (answer := await self._calls.ask(file_system, measure)) is None:
+        if (result := await self._calls.ask(file_system, measure)) is None:
             return
-        usages[file_system], snapshot = answer
+        usages[file_system], snapshot = result
         if snapshot is not None:
             self._stop(pressure.culprits(file_system.history, locations))
-        # release it only after the stop, or the offending task would fill the freed space
+        # The ballast is released only after the offending task is stopped, or that task would fill the freed space.
         if file_system.ballast_is_due(usages[file_system]):
             await self._calls.ask(file_system, file_system.reconcile_ballast)
 
@@ -195,8 +196,8 @@ class DiskGuard:
         poll_s_max = QUOTA_POLL_S if self._has_writers_with_quota() else ticker.IDLE_INTERVAL_S
 
         async def watch(file_system: FileSystem, step: Amount, poll_s: float) -> None:
-            def is_due(measured: DiskUsage) -> bool:
-                usage = file_system.without_ballast(measured)
+            def is_due(raw_usage: DiskUsage) -> bool:
+                usage = file_system.without_ballast(raw_usage)
                 return file_system.ballast_is_due(usage) or pressure.has_moved(
                     file_system.usage_at_scan_start or usage, usage, step
                 )
@@ -217,7 +218,7 @@ class DiskGuard:
                     watch, file_system, step, min(pressure.poll_s(usage), poll_s_max) if has_writers else poll_s_max
                 )
             await trio.sleep(CHANGE_PAUSE_S + CHANGE_PAUSE_PER_TASK_S * self._view.count("task"))
-            await self._changed.wait()
+            await self._wake.wait()
             scope.cancel()
 
     # ---- quotas --------------------------------------------------------------------------------------
@@ -227,8 +228,8 @@ class DiskGuard:
         limits = {}
         for _, item in self._view.items_of("tenant"):
             if (limit := written_bytes_max(tenant := item.tenant)) is not None:
-                elsewhere = written_bytes(tenant) - tenant.disk_use.written_bytes.get(self._node_id, 0)
-                limits[tenant.meta.name] = limit - elsewhere
+                other_hosts_bytes = written_bytes(tenant) - tenant.disk_use.written_bytes.get(self._node_id, 0)
+                limits[tenant.meta.name] = limit - other_hosts_bytes
         return limits
 
     def _has_writers_with_quota(self) -> bool:
@@ -237,22 +238,26 @@ class DiskGuard:
 
     def _apply_quotas(self) -> None:
         sizes: dict[Location, Amount] = {}
-        written: dict[str, int] = {}
+        written_by_task: dict[str, int] = {}
         for snapshot in (file_system.history[-1] for file_system in self._file_systems.values() if file_system.history):
-            written.update(snapshot.written)
+            written_by_task.update(snapshot.written)
             for location, size in snapshot.sizes.items():
                 if location in self._locations:
                     sizes[location] = Amount(*map(sum, zip(sizes.get(location, Amount()), size, strict=True)))
-        self._stop(self._quota_enforcer.verdicts(sizes, self._locations, written, self._quota_bytes_by_tenant()))
-        if self._reported or sizes.keys() == self._locations.keys():  # partial sums would overwrite the stored totals
-            isolated = {item.tenant.meta.name for _, item in self._view.items_of("tenant")}
-            used = {
+        self._stop(
+            self._quota_enforcer.verdicts(sizes, self._locations, written_by_task, self._quota_bytes_by_tenant())
+        )
+        if (
+            self._reported_bytes or sizes.keys() == self._locations.keys()
+        ):  # partial sums would overwrite the stored totals
+            isolated_tenants = {item.tenant.meta.name for _, item in self._view.items_of("tenant")}
+            used_by_tenant = {
                 name: used_bytes
                 for name, used_bytes in quota.bytes_by_tenant(sizes, self._locations).items()
-                if name in isolated
+                if name in isolated_tenants
             }
-            self._reported = quota.to_report(used, self._reported)
-            self._reports.written(WrittenBytes(by_tenant=self._reported))
+            self._reported_bytes = quota.to_report(used_by_tenant, self._reported_bytes)
+            self._reports.written(WrittenBytes(by_tenant=self._reported_bytes))
 
     def _stop(self, verdicts: Iterable[Verdict]) -> None:
         for verdict in verdicts:

@@ -47,16 +47,20 @@ class FileSystem:
 
     def without_ballast(self, usage: DiskUsage) -> DiskUsage:
         """Subtracts the ballast from the usage, so that allocating or releasing it does not look like growth."""
-        reserved = self._ballast.amount if self._ballast is not None else Amount()
-        return usage._replace(used=Amount(usage.used.bytes - reserved.bytes, usage.used.inodes - reserved.inodes))
+        ballast_amount = self._ballast.amount if self._ballast is not None else Amount()
+        return usage._replace(
+            used=Amount(usage.used.bytes - ballast_amount.bytes, usage.used.inodes - ballast_amount.inodes)
+        )
 
     def locations_changed(self, locations: Mapping[Location, LocationInfo]) -> bool:
         """Returns whether the measured locations differ from `locations`."""
         return locations.keys() != self._sizes.keys()
 
     def measure(self, locations: Mapping[Location, LocationInfo], everything: bool, now_s: float) -> Snapshot:
-        """Measures for one time slice: the new locations, or `everything`, plus unfinished scans. Locations take
-        turns, so that one with millions of files does not starve the others. Raises OSError."""
+        """Measures the new locations, or all of them with `everything`, for one time slice. Raises OSError.
+
+        Unfinished scans continue too. Locations take turns, so that one with millions of files does not starve others.
+        """
         if everything:
             self.usage_at_scan_start = self.usage()
             self.scan_start_s = now_s
@@ -64,16 +68,18 @@ class FileSystem:
         for location in self._scans.keys() - locations.keys():
             self._scans.pop(location).close()
         self._sizes = {location: size for location, size in self._sizes.items() if location in locations}
-        due = (location for location in locations if everything or location not in self._sizes)
-        queued = dict.fromkeys([*self._queue, *due])
-        self._queue = {location: None for location in queued if location in locations and location not in self._scans}
+        unmeasured_locations = (location for location in locations if everything or location not in self._sizes)
+        queued_locations = dict.fromkeys([*self._queue, *unmeasured_locations])
+        self._queue = {
+            location: None for location in queued_locations if location in locations and location not in self._scans
+        }
         began_s = self._meter.scan_clock_s()
         while self.is_measuring and self._meter.scan_clock_s() < began_s + SLICE_S:
             self._advance(locations)
         self.cost_s += self._meter.scan_clock_s() - began_s
         shared_writers = {task_id for info in locations.values() if len(info.writers) > 1 for task_id in info.writers}
-        written = {task_id: self._meter.written_bytes(task_id) for task_id in shared_writers}
-        snapshot = Snapshot(now_s, self.usage(), dict(self._sizes), written)
+        written_by_task = {task_id: self._meter.written_bytes(task_id) for task_id in shared_writers}
+        snapshot = Snapshot(now_s, self.usage(), dict(self._sizes), written_by_task)
         self.history = pressure.with_snapshot(self.history, snapshot, locations)
         return snapshot
 
@@ -101,7 +107,7 @@ class FileSystem:
         return self._keeps_ballast and size_bytes > 0 and usage.free.bytes > 5 * size_bytes and has_inodes
 
     def reconcile_ballast(self) -> None:
-        """Releases the ballast on a full disk, and allocates it again when there is room. Raises OSError."""
+        """Releases the ballast on a full disk, and allocates it again when there is space. Raises OSError."""
         if not self.ballast_is_due(usage := self.usage()):
             return
         if self._ballast is not None:

@@ -1,4 +1,4 @@
-"""Measures folders and open files on this machine, and holds space in reserve. Methods block unless they are async.
+"""Measures folders and open files on this machine, and reserves disk space. Methods block unless they are async.
 
 Tasks control what is measured, so no link is followed and no other file system is entered.
 """
@@ -53,8 +53,8 @@ class DiskMeter:
 
     def locate(self, folder: Path) -> tuple[int, Path]:
         """Returns the folder's device number and the nearest folder that exists. Raises OSError."""
-        existing = nearest_existing(folder)
-        return existing.stat().st_dev, existing
+        existing_folder = nearest_existing(folder)
+        return existing_folder.stat().st_dev, existing_folder
 
     def usage(self, folder: Path) -> DiskUsage:
         """Returns the usage of the file system that holds `folder`. Raises OSError."""

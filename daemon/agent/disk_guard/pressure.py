@@ -52,6 +52,7 @@ def step(usage: DiskUsage) -> Amount:
 
 
 def has_moved(before: DiskUsage, now: DiskUsage, by: Amount) -> bool:
+    """Returns whether the usage of any resource has changed by at least `by`, in either direction."""
     return any(0 < by[resource] <= abs(now.used[resource] - before.used[resource]) for resource in RESOURCES)
 
 
@@ -75,8 +76,11 @@ def is_tight(usage: DiskUsage) -> bool:
 def with_snapshot(
     history: Sequence[Snapshot], new: Snapshot, locations: Mapping[Location, LocationInfo]
 ) -> list[Snapshot]:
-    """Returns the history with a new snapshot. A location's first measurement is its baseline, unless it began
-    empty. Growth does not count while no task can write there, as during a restore."""
+    """Returns the history with a new snapshot.
+
+    A location's first measurement is its baseline, unless it began empty. Growth does not count while no task can write
+    there, as during a restore.
+    """
     if not history:
         return [new]
     last_sizes = history[-1].sizes
@@ -90,13 +94,14 @@ def with_snapshot(
     start_ids = {
         id(snapshot) for resource in _limited_resources(new.usage) for snapshot in _window_starts(history, resource)
     }
-    retained = [snapshot for snapshot in history if id(snapshot) in start_ids]
+    retained_snapshots = [snapshot for snapshot in history if id(snapshot) in start_ids]
     if baselines:
-        others = [location for location in new.sizes if location not in baselines]
-        retained = [
-            replace(old, sizes={location: old.sizes[location] for location in others} | baselines) for old in retained
+        other_locations = [location for location in new.sizes if location not in baselines]
+        retained_snapshots = [
+            replace(old, sizes={location: old.sizes[location] for location in other_locations} | baselines)
+            for old in retained_snapshots
         ]
-    return [*retained, new]
+    return [*retained_snapshots, new]
 
 
 def _window_starts(history: Sequence[Snapshot], resource: int) -> list[Snapshot]:
@@ -155,12 +160,14 @@ def _culprits(
     for location, amount in growth.items():
         for task_id in active_writers(locations[location], start.written, now.written):
             by_task.setdefault(task_id, Counter())[location] = amount
-    growing = {task_id: task_growth for task_id, task_growth in sorted(by_task.items()) if task_growth.total() > 0}
-    growing_locations = {location for task_growth in growing.values() for location in task_growth}
+    growing_tasks = {
+        task_id: task_growth for task_id, task_growth in sorted(by_task.items()) if task_growth.total() > 0
+    }
+    growing_locations = {location for task_growth in growing_tasks.values() for location in task_growth}
     if 2 * sum(growth[location] for location in growing_locations) < total_growth:
         return
-    max_growth = max((task_growth.total() for task_growth in growing.values()), default=0)
-    for task_id, task_growth in growing.items():
+    max_growth = max((task_growth.total() for task_growth in growing_tasks.values()), default=0)
+    for task_id, task_growth in growing_tasks.items():
         if 2 * task_growth.total() >= max_growth:
             ((location, _),) = task_growth.most_common(1)
             reason = DiskStop.REASON_SPACE if resource == BYTES else DiskStop.REASON_INODES

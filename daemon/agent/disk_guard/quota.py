@@ -28,8 +28,10 @@ def to_report(used: Mapping[str, int], reported: Mapping[str, int]) -> dict[str,
     """Returns the usage to report. A figure changes only if it is off by 1 MiB and 1%, to save writes to the store."""
     report = {}
     for tenant, amount in used.items():
-        before = reported.get(tenant, 0)
-        report[tenant] = amount if abs(amount - before) >= max(REPORT_STEP_BYTES, before // 100) else before
+        previous_bytes = reported.get(tenant, 0)
+        report[tenant] = (
+            amount if abs(amount - previous_bytes) >= max(REPORT_STEP_BYTES, previous_bytes // 100) else previous_bytes
+        )
     return {tenant: amount for tenant, amount in report.items() if amount}
 
 
@@ -38,7 +40,7 @@ class QuotaEnforcer:
 
     def __init__(self) -> None:
         self._baseline_bytes: dict[Location, int] = {}
-        self._written: dict[str, int] = {}
+        self._written_by_task: dict[str, int] = {}
 
     def verdicts(
         self,
@@ -47,21 +49,25 @@ class QuotaEnforcer:
         written: Mapping[str, int],
         limits: Mapping[str, int],
     ) -> list[Verdict]:
-        """Returns the tasks to stop. `limits` holds the bytes that each tenant with a quota may store on this host."""
-        used = bytes_by_tenant(sizes, locations)
-        excess = Counter({tenant: used[tenant] - allowed for tenant, allowed in limits.items()})
+        """Returns the tasks to stop.
+
+        `written` holds the bytes that each task has written. `limits` holds the bytes that each tenant with a quota may
+        store on this host.
+        """
+        used_by_tenant = bytes_by_tenant(sizes, locations)
+        excess = Counter({tenant: used_by_tenant[tenant] - allowed_bytes for tenant, allowed_bytes in limits.items()})
         by_task: dict[str, Counter[Location]] = {}
-        before = self._baseline_bytes
+        previous_baselines = self._baseline_bytes
         self._baseline_bytes = {}
         for location, size in sizes.items():
             info = locations[location]
-            allowed = before.get(location, 0 if info.began_empty else size.bytes)
+            allowed_bytes = previous_baselines.get(location, 0 if info.began_empty else size.bytes)
             is_over = excess[info.tenant] > 0
-            # A location without a writer gets a new baseline, so that a restarted task is judged by its own growth.
-            self._baseline_bytes[location] = min(allowed, size.bytes) if is_over and info.writers else size.bytes
-            for task_id in active_writers(info, self._written, written):
+            # A location without a writer gets a new baseline, so that a restarted task is charged only its own growth.
+            self._baseline_bytes[location] = min(allowed_bytes, size.bytes) if is_over and info.writers else size.bytes
+            for task_id in active_writers(info, self._written_by_task, written):
                 by_task.setdefault(task_id, Counter())[location] = size.bytes - self._baseline_bytes[location]
-        self._written = dict(written)
+        self._written_by_task = dict(written)
         verdicts = []
         for task_id, growth in sorted(by_task.items()):
             ((location, _),) = growth.most_common(1)

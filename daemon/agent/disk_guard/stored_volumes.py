@@ -1,4 +1,8 @@
-"""Indexes this host's volumes for the disk guard. The index is updated incrementally as volumes change."""
+"""Indexes this host's volumes for the disk guard, which stops tasks that would fill a disk.
+
+The index is updated incrementally from the view, this host's copy of the cluster state. A `Location` is a folder that
+tasks write to.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +30,7 @@ class StoredVolumes:
         self._view = view
         self._default_pool = config.volumes_folder
         self._pools = {pool.name: pool.path for pool in config.pools}
-        self._position: int | None = None
+        self._position: int | None = None  # how far the view's changes have been applied
         self._volumes: dict[str, Volume] = {}  # by id
         self._ids: dict[tuple[str, str, str], str] = {}  # by tenant, app and name
         self._by_tenant: dict[str, dict[Location, LocationInfo]] = {}  # their `writers` are left empty
@@ -39,8 +43,8 @@ class StoredVolumes:
             locations.update(self._by_tenant.get(item.tenant.meta.name, {}))
         writers: dict[str, list[str]] = {}
         for task in tasks:
-            writable = {mount.source for mount in task.spec.container.mounts if not mount.read_only}
-            for name in sorted(writable.intersection(named_volumes(task.spec))):
+            writable_names = {mount.source for mount in task.spec.container.mounts if not mount.read_only}
+            for name in sorted(writable_names.intersection(named_volumes(task.spec))):
                 app_volume_id = self._ids.get((task.meta.tenant, task.app, name), "")
                 writers.setdefault(task.spec.external_volumes.get(name, app_volume_id), []).append(task.meta.id)
         for volume_id, task_ids in writers.items():
@@ -58,10 +62,10 @@ class StoredVolumes:
             self._by_tenant = {}
             keys = [key for key, _ in view.items_of("volume")]
         for volume_id in (key.removeprefix("volume/") for key in keys):
-            if (before := self._volumes.pop(volume_id, None)) is not None:
-                del self._by_tenant[tenant_of(before)][_location(before)]
-                if self._ids.get(_name(before)) == volume_id:
-                    del self._ids[_name(before)]
+            if (old_volume := self._volumes.pop(volume_id, None)) is not None:
+                del self._by_tenant[tenant_of(old_volume)][_location(old_volume)]
+                if self._ids.get(_name(old_volume)) == volume_id:
+                    del self._ids[_name(old_volume)]
             volume = view.volume(volume_id)
             if volume is not None and driver_of(volume.storage) == LOCAL and is_listed(volume):
                 self._volumes[volume_id] = volume
@@ -71,7 +75,7 @@ class StoredVolumes:
     def _info(self, volume: Volume, writers: tuple[str, ...]) -> LocationInfo:
         root = self._pools.get(volume.pool, self._default_pool)
         name = volume.anonymous.target if volume.HasField("anonymous") else volume.meta.name
-        began_empty = volume.fresh and not volume.HasField("source")
+        began_empty = volume.fresh and not volume.HasField("source")  # `fresh`: its host has yet to create it
         return LocationInfo(root, root / volume.meta.id / "data", tenant_of(volume), writers, name, began_empty)
 
 

@@ -1,4 +1,7 @@
-"""Finds the locations that this host's tasks write to, except volumes with a size limit of their own."""
+"""Finds the locations that this host's tasks write to: writable layers, logs, volumes and open deleted files.
+
+Volumes that have a size limit of their own are left out.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,7 @@ class WriteLocations:
         self._stored_volumes = StoredVolumes(config.storage, view)
         self._began_unix_ms = clock.unix_ms()
         self._containerd_folder: Path | None = None
-        # by container id and how often the host has restarted its task
+        # The folder of each writable layer, by container id and the number of times the host has restarted its task.
         self._layers: dict[tuple[str, int], Path | None] = {}
         self._image_volumes: dict[str, tuple[str, ...]] = {}  # by digest
         self.is_complete = False  # containerd answered every query of `find`
@@ -119,11 +122,12 @@ class WriteLocations:
                 if isinstance(need, mount_plan.VolumeNeed) and not need.name:
                     yield folder_id(self._view, self._volumes, task, need.target), need.target
                 elif isinstance(need, mount_plan.ShippedNeed) and not need.read_only:
+                    # The task gets a writable copy of the files that the deploy uploaded.
                     yield mount_plan.anonymous_id(task.meta.id, need.target), need.target
 
 
 def containers_of(task: objects.Task, status: objects.TaskStatus) -> list[str]:
     """Returns the ids of the containers that the task may have now."""
-    starting = status.state < objects.TASK_STATE_RUNNING
-    count = len(task.spec.container.init_tasks) if starting else 0
+    is_starting = status.state < objects.TASK_STATE_RUNNING
+    count = len(task.spec.container.init_tasks) if is_starting else 0
     return [task.meta.id, *(of_init(task.meta.id, number) for number in range(1, count + 1))]

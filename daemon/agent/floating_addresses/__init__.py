@@ -1,1 +1,1 @@
-"""Holds the floating addresses that the leader has assigned to this host."""
+"""Configures the floating IP addresses that the leader has assigned to this host."""

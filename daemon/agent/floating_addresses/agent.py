@@ -1,4 +1,4 @@
-"""Holds the floating addresses assigned to this host, for as long as the leader is known to consider it up.
+"""Configures this host's floating IP addresses, for as long as the leader is known to consider the host up.
 
 The leader moves an address after `host_down_ms` without a report from its host. The host holds each address under a
 *lease* that ends within `host_down_ms` of sending its last acknowledged report. The leader received that report later,
@@ -48,7 +48,7 @@ class FloatingAgent:
         failsafe: Failsafe | None = None,
         majority_silent_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
-        """`majority_silent_s` returns for how long this host, if it is the leader, has not heard from a majority."""
+        """`majority_silent_s` returns how long this host, if it is the leader, has had no response from a majority."""
         self._majority_silent_s = majority_silent_s
         self._view = view
         self._node_id = node_id
@@ -60,7 +60,7 @@ class FloatingAgent:
         self._in_kernel_s: dict[str, float] = {}  # the same, as last applied to the kernel
         self._yielded_s: dict[str, float] = {}  # address -> when another machine answered for it
         self._connected_rounds = 0  # consecutive rounds without a leader in which the host was not cut off
-        self._assigned: list[str] = []  # assigned by the cluster, as of the last pass
+        self._assigned_here: list[str] = []  # assigned by the cluster, as of the last pass
         self._wake = trio.Event()
         self._problems: list[str] = []
 
@@ -70,11 +70,11 @@ class FloatingAgent:
 
     def acknowledged(self, sent_s: float) -> None:
         """Records that the leader received the report sent at `sent_s` (trio's clock)."""
-        # A leader that is cut off still acknowledges its own reports, while the other hosts already count it as silent.
+        # A leader that is cut off still acknowledges its own reports, while other hosts consider it unreachable.
         self._acknowledged_s = min(sent_s, trio.current_time() - self._majority_silent_s())
         if self._failsafe is not None:
             self._failsafe.forget()
-        if self._assigned or self._kernel.held:
+        if self._assigned_here or self._kernel.held:
             self._wake.set()
 
     async def run(self) -> None:
@@ -84,8 +84,8 @@ class FloatingAgent:
                 await self._adopt()
             while True:
                 self._wake = trio.Event()
-                added = await self._apply_leases()
-                for address in added:
+                added_addresses = await self._apply_leases()
+                for address in added_addresses:
                     nursery.start_soon(self._announce, address)
                 if self._failsafe is not None and await self._renew_without_leader(self._failsafe):
                     continue
@@ -105,24 +105,24 @@ class FloatingAgent:
 
     async def _adopt(self) -> None:
         """Adopts the addresses that the previous process held; they are then renewed or removed like any other."""
-        if not (assigned := self._assigned_addresses()):
+        if not (assigned_addresses := self._assigned_addresses()):
             return
         try:
-            await trio.to_thread.run_sync(self._kernel.adopt, assigned)
+            await trio.to_thread.run_sync(self._kernel.adopt, assigned_addresses)
         except NetworkError as error:
             logger.warning("%s", error)
         self._renewed_s = dict.fromkeys(self._kernel.held, trio.current_time() - self._lease_s * OVERDUE_SHARE)
         self._in_kernel_s = dict(self._renewed_s)
 
     async def _renew_without_leader(self, failsafe: Failsafe) -> bool:
-        """Renews or gives up leases while acknowledgements are overdue. Returns whether any may have changed."""
+        """Renews or releases leases while acknowledgements are overdue. Returns whether any may have changed."""
         started_s = trio.current_time()
         timeout_s = self._lease_s * PROBE_SHARE
         overdue_s = started_s - self._lease_s * OVERDUE_SHARE
         if not self._renewed_s or (self._acknowledged_s is not None and self._acknowledged_s > overdue_s):
             self._connected_rounds = 0
             return False
-        rivals: dict[str, str] = {}
+        rivals: dict[str, str] = {}  # address -> another machine that answers for it, or ""
 
         async def probe(address: str) -> None:
             rivals[address] = await trio.to_thread.run_sync(self._kernel.rival, address, timeout_s)
@@ -146,9 +146,9 @@ class FloatingAgent:
         """Applies the leases to the kernel, and returns the newly added addresses."""
         local_node = self._view.node(self._node_id)
         held_before = self._kernel.held
-        self._assigned = self._assigned_addresses() if local_node is not None else []
+        self._assigned_here = self._assigned_addresses() if local_node is not None else []
         self._follow_leader()
-        only_voter = bool(self._assigned) and [node.meta.id for node in self._view.nodes if node.voter] == [
+        only_voter = bool(self._assigned_here) and [node.meta.id for node in self._view.nodes if node.voter] == [
             self._node_id
         ]
         lease_s = max(self._lease_s, ONLY_VOTER_LEASE_S) if only_voter else self._lease_s
@@ -161,9 +161,9 @@ class FloatingAgent:
         self._in_kernel_s = dict(self._renewed_s)
         try:
             address = local_node.address if local_node is not None else ""
-            added, problems = await trio.to_thread.run_sync(self._kernel.hold, lifetimes, address)
+            added_addresses, problems = await trio.to_thread.run_sync(self._kernel.hold, lifetimes, address)
         except NetworkError as error:
-            added = []
+            added_addresses = []
             problems = [str(error)]
         for problem in problems:
             if problem not in self._problems:
@@ -171,17 +171,17 @@ class FloatingAgent:
         self._problems = problems
         for held_address in sorted(held_before - self._kernel.held):
             logger.info("floating address %s is not here any more", held_address)
-        return added
+        return added_addresses
 
     def _follow_leader(self) -> None:
         """Ends the leases of addresses that are no longer assigned here, and renews the rest on an acknowledgement."""
         self._renewed_s = {
-            address: since_s for address, since_s in self._renewed_s.items() if address in self._assigned
+            address: since_s for address, since_s in self._renewed_s.items() if address in self._assigned_here
         }
         self._yielded_s = {
-            address: since_s for address, since_s in self._yielded_s.items() if address in self._assigned
+            address: since_s for address, since_s in self._yielded_s.items() if address in self._assigned_here
         }
-        for address in self._assigned:
+        for address in self._assigned_here:
             last_s = self._renewed_s.get(address, self._yielded_s.get(address, float("-inf")))
             if self._acknowledged_s is not None and self._acknowledged_s > last_s:
                 self._renewed_s[address] = self._acknowledged_s

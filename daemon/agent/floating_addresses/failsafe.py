@@ -1,7 +1,7 @@
 """Decides whether a host that gets no answer from the leader may keep its floating addresses.
 
-It may keep them unless it is cut off, because a connected host would know of any active leader.
-The voters' kernels answer even while their daemons are slow or down.
+It may keep them unless it is cut off from the voters. A host that reaches them would learn of any active leader, which
+might reassign the addresses. The voters' kernels answer a probe even while their daemons are slow or down.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ def is_cut_off(voters: Collection[str], reached: Collection[str], leaders: Colle
 
     All are node ids: `reached` are the voters whose kernels answer, and `leaders` the leaders that those follow.
     """
-    unreached = set(voters) - set(reached)
-    return not reached or len(unreached) > len(voters) / 2 or not set(leaders) <= set(reached)
+    unreached_voters = set(voters) - set(reached)
+    return not reached or len(unreached_voters) > len(voters) / 2 or not set(leaders) <= set(reached)
 
 
 class Failsafe:
@@ -45,7 +45,7 @@ class Failsafe:
         self._address_of = address_of
         self._sockets = sockets
         self._leader_of = leader_of
-        # voter id -> the leader it last named; used while it is too slow to answer again
+        # The leader that each voter last reported, by voter id. It is used while that voter is too slow to answer.
         self._leaders: dict[str, str] = {}
 
     def forget(self) -> None:
@@ -59,7 +59,7 @@ class Failsafe:
             if await self._sockets.answers(self._address_of(voter.meta.id, voter.address), voter.api_port, timeout_s):
                 reached.add(voter.meta.id)
 
-        async def ask(voter: objects.Node) -> None:
+        async def query_leader(voter: objects.Node) -> None:
             with trio.move_on_after(timeout_s):
                 if (leader := await self._leader_of(voter)) is not None:
                     self._leaders[voter.meta.id] = leader
@@ -67,7 +67,7 @@ class Failsafe:
         async with trio.open_nursery() as nursery:
             for voter in voters:
                 nursery.start_soon(probe_host, voter)
-                nursery.start_soon(ask, voter)
+                nursery.start_soon(query_leader, voter)
         leaders = {self._leaders.get(node_id, "") for node_id in reached} - {""}
         return is_cut_off([voter.meta.id for voter in voters], reached, leaders)
 

@@ -1,6 +1,8 @@
 """Collects this host's garbage: scans its file systems, plans, and removes items one at a time.
 
-An *item* is anything that uses disk space, such as an image, a log or a volume (see plan.py).
+An *item* is anything that uses disk space, such as an image, a log or a volume (see plan.py). An "unpacked" item is an
+image's snapshots, and a "partial" item is layers that belong to no image. The *view* is this host's copy of the cluster
+state.
 """
 
 from __future__ import annotations
@@ -94,8 +96,10 @@ class GarbageCollector:
         self._unused_unix_ms: dict[str, int] = {}  # image digest -> when it was last needed, or first seen
         self._full_reasons: dict[int, str] = {}  # id of a file system that stays full -> the reason
         self._items: Sequence[Item] = ()  # found by the last scan
-        self._freed = metrics.counter("fairway_garbage_freed_bytes_total", "Freed on this host's disks.", ("kind",))
-        self._removed = metrics.counter("fairway_garbage_removed_total", "Things that were removed.", ("kind",))
+        self._freed_bytes_metric = metrics.counter(
+            "fairway_garbage_freed_bytes_total", "Freed on this host's disks.", ("kind",)
+        )
+        self._removed_metric = metrics.counter("fairway_garbage_removed_total", "Things that were removed.", ("kind",))
 
     async def run(self) -> None:
         """Collects until cancelled."""
@@ -109,17 +113,17 @@ class GarbageCollector:
                 self._disk_space.folders = await self._observer.image_folders()
                 self._update_last_used()
                 systems = await self._observer.file_systems()
-                full = any(file_system.used_percent >= self._settings.high_percent for file_system in systems)
+                is_full = any(file_system.used_percent >= self._settings.high_percent for file_system in systems)
                 is_far_from_full = garbage_plan.stay_below(systems, self._settings.high_percent, ticker.IDLE_INTERVAL_S)
                 now_s = trio.current_time()
-                if full and not self._tasks_known() and now_s >= next_full_s:  # what is needed is not known yet
+                if is_full and not self._tasks_known() and now_s >= next_full_s:  # what is needed is not known yet
                     next_full_s = now_s + backoff.delay
                     self._items = await self._observer.items(self._host_needs(), self._now_unix_ms())
-                elif self._tasks_known() and (now_s >= next_round_s or (full and now_s >= next_full_s)):
+                elif self._tasks_known() and (now_s >= next_round_s or (is_full and now_s >= next_full_s)):
                     next_round_s = now_s + ROUND_S
-                    done = await self._round()
-                    next_full_s = trio.current_time() + (0 if done else backoff.delay)
-                    backoff.record(succeeded=done)
+                    has_succeeded = await self._round()
+                    next_full_s = trio.current_time() + (0 if has_succeeded else backoff.delay)
+                    backoff.record(succeeded=has_succeeded)
                 self._report(systems)
                 if now_s - saved_s >= SAVE_S:
                     saved_s = now_s
@@ -137,12 +141,16 @@ class GarbageCollector:
     async def collect(
         self, request: messages.CollectGarbageRequest, *, alone: bool = False
     ) -> messages.CollectedGarbage:
-        """Removes all unneeded items of the kinds that an operator asks for. With `alone` it also works before a
-        leader has sent its state, and then removes only what is certainly unneeded. Raises Refused."""
+        """Removes all unneeded items of the kinds that an operator asks for. Raises Refused.
+
+        With `alone` it also works before a leader has sent its state, and then removes only what is certainly unneeded.
+        """
         if not self._tasks_known() and not alone:
             raise Refused("it has not heard from a leader yet", Kind.UNAVAILABLE)
         requested_kinds = set(MANUAL_COLLECTION_KINDS)
-        requested_kinds |= {kind for kind, wanted in (("log", request.logs), ("volume", request.volumes)) if wanted}
+        requested_kinds |= {
+            kind for kind, is_requested in (("log", request.logs), ("volume", request.volumes)) if is_requested
+        }
         reply = messages.CollectedGarbage()
         try:
             async with self._collecting:
@@ -179,8 +187,8 @@ class GarbageCollector:
         )
         reply.kinds.extend(_kinds(items))
         if with_items:
-            largest = sorted(items, key=lambda item: -item.size_bytes)[:ITEMS_LISTED_MAX]
-            reply.items.extend(_space_item(item) for item in largest)
+            largest_items = sorted(items, key=lambda item: -item.size_bytes)[:ITEMS_LISTED_MAX]
+            reply.items.extend(_space_item(item) for item in largest_items)
         return reply
 
     def _host_needs(self) -> Need:
@@ -192,7 +200,12 @@ class GarbageCollector:
             digest for digest in digests if items_plan.other_retaining_hosts(view.images, nodes, digest, node_id)
         }
         return Need(
-            self._images.needed(), kept_elsewhere, self._unused_unix_ms, self._in_use, self._tasks_known(), view.images
+            self._images.needed(),
+            kept_elsewhere,
+            self._unused_unix_ms,
+            self._in_use,
+            self._tasks_known(),
+            view.images,
         )
 
     def _hosts_up(self) -> set[str]:
@@ -209,7 +222,7 @@ class GarbageCollector:
             self._unused_unix_ms = {
                 item_id: unix_ms for item_id, unix_ms in self._unused_unix_ms.items() if item_id in digests
             }
-            self._disk_space.given_up &= digests
+            self._disk_space.given_up &= digests  # the images that were evicted to free space
 
     async def _plan_removals(
         self, systems: Sequence[FileSystem], requested_kinds: Collection[str]
@@ -228,12 +241,12 @@ class GarbageCollector:
             items, plan = await self._plan_removals(systems, ())
             await self._execute(plan, systems, messages.CollectedGarbage())
             after = await self._observer.file_systems()
-        full = [file_system for file_system in after if file_system.used_percent >= self._settings.high_percent]
+        full_systems = [file_system for file_system in after if file_system.used_percent >= self._settings.high_percent]
         self._full_reasons = {
             file_system.id: garbage_plan.format_retention_reasons(items, file_system.id) or "nothing on it is Fairway's"
-            for file_system in full
+            for file_system in full_systems
         }
-        return not full
+        return not full_systems
 
     async def _execute(
         self, plan: GarbagePlan, systems: Sequence[FileSystem], reply: messages.CollectedGarbage
@@ -241,11 +254,15 @@ class GarbageCollector:
         before = {file_system.id: file_system for file_system in systems}
         for removal in plan.removals:
             item = removal.item
-            current = before.get(item.file_system)
-            if removal.why == "disk" and current is not None and current.used_percent <= self._settings.low_percent:
+            file_system_now = before.get(item.file_system)
+            if (
+                removal.why == "disk"
+                and file_system_now is not None
+                and file_system_now.used_percent <= self._settings.low_percent
+            ):
                 continue  # earlier removals freed more than estimated
             try:
-                removed = await self._remove(item)
+                was_removed = await self._remove(item)
             except NotFound:
                 continue
             except Failures as error:
@@ -253,12 +270,12 @@ class GarbageCollector:
                 if len(reply.failures) < FAILURES_MAX:
                     reply.failures.append(f"{item.kind} {item.name}: {error}")
                 continue
-            if not removed:
+            if not was_removed:
                 continue
             after = {file_system.id: file_system for file_system in await self._observer.file_systems()}
             before = after
-            self._freed.add(item.kind, amount=removal.frees_bytes)
-            self._removed.add(item.kind)
+            self._freed_bytes_metric.add(item.kind, amount=removal.frees_bytes)
+            self._removed_metric.add(item.kind)
             reply.freed_bytes += removal.frees_bytes
             reply.removed.append(_space_item(item, removal))
             logger.info(
@@ -271,10 +288,12 @@ class GarbageCollector:
             case "partial":
                 await self._runtime.spaces.drop_loose()
             case "unpacked":
-                return await self._images.pack(item.id)
+                return await self._images.pack(item.id)  # removes the snapshots and keeps the blobs
             case "image":
-                others = items_plan.other_retaining_hosts(self._view.images, self._hosts_up(), item.id, self._node_id)
-                if not others or not await self._images.give_up(item.id, others):
+                other_hosts = items_plan.other_retaining_hosts(
+                    self._view.images, self._hosts_up(), item.id, self._node_id
+                )
+                if not other_hosts or not await self._images.give_up(item.id, other_hosts):  # evicts it
                     return False
             case "log":
                 if self._in_use(item.id):

@@ -1,6 +1,7 @@
 """Turns what was found on a host's disks into items that are either removable or needed. Pure.
 
-A parameter `sure` is true once the leader has told this host what is needed.
+The parameter `sure` is true once the leader has sent this host the list of what is needed. An "unpacked" item is an
+image's snapshots. Project files are the files that a deploy uploads for mounts, which are stored like images.
 """
 
 from __future__ import annotations
@@ -52,24 +53,26 @@ def image_items(
     items = []
     labels = {image.manifest_digest: _label(image) for image in sorted(known, key=scope_of, reverse=True)}
     for image in space.images:
-        since = unused_unix_ms.get(image.digest, image.stored_unix_ms)
+        since_unix_ms = unused_unix_ms.get(image.digest, image.stored_unix_ms)
         name = labels.get(image.digest) or image.names[0]
         task_reason = "needed by a task on this host" if image.digest in needed else "" if sure else UNSURE
         copy_reason = "" if image.digest in spare else "fewer than two other hosts have a copy"
         if is_project_files(name):
             copy_reason = "voters keep the files of all projects"
         needed_by = task_reason or copy_reason
-        items.append(Item("image", image.digest, name, file_system, image.blobs, needed_by, since, by_hand=False))
+        items.append(
+            Item("image", image.digest, name, file_system, image.blobs, needed_by, since_unix_ms, by_hand=False)
+        )
         if image.snapshots:
-            items.append(Item("unpacked", image.digest, name, file_system, image.snapshots, task_reason, since))
+            items.append(Item("unpacked", image.digest, name, file_system, image.snapshots, task_reason, since_unix_ms))
     if space.containers:
         needed_by = "in use by containers"
         items.append(Item("unpacked", CONTAINERS, "layers of containers", file_system, space.containers, needed_by))
     if space.loose or space.idle_leases:
         needed_by = "an image is being pulled or loaded" if space.writing else ""
-        since = space.loose_since_unix_ms
+        since_unix_ms = space.loose_since_unix_ms
         name = "layers of no image"
-        items.append(Item("partial", LOOSE, name, file_system, space.loose, needed_by, since, PARTIAL_KEPT_MS))
+        items.append(Item("partial", LOOSE, name, file_system, space.loose, needed_by, since_unix_ms, PARTIAL_KEPT_MS))
     return items
 
 
@@ -108,9 +111,9 @@ def volume_items(
     items = []
     for volume, folder in volumes:
         parts = {f"volume/{volume.id}": folder.size_bytes}
-        since = folder.changed_unix_ms
+        since_unix_ms = folder.changed_unix_ms
         keep_ms = None
-        disposable = False
+        is_disposable = False
         name = f"{volume.app}/{volume.name}" if volume.name else f"anonymous, of task {volume.task_id}"
         needed_by = "" if sure else UNSURE
         if volume.id in trashed:
@@ -121,7 +124,7 @@ def volume_items(
             needed_by = "named volumes stay until `fairway volume rm`"
         elif volume.id in unchanged:
             keep_ms = UNCHANGED_KEPT_MS
-            disposable = True
+            is_disposable = True
         items.append(
             Item(
                 "volume",
@@ -130,10 +133,10 @@ def volume_items(
                 file_system,
                 parts,
                 needed_by,
-                since,
+                since_unix_ms,
                 keep_ms,
-                by_pressure=disposable,
-                to_trash=not disposable,
+                by_pressure=is_disposable,
+                to_trash=not is_disposable,
             )
         )
     return items
@@ -154,18 +157,19 @@ def upload_items(files: Iterable[Folder], file_system: int, now_unix_ms: int) ->
 def retaining_hosts(digest: str, holders: Iterable[str]) -> list[str]:
     """Returns the hosts that keep an image when disks fill. Every host computes the same ones, and they differ by
     image (rendezvous hashing: Thaler, Ravishankar, doi 10.1109/90.663936)."""
-    ranked = sorted(set(holders), key=lambda node: hashlib.sha256(f"{digest} {node}".encode()).digest())
-    return ranked[:COPIES_KEPT]
+    ranked_hosts = sorted(set(holders), key=lambda node: hashlib.sha256(f"{digest} {node}".encode()).digest())
+    return ranked_hosts[:COPIES_KEPT]
 
 
 def other_retaining_hosts(images: Sequence[objects.Image], nodes: Collection[str], digest: str, own: str) -> list[str]:
-    """Returns the hosts that keep an image in this host's place; none if this host must keep it or the cluster lacks
-    it. `own` is this host's id.
+    """Returns the other hosts that retain an image, so that this host, whose id is `own`, may evict it.
+
+    The list is empty if this host must retain the image or the cluster lacks it.
 
     Project files are never evicted for space: daemon/agent/project_file_access.py decides who keeps them.
     """
     if any(image.manifest_digest == digest and is_project_files(image.meta.name) for image in images):
         return []
     holders = {node for image in images if image.manifest_digest == digest for node in image.node_ids if node in nodes}
-    keepers = retaining_hosts(digest, holders)
-    return keepers if len(keepers) == COPIES_KEPT and own not in keepers else []
+    retaining_ids = retaining_hosts(digest, holders)
+    return retaining_ids if len(retaining_ids) == COPIES_KEPT and own not in retaining_ids else []

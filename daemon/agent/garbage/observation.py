@@ -1,4 +1,8 @@
-"""Scans this host's disks: file systems, images, logs, volumes. Blocking parts run in worker threads."""
+"""Scans this host's file systems, images, logs and volumes for the garbage collector.
+
+An `Item` is anything that uses disk space. The trash retains removed volumes for a while. Blocking parts run in worker
+threads.
+"""
 
 from __future__ import annotations
 
@@ -87,13 +91,14 @@ class Observer:
         known_ids = self._view.kept_volumes(local_volumes)
         pairs = [(volume, folders[volume.id]) for volume in local_volumes if volume.id in folders]
         unknown_ids = [volume.id for volume in local_volumes if not volume.task_id and volume.id not in known_ids]
-        unchanged = await self._volumes.unchanged(unknown_ids) if unknown_ids else ()
-        trashed = {volume.meta.id for volume in self._view.volumes if in_trash(volume)}
-        trashed |= await trio.to_thread.run_sync(
+        unchanged_ids = await self._volumes.unchanged(unknown_ids) if unknown_ids else ()
+        trashed_ids = {volume.meta.id for volume in self._view.volumes if in_trash(volume)}
+        # A folder that the cluster does not know is in the trash if it has a note file that says so.
+        trashed_ids |= await trio.to_thread.run_sync(
             lambda: {volume_id for volume_id in unknown_ids if pool_note(volume_root / volume_id)}
         )
         items += items_plan.volume_items(
-            pairs, _device(volume_root), known_ids, need.in_use, need.sure, unchanged, trashed
+            pairs, _device(volume_root), known_ids, need.in_use, need.sure, unchanged_ids, trashed_ids
         )
         uploads = await trio.to_thread.run_sync(_uploads, state_folder / INCOMING)
         items += items_plan.upload_items(uploads, _device(state_folder), now_unix_ms)
@@ -138,9 +143,9 @@ def _file_systems(system: System, data_folders: Iterable[tuple[Path, str]]) -> l
     for device, path in paths.items():
         status = system.statvfs(path)
         used, total = used_and_total_bytes(status)
-        holds = tuple(dict.fromkeys(contents[device]))
+        data_kinds = tuple(dict.fromkeys(contents[device]))
         inodes_used = status.f_files - status.f_ffree
-        file_systems.append(FileSystem(device, str(path), holds, used, total, inodes_used, status.f_files))
+        file_systems.append(FileSystem(device, str(path), data_kinds, used, total, inodes_used, status.f_files))
     return file_systems
 
 
@@ -162,16 +167,16 @@ def _folders(parent: Path, counter: _EntryCounter) -> list[Folder]:
 
 
 def _walk_stats(folder: Path, counter: _EntryCounter) -> Iterator[os.stat_result]:
-    pending = [folder]
-    while pending and counter.entries < ENTRIES_MAX:
-        directory = pending.pop()
+    pending_folders = [folder]
+    while pending_folders and counter.entries < ENTRIES_MAX:
+        directory = pending_folders.pop()
         try:
             yield directory.lstat()
             with os.scandir(directory) as entries:
                 for entry in entries:
                     counter.entries += 1
                     if entry.is_dir(follow_symlinks=False):
-                        pending.append(Path(entry.path))
+                        pending_folders.append(Path(entry.path))
                     else:
                         yield entry.stat(follow_symlinks=False)
         except OSError:

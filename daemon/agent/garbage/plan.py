@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 from spec.formatting import bytes_text
 
-# For removals by watermark: the next task may need what another used a moment ago.
+# At the high watermark, only items unused for this long are removed: the next task may need what another just used.
 PRESSURE_UNUSED_MS_MIN = 5_000
 # Among items unused for equally long, the cheapest to restore is removed first.
 ORDER = ("partial", "upload", "unpacked", "image", "log", "volume")
@@ -88,30 +88,30 @@ def plan(
     asked: Collection[str] = (),
 ) -> GarbagePlan:
     """Plans the removals. `asked` names the kinds whose unneeded items an operator wants removed."""
-    holders = Counter((item.file_system, part) for item in items for part in item.parts)
-    needed = {(item.file_system, part) for item in items if item.needed_by for part in item.parts}
-    removed: set[tuple[str, str]] = set()
+    part_ref_counts = Counter((item.file_system, part) for item in items for part in item.parts)
+    needed_parts = {(item.file_system, part) for item in items if item.needed_by for part in item.parts}
+    removed_keys: set[tuple[str, str]] = set()
     removals: list[Removal] = []
-    freed: Counter[int] = Counter()
+    freed_bytes: Counter[int] = Counter()
 
     def add_removal(item: Item, why: str) -> None:
         frees_bytes = 0
         for part, size_bytes in item.parts.items():
-            holders[item.file_system, part] -= 1
-            if not holders[item.file_system, part] and not item.to_trash:
+            part_ref_counts[item.file_system, part] -= 1
+            if not part_ref_counts[item.file_system, part] and not item.to_trash:
                 frees_bytes += size_bytes
-        removed.add((item.kind, item.id))
+        removed_keys.add((item.kind, item.id))
         removals.append(Removal(item, why, frees_bytes))
-        freed[item.file_system] += frees_bytes
+        freed_bytes[item.file_system] += frees_bytes
 
     def frees_nothing(item: Item) -> bool:
-        return bool(item.parts) and all((item.file_system, part) in needed for part in item.parts)
+        return bool(item.parts) and all((item.file_system, part) in needed_parts for part in item.parts)
 
-    removable = sorted(
+    removable_items = sorted(
         (item for item in items if not item.needed_by and not frees_nothing(item)),
         key=lambda i: (i.unused_unix_ms, ORDER.index(i.kind), i.id),
     )
-    for item in removable:
+    for item in removable_items:
         if item.by_hand and item.kind in asked:
             add_removal(item, "asked")
         elif item.keep_ms is not None and now_unix_ms - item.unused_unix_ms >= item.keep_ms:
@@ -121,22 +121,25 @@ def plan(
         if file_system.used_percent < high_percent:
             continue
         goal_bytes = _goal_bytes(file_system, low_percent)
-        for item in removable:
-            if freed[file_system.id] >= goal_bytes:
+        for item in removable_items:
+            if freed_bytes[file_system.id] >= goal_bytes:
                 break
             unused_ms = now_unix_ms - item.unused_unix_ms
             if item.file_system != file_system.id or not item.by_pressure or unused_ms < PRESSURE_UNUSED_MS_MIN:
                 continue
-            if (item.kind, item.id) not in removed:
+            if (item.kind, item.id) not in removed_keys:
                 add_removal(item, "disk")
-        if freed[file_system.id] < goal_bytes:
-            shortfall[file_system.id] = goal_bytes - freed[file_system.id]
+        if freed_bytes[file_system.id] < goal_bytes:
+            shortfall[file_system.id] = goal_bytes - freed_bytes[file_system.id]
     return GarbagePlan(removals, shortfall)
 
 
 def _goal_bytes(file_system: FileSystem, low_percent: int) -> int:
-    """Returns the bytes to free to reach the low watermark. Inodes cannot be converted to bytes, so if they are
-    short it returns the whole size, and the collector stops once it has freed enough."""
+    """Returns the bytes to free to reach the low watermark.
+
+    Inodes cannot be converted to bytes. So if too many are used, it returns the file system's whole size, and the
+    collector stops once it has freed enough.
+    """
     if file_system.inodes and 100 * file_system.inodes_used > low_percent * file_system.inodes:
         return file_system.size_bytes
     return max(0, file_system.used_bytes - file_system.size_bytes * low_percent // 100)
@@ -146,7 +149,7 @@ def reclaimable_bytes(items: Sequence[Item]) -> dict[str, int]:
     """Returns, by kind, the bytes freed by removing all unneeded items of that kind and no others."""
     by_kind: dict[str, int] = {}
     for kind in {item.kind for item in items}:
-        staying = {
+        retained_parts = {
             (item.file_system, part) for item in items if item.kind != kind or item.needed_by for part in item.parts
         }
         parts = {
@@ -154,7 +157,7 @@ def reclaimable_bytes(items: Sequence[Item]) -> dict[str, int]:
             for item in items
             if item.kind == kind and not item.needed_by
             for part, size_bytes in item.parts.items()
-            if (item.file_system, part) not in staying
+            if (item.file_system, part) not in retained_parts
         }
         by_kind[kind] = sum(parts.values())
     return by_kind
@@ -163,14 +166,14 @@ def reclaimable_bytes(items: Sequence[Item]) -> dict[str, int]:
 def format_freeing(items: Iterable[Item], file_system: int) -> str:
     """Returns advice on freeing space: the largest removable items, or else the largest needed ones. It is empty if
     Fairway has nothing on the file system."""
-    stored = [item for item in items if item.file_system == file_system and item.size_bytes]
-    removable = [item for item in stored if not item.needed_by and item.by_hand]
-    if removable:
-        kinds = {item.kind for item in removable}
+    stored_items = [item for item in items if item.file_system == file_system and item.size_bytes]
+    removable_items = [item for item in stored_items if not item.needed_by and item.by_hand]
+    if removable_items:
+        kinds = {item.kind for item in removable_items}
         options = "".join(f" --{kind}s" for kind in ("log", "volume") if kind in kinds)
-        return f"`fairway prune{options}` on this host frees room. The largest that may go: {_largest(removable)}"
-    if stored:
-        return f"all that Fairway has there is needed, most of it by {_largest(stored)}; give it a larger disk"
+        return f"`fairway prune{options}` on this host frees room. The largest that may go: {_largest(removable_items)}"
+    if stored_items:
+        return f"all that Fairway has there is needed, most of it by {_largest(stored_items)}; give it a larger disk"
     return ""
 
 
@@ -183,8 +186,10 @@ def _largest(items: Iterable[Item]) -> str:
 
 
 def format_retention_reasons(items: Iterable[Item], file_system: int) -> str:
-    """Explains why no more can be freed: the reasons that retain the most bytes, without their sizes, which would keep
-    changing the message."""
+    """Explains why no more can be freed, by listing the reasons that retain the most bytes.
+
+    Sizes are left out, because they would keep changing the message.
+    """
     bytes_by_reason: Counter[str] = Counter()
     for item in items:
         if item.file_system == file_system and item.needed_by:

@@ -12,7 +12,7 @@ from storage.volumes import LocalVolumes
 
 
 async def prune_volume(volumes: LocalVolumes, view: HostView, volume_id: str) -> None:
-    """Moves the folder to the trash.
+    """Moves the folder to the trash, where removed data are retained on the host for a while.
 
     Deletes it instead if there is no trash, or if it is empty or still has only its initial data.
     """

@@ -6,7 +6,8 @@ needs now does not queue behind prefetches. When the disk fills, images that no 
 (daemon/agent/garbage/). Project files are kept by voters, and by workers while a task there mounts them.
 
 Project files are the files from an app's Compose project that its tasks mount; they are stored and sent like images.
-While the leader pulls an image, it *offers* each finished layer to hosts, so that they can fetch it early.
+While the leader pulls an image, it *offers* each finished layer to hosts, so that they can fetch it early. The *view*
+is this host's copy of the cluster state.
 """
 
 from __future__ import annotations
@@ -71,16 +72,16 @@ class ImageAgent:
     ) -> None:
         self._images = images
         self._spaces = spaces
-        self.room = room
+        self.room = room  # decides whether the disk has space for an image
         self._view = view
         self._peers = peers
         self._reports = reports
         self._node_id = node_id
         self._ensure_locks: dict[str, trio.Lock] = {}  # one for each image that was ever needed here
-        self._ready: set[str] = set()  # digests of the images that are known to be unpacked here
+        self._unpacked_digests: set[str] = set()  # digests of the images that are known to be unpacked here
         self._unknown_since_s: dict[str, float] = {}
         self._local_digests: list[str] = []  # digests of the local images, as of the last report
-        self._reported = trio.lowlevel.ParkingLot()
+        self._report_waiters = trio.lowlevel.ParkingLot()
         self._wake = trio.Event()
         self._prefetch_digests: set[str] | None = None  # digests to fetch before a task needs them; None: all
         self._fetch_locks: dict[str, trio.Lock] = {}  # by digest
@@ -95,14 +96,14 @@ class ImageAgent:
 
     def follow_tasks(self) -> None:
         """Recomputes which images to prefetch, after a change of the view."""
-        before = self._prefetch_digests
+        previous_digests = self._prefetch_digests
         cluster = self._view.cluster
         on_demand = cluster is not None and is_on_demand(cluster.feature_level, self._view.count("node"))
         if on_demand and not keeps_all_images(self._view.node(self._node_id)):
             self._prefetch_digests = {digest for _, item in self._view.items_of("ahead") for digest in item.next_images}
         else:
             self._prefetch_digests = None
-        if self._prefetch_digests != before:
+        if self._prefetch_digests != previous_digests:
             self.changed()
 
     async def run(self) -> None:
@@ -122,16 +123,15 @@ class ImageAgent:
                 await self._wake.wait()
 
     async def _reconcile(self) -> bool:
-        """Fetches and removes images, and returns whether all that this host should have, and has room for, are here
-        now."""
+        """Fetches and removes images. Returns whether the host now has every image that it wants and has space for."""
         self.follow_tasks()
         await self._report()
         self._report_reloaded_images()
         complete = True
-        needed = self.needed()
+        needed_digests = self.needed()
         keeps_files = project_file_access.is_voter(self._view.node(self._node_id))
         for image in fetch_order(self._view.images):
-            if image.manifest_digest not in needed:
+            if image.manifest_digest not in needed_digests:
                 if self._prefetch_digests is not None and image.manifest_digest not in self._prefetch_digests:
                     continue
                 if is_project_files(image.meta.name) and not keeps_files:
@@ -151,7 +151,7 @@ class ImageAgent:
         digests = sorted({image.manifest_digest for image in await self._images.list()})
         self._reports.images(digests)
         self._local_digests = digests
-        self._reported.unpark_all()
+        self._report_waiters.unpark_all()
 
     def _report_reloaded_images(self) -> None:
         """Repeats the report if an image that was already here has been loaded again elsewhere.
@@ -167,11 +167,17 @@ class ImageAgent:
             self._reports.images(self._local_digests, again=True)
 
     async def take_offered(self, sender_id: str, receive: Receive) -> None:
-        """Fetches the layers that the leader offers during a pull (daemon/workloads/images/offers.py), if there is
-        room, and keeps them until the image is here. Raises Refused."""
-        first: OfferedLayer | None = await receive()
+        """Fetches the layers that the leader offers during a pull (daemon/workloads/images/offers.py). Raises Refused.
+
+        It does so only if the disk has space, and retains the layers until the whole image is here.
+        """
+        first_offer: OfferedLayer | None = await receive()
         sender = self._view.node(sender_id)
-        if first is None or sender is None or not self.room.has(first.manifest_digest, first.image_size_bytes):
+        if (
+            first_offer is None
+            or sender is None
+            or not self.room.has(first_offer.manifest_digest, first_offer.image_size_bytes)
+        ):
             return
         slots = trio.Semaphore(OFFERED_AT_ONCE_MAX)
 
@@ -186,14 +192,14 @@ class ImageAgent:
         try:
             async with self._images.layers_ahead(partial(blob_from, self._peers, sender)) as store:
                 async with trio.open_nursery() as nursery:
-                    offered: OfferedLayer | None = first
-                    while offered is not None:
+                    offer: OfferedLayer | None = first_offer
+                    while offer is not None:
                         await slots.acquire()
-                        nursery.start_soon(fetch_layer, Blob(offered.digest, offered.size_bytes, ""))
-                        offered = await receive()
+                        nursery.start_soon(fetch_layer, Blob(offer.digest, offer.size_bytes, ""))
+                        offer = await receive()
                 with trio.move_on_after(OFFERED_KEPT_S):
-                    while first.manifest_digest not in self._local_digests:
-                        await self._reported.park()
+                    while first_offer.manifest_digest not in self._local_digests:
+                        await self._report_waiters.park()
         except RuntimeFailure as error:
             raise as_refusal(error) from error
 
@@ -203,11 +209,11 @@ class ImageAgent:
         images_to_keep = (
             image for image in self._view.images if not project_file_access.kept_by_others(image, nodes, node_id)
         )
-        wanted = {image.manifest_digest for image in images_to_keep} | self.needed()
+        wanted_digests = {image.manifest_digest for image in images_to_keep} | self.needed()
         local_images = await self._images.list()
-        unknown = {image.manifest_digest for image in local_images} - wanted
+        unknown_digests = {image.manifest_digest for image in local_images} - wanted_digests
         now_s = trio.current_time()
-        self._unknown_since_s = {digest: self._unknown_since_s.get(digest, now_s) for digest in unknown}
+        self._unknown_since_s = {digest: self._unknown_since_s.get(digest, now_s) for digest in unknown_digests}
         for image in {image.manifest_digest: image for image in local_images}.values():
             # An image that was loaded here a moment ago may not be committed yet.
             if now_s - self._unknown_since_s.get(image.manifest_digest, now_s) >= UNKNOWN_KEPT_S:
@@ -225,9 +231,9 @@ class ImageAgent:
 
     async def ensure(self, digest: str, name: str, progress: Callable[[str], None]) -> None:
         """Fetches and unpacks the image if necessary. Raises TaskFailure."""
-        lock = self._ensure_locks.setdefault(digest, trio.Lock())  # tasks of one image often come together
+        lock = self._ensure_locks.setdefault(digest, trio.Lock())  # tasks of one image often start together
         async with self._reporting_progress(digest, f"image {name}", progress), lock:
-            if digest not in self._ready:
+            if digest not in self._unpacked_digests:
                 await self._make_ready(digest, name)
 
     async def ensure_fetched(self, digest: str, name: str, progress: Callable[[str], None]) -> objects.Image:
@@ -274,7 +280,7 @@ class ImageAgent:
                     await self._fetch(image, self._needed_slots)
                 if unpack:
                     await self._images.unpack(digest)
-                    self._ready.add(digest)
+                    self._unpacked_digests.add(digest)
                 return
             except RuntimeFailure as error:
                 failure = str(error)
@@ -282,7 +288,7 @@ class ImageAgent:
 
     def invalidate(self, digest: str) -> None:
         """Marks an image as possibly incomplete, so that the next `ensure` checks it again."""
-        self._ready.discard(digest)
+        self._unpacked_digests.discard(digest)
 
     def needed(self) -> set[str]:
         """Returns the digests of the images that this host's tasks use."""
@@ -300,8 +306,10 @@ class ImageAgent:
             return True
 
     async def give_up(self, digest: str, others: Iterable[str]) -> bool:
-        """Evicts an image once the hosts in `others` have confirmed that they hold all of it. Returns False if one
-        does not, or if a task here needs it. Raises RuntimeFailure."""
+        """Evicts an image once the hosts in `others` have confirmed that they have all its blobs.
+
+        Returns False if one does not, or if a task here needs the image. Raises RuntimeFailure.
+        """
         lock = self._fetch_locks.setdefault(digest, trio.Lock())
         async with self._ensure_locks.setdefault(digest, trio.Lock()), lock:
             blobs = await self._images.blobs(digest)
@@ -331,7 +339,7 @@ class ImageAgent:
             began_s = trio.current_time()
             self._fetch_progress[digest] = 0, image.size_bytes
             try:
-                fetched = await self._images.import_blobs(
+                fetched_image = await self._images.import_blobs(
                     name_on_hosts(scope_of(image), image.meta.name, digest),
                     digest,
                     partial(self._read_counted, sources, digest),
@@ -344,7 +352,7 @@ class ImageAgent:
                 del self._fetch_progress[digest]
             await self._report()
             duration_s = trio.current_time() - began_s
-            logger.info("image %s (%d bytes) fetched in %.1f s", image.meta.name, fetched.size_bytes, duration_s)
+            logger.info("image %s (%d bytes) fetched in %.1f s", image.meta.name, fetched_image.size_bytes, duration_s)
 
     async def _read_counted(self, sources: ImageSources, digest: str, blob: str) -> AsyncGenerator[bytes, None]:
         async with contextlib.aclosing(sources.read(blob)) as chunks:
