@@ -123,7 +123,7 @@ class Tunnel:
         destination = Destination.parse(url)
         if (program := shutil.which("ssh")) is None:
             raise SshFailed(f"{url} needs the program ssh; install OpenSSH's client")
-        self._shared_connection = shared = destination.shared_connection()
+        self._shared = shared = destination.shared_connection()
         command = [program, *(shared.options if shared else ()), *destination.arguments(prompts=prompts)]
         if shared is not None and shared.is_open():
             try:
@@ -221,7 +221,7 @@ class Tunnel:
         status = self._wait_for_exit()
         message = tail(self._errors) or _nonblank_lines(output[-ERROR_BYTES_MAX:]) or f"exit status {status}"
         if status == EXIT_SSH_FAILED:
-            return f"{self._url}: {why_ssh_failed(message, is_shared=self._shared_connection is not None)}"
+            return f"{self._url}: {why_ssh_failed(message, is_shared=self._shared is not None)}"
         if status == EXIT_NOT_FOUND:
             return f"{self._url}: fairway is not installed there, or not in the PATH of ssh commands ({message})"
         if status == EXIT_USAGE:

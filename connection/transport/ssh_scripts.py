@@ -85,7 +85,7 @@ class Script:
     def _start(self, remote_command: str, input_file: Path | None) -> None:
         if (program := shutil.which("ssh")) is None:
             raise CommandFailed(self.operation, "this needs the program ssh; install OpenSSH's client")
-        self._shared_connection = shared = self._destination.shared_connection()
+        self._shared = shared = self._destination.shared_connection()
         command = [program, *(shared.options if shared else ()), *self._destination.login(prompts=True), remote_command]
         # ssh's own messages go to a file, since a ControlPersist master would keep a pipe open.
         self._errors = self._resources.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
@@ -151,7 +151,7 @@ class Script:
             return CommandFailed(self.operation, f"{self.output}; {advice}")
         if self.status == ssh.EXIT_SSH_FAILED:
             message = ssh.tail(self._errors) or "the connection was closed"
-            problem = ssh.why_ssh_failed(message, is_shared=self._shared_connection is not None)
+            problem = ssh.why_ssh_failed(message, is_shared=self._shared is not None)
             return CommandFailed(self.operation, problem, EXIT_UNREACHABLE)
         output = self.output or ssh.tail(self._errors)
         problem = f"it failed, and can be run again. Its last output:\n{output}"
