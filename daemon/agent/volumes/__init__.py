@@ -1,1 +1,1 @@
-"""Manages the volumes on a host: their primaries, copies and leases."""
+"""Manages the volumes on a host: those that it writes, its copies of other hosts' volumes, and its leases."""

@@ -1,7 +1,8 @@
 """Runs a role for each volume of this host, renews the volumes' leases, and opens them for tasks.
 
 A *claim* is a host's numbered right to write to a volume. The host's *role* (role.py) is `Primary` if it has the claim,
-and `Copy` otherwise. A *hold* is the local record of a volume's mounts, tasks and lease, which the fence reads.
+and `Copy` otherwise. A *hold* is the local record of a volume's mounts, tasks and lease. It is read by the *fence*,
+the process that kills a volume's tasks and unmounts it when its lease expires.
 """
 
 from __future__ import annotations
@@ -34,9 +35,10 @@ class HostVolumes:
         self.host = host
         self.renewer = Renewer(host.holds, host.peers, leader, thread)
         self._changed = Signal()
-        self._leased: dict[str, Claim] = {}
+        self._leased_claims: dict[str, Claim] = {}
         self._volumes: dict[str, Volume] = {}
-        self._from_saved: dict[str, Volume] = {}  # from the saved view, for tasks that restart without a leader
+        # volumes from the cluster state that was saved on disk, for tasks that restart without a leader
+        self._saved_volumes: dict[str, Volume] = {}
 
     def changed(self) -> None:
         """Signals that the view has changed."""
@@ -50,7 +52,7 @@ class HostVolumes:
             stays_on_disconnect(task.task.spec) or task.task.status.state == TASK_STATE_RUNNING
         )
         if not self.host.view.complete and restarts and _stays_here(volume):
-            self._from_saved[volume.meta.id] = volume
+            self._saved_volumes[volume.meta.id] = volume
             self._changed.set()
         try:
             role = await usable(self.host, volume.meta.id, lambda: progress(f"waits for {name}"))
@@ -115,8 +117,8 @@ class HostVolumes:
                 role.changed.set()
 
     def _reconcile_saved(self, nursery: trio.Nursery) -> None:
-        for volume_id in sorted(self._from_saved.keys() - self.host.roles.keys()):
-            self._volumes[volume_id] = self._from_saved[volume_id]
+        for volume_id in sorted(self._saved_volumes.keys() - self.host.roles.keys()):
+            self._volumes[volume_id] = self._saved_volumes[volume_id]
             self._start_role(nursery, volume_id)
 
     def _start_role(self, nursery: trio.Nursery, volume_id: str) -> None:
@@ -129,8 +131,8 @@ class HostVolumes:
             volume for volume in self._volumes.values() if volume.node_id == self.host.node_id and volume.claim.lease_ms
         )
         leased = [volume for volume in claimed if volume.claim.state != Claim.STATE_RELEASED]
-        self._leased = {volume.meta.id: volume.claim for volume in leased}
-        self.renewer.follow(self._leased)
+        self._leased_claims = {volume.meta.id: volume.claim for volume in leased}
+        self.renewer.follow(self._leased_claims)
         for volume in leased:
             hold = self.host.holds.get(volume.meta.id, Hold())
             lease_covers_copies = all(hold.covers(copy.node_id) for copy in retained_copies(volume))
@@ -153,9 +155,9 @@ class HostVolumes:
                 await self._unmount_unclaimed(host.roles[volume_id])
             if (volume := self._volumes.get(volume_id)) is None:
                 break
-            before = host.roles[volume_id]
+            previous_role = host.roles[volume_id]
             role = host.roles[volume_id] = (Primary if self._is_claimed_here(volume_id) else Copy)(host, volume)
-            before.changed.set()
+            previous_role.changed.set()
             with role.scope:
                 await role.run()
             await role.end_operations()
@@ -184,12 +186,16 @@ class HostVolumes:
         lease_states: dict[str, tuple[bool, Terms | None]] = {}
         while True:
             await self.renewer.answered()
-            roles = [role for role in self.host.roles.values() if isinstance(role, Primary) and role.id in self._leased]
-            before = lease_states
+            roles = [
+                role
+                for role in self.host.roles.values()
+                if isinstance(role, Primary) and role.id in self._leased_claims
+            ]
+            previous_states = lease_states
             lease_states = {role.id: (role.leased, role.hold.terms) for role in roles}
             for role in roles:
                 role.limit_operations()
-                if role.waits_for_lease or before.get(role.id) != lease_states[role.id]:
+                if role.waits_for_lease or previous_states.get(role.id) != lease_states[role.id]:
                     role.changed.set()
             try:
                 if roles:

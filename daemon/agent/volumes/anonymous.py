@@ -36,15 +36,21 @@ def folder_id(view: HostView, volumes: LocalVolumes, task: Task, target: str) ->
     created it.
     """
     key = target_key(target)
-    inherited = anonymous_id(task.inherits or task.meta.id, target)
-    stored = view.volume(inherited) or Volume()
-    for volume in [stored] if stored.anonymous.task_id == task.meta.id and not in_trash(stored) else view.volumes:
+    inherited_id = anonymous_id(task.inherits or task.meta.id, target)
+    stored_volume = view.volume(inherited_id) or Volume()
+    for volume in (
+        [stored_volume]
+        if stored_volume.anonymous.task_id == task.meta.id and not in_trash(stored_volume)
+        else view.volumes
+    ):
         if (volume.anonymous.task_id, volume.anonymous.key) == (task.meta.id, key) and not in_trash(volume):
             return volume.meta.id
     if task.inherits:
-        is_free = inherited not in view.used_volume_ids or (stored.HasField("anonymous") and not is_leaving(stored))
-        if is_free and volumes.path(inherited).exists():
-            return inherited
+        is_free = inherited_id not in view.used_volume_ids or (
+            stored_volume.HasField("anonymous") and not is_leaving(stored_volume)
+        )
+        if is_free and volumes.path(inherited_id).exists():
+            return inherited_id
     return anonymous_id(task.meta.id, target)
 
 
@@ -67,8 +73,9 @@ class AnonymousVolumes:
         self._image_volumes = image_volumes
         self._changed_files: dict[str, str] = {}  # volume id -> mount point, for those the leader may not know yet
         # ids of the volumes that a container's writable layer is still being copied into
-        self._unfilled: set[str] = set()
-        self._written: set[tuple[str, str]] = set()  # (volume id, last task id) of volumes that were found to have data
+        self._copying_ids: set[str] = set()
+        # (volume id, last task id) of volumes that were found to have data
+        self._written_volumes: set[tuple[str, str]] = set()
 
     async def open(self, task: Task, targets: Iterable[str]) -> dict[str, str]:
         """Returns the volume ids by mount point. A volume that has only the files of another image is emptied."""
@@ -96,7 +103,7 @@ class AnonymousVolumes:
     async def keep_changed_files(self, task: Task, up_unix_ms: int) -> bool:
         """Reports the task's copies of single files that changed after `up_unix_ms`. Returns whether there are any."""
         view = self._host.view
-        has_any = False
+        has_changed_files = False
         if is_job(task.spec) or (view.cluster or Cluster()).feature_level < LAYER_LEVEL:
             return False
         self._changed_files = {
@@ -109,19 +116,19 @@ class AnonymousVolumes:
             if await trio.to_thread.run_sync(
                 _has_changed, self._volumes.path(volume_id) / mount.shipped.file, up_unix_ms
             ):
-                has_any = True
+                has_changed_files = True
                 if (view.volume(volume_id) or Volume()).anonymous.task_id == task.meta.id:
                     continue
                 self._changed_files[volume_id] = target
                 self._report(FoundVolume(id=volume_id, app=task.app, task_id=task.meta.id, target=target))
-        return has_any
+        return has_changed_files
 
     async def save_layer(self, task_id: str, folder: Path) -> None:
         """Saves a task's writable layer as an anonymous volume. Is idempotent. Raises StorageFailure or OSError."""
         volume = LocalVolume(anonymous_id(task_id, LAYER_TARGET), "", "", task_id)
-        self._unfilled.add(volume.id)
+        self._copying_ids.add(volume.id)
         await self._volumes.create_from(volume, folder)
-        self._unfilled.discard(volume.id)
+        self._copying_ids.discard(volume.id)
         self._report(FoundVolume(id=volume.id, task_id=task_id, target=LAYER_TARGET))
 
     async def close(self, task: Task) -> None:
@@ -159,23 +166,23 @@ class AnonymousVolumes:
         candidates = {
             (volume.meta.id, volume.anonymous.task_id) for volume in host.view.volumes if _may_be_blank(volume)
         }
-        self._written &= candidates
+        self._written_volumes &= candidates
         last_task_ids = {}
-        inherited = {task.inherits for task in host.view.tasks}
-        for volume_id, task_id in sorted(candidates - self._written):
+        predecessor_ids = {task.inherits for task in host.view.tasks}
+        for volume_id, task_id in sorted(candidates - self._written_volumes):
             is_in_use = host.has_task(task_id) or host.view.item(f"task/{task_id}") is not None
-            if is_in_use or volume_id.partition("-")[0] in inherited:
+            if is_in_use or volume_id.partition("-")[0] in predecessor_ids:
                 continue
             if await trio.to_thread.run_sync(_is_blank, self._volumes.path(volume_id)):
                 last_task_ids[volume_id] = task_id
             else:
-                self._written.add((volume_id, task_id))
+                self._written_volumes.add((volume_id, task_id))
         return last_task_ids
 
     async def _unknown_folders(self) -> list[LocalVolume]:
         folders = [volume for volume in await self._volumes.list(named=False) if volume.task_id]
-        known = self._host.view.used_volume_ids if folders else ()
-        return [folder for folder in folders if folder.id not in known and folder.id not in self._unfilled]
+        known_ids = self._host.view.used_volume_ids if folders else ()
+        return [folder for folder in folders if folder.id not in known_ids and folder.id not in self._copying_ids]
 
     async def _target(self, task: Task, volume_id: str) -> str:
         """Returns the mount point, or "" for a copy of project files that ends with its task."""
@@ -213,8 +220,8 @@ def _has_changed(file: Path, since_unix_ms: int) -> bool:
 def _is_blank(data: Path) -> bool:
     """Returns whether nothing was written to the folder.
 
-    A folder that records a claim (a host's right to write to it) is never blank. Its volume was given a name and
-    another storage driver, which a cluster that was restored from a backup has forgotten.
+    A folder that records a claim (a host's right to write to it) is never blank. Such a volume was given a name and
+    another storage driver; it looks anonymous only because the cluster was restored from an earlier backup.
     """
     return initial_files.is_unwritten(data) and not find_in(data.parent).claim
 

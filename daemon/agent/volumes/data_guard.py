@@ -44,7 +44,7 @@ class DataGuard:
         open_claimed: OpenVolume,
         may_still_write: Callable[[Volume], bool] = lambda _: False,
     ) -> None:
-        """`may_still_write` returns whether a task that the cluster has given up may still use a volume here."""
+        """`may_still_write` returns whether a task that the leader counts as lost may still use a volume here."""
         self._may_still_write = may_still_write
         self._host = host
         self._plain = plain
@@ -53,10 +53,10 @@ class DataGuard:
         self._changed = Signal()
         self._poll_now = Signal()
         self._versions: tuple[int, ...] = ()
-        self._seen: set[str] = set()  # ids of the plain folders that have been seen on disk
+        self._existing_ids: set[str] = set()  # ids of the plain folders that have been seen on disk
         self._reported_ids: set[str] = set()  # ids of the plain folders that have a report
         # the inputs of the last scan, if it found no unused folder
-        self._all_used_at: tuple[set[str], int] | None = None
+        self._last_clean_scan: tuple[set[str], int] | None = None
 
     def changed(self) -> None:
         """Signals that the view has changed."""
@@ -113,7 +113,7 @@ class DataGuard:
         if not is_named(volume):
             return self._plain.path(volume_id)
         path = await self._plain.ensure(volume_id, volume.app, volume.meta.name)
-        self._seen.add(volume_id)
+        self._existing_ids.add(volume_id)
         # no task may write before the cluster knows that the folder exists
         while self._leader_marks_fresh and (view.volume(volume_id) or Volume()).fresh:
             changed = self._changed.next
@@ -130,7 +130,7 @@ class DataGuard:
         return cluster is not None and cluster.feature_level >= DATA_LEVEL
 
     def _may_create(self, volume: Volume) -> bool:
-        return volume.fresh or not (self._leader_marks_fresh or volume.meta.id in self._seen)
+        return volume.fresh or not (self._leader_marks_fresh or volume.meta.id in self._existing_ids)
 
     def _exists(self, volume_id: str) -> bool:
         return replica.has_data(self._plain.path(volume_id).parent)
@@ -159,18 +159,22 @@ class DataGuard:
         return {volume.meta.id: volume for volume in volumes if not (volume.HasField("claim") or volume.removing)}
 
     async def _report_folders(self) -> None:
-        before = self._folders()
+        folders_at_start = self._folders()
         reports = self._host.reports
-        present = await trio.to_thread.run_sync(lambda: {*filter(self._exists, before)}) if before else set()
+        present_ids = (
+            await trio.to_thread.run_sync(lambda: {*filter(self._exists, folders_at_start)})
+            if folders_at_start
+            else set()
+        )
         folders = self._folders()
-        self._seen = (self._seen | present) & folders.keys()
+        self._existing_ids = (self._existing_ids | present_ids) & folders.keys()
         for volume_id in self._reported_ids - folders.keys() - self._host.roles.keys():
             reports.forget_volume(volume_id)
         self._reported_ids = {*folders}
         for volume_id, volume in folders.items():
-            if volume_id in present:
+            if volume_id in present_ids:
                 reports.volume(VolumeReport(volume_id=volume_id, active=True))
-            elif volume is before.get(volume_id) and not self._may_create(volume):
+            elif volume is folders_at_start.get(volume_id) and not self._may_create(volume):
                 problem = str(replica.missing_data_error(self._plain.path(volume_id).parent))
                 reports.volume(VolumeReport(volume_id=volume_id, missing=True, problem=problem))
 
@@ -184,16 +188,17 @@ class DataGuard:
 
     async def _report_unused(self) -> None:
         used_ids = self._host.view.used_volume_ids
-        if (state := (used_ids, self._host.disks.set_aside_count)) == self._all_used_at:
+        if (state := (used_ids, self._host.disks.set_aside_count)) == self._last_clean_scan:
             return
         unused = await self._host.disks.find_unused(used_ids)
         ids = [folder.find.volume_id for folder in unused if not folder.set_aside_of]
         unchanged = await self._plain.unchanged(ids) if ids else ()
-        self._all_used_at = None if unused else state
+        self._last_clean_scan = None if unused else state
         self._host.disks.report_unused([folder for folder in unused if folder.find.volume_id not in unchanged])
 
 
 def _check_not_searched_for(volume: Volume) -> None:
+    """Raises Missing while the leader searches the hosts for the volume's data, after a restore of the cluster."""
     if volume.search.restored:
         raise Missing(volume.problem or SEARCHING)
 

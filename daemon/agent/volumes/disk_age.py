@@ -24,10 +24,10 @@ POLL_INTERVAL_S = 10.0
 async def mark_disk_age(pool: Path, view: HostView, reports: Reports) -> None:
     """Runs until cancelled. A host without named volumes writes and reports nothing."""
     age = DiskAge()
-    due_s = 0.0
+    next_write_s = 0.0
     while True:
-        if trio.current_time() >= due_s and view.has_trash and any(map(is_named, view.volumes)):
-            due_s = trio.current_time() + MARK_INTERVAL_S
+        if trio.current_time() >= next_write_s and view.has_trash and any(map(is_named, view.volumes)):
+            next_write_s = trio.current_time() + MARK_INTERVAL_S
             try:
                 await trio.to_thread.run_sync(_write_timestamp, pool / MARK, age, clock.unix_ms())
                 reports.disk_age(age)
@@ -37,6 +37,7 @@ async def mark_disk_age(pool: Path, view: HostView, reports: Reports) -> None:
 
 
 def _write_timestamp(path: Path, age: DiskAge, now_unix_ms: int) -> None:
+    """Updates `age`: the timestamp found on disk when the daemon started, and the first and last written since."""
     if not age.first_unix_ms:
         with contextlib.suppress(FileNotFoundError, ValueError):
             age.found_unix_ms = int(path.read_text())

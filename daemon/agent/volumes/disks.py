@@ -1,7 +1,7 @@
 """Reports this host's pools and CSI drivers to the cluster, and gives each volume its driver.
 
 A *pool* is a folder or block device that stores volumes. `Holds` records the mounted volumes and their leases for the
-fence.
+*fence*, the process that stops writes to a volume when its lease expires.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ class Disks:
         self._mounts = holds.folder
         self._reports = reports
         self._pools: dict[str, Pool] = {}
-        self._described: HostStorage | None = None
+        self._storage_description: HostStorage | None = None
         self.set_aside_count = 0  # folders moved to the trash since the daemon started
         self.folders_changed = Signal()
         self._unused: Sequence[UnusedData] = ()
@@ -125,7 +125,7 @@ class Disks:
         return None
 
     async def find(self, volume_id: str) -> VolumeFind:
-        """Returns the newest data of a volume in any pool."""
+        """Searches all pools for a volume's data, and describes the newest."""
         candidates = [VolumeFind()]
         for name in self.places:
             if (find := await self.read(name, lambda pool: find_in(pool / volume_id))) is not None:
@@ -152,9 +152,9 @@ class Disks:
         self._report()
 
     def _report(self) -> None:
-        if self._described is not None:
+        if self._storage_description is not None:
             storage = HostStorage(unused=self._unused)
-            storage.MergeFrom(self._described)
+            storage.MergeFrom(self._storage_description)
             self._reports.storage(storage)
 
     def check(self, pool: str) -> None:
@@ -172,8 +172,10 @@ class Disks:
                     nursery.start_soon(self._poll, place, changed)
             plugins, problems = await self._plugins.describe()
             pool_states = [self._pools[name] for name in self.places]
-            self._described = HostStorage(pools=pool_states, plugins=plugins, watchdog=bool(self._config.watchdog))
-            self._described.MergeFrom(self._image_support())
+            self._storage_description = HostStorage(
+                pools=pool_states, plugins=plugins, watchdog=bool(self._config.watchdog)
+            )
+            self._storage_description.MergeFrom(self._image_support())
             self._report()
             # the default pool has a condition of its own
             self._reports.conditions("storage", pool_conditions(pool_states[1:], problems))
@@ -189,9 +191,9 @@ class Disks:
         pool = Pool(name=place.name, classes=place.classes, problem=f"{place.path} does not answer")
         with trio.move_on_after(ANSWER_S_MAX):
             pool = await self._describe(place)
-        before = self._pools.get(place.name, Pool())
+        previous_state = self._pools.get(place.name, Pool())
         self._pools[place.name] = pool
-        if before.problem != pool.problem:
+        if previous_state.problem != pool.problem:
             changed()
 
     async def _describe(self, place: pools.PoolPlace) -> Pool:

@@ -1,7 +1,8 @@
-"""Makes room in a pool or a volume by having entries of the trash deleted.
+"""Frees space in a pool or a volume by evicting (deleting early) entries of the volume trash.
 
-A *pool* is a folder or disk that stores volumes. The host only requests an eviction. The leader decides, so that an
-entry cannot be evicted and restored at the same time.
+A *pool* is a folder or disk that stores volumes. An entry is a *whole* volume in a pool, or an *inner* one: earlier
+data within a volume's own file system. The host only requests an eviction. The leader decides, so that an entry cannot
+be evicted and restored at the same time.
 """
 
 from __future__ import annotations
@@ -60,8 +61,8 @@ def pool_victim(entries: Sequence[Entry], status: os.statvfs_result, high_percen
         return next(iter(eviction_order(entries)), None)
     used, total = used_and_total_bytes(status)
     candidates = eviction_order(entries)
-    helps = 0 <= used - total * high_percent / 100 < sum(entry.record.size_bytes for entry in candidates)
-    return candidates[0] if helps else None
+    eviction_suffices = 0 <= used - total * high_percent / 100 < sum(entry.record.size_bytes for entry in candidates)
+    return candidates[0] if eviction_suffices else None
 
 
 class Evictor:
@@ -78,7 +79,7 @@ class Evictor:
         return [whole_entry(entry) for entry in trashed if (entry.pool or DEFAULT_POOL) == (pool or DEFAULT_POOL)]
 
     def evictable_for(self, volume: Volume) -> list[Entry]:
-        """Returns the entries that could make room for the volume."""
+        """Returns the entries whose eviction could free space for the volume."""
         entries = self.in_pool(volume.pool) if driver_of(volume.storage) == LOCAL else inner_entries(volume)
         return eviction_order(entries)
 
@@ -95,7 +96,7 @@ class Evictor:
             self._reports.trash(TrashReport(evict={entry.id: True}))
 
     async def free_pool(self, pool: str, more_bytes: int) -> bool:
-        """Evicts entries until the pool has room for `more_bytes`, or its trash has nothing left to evict.
+        """Evicts entries until the pool has space for `more_bytes`, or its trash has nothing left to evict.
 
         Returns False, and evicts nothing, if the trash has entries and all of them would not be enough.
         """
@@ -125,8 +126,8 @@ class Evictor:
             if trio.current_time() < self._stuck_until_s:
                 break
             with trio.move_on_after(ENTRY_S_MAX) as timeout:
-                while present := next((other for other in entries() if other.id == entry.id), None):
-                    self.ask(present)
+                while current_entry := next((other for other in entries() if other.id == entry.id), None):
+                    self.ask(current_entry)
                     await trio.sleep(POLL_S)
             if timeout.cancelled_caught:
                 self._stuck_until_s = trio.current_time() + STUCK_S

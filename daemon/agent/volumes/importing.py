@@ -57,11 +57,11 @@ class VolumeImports:
         volumes.forget_imports()
 
     async def run(self, target: messages.VolumeTarget, receive: Receive) -> messages.ImportVolumeReply:
-        """Imports an archive. `receive` returns its bytes, b"" at the end, or None if it broke off. Raises Refused."""
+        """Imports an archive. `receive` returns its bytes, b"" at the end, or None if aborted. Raises Refused."""
         reply = messages.ImportVolumeReply()
         unchecked_bytes = ROOM_STEP_BYTES
 
-        async def receive_with_room() -> bytes | None:
+        async def receive_and_free_space() -> bytes | None:
             nonlocal unchecked_bytes
             if unchecked_bytes >= ROOM_STEP_BYTES:
                 unchecked_bytes = 0
@@ -80,7 +80,7 @@ class VolumeImports:
             if target.archive_bytes > 0 and not await self._host.make_room(target.volume_id, target.archive_bytes):
                 raise NoSpace(f"the archive of {bytes_text(target.archive_bytes)} does not fit")
             try:
-                result = await unpack_stream(path, receive_with_room, self._threads, before_file)
+                result = await unpack_stream(path, receive_and_free_space, self._threads, before_file)
             except NoSpace as error:
                 raise NoSpace("; ".join([str(error), *self._eviction_warnings(target, evictable_before)])) from error
             reply.files = result.file_count
@@ -118,7 +118,7 @@ class VolumeImports:
         return ImportResult(trash_id, left_count)
 
     async def keep_replaced(self, target: messages.VolumeTarget, path: Path) -> str:
-        """Arranges for the data at `path` to go to the trash when they are replaced. Returns their id there, if any."""
+        """Arranges for the data at `path` to go to the trash when it is replaced. Returns the entry's id, or ""."""
         volume = self._view.volume(target.volume_id)
         if volume is None or volume.storage.driver == MEMORY:
             return ""
@@ -201,7 +201,7 @@ class VolumeImports:
     def _check(self, target: messages.VolumeTarget, holds_data: bool) -> None:
         if (volume := self._view.volume(target.volume_id)) is not None:
             check_unused(volume, self._view.tasks)
-        # an export or clone is reading it too, and would miss what is deleted meanwhile
+        # `pins` counts the imports, exports and clones of a volume. Another one would miss what this import deletes.
         if self._host.pins[target.volume_id] > 1:
             name = f"volume {target.app}/{target.volume}"
             raise Refused(f"{name} is being exported or cloned; try again when that is done", Kind.NOT_POSSIBLE)
@@ -216,11 +216,11 @@ async def unpack_stream(
     path: Path, receive: Receive, threads: trio.CapacityLimiter, before_file: Callable[[int], None]
 ) -> Unpacking:
     return await trio.to_thread.run_sync(
-        volume_import.unpack_beside, path, _Incoming(receive), before_file, limiter=threads
+        volume_import.unpack_beside, path, _BlockingReader(receive), before_file, limiter=threads
     )
 
 
-class _Incoming:
+class _BlockingReader:
     """Lets a thread read a stream that belongs to trio."""
 
     def __init__(self, receive: Receive) -> None:

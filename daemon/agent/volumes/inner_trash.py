@@ -38,7 +38,7 @@ async def list_replaced(role: Role) -> None:
     def read_entries() -> Replaced:
         take_in_old_folders(top, partial(new_note, Trashed.CAUSE_REPLACED, role.volume))
         replaced = Replaced(entries=[record for _, record in inner(top).values()])
-        checked_folder(role.driver.data)  # the fence may have unmounted it
+        checked_folder(role.driver.data)  # the volume may have been unmounted because its lease expired
         return replaced
 
     try:

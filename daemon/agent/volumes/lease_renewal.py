@@ -1,8 +1,8 @@
-"""Renews this host's leases, with a thread and connections of its own: nothing else in the daemon delays it.
+"""Renews this host's volume leases, with its own thread and connections, so that nothing else in the daemon delays it.
 
 While the leader does not answer, the host asks each volume's *successors*, the hosts that could take it over, for a
 *promise* to wait (see leases.py). A *claim* is a host's numbered right to write to a volume. `Holds` records the leases
-for the fence.
+for the *fence*, the process that stops writes to a volume when its lease expires.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class RenewalThread:
     """Repeats a step at the highest priority."""
 
     def __init__(self) -> None:
-        self._due = threading.Event()
+        self._wake_event = threading.Event()
 
     def start(self, step: Callable[[], float | None]) -> None:
         """Starts the thread. `step` returns the seconds until its next call, or None to end the thread."""
@@ -49,16 +49,16 @@ class RenewalThread:
 
     def wake(self) -> None:
         """Runs the next step at once."""
-        self._due.set()
+        self._wake_event.set()
 
     def _repeat(self, step: Callable[[], float | None]) -> None:
         with contextlib.suppress(OSError):
             os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), NICE)  # on Linux, of this thread alone
         while True:
-            self._due.clear()
+            self._wake_event.clear()
             if (wait_s := step()) is None:
                 return
-            self._due.wait(None if wait_s == math.inf else wait_s)
+            self._wake_event.wait(None if wait_s == math.inf else wait_s)
 
 
 class Renewer:
@@ -73,7 +73,7 @@ class Renewer:
             holds.save()
         self._leader: Leader | None = None
         self._polled_s = clock.boot_s()  # when the main thread last polled
-        self._failed = False  # whether the last call to the leader failed
+        self._leader_call_failed = False  # whether the last call to the leader failed
         self._asks_successors = self._stopped = False
         self._thread = thread
         self._claims_changed = trio.Event()
@@ -110,7 +110,7 @@ class Renewer:
                 await self._extended.wait()
 
     async def run(self) -> None:
-        """Tells the thread who leads and that the daemon is alive, until cancelled."""
+        """Passes the current leader to the renewal thread, and shows it that the main thread runs, until cancelled."""
         started = False
         try:
             while True:
@@ -118,15 +118,15 @@ class Renewer:
                 if (period_s := self._plan.period_s) is None:
                     await self._claims_changed.wait()
                     continue
-                before = self._leader
+                previous_leader = self._leader
                 self._leader = self._find_leader()
                 self._polled_s = clock.boot_s()
                 if not started:
                     started = True
                     self._thread.start(self._renew)
-                if self._leader is not None and (self._failed or self._leader != before):
+                if self._leader is not None and (self._leader_call_failed or self._leader != previous_leader):
                     self._thread.wake()
-                await trio.sleep(POLL_INTERVAL_S if self._failed or self._leader is None else period_s / 2)
+                await trio.sleep(POLL_INTERVAL_S if self._leader_call_failed or self._leader is None else period_s / 2)
         finally:
             with self._holds.lock:
                 self._stopped = True
@@ -161,7 +161,7 @@ class Renewer:
             self._call_on_main_thread(partial(logger.info, "no longer asking for promises"))
         self._asks_successors = bool(successors)
         if request.claims and (leader := self._leader) is not None:
-            self._failed = False
+            self._leader_call_failed = False
             call = self._stub(leader).RenewClaims.future(request, timeout=ANSWER_S_MAX)
             call.add_done_callback(partial(self._on_lease_reply, request, sent_s))
         for successor, volume_ids in successors.items():
@@ -170,7 +170,7 @@ class Renewer:
 
     def _on_lease_reply(self, request: RenewClaimsRequest, sent_s: float, call: grpc.Future[RenewClaimsReply]) -> None:
         if call.cancelled() or call.exception() is not None:
-            self._failed = True
+            self._leader_call_failed = True
             return
         with self._editing_plan():
             self._plan.granted(request, call.result(), sent_s, clock.boot_s())
@@ -186,9 +186,9 @@ class Renewer:
     def _editing_plan(self) -> Iterator[None]:
         """Forwards changes of the plan to the fence and to the main thread."""
         with self._holds.lock:
-            before = self._holds.leases()
+            previous_leases = self._holds.leases()
             yield
-            if self._holds.leases() != before:
+            if self._holds.leases() != previous_leases:
                 self._holds.save()
                 self._call_on_main_thread(lambda: self._answered.set())  # the main thread replaces this event
 

@@ -34,7 +34,7 @@ class _Renewal:
     claim: int
     lease_s: float
     granted_s: float = -math.inf  # send time of the newest request that the leader granted
-    # by successor: send time of the newest request that it promised
+    # by successor: send time of the newest request that it answered with a promise
     promised_s: dict[str, float] = field(default_factory=dict)
     asked_s: float = -math.inf  # time of the last round during which the lease was running
     refused: bool = False  # whether the leader refused in its last answer
@@ -46,7 +46,7 @@ class _Renewal:
 
 
 class LeasePlan:
-    """Updates the leases in `holds` in place. A new daemon continues the leases that it finds there."""
+    """Updates the leases in `holds` in place. A restarted daemon continues the leases that it finds there."""
 
     def __init__(self, holds: MutableMapping[str, Hold], now_s: float) -> None:
         self.stop_id = ""  # set when the daemon stops for a restart: it asks for longer leases
@@ -54,8 +54,8 @@ class LeasePlan:
         self._renewals: dict[str, _Renewal] = {}
         for volume_id, hold in holds.items():
             if hold.terms is not None and hold.until_s:
-                # The previous daemon may have got a longer lease for its restart. The leader honours that only until it
-                # hears from this daemon.
+                # The daemon may have got a longer lease before it restarted. The leader honours that lease only until
+                # the restarted daemon contacts it.
                 hold.until_s = min(hold.until_s, now_s + hold.terms.lease_s)
                 self._renewals[volume_id] = _Renewal(hold.terms.claim, hold.terms.lease_s)
 
@@ -151,11 +151,11 @@ def _why_ended(hold: Hold, renewal: _Renewal) -> str:
         return "the leader has ended the claim, so that another host can take over"
     if ended_s - renewal.asked_s > renewal.lease_s / 2:
         return f"fairwayd was stopped or had no CPU time. To tolerate more than {lease}, raise the volume's `lease`"
-    late = [
+    unresponsive_names = [
         successor.name
         for successor in successors or ()
         if renewal.promised_s.get(successor.node_id, 0) < renewal.asked_s
     ]
-    successor_text = f", nor did {', '.join(late)}, which could take over" if late else ""
+    successor_text = f", nor did {', '.join(unresponsive_names)}, which could take over" if unresponsive_names else ""
     advice = "Check the voters and the network" + (", or raise the volume's `lease`" if successors is not None else "")
     return f"no leader answered for {lease}{successor_text}. {advice}"

@@ -2,7 +2,8 @@
 
 A *claim* is a host's numbered right to write to a volume. A *point* is a saved state of the volume that is sent to its
 copies. A *final* point is taken after unmounting, before the volume moves to another host. A *pin* marks an import,
-export or clone that is using the volume. The *hold* is the local record of the volume's tasks and lease.
+export or clone that is using the volume. The *hold* is the local record of the volume's tasks and lease. The *fence*
+is the process that kills those tasks and unmounts the volume when the lease expires.
 """
 
 from __future__ import annotations
@@ -55,13 +56,13 @@ class Primary(Role):
     def __init__(self, host: VolumeHost, volume: Volume) -> None:
         super().__init__(host, volume)
         self._dirty = True  # it may have changed since the newest point
-        self._due_s = 0.0  # when the next point is due
-        self._used_s: float | None = 0.0  # when it was last needed; None: it is not mounted
+        self._next_point_s = 0.0  # when the next point is due
+        self._last_used_s: float | None = 0.0  # when it was last needed; None: it is not mounted
         self._move_id = ""
-        self._delivered = False  # the target of the move has everything
+        self._move_target_is_current = False  # the host that the volume moves to has all of its data
         self._release_s = 0.0  # until when other copies may delay the release
         self._point_problem = ""
-        self._opened = False
+        self._is_cleaned_up = False
         self.waits_for_lease = False
 
     @property
@@ -82,7 +83,7 @@ class Primary(Role):
 
     @property
     def mounted(self) -> bool:
-        return self._used_s is not None
+        return self._last_used_s is not None
 
     @property
     def clean(self) -> bool:
@@ -119,7 +120,7 @@ class Primary(Role):
             async with self.lock:
                 if not self.usable:
                     raise StorageFailure("its claim has ended")
-                self._forget_tasks()
+                self._drop_ended_tasks()
                 await self._apply_changes()  # it may be possible to enlarge ext4 only while no task uses it
                 if task_id and task_id not in self.hold.tasks:
                     self.hold.tasks.append(task_id)
@@ -137,8 +138,8 @@ class Primary(Role):
 
     async def _clean_up_once(self, own_pin_count: int = 0) -> None:
         """Finishes what an interrupted import has left in the mounted volume."""
-        if not self._opened and DriverCapability.FILES in capabilities(self.volume.storage):
-            self._opened = True
+        if not self._is_cleaned_up and DriverCapability.FILES in capabilities(self.volume.storage):
+            self._is_cleaned_up = True
             if self.host.pins[self.id] <= own_pin_count:  # so no import is under way
                 await trio.to_thread.run_sync(volume_import.clean_up, self.driver.data)
             await list_replaced(self)
@@ -151,7 +152,7 @@ class Primary(Role):
     async def step(self) -> float:
         volume = self.volume
         report = self.report
-        self._forget_tasks()
+        self._drop_ended_tasks()
         if report.released or report.discarded or volume.claim.state == Claim.STATE_EXPIRED:
             return math.inf
         try:
@@ -174,7 +175,7 @@ class Primary(Role):
             self._sender.follow(())
             return math.inf
         try:
-            return await self._promised_s() or await self._serve()
+            return await self._takeover_wait_s() or await self._serve()
         except (StorageFailure, OSError):
             if not self._fenced_since(began_s):
                 raise
@@ -185,9 +186,8 @@ class Primary(Role):
         fencing = self.host.holds.last_fencing(self.id)
         return not self.leased or (fencing is not None and fencing.at_s > since_s - UNMOUNT_S)
 
-    async def _promised_s(self) -> float:
-        """Returns how long the previous holder may still write because this host promised it to wait before taking
-        over."""
+    async def _takeover_wait_s(self) -> float:
+        """Returns how long this host must still wait before taking over, as it promised the previous writer."""
         wait_s = self.host.promises.wait_s(self.volume, clock.boot_s())
         if not wait_s or self.report.active:
             return 0
@@ -205,7 +205,7 @@ class Primary(Role):
             await self._activate()
             if report.released:
                 return math.inf
-        if not self._opened and self.usable and volume.storage.driver == IMAGE:
+        if not self._is_cleaned_up and self.usable and volume.storage.driver == IMAGE:
             await self._mount()
             await self._clean_up_once()
         await self._apply_changes()
@@ -219,13 +219,13 @@ class Primary(Role):
                 return math.inf
         return min(await self._replicate(), await self._measure(), await self._unmount_if_idle())
 
-    def _forget_tasks(self) -> None:
-        remaining = [*filter(self.host.has_task, self.hold.tasks)]
-        if remaining != self.hold.tasks:
-            self.hold.tasks = remaining
-            self._due_s = 0.0
+    def _drop_ended_tasks(self) -> None:
+        remaining_tasks = [*filter(self.host.has_task, self.hold.tasks)]
+        if remaining_tasks != self.hold.tasks:
+            self.hold.tasks = remaining_tasks
+            self._next_point_s = 0.0
             self.report.failed.pop(self._growth_key, None)
-            self._used_s = trio.current_time()
+            self._last_used_s = trio.current_time()
             self.host.holds.save()
 
     async def _discard(self) -> float:
@@ -274,7 +274,7 @@ class Primary(Role):
                 report.failed[missing] = "it had not been copied when the volume's host was lost, or it was removed"
             self.note_snapshots(points)
         if volume.claim.state == Claim.STATE_GRANTED:
-            self._used_s = trio.current_time()
+            self._last_used_s = trio.current_time()
         report.active = True
         report.problem = ""
         report.missing = False
@@ -292,9 +292,9 @@ class Primary(Role):
         if self.volume.claim.lease_ms:
             await self.host.holds.arm()
         if self.leased:
-            if not self._used_s:
+            if not self._last_used_s:
                 self.host.holds.save()
-            self._used_s = trio.current_time()
+            self._last_used_s = trio.current_time()
             if self._has_final_point:  # mounting changes the disk image
                 self._sender.newest = None
                 self._dirty = True
@@ -337,7 +337,7 @@ class Primary(Role):
                 except (StorageFailure, OSError) as error:
                     report.failed[key] = format_error(error)
                 self._dirty = True
-                self._due_s = 0.0
+                self._next_point_s = 0.0
         if volume.claim.state == Claim.STATE_ACTIVE:
             for results in (report.done, report.failed):
                 for key in {*results} - changes.keys():
@@ -360,18 +360,18 @@ class Primary(Role):
         if volume.move.id != self._move_id:
             self._move_id = volume.move.id
             self._dirty = True
-            self._due_s = 0.0
+            self._next_point_s = 0.0
             sender.try_again()
         if not copies:
-            if self._used_s and not sender.busy and DriverCapability.REPLICATE in capabilities(volume.storage):
+            if self._last_used_s and not sender.busy and DriverCapability.REPLICATE in capabilities(volume.storage):
                 sender.newest = None
                 self._dirty = True
                 with contextlib.suppress(NoTracker):  # changes need not be tracked until the volume has a copy
                     await sender.prune()
             return math.inf
         self._dirty |= sender.newest is None
-        if self._dirty and trio.current_time() >= self._due_s:
-            self._due_s = trio.current_time() + (volume.storage.interval_ms or INTERVAL_MS_DEFAULT) / 2000
+        if self._dirty and trio.current_time() >= self._next_point_s:
+            self._next_point_s = trio.current_time() + (volume.storage.interval_ms or INTERVAL_MS_DEFAULT) / 2000
             try:
                 await self._take_point()
                 self._point_problem = ""
@@ -379,7 +379,7 @@ class Primary(Role):
             except (StorageFailure, OSError) as error:
                 self._point_problem = format_error(error)
         self._report_copies()
-        return max(self._due_s - trio.current_time(), 0) if self._dirty else math.inf
+        return max(self._next_point_s - trio.current_time(), 0) if self._dirty else math.inf
 
     async def _take_point(self) -> None:
         await self._make_readable()
@@ -403,7 +403,7 @@ class Primary(Role):
 
     async def _measure(self) -> float:
         """Notes whether the volume is full, for as long as it is mounted."""
-        if self._used_s is None or DriverCapability.GROW not in capabilities(self.volume.storage):
+        if self._last_used_s is None or DriverCapability.GROW not in capabilities(self.volume.storage):
             return math.inf
         if (status := await space.measure(self.driver)) is not None:
             self.report.full = space.is_full(status, self.volume.full)
@@ -412,14 +412,14 @@ class Primary(Role):
 
     async def _unmount_if_idle(self) -> float:
         """Unmounts the volume when it is idle: every mount slows down the start of every container."""
-        if self._used_s is None or self._in_use or self._sender.busy:
+        if self._last_used_s is None or self._in_use or self._sender.busy:
             return math.inf
         idle_s = ATTACHED_IDLE_S if DriverCapability.ATTACH in capabilities(self.volume.storage) else IDLE_S
-        if (left_s := self._used_s + idle_s - trio.current_time()) > 0:
-            return left_s
+        if (remaining_s := self._last_used_s + idle_s - trio.current_time()) > 0:
+            return remaining_s
         with contextlib.suppress(StorageFailure):  # a process on the host has it open
             await self.driver.unmount()
-        self._used_s = None
+        self._last_used_s = None
         return math.inf
 
     async def _release(self) -> float:
@@ -427,7 +427,7 @@ class Primary(Role):
         sender = self._sender
         if self._has_users:
             return POLL_INTERVAL_S
-        if DriverCapability.ATTACH not in capabilities(volume.storage) and not self._delivered:
+        if DriverCapability.ATTACH not in capabilities(volume.storage) and not self._move_target_is_current:
             if self._dirty or sender.newest is None or self._needs_final_point != self._has_final_point:
                 if not is_incremental(volume.storage):
                     await self.driver.unmount()
@@ -436,8 +436,10 @@ class Primary(Role):
                     sender.try_again()
             sender.follow(self._covered_copies())
             self._report_copies()
-            self._delivered = any(copy.current and copy.node_id == volume.move.node_id for copy in self.report.copies)
-            if not self._delivered:
+            self._move_target_is_current = any(
+                copy.current and copy.node_id == volume.move.node_id for copy in self.report.copies
+            )
+            if not self._move_target_is_current:
                 return math.inf
             self._release_s = trio.current_time() + OTHER_COPIES_S_MAX
         others_catching_up = any(not copy.current and not copy.problem for copy in sender.copies(self.clean))

@@ -1,7 +1,8 @@
 """Tracks this host's promises not to take a volume over from its current writer for the length of a lease. Pure.
 
-A promise outlasts a restart and a power cut, because a daemon assumes that it has promised every volume just before it
-started. So promises are not written to disk, and a slow disk does not delay them.
+A promise lets that writer extend its lease while no leader answers. It outlasts a restart and a power cut, because a
+daemon assumes that it gave a promise for every volume just before it started. So promises are not written to disk, and
+a slow disk does not delay them.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ class Promises:
         self._given_s: dict[str, float] = {}  # by volume id
 
     def give(self, holder: str, volume_ids: Collection[str], copies: Iterable[Volume], now_s: float) -> list[str]:
-        """Promises the requested volumes that have a copy here and still belong to `holder`, and returns their ids."""
+        """Gives a promise for each requested volume of `holder` that has a copy here, and returns their ids."""
         promised_ids = [
             copy.meta.id
             for copy in copies

@@ -1,9 +1,9 @@
 """Keeps the data that a rehearsal wrote on this host from being mistaken for that of any other cluster.
 
-A rehearsal's volumes have the ids of the original's, and their folders stay when the host leaves. So the host records
-which volumes it had in a rehearsal, and moves their folders to the trash once it belongs to a cluster that does not
-descend from that rehearsal. A *history* is an id that a cluster gets each time it is made from a backup;
-`Cluster.histories` lists those that led to it.
+A *rehearsal* is a practice cluster that is made from a backup while the original runs. Its volumes have the ids of the
+original's, and their folders stay when the host leaves. So the host records which volumes it had in a rehearsal, and
+moves their folders to the trash once it belongs to a cluster that does not descend from that rehearsal. A *history* is
+an id that a cluster gets each time it is made from a backup; `Cluster.histories` lists those that led to it.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class RehearsalData:
     def __init__(self, view: HostView, pools: Sequence[Path]) -> None:
         self._view = view
         self._pools = pools
-        self._recorded: list[str] | None = None  # None: not read yet
+        self._record_lines: list[str] | None = None  # None: not read yet
 
     async def update(self) -> int:
         """Updates the record from the leader's state, and returns how many folders it moved to the trash.
@@ -42,19 +42,19 @@ class RehearsalData:
         """
         if (cluster := self._view.cluster) is None:
             return 0
-        if self._recorded is None:
-            self._recorded = await trio.to_thread.run_sync(self._read)
-        volume_ids = self._recorded[1:]
+        if self._record_lines is None:
+            self._record_lines = await trio.to_thread.run_sync(self._read)
+        volume_ids = self._record_lines[1:]
         count = 0
         lines = []
-        if self._recorded and self._recorded[0] not in cluster.histories:
+        if self._record_lines and self._record_lines[0] not in cluster.histories:
             count = await trio.to_thread.run_sync(self._set_aside, volume_ids)
             volume_ids = []
         if cluster.rehearsal:
             lines = [cluster.histories[-1], *sorted({*volume_ids, *(volume.meta.id for volume in self._view.volumes)})]
-        if lines != self._recorded:
+        if lines != self._record_lines:
             await trio.to_thread.run_sync(self._write, lines)
-            self._recorded = lines
+            self._record_lines = lines
         return count
 
     def _read(self) -> list[str]:

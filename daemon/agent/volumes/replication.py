@@ -56,12 +56,12 @@ class _Sender:
     failures: int = 0  # consecutive failures
     refusals: int = 0  # how many of the latest failures were refusals by the other host
     sending_since_s: float | None = None  # when the current attempt began to send
-    out_of_space: bool = False  # the copy had no room for the changes beside its last point
+    out_of_space: bool = False  # the copy had no space for the changes beside its last point
 
     def pause_s(self, now_s: float) -> float:
         """Returns the delay before the next transfer.
 
-        A host that keeps refusing a long transfer, as for lack of room, must not keep both disks busy.
+        A host that keeps refusing a long transfer, for example for lack of space, must not keep both disks busy.
         """
         pause_s = min(BACK_OFF_S * self.failures, BACK_OFF_S_MAX)
         if self.refusals <= FAILURES_UNREPORTED_MAX or self.sending_since_s is None:
@@ -75,12 +75,12 @@ class ReplicationSender:
     def __init__(self, role: Role, readable: Callable[[], Awaitable[None]], nursery: trio.Nursery) -> None:
         """`readable` makes the points readable. It is called under the role's lock."""
         self.newest: Point | None = None
-        self._sent: SentPoints | None = None
+        self._sent_points: SentPoints | None = None
         self._role = role
-        self._readable = readable
+        self._make_readable = readable
         self._nursery = nursery
         self._senders: dict[str, _Sender] = {}
-        self._inherited: set[str] | None = None  # points that existed before this sender was created
+        self._preexisting_points: set[str] | None = None  # points that existed before this sender was created
 
     async def read_sent(self) -> None:
         """Reads the record of which points this host has sent to which copy.
@@ -89,8 +89,8 @@ class ReplicationSender:
         """
         volume = self._role.volume
         newest_unix_ms = max([clock.unix_ms(), *(copy.taken_unix_ms for copy in volume.copies)])
-        first = point_prefix(volume.claim.number, newest_unix_ms + 1)
-        self._sent = await trio.to_thread.run_sync(SentPoints, self._role.driver.folder, first)
+        first_point = point_prefix(volume.claim.number, newest_unix_ms + 1)
+        self._sent_points = await trio.to_thread.run_sync(SentPoints, self._role.driver.folder, first_point)
 
     def follow(self, copies: Collection[VolumeCopy]) -> None:
         """Starts and stops senders, so that there is one for each of `copies`."""
@@ -107,8 +107,12 @@ class ReplicationSender:
                 sender.status.taken_unix_ms = 0
                 self._role.changed.set()
             sender.stored_unix_ms = copy.taken_unix_ms
-            if self._sent is not None and sender.has is None and (node := self._role.host.view.node(copy.node_id)):
-                sender.status.ahead = copy.taken_unix_ms > taken_unix_ms(self._sent.newest(node.meta.name))
+            if (
+                self._sent_points is not None
+                and sender.has is None
+                and (node := self._role.host.view.node(copy.node_id))
+            ):
+                sender.status.ahead = copy.taken_unix_ms > taken_unix_ms(self._sent_points.newest(node.meta.name))
 
     def try_again(self) -> None:
         """Forgets failures: the target of a move may just have come back from a reboot."""
@@ -133,14 +137,17 @@ class ReplicationSender:
         """Deletes the points that no copy needs as the base of its next transfer."""
         driver = self._role.driver
         points = await driver.points()
-        if self._inherited is None:
-            self._inherited = {*points}
+        if self._preexisting_points is None:
+            self._preexisting_points = {*points}
         self._role.note_snapshots(points)
-        needed = {*self._role.report.unknown_snapshots, *(snapshot.id for snapshot in self._role.volume.snapshots)}
-        needed |= self._role.pinned
+        needed_points = {
+            *self._role.report.unknown_snapshots,
+            *(snapshot.id for snapshot in self._role.volume.snapshots),
+        }
+        needed_points |= self._role.pinned
         for sender in self._senders.values():
-            needed |= self._inherited if sender.needs is None else sender.needs
-        await driver.keep_points(needed | ({self.newest.name} if self.newest else set()))
+            needed_points |= self._preexisting_points if sender.needs is None else sender.needs
+        await driver.keep_points(needed_points | ({self.newest.name} if self.newest else set()))
 
     async def _run(self, sender: _Sender) -> None:
         role = self._role
@@ -183,24 +190,24 @@ class ReplicationSender:
             raise StorageFailure("another machine has this host's key, and keeps the copies")
         channel = role.host.peers.channel(node.meta.id, node.address, node.api_port)
         request = self._header()
-        request.sent = self._sent.newest(node.meta.name) if self._sent is not None else ""
+        request.sent = self._sent_points.newest(node.meta.name) if self._sent_points is not None else ""
         remote: ListPointsReply = await relay(channel, host_method("ListPoints"), request, timeout=ANSWER_S_MAX)
         async with role.lock:
             if (point := self.newest) is None:
                 return False
             sender.busy = True
-            await self._readable()
+            await self._make_readable()
             local_points = {*await role.driver.points()}
             if is_incremental(role.volume.storage) and point.name not in local_points:
                 self.newest = None  # the point was lost, and the role takes another
                 return False
-            common = [name for name in local_points.intersection(remote.points) if name.startswith(COPY_PREFIX)]
-            parent = max((name for name in common if name != point.name and not sender.out_of_space), default="")
+            common_points = [name for name in local_points.intersection(remote.points) if name.startswith(COPY_PREFIX)]
+            parent = max((name for name in common_points if name != point.name and not sender.out_of_space), default="")
             sender.needs = {parent, point.name}
         remote_points = {*remote.points}
         if remote.newest != point.name:
-            if self._sent is not None:
-                await trio.to_thread.run_sync(self._sent.note, node.meta.name, point.name)
+            if self._sent_points is not None:
+                await trio.to_thread.run_sync(self._sent_points.note, node.meta.name, point.name)
             await self._send(sender, channel, self._header(point.name, parent))
             remote_points = remote_points if parent else set()
         sender.needs = {point.name}

@@ -1,8 +1,9 @@
-"""Defines a host's role for one volume under one claim. `Copy` is here; `Primary` is in primary.py.
+"""Defines a host's *role* for one volume: it keeps a `Copy`, or is the `Primary` (primary.py), which has the claim.
 
 A *claim* is a host's numbered right to write to a volume. A *point* is a saved state of the volume that is sent to its
-copies. A *hold* is the local record of a volume's mounts, tasks and lease, which the fence reads. A *pool* is a folder
-or disk that stores volumes.
+copies. A *hold* is the local record of a volume's mounts, tasks and lease. It is read by the *fence*, the process that
+stops writes when the lease expires. A *pool* is a folder or disk that stores volumes. `search.restored` is set while
+the leader searches the hosts for a volume's data, after a restore of the cluster.
 """
 
 from __future__ import annotations
@@ -254,7 +255,7 @@ class Copy(Role):
         return math.inf if taken_unix_ms else ABSENT_S
 
     async def points(self, sent: str) -> ListPointsReply:
-        await self.end_operations()  # the sender has given up on them
+        await self.end_operations()  # the sender has abandoned any earlier transfer
         with self.operation():
             async with self.lock:
                 await self._prepare(sent)

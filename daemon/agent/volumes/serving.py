@@ -27,7 +27,7 @@ from storage.errors import NoSpace, StorageFailure
 from storage.mount_sources import checked_folder
 from storage.trash import inner_data
 
-VIEW_LAG_S_MAX = 5.0  # the caller may have heard of a change before this host
+VIEW_LAG_S_MAX = 5.0  # the caller may have received a change of the cluster state before this host
 
 
 class VolumeServing:

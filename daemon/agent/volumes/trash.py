@@ -1,4 +1,4 @@
-"""Tells the leader what this host has in the trash and how large it is, and keeps the trash from filling the disks.
+"""Reports this host's entries in the volume trash and their sizes, and keeps the trash from filling the disks.
 
 A *pool* is a folder or disk that stores volumes. A folder that is moved to the trash gets a *note*: a file that records
 where it came from.
@@ -73,11 +73,11 @@ class HostTrash:
         while True:
             changed = self._changed.next
             try:
-                again = view.complete and view.has_trash and await step()
+                should_repeat = view.complete and view.has_trash and await step()
             except (StorageFailure, OSError) as error:
                 logger.warning("the trash cannot be read: %s", error)
-                again = True
-            with trio.move_on_at(ticker.next_tick(interval_s) if again else math.inf):
+                should_repeat = True
+            with trio.move_on_at(ticker.next_tick(interval_s) if should_repeat else math.inf):
                 await changed.wait()
                 await trio.sleep(PAUSE_S)
 
@@ -101,8 +101,8 @@ class HostTrash:
         host = self._host
         blank = await self._anonymous.blank()
         host.reports.trash(TrashReport(blank=blank))
-        trashed = map(whole_entry, filter(in_trash, host.view.volumes))
-        unmeasured = {entry.id: entry.volume for entry in trashed if not entry.record.HasField("size_bytes")}
+        trashed_entries = map(whole_entry, filter(in_trash, host.view.volumes))
+        unmeasured = {entry.id: entry.volume for entry in trashed_entries if not entry.record.HasField("size_bytes")}
         self._sizes = {key: size for key, size in self._sizes.items() if key in unmeasured}
         for key, volume in unmeasured.items():
             is_open = not volume.HasField("claim") or (volume.claim.state == Claim.STATE_ACTIVE and not volume.problem)

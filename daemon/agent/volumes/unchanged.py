@@ -24,14 +24,14 @@ async def watch_unchanged(volumes: LocalVolumes, view: HostView, reports: Report
     while True:
         try:
             # tasks with `on_disconnect: keep` go on writing on a lost host
-            kept_tasks = [task for task in view.tasks if stays_on_disconnect(task.spec)]
+            surviving_tasks = [task for task in view.tasks if stays_on_disconnect(task.spec)]
             plain_volumes = (
                 volume
                 for volume in filter(is_named, view.volumes)
                 if not volume.discard and not volume.HasField("claim")
             )
             volume_ids = sorted(
-                volume.meta.id for volume in plain_volumes if not any(uses(task, volume) for task in kept_tasks)
+                volume.meta.id for volume in plain_volumes if not any(uses(task, volume) for task in surviving_tasks)
             )
             reports.volumes_unchanged(list(await volumes.unchanged(volume_ids)) if volume_ids else [])
         except (StorageFailure, OSError) as error:
