@@ -1,8 +1,8 @@
-"""Removes the logs of tasks that the cluster does not remember any more.
+"""Removes the logs of tasks whose records the cluster has deleted (*forgotten* tasks).
 
-The leader names the tasks of this host whose logs are to be kept: those that run, and the last few ended tasks of
-each slot. Until a leader has named them, nothing is removed. A log that is still being sent to a log receiver stays
-for a while longer.
+The leader lists the tasks of this host whose logs are to be kept: those that run, and the last few ended tasks of
+each slot. Until that list has arrived (`names_logs`), nothing is removed. A log that is still being sent to a log
+server stays for a while longer.
 """
 
 from __future__ import annotations

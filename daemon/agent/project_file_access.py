@@ -21,7 +21,10 @@ def is_voter(node: objects.Node | None) -> bool:
 
 
 def may_read(store: Store, node_id: str, manifest_digest: str) -> bool:
-    """Returns whether a host may read these files, according to a voter's store."""
+    """Returns whether a host may read these files, according to a voter's store.
+
+    Any host may read a Fairway package that an upgrade is installing.
+    """
     if is_voter(store.get(objects.Node, node_id)) or manifest_digest in packages_in_use(store):
         return True
     tasks = store.table(objects.Task).by("node", node_id)

@@ -34,9 +34,9 @@ class ProjectFilesAgent:
         self._volumes = volumes
         self._view = view
         self._files = ProjectFiles(state_folder / "project-files")
-        self._incoming = state_folder / "incoming"
-        self._ended: set[str] = set()
-        self._unpacking = trio.Lock()  # tasks with the same files often start at the same time
+        self._incoming_folder = state_folder / "incoming"
+        self._ended_task_ids: set[str] = set()
+        self._unpack_lock = trio.Lock()  # tasks with the same files often start at the same time
 
     async def prepare(self, task: objects.Task, progress: Callable[[str], None]) -> dict[str, Path]:
         """Prepares all project files that the task mounts, and returns their paths by digest. Raises TaskFailure,
@@ -49,7 +49,7 @@ class ProjectFilesAgent:
             if paths[digest].is_dir():
                 continue
             image = await self._images.ensure_fetched(digest, sources[digest], progress)
-            async with self._unpacking:
+            async with self._unpack_lock:
                 await self._unpack(digest, owner, image.meta.created_unix_ms)
         return paths
 
@@ -59,8 +59,8 @@ class ProjectFilesAgent:
 
     async def _unpack(self, digest: str, owner: Owner, unix_ms: int) -> None:
         layer = (await self._runtime.images.blobs(digest))[-1]
-        await trio.to_thread.run_sync(lambda: self._incoming.mkdir(mode=0o700, parents=True, exist_ok=True))
-        with tempfile.TemporaryFile(dir=self._incoming) as file:
+        await trio.to_thread.run_sync(lambda: self._incoming_folder.mkdir(mode=0o700, parents=True, exist_ok=True))
+        with tempfile.TemporaryFile(dir=self._incoming_folder) as file:
             async with contextlib.aclosing(self._runtime.images.read_blob(layer)) as chunks:
                 async for data in chunks:
                     await trio.to_thread.run_sync(file.write, data)
@@ -68,7 +68,10 @@ class ProjectFilesAgent:
             await trio.to_thread.run_sync(self._files.unpack, digest, owner, file, unix_ms)
 
     async def changed(self, task: objects.Task, keeps_files: bool) -> str:
-        """Returns a message about the task's changes to project files, which are discarded, or "" if it made none."""
+        """Returns a message about the task's changes to project files, which are discarded, or "" if it made none.
+
+        `keeps_files` means that changes to single mounted files are saved in an anonymous volume, and so are not lost.
+        """
         changes = []
         for shipped_files, copy in self._volumes.own_copies(task.meta.id, task.spec.container.mounts):
             if shipped_files.file and keeps_files:
@@ -92,8 +95,9 @@ class ProjectFilesAgent:
         if not self._view.complete:
             return
         tasks = {task.meta.id: task.spec.container for task in self._view.tasks}
-        self._ended = {ended.meta.id, *self._ended} & tasks.keys()  # the view has them until the leader forgets them
-        mounting = (tasks[task_id] for task_id in tasks.keys() - self._ended)
-        needed = {digest for container in mounting for digest in project_file_digests(container)}
-        async with self._unpacking:
-            await trio.to_thread.run_sync(self._files.keep_only, needed)
+        # Ended tasks stay in the view until the leader deletes their records.
+        self._ended_task_ids = {ended.meta.id, *self._ended_task_ids} & tasks.keys()
+        live_containers = (tasks[task_id] for task_id in tasks.keys() - self._ended_task_ids)
+        needed_digests = {digest for container in live_containers for digest in project_file_digests(container)}
+        async with self._unpack_lock:
+            await trio.to_thread.run_sync(self._files.keep_only, needed_digests)

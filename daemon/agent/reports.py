@@ -1,4 +1,8 @@
-"""Collects this host's reports to the leader; the session sends them."""
+"""Collects this host's reports to the leader; the session sends them.
+
+A *fault* is an unexpected error that a *planner* (the code that computes the firewall, DNS or proxy configuration) had
+with one object.
+"""
 
 from __future__ import annotations
 
@@ -107,10 +111,10 @@ class Reports:
         self._volume_reports_unsent.discard(volume_id)
 
     def finds(self, finds: list[VolumeFind]) -> None:
-        """Notes what this host has of each volume that the cluster is looking for."""
-        before = self._search_results
+        """Notes which data this host has for each volume that the leader is searching all hosts for."""
+        previous_results = self._search_results
         self._search_results = {find.volume_id: find for find in finds}
-        changed = {find.volume_id for find in finds if find != before.get(find.volume_id)}
+        changed = {find.volume_id for find in finds if find != previous_results.get(find.volume_id)}
         self._search_results_unsent = self._search_results_unsent & self._search_results.keys() | changed
         if changed:
             self._has_unsent.set()
@@ -123,7 +127,10 @@ class Reports:
             self._has_unsent.set()
 
     def trash(self, report: TrashReport) -> None:
-        """Adds to the next report only. The caller repeats it until the cluster state shows its effect."""
+        """Adds changes to the volume trash to the next report only.
+
+        The caller repeats them until the cluster state shows their effect.
+        """
         if report.ByteSize():
             self._trash = self._trash or TrashReport()
             self._trash.MergeFrom(report)

@@ -1,4 +1,7 @@
-"""Declares the loops and handlers of the host's tasks, volumes and disks."""
+"""Declares the loops and handlers of the host's tasks, volumes and disks.
+
+Each function takes the daemon's shared components (`Parts`), and yields `Feature`s: what the daemon must run and serve.
+"""
 
 from __future__ import annotations
 

@@ -40,7 +40,7 @@ def choose(
     suspect: Set[str],
 ) -> str | None:
     """Chooses among the hosts that have the blob: near ones first, then the least busy. Those in `suspect` have
-    already sent corrupt data, and come last."""
+    already sent corrupt data, and come last. `sending` has each host's number of uploads in progress."""
     if not sources:
         return None
     rank = {source: number for number, source in enumerate(sources)}

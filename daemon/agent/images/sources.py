@@ -46,9 +46,9 @@ class ImageSources:
         self._own_id = own_id
         self._layers: list[str] = []
         self._layers_by_host: dict[str, set[str]] = {}  # node id -> its layers, for the hosts that answered
-        self._sending: dict[str, int] = {}
-        self._silent: set[str] = set()  # ids of the hosts that did not answer the last query
-        self._reading: Counter[str] = Counter()
+        self._upload_counts: dict[str, int] = {}  # node id -> its uploads in progress, as it last reported
+        self._unresponsive_ids: set[str] = set()  # ids of the hosts that did not answer the last query
+        self._download_counts: Counter[str] = Counter()  # node id -> this host's downloads from it that are in progress
         self._queried_s = -ASK_AGAIN_S
         self._query_lock = trio.Lock()
         # blob digest -> hosts that sent all of it; if it is read again, their data was corrupt
@@ -84,7 +84,7 @@ class ImageSources:
                 continue
             if source is None:
                 raise Unavailable(_failure_message(failures, busy))
-            self._reading[source.meta.id] += 1
+            self._download_counts[source.meta.id] += 1
             try:
                 async with contextlib.aclosing(blob_from(self._peers, source, digest, offset)) as chunks:
                     async for data in chunks:
@@ -98,7 +98,7 @@ class ImageSources:
                 self._read_from.setdefault(digest, set()).add(source.meta.id)
                 return
             finally:
-                self._reading[source.meta.id] -= 1
+                self._download_counts[source.meta.id] -= 1
 
     async def _source(self, digest: str, excluded: set[str]) -> objects.Node | None:
         await self._query_hosts()
@@ -108,18 +108,22 @@ class ImageSources:
         nodes = sources_plan.hosts_to_ask(known_nodes, self.holders, self._own_id)
         local_node = self._view.node(self._own_id) or objects.Node()
         candidates = {
-            node.meta.id: node for node in nodes if node.meta.id not in excluded and self._has(node.meta.id, digest)
+            node.meta.id: node
+            for node in nodes
+            if node.meta.id not in excluded and self._has_blob(node.meta.id, digest)
         }
         nearby = {node_id for node_id, node in candidates.items() if sources_plan.is_same_zone(local_node, node)}
-        sending = {node_id: max(self._sending.get(node_id, 0), self._reading[node_id]) for node_id in candidates}
+        sending = {
+            node_id: max(self._upload_counts.get(node_id, 0), self._download_counts[node_id]) for node_id in candidates
+        }
         chosen = sources_plan.choose(list(candidates), nearby, sending, self._read_from.get(digest, set()))
         return None if chosen is None else candidates[chosen]
 
-    def _has(self, node_id: str, digest: str) -> bool:
+    def _has_blob(self, node_id: str, digest: str) -> bool:
         if digest in self._layers and node_id in self._layers_by_host:
             return digest in self._layers_by_host[node_id]
         # For the manifest and configuration, and for hosts that cannot list their layers, trust the leader.
-        return node_id in self.holders and (digest not in self._layers or node_id not in self._silent)
+        return node_id in self.holders and (digest not in self._layers or node_id not in self._unresponsive_ids)
 
     async def _query_hosts(self) -> None:
         async with self._query_lock:
@@ -134,16 +138,16 @@ class ImageSources:
         stub: Any = self._peers.host(node.meta.id, node.address, node.api_port)
         request = host.FindBlobsRequest(digests=self._layers)
         self._layers_by_host.pop(node.meta.id, None)
-        self._silent.discard(node.meta.id)
+        self._unresponsive_ids.discard(node.meta.id)
         try:
             reply = await call(stub.FindBlobs(request, timeout=CALL_S_MAX))
         except grpc.aio.AioRpcError as error:
             # a host of an earlier version lacks this call, and has all layers or none
             if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
-                self._silent.add(node.meta.id)
+                self._unresponsive_ids.add(node.meta.id)
         else:
             self._layers_by_host[node.meta.id] = set(reply.held)
-            self._sending[node.meta.id] = reply.sending
+            self._upload_counts[node.meta.id] = reply.sending
 
 
 async def blob_from(peers: Peers, node: objects.Node, digest: str, offset: int = 0) -> AsyncGenerator[bytes, None]:

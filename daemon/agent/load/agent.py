@@ -40,16 +40,16 @@ class LoadAgent:
         self._reports = reports
         self._cgroups = groups
         self._inside = inside
-        self._cpu: dict[str, tuple[float, float]] = {}  # task id -> (when, CPU seconds until then)
+        self._cpu: dict[str, tuple[float, float]] = {}  # task id -> (time of the reading, total CPU seconds)
         self._scraper = Scraper(inside)
-        self._active = trio.Event()  # set while a service is measured
+        self._has_services = trio.Event()  # set while a service is measured
 
     def changed(self) -> None:
         """Signals that the view's services have changed."""
         if self._services():
-            self._active.set()
-        elif self._active.is_set():
-            self._active = trio.Event()
+            self._has_services.set()
+        elif self._has_services.is_set():
+            self._has_services = trio.Event()
 
     async def run(self) -> None:
         """Measures until cancelled."""
@@ -67,7 +67,7 @@ class LoadAgent:
                 for load in loads:
                     self._scraper.add_values_to(load)
                 self._reports.loads(loads)
-                await self._active.wait()
+                await self._has_services.wait()
                 sleep = trio.sleep if tasks else ticker.sleep  # a rate is measured over a whole interval
                 await sleep(min(max(INTERVAL_S_MIN, took_s / SHARE_MAX), INTERVAL_S_MAX))
 
@@ -79,7 +79,7 @@ class LoadAgent:
                 if frontend.scraped
             )
             self._reports.faults(self._scraper.boundary.planner, self._scraper.boundary.faults)
-            await self._active.wait()
+            await self._has_services.wait()
             await (trio.sleep if self._tasks() else ticker.sleep)(INTERVAL_S_MIN)
 
     def _services(self) -> dict[str, objects.Frontend]:
@@ -107,7 +107,7 @@ class LoadAgent:
         """Returns the loads, and the CPU seconds that measuring took."""
         began_s = clock.thread_cpu_s()
         loads = []
-        before = self._cpu
+        previous_cpu = self._cpu
         self._cpu = {}
         for task in tasks:
             now_s = clock.monotonic_s()
@@ -117,7 +117,7 @@ class LoadAgent:
             load = TaskLoad(task_id=task.task_id, connections=connections)
             if cpu_s := usage.cpu_ns(self._cgroups, task.task_id) / 1e9:
                 self._cpu[task.task_id] = (now_s, cpu_s)
-                since_s, used_s = before.get(task.task_id, (now_s, cpu_s))
+                since_s, used_s = previous_cpu.get(task.task_id, (now_s, cpu_s))
                 if now_s > since_s:
                     load.cpu_millis = max(round(1000 * (cpu_s - used_s) / (now_s - since_s)), 0)
                     load.cpu_known = True

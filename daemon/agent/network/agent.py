@@ -24,7 +24,7 @@ from proto.process.signals import Signal
 
 logger = logging.getLogger(__name__)
 
-INTERVAL_S_MIN = 0.02  # changes that come closer together are applied at once
+INTERVAL_S_MIN = 0.02  # changes that come closer together are applied in one batch
 BACK_OFF_S_MIN = 0.2
 BACK_OFF_S_MAX = 5.0
 LEADER_WAIT_S_MAX = 5.0
@@ -53,8 +53,9 @@ class NetworkAgent:
 
     def changed(self) -> None:
         """Signals a change of the view that may affect the network."""
-        # While the leader counts this host's tasks as lost, other hosts may drop their connections to them. So both the
-        # start and the end of that period are signalled. It is checked here, since the loop could miss a short period.
+        # While the leader counts this host's tasks as lost, other hosts may drop their connections to them. So the
+        # tasks' connections are probed (`challenges`) at both the start and the end of that period. The check is made
+        # here, since the loop could miss a short period.
         if has_lost_tasks(self._view) != self._has_lost_tasks:
             self._has_lost_tasks = not self._has_lost_tasks
             self._network.challenges.host_returned()

@@ -16,7 +16,7 @@ POLL_INTERVAL_S = 1.0  # devices may fail, and be repaired, at any time
 
 
 def encryption_of(cluster: objects.Cluster) -> Encryption:
-    """Returns the cluster's current encryption state, which this host must apply."""
+    """Returns the cluster's current encryption state: the key epoch for sending, and those for receiving."""
     state = cluster.encryption
     return Encryption(
         sending=state.sending,
@@ -46,8 +46,8 @@ class EncryptionAgent:
         self._is_enabled = trio.Event()
 
     def note(self, encryption: Encryption) -> None:
-        """Reports the keys after `encryption` was applied, so that the leader gets them before it hears that the change
-        is applied."""
+        """Reports the keys after `encryption` was applied, so that the leader gets them before the confirmation that
+        the change is applied."""
         self._encryption = encryption
         if encryption.sending or any(encryption.receiving):
             self._is_enabled.set()

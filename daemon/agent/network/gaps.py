@@ -29,7 +29,7 @@ class Gaps:
         """Returns the ids of the services whose new connections should wait.
 
         Services whose traffic goes only to their primary task are left out: their clients are refused, which makes them
-        retry sooner.
+        retry sooner. A `frontend` is a service's entry in the load balancer, and an `Endpoint` that of one task.
         """
         for pair in self._endpoints.advance(endpoints):
             for endpoint, delta in zip(pair, (-1, 1), strict=True):

@@ -26,11 +26,11 @@ class HttpServices:
     def __init__(self) -> None:
         self.services: list[Frontend] = []  # of the apps that use the proxy
         self.members: dict[str, list[str]] = {}  # service id -> addresses of its tasks on this host
-        self._current: list[Frontend] = []
+        self._frontends: list[Frontend] = []  # `services` without the removed ones
         self._proxies_call_hosts = False
-        self._apps: set[tuple[str, str]] = set()  # (tenant, app) of `_current`
-        self._keys: set[str] = set()  # the view's keys for `_current`
-        self._position = self._cluster_version = -1
+        self._apps: set[tuple[str, str]] = set()  # (tenant, app) of `_frontends`
+        self._frontend_keys: set[str] = set()  # the view's keys for `_frontends`
+        self._position = self._cluster_version = -1  # a position is an offset in the view's log of changes
         self._endpoints = _EndpointsByService()
         self._web_page: tuple[int, list[Endpoint]] = (-1, [])  # (version of the nodes, web page endpoints)
         self._mesh: tuple[object, Mesh | None] = (None, None)  # (inputs, the mesh computed from them)
@@ -48,17 +48,17 @@ class HttpServices:
         ):
             frontends = [item.frontend for _, item in view.items_of("frontend")] + page_frontends(view.cluster)
             apps = self._apps = {(service.tenant, service.app) for service in frontends if _uses_proxy(service)}
-            self._current = sorted(
+            self._frontends = sorted(
                 (frontend for frontend in frontends if (frontend.tenant, frontend.app) in apps),
                 key=lambda service: service.service_id,
             )
-            self._keys = {f"frontend/{service.service_id}" for service in self._current}
+            self._frontend_keys = {f"frontend/{service.service_id}" for service in self._frontends}
             self._proxies_call_hosts = any(
                 route.rate_limit.cluster_wide or service.service_id == WEB_PAGE
-                for service in self._current
+                for service in self._frontends
                 for route in (*service.http.routes, service.http.mesh.calls)
             )
-        if not self._current and not self.services:
+        if not self._frontends and not self.services:
             return
         local_addresses: dict[str, list[str]] = {}
         for task in view.tasks:
@@ -69,18 +69,20 @@ class HttpServices:
             for service_id in self.members.keys() & local_addresses.keys()
             if view.frontend(service_id) is None
         }
-        self.services = self._current + [
+        self.services = self._frontends + [
             _without_routes(service) for service in self.services if service.service_id in removed_ids
         ]
-        meshed = (service.service_id for service in self.services if service.http.HasField("mesh"))
+        mesh_service_ids = (service.service_id for service in self.services if service.http.HasField("mesh"))
         self.members = {
-            service_id: sorted(local_addresses[service_id]) for service_id in meshed if service_id in local_addresses
+            service_id: sorted(local_addresses[service_id])
+            for service_id in mesh_service_ids
+            if service_id in local_addresses
         }
 
     def _affects_proxy(self, key: str, view: HostView) -> bool:
         """Returns whether a changed frontend belonged, or now belongs, to an app that uses the proxy."""
-        if (item := view.item(key)) is None or key in self._keys:
-            return key in self._keys
+        if (item := view.item(key)) is None or key in self._frontend_keys:
+            return key in self._frontend_keys
         return _uses_proxy(item.frontend) or (item.frontend.tenant, item.frontend.app) in self._apps
 
     def mesh(self, view: HostView) -> Mesh | None:

@@ -198,8 +198,8 @@ class NetworkView:
             present = {key for key, _ in view.items_of(kind)}
             for key in cache.keys() - present:
                 del cache[key]
-        before = self._tuples.get(kind, ())
-        if len(before) != len(values) or not all(map(is_, before, values)):
+        previous_values = self._tuples.get(kind, ())
+        if len(previous_values) != len(values) or not all(map(is_, previous_values, values)):
             self._tuples[kind] = tuple(values)
         return self._tuples.get(kind, ())
 
@@ -241,7 +241,10 @@ def _config(cluster: objects.Cluster, metadata_service: bool) -> model.NetworkCo
 
 
 def _host(node: objects.Node, partial: bool, local_node: objects.Node | None) -> model.Host | None:
-    """Converts a node, or returns None if it has no address block or valid address, so that the rest still works."""
+    """Converts a node, or returns None if it has no address block or valid address, so that the rest still works.
+
+    `partial` means that the leader sends that node only the endpoints that it needs.
+    """
     address = _canonical_address(node.address)
     if not node.network.block or not address:
         return None

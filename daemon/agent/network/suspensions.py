@@ -1,8 +1,8 @@
 """Decides how long this host keeps the connections of tasks whose hosts are down. Pure.
 
 The endpoint of such a task is *suspended*: it gets no new connections, but its existing ones are kept. The leader
-removes a suspended endpoint when it gives the task up. That may never happen if no replacement can come, so a host
-drops the endpoint by itself a while after it is marked `relieved`, which means that other tasks of its service are
+removes a suspended endpoint when it abandons the task. That may never happen if no replacement can be placed, so a
+host drops the endpoint by itself a while after it is marked `relieved`, which means that other tasks of its service are
 ready.
 """
 
@@ -23,8 +23,8 @@ RELIEVED_S_MAX = 60.0
 
 @dataclass
 class _Suspension:
-    # when new connections are refused; not at once, since connections that are being opened must first move to other
-    # tasks
+    # New connections are refused from this time on. It is delayed, since connections that are being opened must first
+    # move to other tasks.
     refuse_s: float
     drop_s: float = math.inf
 
@@ -87,5 +87,5 @@ class Suspensions:
 
 
 def has_lost_tasks(view: HostView) -> bool:
-    """Returns whether the leader counts any task of this host as lost, which means that the host has been away."""
+    """Returns whether the leader counts any task of this host as lost, which means that it was unreachable."""
     return any(resumable(task) or task.status.state == TASK_STATE_LOST for task in view.tasks)

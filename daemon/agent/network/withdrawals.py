@@ -12,7 +12,7 @@ from proto.host_pb2 import HostInstruction
 class Withdrawals:
     """Holds the revisions of the cluster state that all live hosts have applied.
 
-    `of_all` holds for every service. `of_services` has later revisions for individual services, by service id.
+    `of_all` is valid for every service. `of_services` has later revisions for individual services, by service id.
     """
 
     of_all: int = 0

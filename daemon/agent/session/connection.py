@@ -7,8 +7,8 @@ Reports travel on a gRPC stream. Heartbeats travel as UDP datagrams (*pulses* in
 those go unanswered.
 
 Hosts avoid adding load to a slow leader. A host has at most one report with changes and one heartbeat in flight on the
-stream. It keeps its session with a silent leader, and asks other hosts whether another one leads. Its timeouts and its
-heartbeat interval grow with the size of the cluster.
+stream. It keeps its session with a *silent* (unresponsive) leader, and asks other hosts whether another one leads. Its
+timeouts and its heartbeat interval grow with the size of the cluster.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ class SessionHost(Protocol):
 class _Session:
     transport: Transport
     nursery: trio.Nursery
-    heard_s: float = field(default_factory=trio.current_time)
+    heard_s: float = field(default_factory=trio.current_time)  # when the leader's last message arrived
     silence: trio.CancelScope = field(default_factory=trio.CancelScope)  # expires when the leader falls silent
     heard_again: trio.CancelScope = field(default_factory=trio.CancelScope)  # ends the search for another leader
     heartbeat_sequence: int = 0  # of the unacknowledged heartbeat on the stream, or 0
@@ -129,12 +129,12 @@ class LeaderConnection:
         """`known_leader` comes from this host's own Raft node. `candidates` returns other hosts to ask, best first.
 
         `host_count` sets the heartbeat interval until a leader assigns one. `relay_heard` is called with the id of the
-        relay between sites, as reported by the host that names the leader.
+        host that relays traffic between sites, as reported in the reply to FindLeader.
         """
         self.connected = False
         self.leader: Leader | None = None
         self.error = "not connected yet"
-        self._running = trio.CancelScope()
+        self._run_scope = trio.CancelScope()
         self.is_copy = False  # the leader says that another machine has this host's key
         self._host = host
         self._node_id = node_id
@@ -151,7 +151,7 @@ class LeaderConnection:
         self._long_heartbeat_ms = 0  # the heartbeat interval if it is longer than configured, else 0
         self._heartbeat_assigned = False
         self._search: LeaderSearch  # set at the start of `run`
-        self._fell_silent = False  # whether the last session ended because the leader was silent
+        self._leader_timed_out = False  # whether the last session ended because the leader was silent
         self._successor: Leader | None = None  # named by another host while the leader was silent
 
     @property
@@ -171,13 +171,13 @@ class LeaderConnection:
 
     async def run(self) -> None:
         """Runs sessions, one after the other, until cancelled or stopped."""
-        with self._running:
+        with self._run_scope:
             async with trio.open_nursery() as nursery:
                 self._search = LeaderSearch(nursery, self._ask_for_leader)
                 await self._run_sessions()
 
     def stop(self) -> None:
-        self._running.cancel()
+        self._run_scope.cancel()
 
     async def _run_sessions(self) -> None:
         failures = 0
@@ -187,10 +187,10 @@ class LeaderConnection:
                     heartbeats.lengthened_heartbeat_ms(self._host_count())
                 )
             leader = self._known_leader() or self._successor or await self._find()
-            self._fell_silent = False
+            self._leader_timed_out = False
             self._successor = None
-            has_lasted = leader is not None and await self._session(leader)
-            failures = 0 if has_lasted else failures + 1
+            was_stable = leader is not None and await self._session(leader)
+            failures = 0 if was_stable else failures + 1
             if leader is not None and self._long_heartbeat_ms:
                 await self._peers.forget_unconnected(leader.node_id)
             with trio.move_on_after(self._retry_s(failures)):
@@ -202,7 +202,7 @@ class LeaderConnection:
         It is random, since all hosts lose their leader at once. The first delay after a leader fell silent is short:
         hosts detect the silence at different times anyway, and have little time left before they count as down.
         """
-        if self._long_heartbeat_ms and (failures or not self._fell_silent):
+        if self._long_heartbeat_ms and (failures or not self._leader_timed_out):
             min_s = RETRY_S_MIN
             max_s = self._heartbeat_s * min(max(failures - 1, 1), RETRY_HEARTBEATS_MAX)
         else:
@@ -298,14 +298,14 @@ class LeaderConnection:
     async def _receive(self, session: _Session) -> None:
         while (instruction := await session.transport.read()) is not None:
             self._note_heartbeat(session, instruction)
-            self._note_heard(session)
+            self._note_leader_contact(session)
             session.instruction_count += 1
             session.datagram_key = instruction.pulse_key or session.datagram_key
             self._note_acknowledged(session, instruction)
             await self._host.instructed(instruction)
         self.error = "the leader ended the session"
 
-    def _note_heard(self, session: _Session) -> None:
+    def _note_leader_contact(self, session: _Session) -> None:
         session.heard_s = trio.current_time()
         session.opened_s = min(session.opened_s, session.heard_s)
         session.silence.deadline = session.heard_s + self._silence_s_max
@@ -320,7 +320,7 @@ class LeaderConnection:
 
         If datagrams are blocked, it ends the session as soon as the leader falls silent.
         """
-        while not self._fell_silent:
+        while not self._leader_timed_out:
             with trio.move_on_at(session.heard_s + self._silence_s_max) as session.silence:
                 await trio.sleep_forever()
             if trio.current_time() < session.heard_s + self._silence_s_max:
@@ -328,11 +328,11 @@ class LeaderConnection:
             self.connected = False
             self.error = SILENT
             with trio.CancelScope() as session.heard_again:
-                # without datagrams, a stuck stream could not be told from a slow leader
+                # without datagrams, a stuck stream cannot be distinguished from a slow leader
                 if not session.datagrams.is_blocked:
                     with trio.move_on_after(PATIENCE_S_MAX):
                         await self._wait_for_successor(leader)
-                self._fell_silent = True
+                self._leader_timed_out = True
         logger.info("session with the leader ended: it is silent")
         session.nursery.cancel_scope.cancel()
 
@@ -444,7 +444,7 @@ class LeaderConnection:
         reply = await session.transport.send_heartbeat(data, self._heartbeat_s * ANSWER_HEARTBEATS_MAX)
         answer = heartbeats.read_answer(session.datagram_key, reply or b"")
         if answer == heartbeats.STUCK:
-            self._fell_silent = True
+            self._leader_timed_out = True
             raise ConnectionAbortedError("the stream to the leader is stuck")
         if answer is None or (answer.number != datagram.number and answer != heartbeats.NO_MAJORITY):
             return
@@ -452,7 +452,7 @@ class LeaderConnection:
         session.datagrams.note_answer(sent_s, trio.current_time(), self._heartbeat_s)
         if answer == heartbeats.NO_MAJORITY:
             return
-        self._note_heard(session)
+        self._note_leader_contact(session)
         self._acknowledge(session, sent_s, answer.leader_unix_ms)
         if session.instruction_count == datagram.instruction_count:  # else the stream has delivered something newer
             await self._host.instructed(HostInstruction(cluster_network_revision=answer.cluster_network_revision))

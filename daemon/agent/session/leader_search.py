@@ -1,7 +1,7 @@
 """Asks other hosts which host is the leader.
 
-A host has at most one call to each of them in flight, and keeps it open after it has stopped waiting. Calls that
-expired or were cancelled in a slow voter's queue would waste the voter's time, until it answered no call in time.
+This host has at most one call to each of them in flight, and leaves the call open when it stops waiting for the answer.
+Otherwise a slow voter's queue would fill with expired and cancelled calls, until the voter answered no call in time.
 """
 
 from __future__ import annotations

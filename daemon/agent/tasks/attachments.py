@@ -1,6 +1,6 @@
 """Tracks the client attached to an interactive task: the start waits for it, and the task ends when it leaves.
 
-So no output is missed, and a killed client leaves no task behind. Nothing is persisted: after a restart of the
+This way no output is missed, and a killed client leaves no task behind. Nothing is persisted: after a restart of the
 daemon, no client is attached.
 """
 

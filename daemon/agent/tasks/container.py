@@ -1,4 +1,8 @@
-"""Starts, watches, stops and removes a task's container, with its image, volumes, network and files."""
+"""Starts, watches, stops and removes a task's container, with its image, volumes, network and files.
+
+`TaskHost` in runner.py documents the public methods. The *fence* is the process that kills a task when its host's lease
+on one of the task's volumes expires.
+"""
 
 from __future__ import annotations
 
@@ -159,7 +163,7 @@ class ContainerHost:
                 await self._create(request, progress)
         else:
             await self._create(request, progress)
-            # the addresses of the services that it calls may have arrived with the task, and not be applied yet
+            # The addresses of the services that the task calls may have arrived with it, and not be applied yet.
             with trio.move_on_after(ADMISSION_S_USUAL):
                 await self._wait_for_firewall(task)
         if task.spec.container.attached:
@@ -250,14 +254,16 @@ class ContainerHost:
         """Prepares the mounts. As in Docker, a fresh volume starts with the image's content at its mount point.
         `project_files` maps digests to the paths of project files."""
         config = await self._runtime.images.config(task.image_digest)
-        needs = mount_plan.plan(task.spec.container.mounts, config.volumes)
-        if not needs:
+        mount_needs = mount_plan.plan(task.spec.container.mounts, config.volumes)
+        if not mount_needs:
             return ()
         devices = {name for name, opened_volume in open_volumes.items() if opened_volume.is_device}
-        needs = [need for need in needs if not (isinstance(need, mount_plan.VolumeNeed) and need.name in devices)]
+        mount_needs = [
+            need for need in mount_needs if not (isinstance(need, mount_plan.VolumeNeed) and need.name in devices)
+        ]
         paths = {name: opened_volume.path for name, opened_volume in open_volumes.items()}
         targets = anonymous_targets(task.spec.container.mounts, config.volumes)
-        allowed = self._guard.mounts(task)
+        allowed_paths = self._guard.mounts(task)
         subpaths = self._mounted_subpaths() if project_files else {}
         if anonymous_ids := await self._anonymous.open(task, targets):
             self._with_anonymous_volumes.add(task.meta.id)
@@ -265,9 +271,9 @@ class ContainerHost:
             prepared = await self._volumes.prepare(
                 task.meta.id,
                 task.app,
-                needs,
+                mount_needs,
                 volume_ids(task, self._view),
-                allowed,
+                allowed_paths,
                 project_files,
                 anonymous_ids,
                 paths,
@@ -289,7 +295,7 @@ class ContainerHost:
         for opened_volume in open_volumes.values():
             await trio.to_thread.run_sync(opened_volume.set_owner)
         if volume_targets := {
-            need.target for need in needs if isinstance(need, mount_plan.VolumeNeed) and not need.subpath
+            need.target for need in mount_needs if isinstance(need, mount_plan.VolumeNeed) and not need.subpath
         }:
             mounted = [prepared_mount for prepared_mount in prepared if prepared_mount.target in volume_targets]
             self._filled_targets[task.meta.id] = await trio.to_thread.run_sync(filled_targets, mounted)
@@ -421,9 +427,9 @@ class ContainerHost:
     async def written(self, task: objects.Task, up_unix_ms: int) -> Written:
         """Classifies what the task has written to its writable layer.
 
-        A layer that counts as written is kept for the task's successor, so some tasks always count as having written
-        nothing. The kept layers of an isolated tenant would escape its quota. A task of a stateful service may record
-        its role in a file, which must not outlive the task.
+        A layer that counts as written is kept for the task's successor. To prevent that, jobs and two other kinds of
+        task always count as having written nothing: those of an isolated tenant, whose kept layers would escape its
+        quota, and those of a stateful service, which may record their role in a file that must not outlive the task.
         """
         if await self._anonymous.keep_changed_files(task, up_unix_ms):
             self._with_anonymous_volumes.add(task.meta.id)

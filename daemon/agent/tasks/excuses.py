@@ -16,7 +16,7 @@ from net.network import Network
 from proto.objects_pb2 import Task
 from runtime.health.healthcheck import Excuse
 
-# after this, a task that has never been healthy makes its release fail, even if it keeps running
+# after this, a task that has never been healthy makes its deployment fail, even if it keeps running
 STARTING_S_MAX = 240.0
 NEVER_HEALTHY_S_MAX = 600.0  # after this, such a task is replaced, unless it is filling a new volume
 
@@ -28,7 +28,7 @@ class CheckContext:
     down: frozenset[str] = frozenset()  # dependencies without a ready task, including completed ones
     starting: frozenset[str] = frozenset()  # those of `down` that have a task
     is_alone: bool = True  # no task of its own service is ready
-    # one of its volumes is being restored; a failure of the task ends that, and brings the old data back
+    # one of its volumes is being restored; if the task fails, the restore is aborted and the old data comes back
     is_restoring: bool = False
     has_new_volume: bool = False
     all_ports_silent: bool = False  # it answers on none of its declared ports

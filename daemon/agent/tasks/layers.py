@@ -25,7 +25,7 @@ class LayerRemover:
     """Removes the kept layers that the leader no longer lists.
 
     A layer that the leader marks as left behind, because no successor took it over, is first saved as an anonymous
-    volume. The leader lists both in the "log" entries, of which there is one for each task that it remembers.
+    volume. The leader lists both kinds in the view's "log" items; there is one for each task that still has a record.
     """
 
     def __init__(self, runtime: Runtime, view: HostView) -> None:

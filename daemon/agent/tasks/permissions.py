@@ -49,7 +49,7 @@ class HostGuard:
         return Requester.of(task).is_strict or (cluster is not None and confines(cluster))
 
     def is_isolated(self, task: objects.Task) -> bool:
-        """Returns whether the task's tenant is isolated. The leader tells hosts only about isolated tenants."""
+        """Returns whether the task's tenant is isolated. The leader sends hosts only the isolated tenants."""
         return any(item.tenant.meta.name == task.meta.tenant for _, item in self._view.items_of("tenant"))
 
     def own_log_receiver(self, task: objects.Task) -> bool:
@@ -60,7 +60,7 @@ class HostGuard:
         )
 
     def container_spec(self, task: objects.Task) -> objects.ContainerSpec:
-        """Returns the task's container spec. In a rehearsal, its logs stay on this host."""
+        """Returns the task's container spec. In a rehearsal (a practice copy of a cluster), logs stay local."""
         spec = task.spec.container
         cluster = self._view.cluster
         if cluster is None or not cluster.rehearsal:
@@ -74,8 +74,8 @@ class HostGuard:
     def closed_to_logs(self, task: objects.Task) -> tuple[str, ...]:
         """Returns the CIDRs in which a log server needs the same permission as one on this host.
 
-        In a strict cluster these are the cluster's address pools: the host sends the logs, and can reach all tenants'
-        tasks.
+        In a strict cluster (one with tighter security defaults) these are the cluster's address pools, because it is
+        the host that sends the logs, and the host can reach all tenants' tasks.
         """
         cluster = self._view.cluster
         return pools_of(cluster.network) if cluster is not None and Requester.of(task).is_strict else ()

@@ -1,6 +1,7 @@
 """Chooses the next step for one task from its desired and observed state. Pure.
 
-A *kept* or *pinned* task is one that its host may restart without a leader (see daemon/agent/disconnected/).
+A host may restart a task without a leader if the task is *kept* (it has `on_disconnect: keep`) or *pinned* (it cannot
+move to another host); see daemon/agent/disconnected/.
 """
 
 from __future__ import annotations

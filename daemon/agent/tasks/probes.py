@@ -23,7 +23,7 @@ Report = Callable[[Readiness], None]
 
 
 class TaskProbes:
-    """Derives readiness from probes. `known`, the previous daemon's result, applies until a probe changes it."""
+    """Derives readiness from probes. `known`, the last reported readiness, applies until a probe changes it."""
 
     def __init__(
         self,

@@ -33,7 +33,8 @@ class Stage:
 class RestoreGate:
     """Keeps tasks from becoming ready while one of their volumes is being restored.
 
-    `held` has the ids of the tasks that would otherwise be ready. `stages` has the staged restores, by volume id.
+    `held` has the ids of the tasks that would otherwise be ready. `stages` has the restores whose data is staged beside
+    the old data, by volume id.
     """
 
     def __init__(self, view: HostView, open_volume: OpenVolume) -> None:
@@ -103,7 +104,7 @@ class RestoreGate:
             while self.is_closed(task):  # noqa: ASYNC110 only during a restore
                 await trio.sleep(POLL_S)
             closed = False
-            if not checks.cancel_called and self._is_wanted(task_id):
+            if not checks.cancel_called and self._should_run(task_id):
                 gated(last_readiness)
 
         checks = self._checks[task_id] = trio.CancelScope()
@@ -119,5 +120,5 @@ class RestoreGate:
             self.held.discard(task_id)
             del self._checks[task_id]
 
-    def _is_wanted(self, task_id: str) -> bool:
+    def _should_run(self, task_id: str) -> bool:
         return any(task.meta.id == task_id and task.desired == DESIRED_STATE_RUNNING for task in self._view.tasks)

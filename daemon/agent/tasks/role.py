@@ -78,7 +78,7 @@ class TaskRole:
         """Runs the command again and again, until the role has moved or the leader no longer asks."""
         backoff = Backoff(BACK_OFF_S_MIN, BACK_OFF_S_MAX)
 
-        async def is_over_within(seconds: float) -> bool:
+        async def role_moves_within(seconds: float) -> bool:
             with trio.move_on_after(seconds):
                 await self._wait(lambda: not self._must_hand_over())
             return not self._must_hand_over()
@@ -86,11 +86,11 @@ class TaskRole:
         while True:
             logger.info("task %s is asked to hand its primary role over", task.meta.name)
             problem = await self._host.hand_over(task)
-            if await is_over_within(0 if problem else EFFECT_S_MAX):
+            if await role_moves_within(0 if problem else EFFECT_S_MAX):
                 return
             logger.warning("task %s: its hand_over command failed: %s", task.meta.name, problem or NO_EFFECT)
             self._note_problem(problem or NO_EFFECT)
-            if await is_over_within(backoff.delay):
+            if await role_moves_within(backoff.delay):
                 return
             backoff.increase()
 

@@ -94,7 +94,7 @@ class TaskHost(RoleHost, ScanHost, Protocol):
         """Returns a message about data that is discarded with an ended task, or "" if there is none of note."""
 
     def fence_kill(self, task_id: str, /) -> FenceKill | None:
-        """Returns why the fence killed a task, if it did."""
+        """Returns why the fence (the process that enforces volume leases) killed a task, if it did."""
 
     async def save_layer(self, task_id: str, folder: Path) -> None:
         """Copies the writable layer of a task that is gone into an anonymous volume."""
@@ -134,7 +134,7 @@ class TaskRunner:
         self.task = task
         self.status = objects.TaskStatus()
         self.status.CopyFrom(task.status)
-        self.gone = False
+        self.gone = False  # nothing of the task is left on this host
         self.finished = trio.Event()  # set with `gone`
         self.over = trio.Event()  # set when `status` says how it ended
         self._desired = task.desired
@@ -165,15 +165,15 @@ class TaskRunner:
         desired = objects.DESIRED_STATE_STOPPED if task is None else task.desired
         if task is not None:
             self.task = task
-            self._report_if_misjudged()
+            self._report_if_status_differs()
             self._role.update(task, self.status.primary)
             self._layer_scans.update(task)
         if desired != self._desired:
             self._desired = desired
             self._wake.set()
 
-    def _report_if_misjudged(self) -> None:
-        """Reports again if the cluster marked the running task as lost or not ready while this host was away."""
+    def _report_if_status_differs(self) -> None:
+        """Reports again if the cluster marked the running task as lost or not ready while this host was offline."""
         absence = self.task.absence
         cluster_status = self.task.status
         lost = absence.resumable and not absence.reported.state
@@ -212,7 +212,7 @@ class TaskRunner:
         self._wake.set()
 
     def end_for_operator(self, grace_ms: int) -> bool:
-        """Ends the task as if it had exited by itself, or returns False if it is not running.
+        """Stops the task on an operator's request, as if it had exited by itself. Returns False if it is not running.
 
         A `grace_ms` of 0 uses the service's grace period.
         """
@@ -224,8 +224,8 @@ class TaskRunner:
         return True
 
     async def end_with_host(self) -> None:
-        """Stops the container, because the host shuts down. The cluster hears only that the task is not ready, and so
-        treats it like any task that ends with its host, whatever its exit code and restart policy."""
+        """Stops the container, because the host shuts down. The task is reported only as not ready, so the leader
+        treats it like any task whose host goes down, whatever its exit code and restart policy."""
         self._ends_with_host = True
         self._wake.set()
         if self._container is Container.RUNNING:
@@ -435,7 +435,7 @@ class TaskRunner:
         """Runs the readiness watch until the container ends, is to end, or fails its health check."""
         if self.status.state != objects.TASK_STATE_RUNNING:
             self._set_state(objects.TASK_STATE_RUNNING)
-        self._report_if_misjudged()
+        self._report_if_status_differs()
         pid = self._observed.pid if self._observed else self.status.pid
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_readiness, pid, nursery.cancel_scope)

@@ -1,4 +1,4 @@
-"""Saves the task state that the next daemon needs and cannot get from containerd.
+"""Saves the task state that the daemon needs after a restart and cannot get from containerd.
 
 A container without a process looks the same before its start and during its removal. The marker files are on a tmpfs:
 they outlive the daemon, and no stale ones survive a power cut.
@@ -21,7 +21,7 @@ logger = logging.getLogger(__name__)
 _UNSTARTED = "unstarted"
 _NEW_VOLUME = "new-volume"
 # suffix of the file with the final status; it is beside the task's folder, which may be removed before the leader has
-# heard of the end
+# received that status
 _END = ".end"
 
 

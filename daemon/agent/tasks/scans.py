@@ -41,7 +41,7 @@ class ScanHost(Protocol):
 
 
 class Scans:
-    """Changes `status` in place, and calls `report` when the leader should hear of it."""
+    """Changes `status` in place, and calls `report` when the leader needs the change."""
 
     def __init__(
         self, host: ScanHost, task: Task, status: TaskStatus, report: Callable[[], None], now_unix_ms: Callable[[], int]
@@ -65,7 +65,7 @@ class Scans:
         status.up_unix_ms = status.up_unix_ms or max(self._now_unix_ms(), status.started_unix_ms + START_MS_MIN)
 
     async def run(self) -> None:
-        """Scans when the leader asks. A service's only task is also polled until it has data."""
+        """Scans when the leader asks. A service's only task is also scanned periodically until data is found."""
         status = self._status
         took_s = 0.0
         while True:

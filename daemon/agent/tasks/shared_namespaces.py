@@ -1,4 +1,4 @@
-"""Finds the namespaces that a task shares with another task of this host, and waits until that task runs."""
+"""Finds the namespaces that a task shares with another task of this host (their *owner*), and waits until it runs."""
 
 from __future__ import annotations
 

@@ -28,8 +28,8 @@ ORDER_S_MAX = 25 * 60
 async def stop_container(runtime: Runtime, hooks: TaskHooks, task: Task) -> ContainerExit:
     """Runs the pre_stop hooks, sends the stop signal, and kills after the grace period. Raises RuntimeFailure."""
     grace_ms = stop_grace_ms(task.spec)
-    left_ms = max(grace_ms - await hooks.pre_stop(task, grace_ms), min(grace_ms, AFTER_HOOKS_MS_MIN))
-    return await runtime.stop(task.meta.id, await _stop_signal(runtime, task), left_ms)
+    remaining_ms = max(grace_ms - await hooks.pre_stop(task, grace_ms), min(grace_ms, AFTER_HOOKS_MS_MIN))
+    return await runtime.stop(task.meta.id, await _stop_signal(runtime, task), remaining_ms)
 
 
 async def _stop_signal(runtime: Runtime, task: Task) -> int | str:
@@ -64,9 +64,9 @@ async def stop_in_order(
 
     async with trio.open_nursery() as nursery:
         for app, app_tasks in apps.items():
-            needs = needs_of((task.service, task.spec) for task in app_tasks)
+            dependencies = needs_of((task.service, task.spec) for task in app_tasks)
             for frontend in view.frontends_of(*app):  # an indirect dependency may go through another host
-                needs.setdefault(frontend.service, set(frontend.depends_on))
+                dependencies.setdefault(frontend.service, set(frontend.depends_on))
             for task in app_tasks:
-                names = dependants_of(task.service, needs)
+                names = dependants_of(task.service, dependencies)
                 nursery.start_soon(stop_after, task, [other for other in app_tasks if other.service in names])

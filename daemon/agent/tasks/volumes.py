@@ -43,6 +43,8 @@ class TaskVolume:
 
 @dataclasses.dataclass(frozen=True)
 class FenceKill:
+    """Says why a task was killed by the fence, the process that stops writes to a volume whose lease has expired."""
+
     volume_id: str  # whose lease ran out
     message: str
 
@@ -78,7 +80,7 @@ def runtime_mount(mount: PreparedMount, runtime: str) -> BindMount | TmpfsMount:
 def with_volumes(request: ContainerRequest, opened: Mapping[str, TaskVolume]) -> ContainerRequest:
     """Adds block volumes as devices, and a fencing token as an environment variable.
 
-    `opened` is keyed by the task's names for its volumes.
+    `opened` is keyed by the task's names for its volumes. A volume's `claim` is one host's numbered right to write it.
     """
     if not any(opened_volume.volume.HasField("claim") for opened_volume in opened.values()):
         return request

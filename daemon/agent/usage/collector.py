@@ -31,7 +31,7 @@ SAMPLE_REUSED_S = 0.5
 RATE_S_MIN = 1.0  # over a shorter time, the start of a container would look like a peak
 _ALIVE = (objects.TASK_STATE_RUNNING, objects.TASK_STATE_STOPPING)
 _ENDED = (objects.TASK_STATE_EXITED, objects.TASK_STATE_FAILED)
-_AT_START = Counters(network=Traffic())
+_ZERO_COUNTERS = Counters(network=Traffic())
 
 Listener = Callable[[UsageSample], None]
 
@@ -64,7 +64,7 @@ class UsageCollector:
         self._oom_kills_seen: dict[str, int] = {}  # by task id
         self._oom_kills: Counter[Slot] = Counter()
         self._restarts: Counter[Slot] = Counter()
-        view.status_watchers.append(self._status_changes)
+        view.status_watchers.append(self._on_status_change)
 
     def subscribe(self, listener: Listener) -> None:
         """Calls `listener` with every sample. It runs on the event loop, so it must be quick."""
@@ -77,7 +77,7 @@ class UsageCollector:
             for listener in self._listeners:
                 try:
                     listener(sample)
-                except Exception:  # the others still need their samples
+                except Exception:  # the other listeners still need the sample
                     logger.exception("a sample of this host's usage could not be processed")
             await ticker.sleep(INTERVAL_S)
 
@@ -128,8 +128,8 @@ class UsageCollector:
             if task.task_id in previous_counters and seconds > 0:
                 rates = task_rates(previous_counters[task.task_id], task.counters, seconds)
             elif age_s <= 2 * INTERVAL_S:
-                rates = task_rates(_AT_START, task.counters, max(age_s, RATE_S_MIN))
-            if task.started_unix_ms < self._began_unix_ms:  # the previous daemon has counted its OOM kills so far
+                rates = task_rates(_ZERO_COUNTERS, task.counters, max(age_s, RATE_S_MIN))
+            if task.started_unix_ms < self._began_unix_ms:  # its earlier OOM kills were counted before the restart
                 self._oom_kills_seen.setdefault(task.task_id, task.counters.oom_kills)
             self._count_oom_kills(task.task_id, task.slot, task.counters.oom_kills)
             tasks.append(dataclasses.replace(task, rates=rates))
@@ -153,22 +153,24 @@ class UsageCollector:
         counters = [read_counters(self._cgroups, task_id, process_id) for task_id, process_id in tasks]
         return self._system.counters(), counters, clock.monotonic_s(), clock.unix_ms()
 
-    def _status_changes(self, task: objects.Task, status: objects.TaskStatus) -> None:
+    def _on_status_change(self, task: objects.Task, status: objects.TaskStatus) -> None:
         """Counts restarts and OOM kills when a task ends, since it can start and end between two samples."""
         if status.state not in _ENDED or task.status.state in _ENDED or task.meta.id in self._ended_task_ids:
             return
         self._ended_task_ids.add(task.meta.id)
         if status.out_of_memory:
-            last = read_counters(self._cgroups, task.meta.id, 0)
-            self._count_oom_kills(task.meta.id, slot_of(task), max(last.oom_kills if last is not None else 0, 1))
+            last_counters = read_counters(self._cgroups, task.meta.id, 0)
+            self._count_oom_kills(
+                task.meta.id, slot_of(task), max(last_counters.oom_kills if last_counters is not None else 0, 1)
+            )
         succeeded = status.state == objects.TASK_STATE_EXITED and not status.exit_code
         if task.desired == objects.DESIRED_STATE_RUNNING and not (succeeded and is_job(task.spec)):
             self._restarts[slot_of(task)] += 1
 
     def _count_oom_kills(self, task_id: str, slot: Slot, total: int) -> None:
-        if (new := total - self._oom_kills_seen.get(task_id, 0)) > 0:
+        if (new_kills := total - self._oom_kills_seen.get(task_id, 0)) > 0:
             self._oom_kills_seen[task_id] = total
-            self._oom_kills[slot] += new
+            self._oom_kills[slot] += new_kills
 
 
 def _task_sample(task: objects.Task, counters: Counters) -> TaskSample:

@@ -103,5 +103,7 @@ def _growth(
     before: Mapping[str, Traffic | DeviceCounters], after: Mapping[str, Traffic | DeviceCounters], names: Iterable[str]
 ) -> list[int]:
     """Sums the growth of each named counter over the devices that are in both samples."""
-    both = before.keys() & after.keys()
-    return [sum(max(getattr(after[key], name) - getattr(before[key], name), 0) for key in both) for name in names]
+    common_devices = before.keys() & after.keys()
+    return [
+        sum(max(getattr(after[key], name) - getattr(before[key], name), 0) for key in common_devices) for name in names
+    ]
