@@ -92,8 +92,8 @@ class Orchestrator:
             self._poll_at_s = trio.current_time() + FULL_PASS_INTERVAL_S
         if trio.current_time() >= self._sweep_at_s:
             self._sweep_at_s = ticker.next_tick(SLICE_EVERY_S)
-            if missed := sweep.step(self._now_unix_ms()):
-                logger.warning("%s: %s", MISSED, ", ".join(missed[:MISSED_SHOWN_MAX]))
+            if missed_work := sweep.step(self._now_unix_ms()):
+                logger.warning("%s: %s", MISSED, ", ".join(missed_work[:MISSED_SHOWN_MAX]))
                 self._poll_at_s = 0.0
             if not sweep.under_way:
                 self._sweep_at_s = trio.current_time() + FULL_PASS_INTERVAL_S
@@ -119,10 +119,10 @@ class Orchestrator:
 
 def relevant(batch: ChangeBatch) -> bool:
     """Returns whether these changes may lead to a different plan."""
-    return any(change.table in RELEVANT_TABLES and _matters(change) for change in batch.changes)
+    return any(change.table in RELEVANT_TABLES and _affects_plans(change) for change in batch.changes)
 
 
-def _matters(change: Change) -> bool:
+def _affects_plans(change: Change) -> bool:
     """Returns False for the intermediate steps of a task's start.
 
     Planners only ask whether a task runs, is ready, has ended or has been cleaned up.

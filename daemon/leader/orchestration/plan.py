@@ -80,16 +80,18 @@ def plan(
         stop_overdue_tasks(draft, nodes)
         remove_volumes(draft)
     waiting.apps = remove_empty_apps(draft, apps) | remove_unused_networks(draft, apps)
-    deleted = (store.get(Release, key) for key, release in draft.changed(Release).items() if release is None)
-    files.update(*map(files_of_release, filter(None, deleted)))
+    deleted_releases = (store.get(Release, key) for key, release in draft.changed(Release).items() if release is None)
+    files.update(*map(files_of_release, filter(None, deleted_releases)))
     waiting.files = remove_unused_files(draft, files)
-    unplaced = False
+    has_unplaced_tasks = False
     if scope.last:
-        unplaced = place_pending(draft, nodes)
+        has_unplaced_tasks = place_pending(draft, nodes)
         place_floating_addresses(draft, nodes)
-    wakes = [draft.wake_at_unix_ms, *(result.wake_at_unix_ms for result in planned.values())]
-    wake_at_unix_ms = min((wake_unix_ms for wake_unix_ms in wakes if wake_unix_ms is not None), default=None)
-    return PassResult(wake_at_unix_ms, draft.full or unplaced, planned, waiting, draft.wake_at_unix_ms)
+    wake_times_unix_ms = [draft.wake_at_unix_ms, *(result.wake_at_unix_ms for result in planned.values())]
+    wake_at_unix_ms = min(
+        (wake_unix_ms for wake_unix_ms in wake_times_unix_ms if wake_unix_ms is not None), default=None
+    )
+    return PassResult(wake_at_unix_ms, draft.full or has_unplaced_tasks, planned, waiting, draft.wake_at_unix_ms)
 
 
 def _planning_order(store: Store, service_id: str) -> tuple[bool, int, str]:

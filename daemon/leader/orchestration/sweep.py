@@ -1,4 +1,7 @@
-"""Plans everything, a slice at a time, as a safety net for work that the work queue missed. It commits nothing."""
+"""Plans everything, a slice at a time, as a safety net for work that the work queue missed. It commits nothing.
+
+The work queue has the orchestrator plan only the objects that a change affects. A *scope* names the objects to plan.
+"""
 
 from __future__ import annotations
 
@@ -23,26 +26,26 @@ class Sweep:
         self._store = store
         self._work_queue = work_queue
         self._slices: Iterator[Scope] = iter(())
-        self._next: Scope | None = None
+        self._next_slice: Scope | None = None
 
     @property
     def under_way(self) -> bool:
         """Returns whether the current sweep has slices left."""
-        return self._next is not None
+        return self._next_slice is not None
 
     def step(self, now_unix_ms: int) -> list[str]:
         """Plans the next slice. If that would change objects, queues the slice and returns their names."""
-        if self._next is None:
+        if self._next_slice is None:
             self._slices = self._scope_slices()
-            self._next = next(self._slices)
-        scope = self._next
-        self._next = next(self._slices, None)
-        due = self._work_queue.due(now_unix_ms)
-        scope.services = {key: slots for key, slots in scope.services.items() if key not in due.services}
-        scope.nodes -= due.nodes
-        scope.volumes -= due.volumes
-        scope.apps -= due.apps
-        scope.files -= due.files
+            self._next_slice = next(self._slices)
+        scope = self._next_slice
+        self._next_slice = next(self._slices, None)
+        queued_scope = self._work_queue.due(now_unix_ms)
+        scope.services = {key: slots for key, slots in scope.services.items() if key not in queued_scope.services}
+        scope.nodes -= queued_scope.nodes
+        scope.volumes -= queued_scope.volumes
+        scope.apps -= queued_scope.apps
+        scope.files -= queued_scope.files
         for service_id in scope.services:
             scope.add_service(service_id, self._work_queue.pending_work_of(service_id).slots)
         ids = (f"new-{number}" for number in range(1 << 30))

@@ -51,13 +51,13 @@ class WorkQueue:
         self.store = store
         self.boundary = boundary
         self._slice_weight_max = slice_weight_max
-        self._followed: dict[type[Message], tuple[Table[Any], Changed[Any]]] = {}
+        self._table_watchers: dict[type[Message], tuple[Table[Any], Changed[Any]]] = {}
         self._now_unix_ms = 0
-        self._due = Scope()
-        self._round: deque[str] = deque()  # the services of `_due` that the current round has yet to plan
+        self._due_scope = Scope()
+        self._round: deque[str] = deque()  # the services of `_due_scope` that this round has yet to plan
         self._round_unix_ms = 0
-        self._uncommitted: Scope | None = None  # the scope of a plan that is not known to be committed
-        self._waiting = Scope()
+        self._uncommitted_scope: Scope | None = None  # the scope of a plan that is not known to be committed
+        self._blocked_scope = Scope()
         self._pending_work: dict[str, PendingWork] = {}  # of services with a timer, or slots that are not steady
         self._dependent_by_app: dict[AppName, set[str]] = {}
         self._apps: dict[str, AppName] = {}  # the app of each service in `_dependent_by_app`
@@ -67,14 +67,14 @@ class WorkQueue:
     @property
     def in_round(self) -> bool:
         """Returns whether services are known to be due, so that the next pass should follow at once."""
-        return bool(self._due.services)
+        return bool(self._due_scope.services)
 
     @property
     def wake_at_unix_ms(self) -> int | None:
         while self._timers and self.pending_work_of(self._timers[0][1]).wake_at_unix_ms != self._timers[0][0]:
             heapq.heappop(self._timers)
-        wakes = (self._timers[0][0] if self._timers else None, self._last_wake_at_unix_ms)
-        return min((wake_unix_ms for wake_unix_ms in wakes if wake_unix_ms is not None), default=None)
+        wake_times = (self._timers[0][0] if self._timers else None, self._last_wake_at_unix_ms)
+        return min((wake_unix_ms for wake_unix_ms in wake_times if wake_unix_ms is not None), default=None)
 
     def pending_work_of(self, service_id: str) -> PendingWork:
         return self._pending_work.get(service_id, _STEADY)
@@ -83,45 +83,45 @@ class WorkQueue:
         """Returns everything that coming passes are known to cover. Do not modify the result."""
         self._collect(now_unix_ms)
         combined = Scope()
-        for scope in (self._due, self._waiting, Scope.of(self.store, self.boundary.faults)):
+        for scope in (self._due_scope, self._blocked_scope, Scope.of(self.store, self.boundary.faults)):
             combined.add(scope)
         return combined
 
     def add(self, scope: Scope) -> None:
         """Adds the scope to the next round."""
-        self._due.add(scope)
+        self._due_scope.add(scope)
 
     def plan(self, draft: Draft) -> PassResult:
         """Plans the next pass."""
         now_unix_ms = draft.now_unix_ms
         self._collect(now_unix_ms)
-        due = self._due
+        due_scope = self._due_scope
         if not self._round:
-            self._round.extend(sorted(due.services, key=self._urgency))
+            self._round.extend(sorted(due_scope.services, key=self._urgency))
             self._round_unix_ms = now_unix_ms
-        self._uncommitted = scope = Scope(nodes=due.nodes)
-        due.nodes = set()
+        self._uncommitted_scope = scope = Scope(nodes=due_scope.nodes)
+        due_scope.nodes = set()
         weight = 0
         while self._round and weight < self._slice_weight_max:
             service_id = self._round.popleft()
-            if service_id in due.services:
-                scope.add_service(service_id, due.services.pop(service_id))
+            if service_id in due_scope.services:
+                scope.add_service(service_id, due_scope.services.pop(service_id))
                 scope.add_service(service_id, self.pending_work_of(service_id).slots)
                 weight += weight_of(self.store, service_id, scope.services[service_id])
         if not 0 <= now_unix_ms - self._round_unix_ms < ROUND_MS_MAX:
             self._round.clear()
         scope.last = not self._round
         if scope.last:
-            scope.add(Scope(volumes=due.volumes, apps=due.apps, files=due.files))
-            scope.add(self._waiting)
+            scope.add(Scope(volumes=due_scope.volumes, apps=due_scope.apps, files=due_scope.files))
+            scope.add(self._blocked_scope)
             scope.add(Scope.of(self.store, self.boundary.faults))  # every round tries them again
-            self._due = Scope(due.services)
+            self._due_scope = Scope(due_scope.services)
         return plan(draft, scope, self.boundary)
 
     def committed(self, result: PassResult) -> None:
         """Records that the changes of the last `plan` were committed."""
-        scope = self._uncommitted
-        self._uncommitted = None
+        scope = self._uncommitted_scope
+        self._uncommitted_scope = None
         assert scope is not None
         for service_id, pending_work in result.planned.items():
             del scope.services[service_id]
@@ -129,17 +129,17 @@ class WorkQueue:
         if result.more:
             self._put_back(scope)
         elif scope.last:
-            self._waiting = result.waiting
+            self._blocked_scope = result.waiting
             self._last_wake_at_unix_ms = result.last_wake_at_unix_ms
             self.boundary.end_round()
 
     def _urgency(self, service_id: str) -> tuple[int, bool]:
         """Returns a sort key: by priority, then single slots whose tasks changed before whole services."""
         service = self.store.get(Service, service_id)
-        return -service.spec.precedence.priority if service else 0, self._due.services[service_id] is None
+        return -service.spec.precedence.priority if service else 0, self._due_scope.services[service_id] is None
 
     def _put_back(self, scope: Scope) -> None:
-        self._due.add(scope)
+        self._due_scope.add(scope)
         self._round.extendleft(reversed(scope.services))
 
     def _record_pending_work(self, service_id: str, pending_work: PendingWork) -> None:
@@ -149,8 +149,8 @@ class WorkQueue:
         if pending_work.wake_at_unix_ms is not None and pending_work.wake_at_unix_ms != before.wake_at_unix_ms:
             heapq.heappush(self._timers, (pending_work.wake_at_unix_ms, service_id))
             if len(self._timers) > 2 * len(self._pending_work) + 100:
-                wakes = ((result.wake_at_unix_ms, key) for key, result in self._pending_work.items())
-                self._timers = sorted((at, key) for at, key in wakes if at is not None)
+                wake_times = ((result.wake_at_unix_ms, key) for key, result in self._pending_work.items())
+                self._timers = sorted((at, key) for at, key in wake_times if at is not None)
         if (app := self._apps.pop(service_id, None)) is not None:
             self._dependent_by_app[app].remove(service_id)
             if not self._dependent_by_app[app]:
@@ -162,28 +162,32 @@ class WorkQueue:
     # Mapping store changes to the objects that must be planned.
 
     def _collect(self, now_unix_ms: int) -> None:
-        if self._uncommitted is not None:
-            self._put_back(self._uncommitted)
-            self._uncommitted = None
-        went_back = now_unix_ms < self._now_unix_ms
+        if self._uncommitted_scope is not None:
+            self._put_back(self._uncommitted_scope)
+            self._uncommitted_scope = None
+        clock_went_back = now_unix_ms < self._now_unix_ms
         self._now_unix_ms = now_unix_ms
-        if went_back or not all(map(self._follows, KINDS)):
-            self._followed = {kind: (self.store.table(kind), self.store.table(kind).follow()) for kind in KINDS}
-            self._due.add(Scope.everything(self.store))
+        if clock_went_back or not all(map(self._is_watching, KINDS)):
+            self._table_watchers = {kind: (self.store.table(kind), self.store.table(kind).follow()) for kind in KINDS}
+            self._due_scope.add(Scope.everything(self.store))
             self._wake(self._pending_work)
             return
-        apps = {*self._touch_by_time(now_unix_ms), *self._touch_by_tasks(), *self._touch_by_services()}
-        self._touch_by_app_objects()
-        shared = [self._touch_by_nodes(), self._touch_by_tenants(), bool(self._followed[Image][1].take())]
-        for app in self._dependent_by_app if any(shared) else apps:
+        apps = {*self._queue_expired_timers(now_unix_ms), *self._queue_task_changes(), *self._queue_service_changes()}
+        self._queue_app_object_changes()
+        cluster_wide_changes = [
+            self._queue_node_changes(),
+            self._queue_tenant_changes(),
+            bool(self._table_watchers[Image][1].take()),
+        ]
+        for app in self._dependent_by_app if any(cluster_wide_changes) else apps:
             self._wake(self._dependent_by_app.get(app, ()))
 
-    def _follows(self, kind: type[Message]) -> bool:
-        entry = self._followed.get(kind)
+    def _is_watching(self, kind: type[Message]) -> bool:
+        entry = self._table_watchers.get(kind)
         return entry is not None and entry[0] is self.store.table(kind) and not entry[1].lost
 
     def _changes(self, kind: type[M]) -> Iterator[tuple[M | None, M | None]]:
-        table, changed = self._followed[kind]
+        table, changed = self._table_watchers[kind]
         return ((before, table.get(identifier)) for identifier, before in changed.take().items())
 
     def _versions(self, kind: type[M]) -> Iterator[M]:
@@ -192,9 +196,9 @@ class WorkQueue:
 
     def _wake(self, service_ids: Iterable[str]) -> None:
         for service_id in service_ids:
-            self._due.add_service(service_id, ())  # a pass adds the slots that are not steady
+            self._due_scope.add_service(service_id, ())  # a pass adds the slots that are not steady
 
-    def _touch_by_time(self, now_unix_ms: int) -> Iterator[AppName]:
+    def _queue_expired_timers(self, now_unix_ms: int) -> Iterator[AppName]:
         while self._timers and self._timers[0][0] <= now_unix_ms:
             at_unix_ms, service_id = heapq.heappop(self._timers)
             if (pending_work := self.pending_work_of(service_id)).wake_at_unix_ms == at_unix_ms:
@@ -203,53 +207,53 @@ class WorkQueue:
                 if (service := self.store.get(Service, service_id)) is not None:
                     yield service.meta.tenant, service.app
 
-    def _touch_by_tasks(self) -> Iterator[AppName]:
+    def _queue_task_changes(self) -> Iterator[AppName]:
         for task in self._versions(Task):
-            self._due.add_service(task.service_id, (task.slot,))
+            self._due_scope.add_service(task.service_id, (task.slot,))
             yield task.meta.tenant, task.app
 
-    def _touch_by_services(self) -> Iterator[AppName]:
+    def _queue_service_changes(self) -> Iterator[AppName]:
         has_files = len(self.store.table(TaskFile))
         for service in self._versions(Service):
-            self._due.add_service(service.meta.id, None)
-            self._due.apps.add(app := (service.meta.tenant, service.app))
-            self._due.files.update(files_of(service) if has_files else ())
+            self._due_scope.add_service(service.meta.id, None)
+            self._due_scope.apps.add(app := (service.meta.tenant, service.app))
+            self._due_scope.files.update(files_of(service) if has_files else ())
             yield app
 
-    def _touch_by_app_objects(self) -> None:
-        due = self._due
+    def _queue_app_object_changes(self) -> None:
+        due_scope = self._due_scope
         store = self.store
-        due.apps.update((app.meta.tenant, app.meta.name) for app in self._versions(App))
-        due.apps.update((network.meta.tenant, network.app) for network in self._versions(Network))
+        due_scope.apps.update((app.meta.tenant, app.meta.name) for app in self._versions(App))
+        due_scope.apps.update((network.meta.tenant, network.app) for network in self._versions(Network))
         for file in self._versions(TaskFile):
-            due.files.update(
+            due_scope.files.update(
                 version.meta.id for version in versions_of(store, file.meta.tenant, file.kind, file.meta.name)
             )
         has_files = len(store.table(TaskFile))
         for release in self._versions(Release):
-            due.files.update(files_of_release(release) if has_files else ())
+            due_scope.files.update(files_of_release(release) if has_files else ())
         for volume in self._versions(Volume):
-            due.volumes.add(volume.meta.id)
+            due_scope.volumes.add(volume.meta.id)
             self._wake(task.service_id for task in store.table(Task).grouped(_host_of_lost_task, volume.node_id))
 
-    def _touch_by_nodes(self) -> bool:
-        due = self._due
+    def _queue_node_changes(self) -> bool:
+        due_scope = self._due_scope
         store = self.store
         ordinals = dict.fromkeys((node.network.ordinal, node.meta.id) for node in self._versions(Node))
         for _, node_id in ordinals:
-            due.nodes.add(node_id)
-            due.volumes.update(volume.meta.id for volume in store.table(Volume).grouped(_hosts_of, node_id))
+            due_scope.nodes.add(node_id)
+            due_scope.volumes.update(volume.meta.id for volume in store.table(Volume).grouped(_hosts_of, node_id))
             for task in store.table(Task).by("node", node_id):
-                due.add_service(task.service_id, (task.slot,))
+                due_scope.add_service(task.service_id, (task.slot,))
         if ordinals:
             for service in store.table(Service).where(_follows_hosts):
-                due.add_service(service.meta.id, (ordinal for ordinal, _ in ordinals))
+                due_scope.add_service(service.meta.id, (ordinal for ordinal, _ in ordinals))
         return bool(ordinals)
 
-    def _touch_by_tenants(self) -> bool:
+    def _queue_tenant_changes(self) -> bool:
         changes = list(self._changes(Tenant))
         if any(_host_pool(before) != _host_pool(after) for before, after in changes):
-            self._due.add(Scope.everything(self.store))
+            self._due_scope.add(Scope.everything(self.store))
         return bool(changes)
 
 

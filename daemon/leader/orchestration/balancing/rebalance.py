@@ -90,7 +90,7 @@ def why_unmovable(draft: Draft, service: objects.Service, nodes: Mapping[str, ob
     if service.HasField("traffic") or rollout_unfinished(service):
         return "its rollout goes on"
     wanted_tasks = [task for task in tasks if wanted(task)]
-    if len(wanted_tasks) != spec.replicas or not all(_at_rest(draft, service, task, nodes) for task in wanted_tasks):
+    if len(wanted_tasks) != spec.replicas or not all(_is_stable(draft, service, task, nodes) for task in wanted_tasks):
         return "not all of its tasks have been ready for a moment"
     if any(not wanted(task) and assigned(task) and not ended(task) for task in tasks):
         return "tasks of it are being stopped"
@@ -128,7 +128,7 @@ class Balance:
                 if isinstance(candidate, str):
                     return None
                 fits = self._scheduler.fits(candidate)
-                if not spec_of(task).HasField("placement") and not self._uneven(task, list(by_host), fits):
+                if not spec_of(task).HasField("placement") and not self._is_uneven(task, list(by_host), fits):
                     return None
             ranked = self._target(task, source, fits)
             if ranked is not None and (best is None or ranked < best[0]):
@@ -151,7 +151,7 @@ class Balance:
             self._tasks[service.meta.id] = [] if why_unmovable(self._draft, service, self._nodes) else tasks
         return self._tasks[service.meta.id]
 
-    def _uneven(self, task: objects.Task, sources: Sequence[int], fits: Flags) -> bool:
+    def _is_uneven(self, task: objects.Task, sources: Sequence[int], fits: Flags) -> bool:
         """Returns whether any level could favour moving a task of the service. This cheap check is usually false."""
         service_counts = self._scheduler.tasks_of(task.service_id)
         hosts = self._scheduler.hosts
@@ -211,8 +211,10 @@ class Balance:
         return level, tuple(gains), source, int(rows[gain.argmax()])
 
     def _spread(self, task: objects.Task, source: int) -> Iterator[Numbers]:
-        """Yields, per level and by host, how many more tasks of the service the source has; at 1 a move gains
-        nothing."""
+        """Yields an array for each level: how many more tasks of the service the source has than each host.
+
+        A move to a host where the difference is 1 gains nothing.
+        """
         service_counts = self._scheduler.tasks_of(task.service_id)
         hosts = self._scheduler.hosts
         for keys, _ in spread_keys(spec_of(task)):
@@ -251,25 +253,33 @@ class Balance:
     def _message(self, task: objects.Task, level: int, source: int, target: int) -> str:
         counts = self._scheduler.tasks_of(task.service_id)
         hosts = self._scheduler.hosts
-        old = hosts.nodes[source].meta.name
-        new = hosts.nodes[target].meta.name
+        source_name = hosts.nodes[source].meta.name
+        target_name = hosts.nodes[target].meta.name
         levels = [
             keys for keys, _ in spread_keys(spec_of(task)) if keys is not None or not spec_of(task).placement.pack
         ]
         if level < len(levels):
             keys = levels[level]
             if keys is None:
-                return f"{old} has {counts.by_host[source]} tasks of the service, {new} has {counts.by_host[target]}"
+                return (
+                    f"{source_name} has {counts.by_host[source]} tasks of the service, "
+                    f"{target_name} has {counts.by_host[target]}"
+                )
             group = hosts.groups(keys)[0]
             group_counts = counts.by_group(keys)
             group_name = keys[-1].rpartition(".")[2]
-            more = group_counts[group[source]]
-            less = group_counts[group[target]]
-            return f"the {group_name} of {old} has {more} tasks of the service, that of {new} {less}"
+            source_count = group_counts[group[source]]
+            target_count = group_counts[group[target]]
+            return (
+                f"the {group_name} of {source_name} has {source_count} tasks of the service, "
+                f"that of {target_name} {target_count}"
+            )
         if level == len(levels):
-            full, empty = (hosts.load_at(host, 0, 0) * 100 // LOAD_PARTS for host in (source, target))
-            return f"{full}% of {old} is reserved, {empty}% of {new}"
-        return f"{old} has {hosts.task_count[source]} tasks, {new} has {hosts.task_count[target]}"
+            source_percent, target_percent = (
+                hosts.load_at(host, 0, 0) * 100 // LOAD_PARTS for host in (source, target)
+            )
+            return f"{source_percent}% of {source_name} is reserved, {target_percent}% of {target_name}"
+        return f"{source_name} has {hosts.task_count[source]} tasks, {target_name} has {hosts.task_count[target]}"
 
 
 def planned_moves(
@@ -303,7 +313,7 @@ def _has_host_requirements(spec: objects.ServiceSpec) -> bool:
     return bool(reserves or host_ports(spec) or is_constrained or spec.HasField("placement") or named_volumes(spec))
 
 
-def _at_rest(draft: Draft, service: objects.Service, task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
+def _is_stable(draft: Draft, service: objects.Service, task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
     node = nodes.get(task.node_id)
     return (
         node is not None
@@ -364,8 +374,8 @@ def _poll(
     pause_ms = 60_000 // (cluster.rebalance.moves_a_minute_max or MOVES_A_MINUTE_MAX)
     if state.moved_unix_ms + pause_ms > now:
         return state.moved_unix_ms + pause_ms, round_
-    moving = [task for task in draft.store.table(objects.Task).where(is_move) if move_in_progress(draft, task)]
-    if len(moving) >= MOVES_AT_ONCE_MAX:
+    moving_tasks = [task for task in draft.store.table(objects.Task).where(is_move) if move_in_progress(draft, task)]
+    if len(moving_tasks) >= MOVES_AT_ONCE_MAX:
         return now, round_
     nodes = draft.store.table(objects.Node).by_id()
     after_ms = 0 if state.asked else cluster.rebalance.after_ms or QUIET_PERIOD_MS
@@ -377,22 +387,23 @@ def _poll(
         if name_key(service) <= round_.after:
             continue
         if draft.isolate(service.meta.id, _begin_best_move, draft, balance, service, now - after_ms):
-            edited = draft.edit(cluster).rebalancing
-            edited.moved_unix_ms = now
-            edited.moves += 1
+            updated_state = draft.edit(cluster).rebalancing
+            updated_state.moved_unix_ms = now
+            updated_state.moves += 1
             return now + pause_ms, Round(round_.after, True)
         if out_of_time():
             return now, Round(name_key(service), round_.moved)
     end_round()
-    silent = any(node.state == objects.NODE_STATE_SILENT for node in nodes.values())  # such a host may return with room
-    if (state.asked or state.after_return) and not (moving or round_.moved or silent):
-        edited = draft.edit(cluster).rebalancing
+    # A host whose daemon is not responding may come back with free capacity.
+    has_silent_host = any(node.state == objects.NODE_STATE_SILENT for node in nodes.values())
+    if (state.asked or state.after_return) and not (moving_tasks or round_.moved or has_silent_host):
+        updated_state = draft.edit(cluster).rebalancing
         if not state.service_id:
-            edited.after_return = False
-        edited.asked = False
-        edited.target = ""
-        edited.service_id = ""
-    return now, Round(moved=bool(moving))
+            updated_state.after_return = False
+        updated_state.asked = False
+        updated_state.target = ""
+        updated_state.service_id = ""
+    return now, Round(moved=bool(moving_tasks))
 
 
 def _begin_best_move(draft: Draft, balance: Balance, service: objects.Service, created_unix_ms_max: int) -> bool:

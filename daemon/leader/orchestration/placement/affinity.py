@@ -71,12 +71,12 @@ class AffinityRules:
             if affinity.service and self._tasks_by_service[affinity.service] is service_tasks
         ]
         other_services = [tasks for tasks in self._tasks_by_service.values() if tasks is not service_tasks]
-        self._watched = other_services + [guard.tasks for guard in guards]
+        self._referenced_tasks = other_services + [guard.tasks for guard in guards]
         self.refers_to_own_service = bool(self._own_affinities or self._per_node_max)
 
     def version(self) -> tuple[int, ...]:
         """Returns a value that changes when a task is added to another service that these rules refer to."""
-        return tuple([len(tasks.log) for tasks in self._watched]) if self._watched else ()
+        return tuple([len(tasks.log) for tasks in self._referenced_tasks]) if self._referenced_tasks else ()
 
     def filters(self) -> Iterator[Filter]:
         """Yields the filters for the per-host limit and the required affinities."""
@@ -124,9 +124,9 @@ class AffinityRules:
             elif affinity.anti:
                 yield rows, None
             elif len(self.own.log) == 1:
-                away = np.ones(self._hosts.count, dtype=np.bool_)
-                away[rows] = False
-                yield np.flatnonzero(away), None
+                outside_group = np.ones(self._hosts.count, dtype=np.bool_)
+                outside_group[rows] = False
+                yield np.flatnonzero(outside_group), None
 
     def _per_host_limit_filter(self) -> Filter:
         tasks = "task" if self._per_node_max == 1 else "tasks"

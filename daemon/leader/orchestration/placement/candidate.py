@@ -45,9 +45,9 @@ def resolve_image(draft: Draft, service: objects.Service) -> objects.Service:
     image = find_image(draft.store, scopes_for(draft.store, service), service.spec.container.image)
     if image is None:
         return service
-    edited = draft.edit(service)
-    edited.image_digest = image.manifest_digest
-    return edited
+    updated_service = draft.edit(service)
+    updated_service.image_digest = image.manifest_digest
+    return updated_service
 
 
 def candidate_of(
@@ -77,8 +77,8 @@ def candidate_of(
             return f"volume {name} does not exist: deploy app {task.app} again to make it"
         if volume.storage.driver == CSI and is_rehearsal(draft.store):
             return f"{HELD_BACK}: volume {name} is from a CSI driver"
-        if unavailable := unavailable_reason(volume, nodes):
-            return unavailable
+        if volume_problem := unavailable_reason(volume, nodes):
+            return volume_problem
         volumes.append(volume)
     reason = (
         _waits_for_report(draft, task, nodes)
@@ -88,10 +88,10 @@ def candidate_of(
     if reason:
         return reason
     volumes = without_lost_hosts(volumes, nodes)
-    anonymous = available_to(draft, task, image)
-    if unavailable := next(filter(None, (unavailable_reason(volume, nodes) for volume in anonymous)), ""):
-        return unavailable
-    home, predecessor = data_host(draft, task, image.manifest_digest, anonymous, nodes)
+    anonymous_volumes = available_to(draft, task, image)
+    if volume_problem := next(filter(None, (unavailable_reason(volume, nodes) for volume in anonymous_volumes)), ""):
+        return volume_problem
+    home, predecessor = data_host(draft, task, image.manifest_digest, anonymous_volumes, nodes)
     if home and is_temporarily_cordoned(nodes[home]):
         return f"waits for {nodes[home].meta.name}, which has its data and is in maintenance"
     if home and nodes[home].state == objects.NODE_STATE_DOWN:
@@ -110,7 +110,7 @@ def candidate_of(
             return "the target host has left the cluster"
     if not is_companion(spec_of(task)):
         return Candidate(
-            task, image, volumes, node_id, home=home, barred=_hosts_without_room(draft, task, volumes, nodes, node_id)
+            task, image, volumes, node_id, home=home, barred=_barred_hosts(draft, task, volumes, nodes, node_id)
         )
     owner = task_to_join(draft, task, nodes)
     if isinstance(owner, str):
@@ -130,7 +130,7 @@ def candidate_of(
         volumes,
         owner.node_id,
         owner.meta.id,
-        barred=_hosts_without_room(draft, task, volumes, nodes, owner.node_id),
+        barred=_barred_hosts(draft, task, volumes, nodes, owner.node_id),
     )
 
 
@@ -157,14 +157,14 @@ def unplaced_volumes(volumes: Iterable[objects.Volume]) -> list[objects.Volume]:
     return [volume for volume in volumes if not volume.node_id and needs_claim(volume)]
 
 
-def _hosts_without_room(
+def _barred_hosts(
     draft: Draft,
     task: objects.Task,
     volumes: Sequence[objects.Volume],
     nodes: Mapping[str, objects.Node],
     only_node_id: str,
 ) -> Barred:
-    """Returns the hosts without room for the task's spec or new volumes. `only_node_id` limits the volume check."""
+    """Returns the hosts without space for the task's spec or new volumes. `only_node_id` limits the volume check."""
     barred = (*hosts_without_room(draft, task, nodes), *_reserved_hosts(draft, task, volumes, nodes))
     if not (new_volumes := unplaced_volumes(volumes)):
         return barred
@@ -194,9 +194,9 @@ def _reserved_hosts(
     slots_by_host: dict[str, set[int]] = {}
     if service is not None:
         for slot in range(1, service.spec.replicas + 1):
-            stored = table.unique("name", (task.meta.tenant, task.app, f"{stem}.{slot}"))
-            if stored is not None and stored.node_id in nodes and slot != task.slot:
-                slots_by_host.setdefault(stored.node_id, set()).add(slot)
+            slot_volume = table.unique("name", (task.meta.tenant, task.app, f"{stem}.{slot}"))
+            if slot_volume is not None and slot_volume.node_id in nodes and slot != task.slot:
+                slots_by_host.setdefault(slot_volume.node_id, set()).add(slot)
     reason = "the data of as many members as one host may have"
     remedy = "raise deploy.placement.max_replicas_per_node, have fewer replicas, or add a host"
     refusal = Refusal("reserved", f"has {reason}", f"have {reason}", remedy, hindrance=PER_NODE_MAX)
@@ -220,44 +220,44 @@ def assign(
     for new_lease in (lease, *draft.leases.devices(node, devices, task.meta.id)):
         draft.create(new_lease)
     for volume in candidate.volumes:
-        latest = draft.get(objects.Volume, volume.meta.id) or volume
-        if not latest.node_id or (latest.unchanged and not volume.node_id):
-            # The volume's first host, or the replacement for a lost one.
-            bind(draft, leave_host(draft.edit(latest)), node)
-    edited = draft.edit(task)
-    edited.node_id = node.meta.id
-    edited.address = address
-    edited.permission_scope = scope_on(node.meta.id, task, draft.strictness, permissions_of(draft.store))
-    edited.devices.extend(devices)
-    edited.shares_with = candidate.shares_with
-    edited.inherits = inherited_owner(draft, task, node.meta.id)
-    inherit_from_slot(draft, edited, candidate.image)
+        current_volume = draft.get(objects.Volume, volume.meta.id) or volume
+        if not current_volume.node_id or (current_volume.unchanged and not volume.node_id):
+            # The node is the volume's first host, or replaces a lost one.
+            bind(draft, leave_host(draft.edit(current_volume)), node)
+    updated_task = draft.edit(task)
+    updated_task.node_id = node.meta.id
+    updated_task.address = address
+    updated_task.permission_scope = scope_on(node.meta.id, task, draft.strictness, permissions_of(draft.store))
+    updated_task.devices.extend(devices)
+    updated_task.shares_with = candidate.shares_with
+    updated_task.inherits = inherited_owner(draft, task, node.meta.id)
+    inherit_from_slot(draft, updated_task, candidate.image)
     hand_to(draft, task, candidate.image, node.meta.id)
-    edited.image_digest = candidate.image.manifest_digest
-    take_layer(draft, edited)
+    updated_task.image_digest = candidate.image.manifest_digest
+    take_layer(draft, updated_task)
     digests = {}
     for position, init in enumerate(spec_of(task).container.init_tasks):
         if not init.image_digest and (image := find_image(draft.store, scopes_for(draft.store, task), init.image)):
             digests[position] = image.manifest_digest
-    set_init_digests(draft, edited, digests)
+    set_init_digests(draft, updated_task, digests)
     service = draft.get(objects.Service, task.service_id)
-    edited.vip = service.vip if service is not None else ""
-    del edited.networks[:]
+    updated_task.vip = service.vip if service is not None else ""
+    del updated_task.networks[:]
     for name in spec_of(task).networks:
         network = network_of(draft.store, task.meta.tenant, task.app, spec_of(task), name)
         if network is not None:
-            edited.networks.append(network.meta.id)
-    edited.status.state = objects.TASK_STATE_ASSIGNED
-    edited.status.message = ""
-    edited.status.hindrances[:] = ()
+            updated_task.networks.append(network.meta.id)
+    updated_task.status.state = objects.TASK_STATE_ASSIGNED
+    updated_task.status.message = ""
+    updated_task.status.hindrances[:] = ()
 
 
 def _waits_for_report(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> str:
     """Returns a reason to wait if a returned host has yet to report whether the slot's lost task still runs,
     or if many hosts are returning. The first of them would otherwise get the tasks of all others."""
-    for stored in draft.resumable_tasks.get((task.service_id, task.slot, task.run), ()):
-        other = draft.get(objects.Task, stored.meta.id)
-        node = nodes.get(stored.node_id)
+    for lost_task in draft.resumable_tasks.get((task.service_id, task.slot, task.run), ()):
+        other = draft.get(objects.Task, lost_task.meta.id)
+        node = nodes.get(lost_task.node_id)
         if other is None or node is None or not resumable(other):
             continue
         if node.state != objects.NODE_STATE_DOWN:
@@ -280,17 +280,17 @@ def _waits_for_predecessor(draft: Draft, task: objects.Task, nodes: Mapping[str,
     for other in draft.tasks_of(task.service_id, (task.slot,)):
         if not assigned(other) or gone(other) or other.fenced:
             continue
-        shared = sorted(volumes.intersection(named_volumes(spec_of(other))))
+        shared_volumes = sorted(volumes.intersection(named_volumes(spec_of(other))))
         node = nodes.get(other.node_id)
         if node is None:
             continue
         down = node.state == objects.NODE_STATE_DOWN
         if stateful and down:
             return f"waits for {node.meta.name}, which is down and may still run the previous task of {task.meta.name}"
-        if shared and not down:
+        if shared_volumes and not down:
             return (
                 f"waits until the previous task of {task.meta.name} has ended on {node.meta.name}: both use "
-                f"volume {names_text(shared, 'volumes')}"
+                f"volume {names_text(shared_volumes, 'volumes')}"
             )
         if stateful:
             return f"waits until the previous task of {task.meta.name} has ended on {node.meta.name}"
@@ -301,10 +301,10 @@ def _waits_for_lower_slots(draft: Draft, task: objects.Task) -> str:
     def is_ready(slot: int) -> bool:
         return any(serving(other) or kept(other) for other in draft.tasks_of(task.service_id, (slot,)))
 
-    missing = next((slot for slot in range(1, task.slot) if not is_ready(slot)), None)
-    if missing is None:
+    unready_slot = next((slot for slot in range(1, task.slot) if not is_ready(slot)), None)
+    if unready_slot is None:
         return ""
-    reason = f"waits until {task.service}.{missing} is ready: its tasks start one after the other"
+    reason = f"waits until {task.service}.{unready_slot} is ready: its tasks start one after the other"
     if not any(map(assigned, draft.tasks_of(task.service_id, (task.slot,)))):
         return reason
     service = draft.get(objects.Service, task.service_id)

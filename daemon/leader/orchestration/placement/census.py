@@ -1,4 +1,4 @@
-"""Tells the scheduler which host resources and quotas the cluster's tasks use, without reading all tasks. Pure.
+"""Sums for the scheduler the host resources and quotas that the cluster's tasks use, without reading all tasks. Pure.
 
 A ledger that follows the store keeps the sums, and a pass corrects them for the tasks that it changed. The scheduler
 learns of other tasks only when they matter to one that it places: by service, affinity, port or device.
@@ -35,17 +35,17 @@ class Ledger:
     """Sums, via `Table.derived`, the resources that tasks take on each host."""
 
     def __init__(self) -> None:
-        self._taken: dict[str, Taken] = {}  # by node id
+        self._usage_by_node: dict[str, Taken] = {}  # by node id
         self._table = HostTable({})
-        self._rows: Numbers = table_of([], 4)  # `_taken` as an array, in the row order of `_table`
-        self._stale: set[str] = set()  # nodes whose row is out of date
+        self._rows: Numbers = table_of([], 4)  # `_usage_by_node` as an array, in the row order of `_table`
+        self._stale_ids: set[str] = set()  # nodes whose row is out of date
 
     def change(self, identifier: str, before: Task | None, after: Task | None) -> None:
         for task, sign in ((before, -1), (after, 1)):
             if task is None or not (node_id := task.node_id):
                 continue
             amount = _taken_by(task)
-            old_total = self._taken.pop(node_id, (0, 0, 0, 0))
+            old_total = self._usage_by_node.pop(node_id, (0, 0, 0, 0))
             new_total = (
                 old_total[0] + sign * amount[0],
                 old_total[1] + sign * amount[1],
@@ -53,20 +53,20 @@ class Ledger:
                 old_total[3] + sign * amount[3],
             )
             if any(new_total):
-                self._taken[node_id] = new_total
+                self._usage_by_node[node_id] = new_total
             if node_id in self._table.index:
-                self._stale.add(node_id)
+                self._stale_ids.add(node_id)
 
     def hosts(self, nodes: Mapping[str, Node]) -> Hosts:
         """Returns the hosts with all stored tasks counted."""
         if nodes != self._table.by_id:
             self._table = HostTable(dict(nodes), self._table)
-            taken = [self._taken.get(node_id, (0, 0, 0, 0)) for node_id in self._table.index]
-            self._rows = table_of(taken, 4)
+            usage_rows = [self._usage_by_node.get(node_id, (0, 0, 0, 0)) for node_id in self._table.index]
+            self._rows = table_of(usage_rows, 4)
         else:
-            for node_id in self._stale:
-                self._rows[self._table.index[node_id]] = self._taken.get(node_id, (0, 0, 0, 0))
-        self._stale.clear()
+            for node_id in self._stale_ids:
+                self._rows[self._table.index[node_id]] = self._usage_by_node.get(node_id, (0, 0, 0, 0))
+        self._stale_ids.clear()
         hosts = Hosts(self._table)
         hosts.take(slice(None), *self._rows.T)
         return hosts
@@ -96,26 +96,26 @@ class TenantUse:
     def __init__(self) -> None:
         self._tenants: dict[str, Use] = {}
         self._services: dict[str, Use] = {}
-        self._stale: dict[str, str] = {}  # service id -> tenant
+        self._stale_ids: dict[str, str] = {}  # service id -> tenant
 
     def change(self, identifier: str, before: Task | None, after: Task | None) -> None:
         for task in (before, after):
             if task is not None:
-                self._stale[task.service_id] = task.meta.tenant
+                self._stale_ids[task.service_id] = task.meta.tenant
 
     def besides(self, table: Table[Task], services: Mapping[str, str]) -> dict[str, Use]:
         """Returns the use by tenant, without that of these services (id -> tenant)."""
-        for service_id, tenant in self._stale.items():
+        for service_id, tenant in self._stale_ids.items():
             old_use = self._services.pop(service_id, NOTHING)
             new_use = used_by_tasks(table.by("service", service_id))
             self._tenants[tenant] = self._tenants.get(tenant, NOTHING).plus(new_use.minus(old_use))
             if new_use != NOTHING:
                 self._services[service_id] = new_use
-        self._stale.clear()
-        used = dict(self._tenants)
+        self._stale_ids.clear()
+        use_by_tenant = dict(self._tenants)
         for service_id, tenant in services.items():
-            used[tenant] = used.get(tenant, NOTHING).minus(self._services.get(service_id, NOTHING))
-        return used
+            use_by_tenant[tenant] = use_by_tenant.get(tenant, NOTHING).minus(self._services.get(service_id, NOTHING))
+        return use_by_tenant
 
 
 class Census:
@@ -126,8 +126,8 @@ class Census:
         self._nodes = nodes
         self._store = unfiltered(draft.store)
         self._table = self._store.table(Task)
-        self._changed = draft.changed(Task)
-        self._counted: set[str] = set()  # ids of the tasks that the scheduler has counted
+        self._changed_tasks = draft.changed(Task)
+        self._counted_ids: set[str] = set()  # ids of the tasks that the scheduler has counted
         self._loaded_keys: set[Hashable] = set()
 
     def where(self, matches: Callable[[Task], bool]) -> list[Task]:
@@ -153,12 +153,12 @@ class Census:
             if (node := self._nodes.get(task.node_id)) is not None and node.state != NODE_STATE_DOWN
         )
         corrections: dict[str, Task | None] = {task.meta.id: task for task in awaited_tasks}
-        corrections.update(self._changed)
+        corrections.update(self._changed_tasks)
         for identifier in corrections:
             stored = self._table.get(identifier)
             if stored is not None and (row := hosts.index.get(stored.node_id)) is not None:
                 hosts.take(row, *(-amount for amount in _taken_by(stored)))
-        self._counted.update(corrections)
+        self._counted_ids.update(corrections)
         draft = self._draft
         tasks = (task for task in corrections.values() if task is not None)
         permissions = permissions_of(draft.store)
@@ -172,7 +172,7 @@ class Census:
         services = {task.service_id: task.meta.tenant for task in pending if task.meta.tenant in quota_tenants}
         if not services:
             return Quotas(tenants, ())
-        for identifier, changed in self._changed.items():
+        for identifier, changed in self._changed_tasks.items():
             task = changed or self._table.get(identifier)
             if task is not None and task.meta.tenant in quota_tenants:
                 services[task.service_id] = task.meta.tenant
@@ -180,10 +180,10 @@ class Census:
         return Quotas(tenants, self.of_services(services), other_use)
 
     def _with_draft_changes(self, stored: Iterable[Task], matches: Callable[[Task], bool]) -> list[Task]:
-        if not self._changed:
+        if not self._changed_tasks:
             return list(stored)
-        unchanged = [task for task in stored if task.meta.id not in self._changed]
-        return unchanged + [task for task in self._changed.values() if task is not None and matches(task)]
+        unchanged = [task for task in stored if task.meta.id not in self._changed_tasks]
+        return unchanged + [task for task in self._changed_tasks.values() if task is not None and matches(task)]
 
     def _related_tasks(self, task: Task) -> Iterator[Related]:
         """Yields the stored tasks that matter to this one, each once per pass."""
@@ -203,22 +203,24 @@ class Census:
         if spec_of(task).resources.devices and self._is_new(_has_devices):
             related += table.where(_has_devices)
         for stored_task in related:
-            if (identifier := stored_task.meta.id) not in self._counted:
-                self._counted.add(identifier)
+            if (identifier := stored_task.meta.id) not in self._counted_ids:
+                self._counted_ids.add(identifier)
                 yield stored_task, []
 
     def _ordinary_tasks(self, service_id: str) -> Iterator[Related]:
         rows = self.scheduler.hosts.index
-        counted = self._counted
+        counted_ids = self._counted_ids
         for places in self._table.derived(OrdinaryTaskIndex).places.get(service_id, {}).values():
-            ids = [task_id for task_id, (_, node_id) in places.items() if task_id not in counted and node_id in rows]
+            ids = [
+                task_id for task_id, (_, node_id) in places.items() if task_id not in counted_ids and node_id in rows
+            ]
             if ids and (first := self._table.get(ids[0])) is not None:
                 yield first, [(slot, rows[node_id]) for slot, node_id in map(places.__getitem__, ids[1:])]
 
     def _is_new(self, key: Hashable) -> bool:
-        new = key not in self._loaded_keys
+        is_first_use = key not in self._loaded_keys
         self._loaded_keys.add(key)
-        return new
+        return is_first_use
 
 
 def _taken_by(task: Task) -> Taken:

@@ -47,7 +47,7 @@ class DeviceInventory:
     def __init__(self, offers: Mapping[int, Offer]) -> None:
         """Takes the `offers` of the hosts that have devices."""
         self._rows = {number: _Row(*offer) for number, offer in offers.items()}
-        self._held: dict[str, tuple[int, Sequence[objects.AllottedDevice]]] = {}
+        self._devices_by_task: dict[str, tuple[int, Sequence[objects.AllottedDevice]]] = {}
         self._possible_cache: dict[tuple[int, RequestsKey], bool] = {}
         self._allotment_cache: dict[tuple[int, RequestsKey], tuple[int, list[objects.AllottedDevice] | None]] = {}
 
@@ -59,7 +59,7 @@ class DeviceInventory:
     def hold(self, row: int, task: objects.Task, devices: Sequence[objects.AllottedDevice]) -> None:
         """Records that the task holds these devices."""
         host = self._rows.setdefault(row, _Row(()))
-        self._held[task.meta.id] = (row, devices)
+        self._devices_by_task[task.meta.id] = (row, devices)
         host.version += 1
         for device in devices:
             current_device = host.by_name.get((device.kind, device.name))
@@ -70,7 +70,7 @@ class DeviceInventory:
 
     def release(self, task_id: str) -> None:
         """Reverses `hold`; does nothing if the task holds no devices."""
-        row, _ = self._held.pop(task_id, (-1, ()))
+        row, _ = self._devices_by_task.pop(task_id, (-1, ()))
         host = self._rows.get(row)
         if host is None:
             return
@@ -80,7 +80,7 @@ class DeviceInventory:
 
     def held_by(self, task_id: str) -> Sequence[objects.AllottedDevice]:
         """Returns the devices that the task holds, whether from this pass or before."""
-        return self._held.get(task_id, (-1, ()))[1]
+        return self._devices_by_task.get(task_id, (-1, ()))[1]
 
     def allot(self, row: int, requests: Requests) -> list[objects.AllottedDevice] | None:
         """Returns the devices that the requests would get there now, or None if some are missing. Reserves nothing."""
@@ -141,22 +141,22 @@ class _Allotment:
         self._row = row
         self._holders = holders
         self._units: set[str] = set()  # the units chosen so far
-        self._chosen: list[objects.HostDevice] = []
+        self._chosen_devices: list[objects.HostDevice] = []
 
     def of(self, requests: Requests) -> list[objects.AllottedDevice] | None:
         named = (
-            self._give(self._row.by_name.get((request.kind, name))) for request in requests for name in request.names
+            self._choose(self._row.by_name.get((request.kind, name))) for request in requests for name in request.names
         )
         if not all(named):
             return None
         for request in requests:
-            if not request.names and not request.count and not self._give_all(request):
+            if not request.names and not request.count and not self._choose_all(request):
                 return None
-        if not self._give_counted([request for request in requests for _ in range(request.count)]):
+        if not self._choose_counted([request for request in requests for _ in range(request.count)]):
             return None
         return [
             objects.AllottedDevice(kind=device.kind, name=device.name, units=device.units, shared=device.shared)
-            for device in self._chosen
+            for device in self._chosen_devices
         ]
 
     def free(self, device: objects.HostDevice) -> bool:
@@ -189,18 +189,18 @@ class _Allotment:
                 devices_by_unit.setdefault(device.units[0], device)
         return list(devices_by_unit.values())
 
-    def _give(self, device: objects.HostDevice | None) -> bool:
+    def _choose(self, device: objects.HostDevice | None) -> bool:
         if device is None or not self.free(device) or not self._units.isdisjoint(device.units):
             return False
         self._units.update(device.units)
-        self._chosen.append(device)
+        self._chosen_devices.append(device)
         return True
 
-    def _give_all(self, request: objects.DeviceRequest) -> bool:
+    def _choose_all(self, request: objects.DeviceRequest) -> bool:
         devices = self._single_unit_devices(request)
-        return bool(devices) and all(device.units[0] in self._units or self._give(device) for device in devices)
+        return bool(devices) and all(device.units[0] in self._units or self._choose(device) for device in devices)
 
-    def _give_counted(self, requests: Sequence[objects.DeviceRequest]) -> bool:
+    def _choose_counted(self, requests: Sequence[objects.DeviceRequest]) -> bool:
         """Matches requests to devices by augmenting paths, so no request takes the device that another one needs."""
         candidates: list[list[objects.HostDevice]] = []
         candidates_by_request: dict[int, list[objects.HostDevice]] = {}
@@ -233,7 +233,7 @@ class _Allotment:
         order = sorted(
             chosen.values(), key=lambda choice: (requests.index(requests[choice[0]]), _natural_key(choice[1]))
         )
-        return all(self._give(device) for _, device in order)
+        return all(self._choose(device) for _, device in order)
 
 
 def _has_properties(device: objects.HostDevice, properties: Iterable[tuple[str, bool, str]]) -> bool:

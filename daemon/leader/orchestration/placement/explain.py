@@ -3,7 +3,8 @@
 It runs the scheduler on the current state, so it reports what the next pass would find.
 
 A pass is one run of the orchestrator, which ends in one commit. A *unit* is a task, or a group of tasks that are placed
-together. A *room* is a plan to free space on a host by stopping tasks of lower priority (its victims).
+together. `Attempt.rooms` are preemption plans: each frees capacity on a host by stopping tasks of lower priority (its
+victims). A *wanted* task is one whose desired state is running.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ HOSTS_SHOWN_MAX = 200  # per task; those with the fewest refusals first
 def explain_placement(store: Store, request: why_pb2.WhyRequest, now_unix_ms: int) -> why_pb2.WhyReply:
     """Explains one task, or all wanted tasks of a service, merging equal answers. Raises Refused if there is none."""
     tasks = [task for task in lookup.find_tasks(store, request.target) if wanted(task)]
-    store = unfiltered(store)  # all tenants' tasks take room, but the reasons name only the same tenant's
+    store = unfiltered(store)  # all tenants' tasks use capacity, but the reasons name only the same tenant's
     tasks = [store.get(objects.Task, task.meta.id) or task for task in tasks]
     tasks.sort(key=lambda task: (task.app, task.service, task.slot, task.generation))
     nodes = store.table(objects.Node).by_id()
@@ -45,11 +46,11 @@ def explain_placement(store: Store, request: why_pb2.WhyRequest, now_unix_ms: in
     tasks.sort(key=placement.precedences.priority, reverse=True)  # stable
     reply = why_pb2.WhyReply()
     entries: dict[bytes, why_pb2.WhyTask] = {}
-    examined = 0
+    examined_count = 0
     for task in tasks:
         if not assigned(task):
-            examined += 1
-            if examined > PENDING_EXAMINED_MAX:
+            examined_count += 1
+            if examined_count > PENDING_EXAMINED_MAX:
                 reply.left_out_count += 1
                 continue
         entry = _entry(draft, placement, task, nodes)
@@ -103,7 +104,7 @@ def _entry(
         return entry
     attempt = placement.dry_run(unit)
     _describe_attempt(attempt, task, entry)
-    entry.reason += _stopped_before(draft, task)
+    entry.reason += _preemption_clause(draft, task)
     started = started_generations(service, draft.tasks_of(service.meta.id))
     reason = None if task.generation in started else dependency_wait(draft, service)
     candidate = reason if reason is not None else candidate_of(draft, service, task, nodes)
@@ -120,13 +121,15 @@ def _why_it_must_move(task: objects.Task, nodes: Mapping[str, objects.Node]) -> 
 
 
 def _describe_attempt(attempt: Attempt, task: objects.Task, entry: why_pb2.WhyTask) -> None:
-    for room in attempt.rooms:
-        entry.stops.extend(awaited_task_names(room))
-    victims = [room for room in attempt.rooms if room.victims]
-    if victims:
-        hosts = names_text(sorted({room.node.meta.name for room in victims}), "hosts")
+    for preemption in attempt.rooms:
+        entry.stops.extend(awaited_task_names(preemption))
+    plans_with_victims = [preemption for preemption in attempt.rooms if preemption.victims]
+    if plans_with_victims:
+        hosts = names_text(sorted({preemption.node.meta.name for preemption in plans_with_victims}), "hosts")
         beneficiary = "it" if len(attempt.rooms) == len(attempt.placed) == 1 else "its group"
-        names = names_text(sorted({name for room in victims for name in awaited_task_names(room)}), "tasks")
+        names = names_text(
+            sorted({name for preemption in plans_with_victims for name in awaited_task_names(preemption)}), "tasks"
+        )
         entry.reason = f"the next plan stops {names} on {hosts}, of lower priority, to make room for {beneficiary}"
     elif attempt.reasons:
         entry.reason = attempt.reasons[task.meta.id]
@@ -135,7 +138,7 @@ def _describe_attempt(attempt: Attempt, task: objects.Task, entry: why_pb2.WhyTa
         entry.reason = f"it fits on {node.meta.name} now: the next plan places it"
 
 
-def _stopped_before(draft: Draft, task: objects.Task) -> str:
+def _preemption_clause(draft: Draft, task: objects.Task) -> str:
     """Returns a clause that names the task that preempted the slot's previous task; empty if none did."""
     earlier_tasks = [other for other in draft.tasks_of(task.service_id) if other.slot == task.slot and assigned(other)]
     last = max(earlier_tasks, key=age_key, default=None)

@@ -2,7 +2,7 @@
 
 A filter is an array of flags by host. A task's filters apply in order, and the first that refuses a host gives the
 reason. Those that depend only on the hosts and the service (`fixed_filters`) are built once per service and pass.
-Those that depend on other tasks are built for each task (`room_filters`, and affinity.py).
+Those that depend on other tasks are built for each task (`room_filters` for free capacity, and affinity.py).
 
 A pass is one run of the orchestrator, which ends in one commit. A host's row is its index in the scheduler's arrays.
 `host` is such a row. `Hosts.column` returns a code for each host, and the list of the values that the codes stand for.
@@ -92,8 +92,10 @@ def fixed_filters(
     a host that they exclude is of no interest. `needs`: required host features (`needs_of`)."""
     filters = [_constraint_filter(hosts, constraint) for constraint in task_constraints]
     column, values = hosts.column("availability", availability_refusals)
-    occurring = {refusal for refusals in values for refusal in refusals}
-    for refusal in sorted(occurring, key=lambda refusal: (AVAILABILITY_ORDER.get(refusal.kind, 9), refusal.kind)):
+    distinct_refusals = {refusal for refusals in values for refusal in refusals}
+    for refusal in sorted(
+        distinct_refusals, key=lambda refusal: (AVAILABILITY_ORDER.get(refusal.kind, 9), refusal.kind)
+    ):
         has_refusal = np.array([refusal in refusals for refusals in values], dtype=np.bool_)
         filters.append(Filter(refusal, has_refusal[column]))
     for need in needs:
@@ -182,16 +184,18 @@ def explain(hosts: Hosts, filters: Iterable[Filter]) -> tuple[str, Obstacles]:
         if not refused.any():
             continue
         remaining &= ~refused
-        best = None if host_filter.free is None else max(int(host_filter.free[refused].max()), 0)
+        most_free = None if host_filter.free is None else max(int(host_filter.free[refused].max()), 0)
         _, earlier, _ = groups.get(host_filter.refusal.kind, (host_filter.refusal, refused, None))
-        groups[host_filter.refusal.kind] = (host_filter.refusal, refused | earlier, best)
+        groups[host_filter.refusal.kind] = (host_filter.refusal, refused | earlier, most_free)
     parts = []
-    for kind, (refusal, refused, best) in groups.items():
+    for kind, (refusal, refused, most_free) in groups.items():
         count = int(refused.sum())
         names = hosts.names(refused, NAMES_SHOWN_MAX) if count <= NAMES_SHOWN_MAX else [""] * count
         verb = refusal.verb_one if count == 1 else refusal.verb_many
         amount_suffix = (
-            "" if best is None else f" ({'it has' if count == 1 else 'the most is'} {amount_text(kind, best)})"
+            ""
+            if most_free is None
+            else f" ({'it has' if count == 1 else 'the most is'} {amount_text(kind, most_free)})"
         )
         parts.append((-count, kind, f"{names_text(names, 'hosts', NAMES_SHOWN_MAX)} {verb}{amount_suffix}"))
     hindrances = {refusal.hindrance for refusal, _, _ in groups.values()} - {objects.HINDRANCE_UNSPECIFIED}
@@ -278,20 +282,20 @@ def device_filters(hosts: Hosts, requests: Requests, tenant: str) -> Iterator[Fi
         yield _missing_device_filter(of_kind, lacks)
         is_missing |= lacks
     if len(by_kind) > 1:  # devices of two kinds may be the same hardware
-        together = _hosts_lacking_devices(hosts, requests) & ~is_missing
-        yield _missing_device_filter(requests, together)
-        is_missing |= together
-    held = np.zeros(hosts.count, dtype=np.bool_)
+        lacks_combination = _hosts_lacking_devices(hosts, requests) & ~is_missing
+        yield _missing_device_filter(requests, lacks_combination)
+        is_missing |= lacks_combination
+    is_in_use = np.zeros(hosts.count, dtype=np.bool_)
     for row in hosts.devices.rows:
-        held[row] = not is_missing[row] and hosts.devices.allot(row, requests) is None
+        is_in_use[row] = not is_missing[row] and hosts.devices.allot(row, requests) is None
     reason = f"have {_format_requests(requests)} left, as tasks hold them"
-    refusal = Refusal("devices held", f"does not {reason}", f"do not {reason}", _REMEDY, hindrance=DEVICES_HELD)
+    refusal = Refusal("devices held", f"does not {reason}", f"do not {reason}", _DEVICES_REMEDY, hindrance=DEVICES_HELD)
     yield Filter(
-        refusal, held, room=True, refusal_for_host=lambda row: _with_holders(hosts, row, requests, refusal, tenant)
+        refusal, is_in_use, room=True, refusal_for_host=lambda row: _with_holders(hosts, row, requests, refusal, tenant)
     )
 
 
-_REMEDY = "stop a task that uses one, request fewer, or add another to {host}"
+_DEVICES_REMEDY = "stop a task that uses one, request fewer, or add another to {host}"
 
 
 def _missing_device_filter(requests: Requests, lacks: Flags) -> Filter:

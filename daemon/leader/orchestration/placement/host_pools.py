@@ -35,6 +35,6 @@ def settle_host_pools(draft: Draft, nodes: dict[str, objects.Node], ids: Set[str
             elif tenant.exclusive_hosts:
                 reserved_for.append(tenant.meta.name)
         if node.closed_to != closed_to or node.reserved_for != reserved_for:
-            edited = nodes[node_id] = draft.edit(node)
-            edited.closed_to[:] = closed_to
-            edited.reserved_for[:] = reserved_for
+            updated_node = nodes[node_id] = draft.edit(node)
+            updated_node.closed_to[:] = closed_to
+            updated_node.reserved_for[:] = reserved_for

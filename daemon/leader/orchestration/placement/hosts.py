@@ -24,7 +24,7 @@ from proto import objects_pb2 as objects
 
 Numbers = NDArray[np.int64]
 Flags = NDArray[np.bool_]
-Parts = NDArray[np.float64]
+Parts = NDArray[np.float64]  # fractions of a host's capacity
 V = TypeVar("V", bound=Hashable)
 
 LOAD_PARTS = 1_000_000  # loads are measured in millionths of a host
@@ -193,11 +193,11 @@ def table_of(rows: Sequence[Sequence[int]], width: int) -> Numbers:
 
 
 class ServiceTasks:
-    """Tracks where the wanted tasks of one service are, and where its tasks failed recently."""
+    """Tracks where the tasks of one service that should run are, and where its tasks failed recently."""
 
     def __init__(self, hosts: Hosts) -> None:
         self._hosts = hosts
-        self.log: list[int] = []  # the host of each task, in the order in which they came
+        self.log: list[int] = []  # the host of each task, in the order in which they were added
         self.by_host = hosts.zeros()
         self.slots_by_host = hosts.zeros()  # a task and its replacement count once
         self.failures: Numbers | None = None

@@ -27,15 +27,17 @@ _FULL = Refusal(
 
 
 def hosts_without_room(draft: Draft, task: objects.Task, node_ids: Container[str]) -> Barred:
-    """Returns the hosts whose message has no room for this task. Costs nothing for a task of ordinary size."""
+    """Returns the hosts whose message has no space for this task. Costs nothing for a task of ordinary size."""
     if not task.revision_id or (size_bytes := size_with_spec(task)) < LARGE_TASK_BYTES:
         return ()
-    stored = {other.meta.id: other for other in draft.store.table(objects.Task).where(_is_large_on_host)}
-    taken: Counter[str] = Counter()
-    for other in (stored | draft.changed(objects.Task)).values():
+    large_tasks = {other.meta.id: other for other in draft.store.table(objects.Task).where(_is_large_on_host)}
+    used_bytes: Counter[str] = Counter()
+    for other in (large_tasks | draft.changed(objects.Task)).values():
         if other is not None and other.node_id in node_ids and _is_large_on_host(other):
-            taken[other.node_id] += size_with_spec(other)
-    return tuple((node_id, _FULL) for node_id in sorted(taken) if taken[node_id] + size_bytes > LARGE_TASKS_BYTES_MAX)
+            used_bytes[other.node_id] += size_with_spec(other)
+    return tuple(
+        (node_id, _FULL) for node_id in sorted(used_bytes) if used_bytes[node_id] + size_bytes > LARGE_TASKS_BYTES_MAX
+    )
 
 
 def _is_large_on_host(task: objects.Task) -> bool:

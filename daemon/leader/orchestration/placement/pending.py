@@ -58,13 +58,13 @@ class Queue:
         self._draft = draft
         self._precedences = precedences
         self._stored = unfiltered(draft.store).table(Task).derived(PendingIndex).by_service
-        self._changed = draft.changed(Task)
-        self._new: dict[str, list[PendingTask]] = {}
-        for task in self._changed.values():
+        self._changed_tasks = draft.changed(Task)
+        self._new_by_service: dict[str, list[PendingTask]] = {}
+        for task in self._changed_tasks.values():
             if task is not None and pending(task):
-                self._new.setdefault(task.service_id, []).append(PendingTask.of(task))
+                self._new_by_service.setdefault(task.service_id, []).append(PendingTask.of(task))
         first_entries = {service_id: entries.rows[0] for service_id, entries in self._stored.items()}
-        first_entries.update((service_id, entries[0]) for service_id, entries in self._new.items())
+        first_entries.update((service_id, entries[0]) for service_id, entries in self._new_by_service.items())
         self.samples = [first.task for service_id, first in first_entries.items() if is_known(service_id)]
         self._skip_tests: dict[str, Callable[[PendingTask], bool]] = {}
 
@@ -96,10 +96,14 @@ class Queue:
         return heapq.merge(*ungrouped, sorted(map(sorted, filter(None, groups.values()))))
 
     def _due_tasks(self, service_id: str) -> Iterator[PendingTask]:
-        stored = self._stored[service_id].rows if service_id in self._stored else ()
-        unchanged: Iterator[PendingTask] = (candidate for candidate in stored if candidate.age[1] not in self._changed)
+        stored_entries = self._stored[service_id].rows if service_id in self._stored else ()
+        unchanged: Iterator[PendingTask] = (
+            candidate for candidate in stored_entries if candidate.age[1] not in self._changed_tasks
+        )
         for candidate in (
-            heapq.merge(unchanged, sorted(self._new[service_id])) if service_id in self._new else unchanged
+            heapq.merge(unchanged, sorted(self._new_by_service[service_id]))
+            if service_id in self._new_by_service
+            else unchanged
         ):
             if candidate.not_before_unix_ms > self._draft.now_unix_ms:
                 self._draft.wake_at(candidate.not_before_unix_ms)

@@ -1,11 +1,11 @@
-"""Makes room for a task that fits nowhere: picks the host where least is lost, and the tasks to stop there. Pure.
+"""Frees capacity for a task that fits nowhere: picks the host with the least harm, and the tasks to stop there. Pure.
 
 Only CPU, memory, addresses, ports and devices can be freed, and only from tasks of lower priority; a host that refuses
 the task for another reason is not considered. Waiting for tasks that are ending anyway comes first. Otherwise the least
 harm is, in this order: the lowest priority; victims that can move, are in no group and leave their service other ready
 tasks; the fewest victims; victims that are not serving. No task is stopped needlessly, or against its service's
-disruption budget. The room is reserved for the rest of the pass, so that no task of lower priority takes it. While the
-victims end, every pass finds the same host again, since nothing more needs to be stopped there.
+disruption budget. The capacity is reserved for the rest of the pass, so that no task of lower priority takes it. While
+the victims end, every pass finds the same host again, since nothing more needs to be stopped there.
 
 A pass is one run of the orchestrator, which ends in one commit. A host's row is its index in the scheduler's arrays. A
 `level` is the highest priority that a victim may have. A group is a set of tasks that must be placed together.
@@ -43,8 +43,8 @@ class Spare:
 
 @dataclass(frozen=True)
 class PreemptionPlan:
-    """Describes the room being made for `task` on a host. `victims` must be stopped; `ending` are already ending for
-    it (without victims: all that are ending there)."""
+    """Describes how capacity is freed for `task` on a host. `victims` must be stopped. `ending` are the tasks that are
+    already being stopped for it, or, if there are no victims, all tasks that are ending on the host."""
 
     task: objects.Task
     node: objects.Node
@@ -82,7 +82,7 @@ class Occupant:
 
 class Preemption:
     """Chooses the victims of one pass. `tasks`: as the scheduler counted them, at least all that are ending or could
-    be stopped; they are read when room is first needed. `spare` looks up a service by id."""
+    be stopped; they are read at the first preemption. `spare` looks up a service by id."""
 
     def __init__(
         self,
@@ -130,7 +130,7 @@ class Preemption:
         for level in [ENDING, *occupants.levels_below(precedence.priority)]:
             choice = self._best_victims(candidate.task, fits, level)
             if choice is not None:
-                return self._promise(candidate.task, *choice)
+                return self._reserve(candidate.task, *choice)
         return None
 
     def _occupant_table(self) -> _OccupantTable:
@@ -184,20 +184,20 @@ class Preemption:
             1 - hosts.addresses_free.item(row),
         )
         ending = [occupant for occupant in self._occupant_table().on(row) if self._ends(occupant)]
-        others = self._possible_victims(task, row, level)
-        port_holder_ids = self._port_holders(task, row, ending, others)
+        possible_victims = self._possible_victims(task, row, level)
+        port_holder_ids = self._port_holders(task, row, ending, possible_victims)
         if port_holder_ids is None:
             return None
         freed = Amount(0, 0, 0)
-        for occupant in [*ending, *others]:
+        for occupant in [*ending, *possible_victims]:
             freed = freed.plus(occupant.amount)
         if not freed.covers(shortfall):
             return None
-        with _ReleasedDevices(self._scheduler, row, task, [*ending, *others]) as devices:
+        with _ReleasedDevices(self._scheduler, row, task, [*ending, *possible_victims]) as devices:
             if not devices.enough():
                 return None
             victims = []
-            for occupant in others:
+            for occupant in possible_victims:
                 remaining = freed.minus(occupant.amount)
                 if (
                     occupant.task.meta.id in port_holder_ids
@@ -266,14 +266,16 @@ class Preemption:
 
     def _harm(self, victims: Sequence[Occupant]) -> tuple[int, ...]:
         priorities = [victim.priority for victim in victims]
-        lost: dict[str, int] = {}
+        lost_ready_counts: dict[str, int] = {}
         for victim in victims:
-            lost[victim.task.service_id] = lost.get(victim.task.service_id, 0) + victim.serving
-        costly = sum(victim.costly for victim in victims)
-        costly += sum(count > self._spare(service_id).count for service_id, count in lost.items())
+            lost_ready_counts[victim.task.service_id] = (
+                lost_ready_counts.get(victim.task.service_id, 0) + victim.serving
+            )
+        costly_count = sum(victim.costly for victim in victims)
+        costly_count += sum(count > self._spare(service_id).count for service_id, count in lost_ready_counts.items())
         return (
             max(priorities, default=ENDING),
-            costly,
+            costly_count,
             len(victims),
             sum(priorities),
             sum(victim.serving for victim in victims),
@@ -293,7 +295,7 @@ class Preemption:
             occupant.age,
         )
 
-    def _promise(self, task: objects.Task, row: int, victims: list[Occupant]) -> PreemptionPlan:
+    def _reserve(self, task: objects.Task, row: int, victims: list[Occupant]) -> PreemptionPlan:
         for victim in victims:
             self._victims.append(victim.task)
             self._victim_ids.add(victim.task.meta.id)
@@ -302,11 +304,11 @@ class Preemption:
         ending = [occupant for occupant in self._occupant_table().on(row) if self._ends(occupant)]
         with _ReleasedDevices(self._scheduler, row, task, ending):
             self._scheduler.promise(row, task)
-        stopped = [victim.task for victim in victims]
+        victim_tasks = [victim.task for victim in victims]
         already_ending = [occupant.task for occupant in ending if all(occupant is not victim for victim in victims)]
-        if victims:  # other tasks that end there may be making room for other pending tasks
+        if victims:  # other tasks that end there may be victims of other pending tasks
             already_ending = [other for other in already_ending if other.preempted.task_id == task.meta.id]
-        return PreemptionPlan(task, self._scheduler.hosts.nodes[row], stopped, already_ending)
+        return PreemptionPlan(task, self._scheduler.hosts.nodes[row], victim_tasks, already_ending)
 
     def _spare(self, service_id: str) -> Spare:
         spare = self._spares.get(service_id)

@@ -1,12 +1,12 @@
-"""Goes through the pending tasks in order: places each, makes room for it, or records why it must wait. Pure.
+"""Goes through the pending tasks in order: places each, preempts for it, or records why it must wait. Pure.
 
 A unit is a task, or a group of tasks that must be placed together. Units are tried one at a time, each as a whole: a
 group holds nothing while one of its tasks fits nowhere, so two groups never wait for each other. A group's tasks that
 are in back-off do not hold up the others.
 
-A pass is one run of the orchestrator, which ends in one commit. A *room* is a plan to free space on a host by stopping
-tasks of lower priority (its victims). Tasks have the same *shape* if they fit the same hosts. *Weight* measures the
-planning work that a pass has done.
+A pass is one run of the orchestrator, which ends in one commit. `Attempt.rooms` are preemption plans: each frees
+capacity on a host by stopping tasks of lower priority (its victims). Tasks have the same *shape* if they fit the same
+hosts. *Weight* measures the planning work that a pass has done.
 """
 
 from __future__ import annotations
@@ -112,17 +112,23 @@ class _StartLimiter:
 
     def __init__(self, draft: Draft, placement_pass: PlacementPass) -> None:
         self._draft = draft
-        self._max = STARTING_A_HOST_MAX * int(placement_pass.scheduler.hosts.amounts("takes tasks", takes_tasks).sum())
-        self._uncounted = placement_pass.census.where(_is_starting)
+        self._starting_max = STARTING_A_HOST_MAX * int(
+            placement_pass.scheduler.hosts.amounts("takes tasks", takes_tasks).sum()
+        )
+        self._uncounted_tasks = placement_pass.census.where(_is_starting)
         self._counts: Counter[str] = Counter()
 
     def allow(self, tenant: str) -> bool:
-        if not self._max or self._counts.total() + len(self._uncounted) < self._max:
+        if not self._starting_max or self._counts.total() + len(self._uncounted_tasks) < self._starting_max:
             return True
         since_unix_ms = self._draft.now_unix_ms - STARTING_MS_MAX
-        self._counts.update(task.meta.tenant for task in self._uncounted if task.meta.updated_unix_ms > since_unix_ms)
-        self._uncounted = []
-        return self._counts.total() < self._max or self._counts[tenant] < self._max * STARTING_SHARE_MIN
+        self._counts.update(
+            task.meta.tenant for task in self._uncounted_tasks if task.meta.updated_unix_ms > since_unix_ms
+        )
+        self._uncounted_tasks = []
+        return (
+            self._counts.total() < self._starting_max or self._counts[tenant] < self._starting_max * STARTING_SHARE_MIN
+        )
 
     def count(self, tenant: str, tasks: int) -> None:
         self._counts[tenant] += tasks
@@ -140,10 +146,10 @@ class Attempt:
 
     def into(self, draft: Draft, precedences: Precedences) -> bool:
         """Writes the outcome to the draft. Returns whether that changed anything."""
-        has_changes = not (self.rooms or self.reasons) or any(room.victims for room in self.rooms)
-        for room in self.rooms:
-            for victim in room.victims:
-                _preempt(draft, victim, room.task, precedences)
+        has_changes = not (self.rooms or self.reasons) or any(preemption.victims for preemption in self.rooms)
+        for preemption in self.rooms:
+            for victim in preemption.victims:
+                _preempt(draft, victim, preemption.task, precedences)
         if not self.rooms and not self.reasons:
             for candidate, node, lease, address in self.placed:
                 assign(draft, candidate, node, lease, address, self.devices[candidate.task.meta.id])
@@ -170,13 +176,13 @@ class PlacementPass:
         self._units = self.queue.units()
         self.first = next(self._units, None)
         self._quotas = self.census.quotas(self.queue.samples if self.first is not None else ())
-        self._passed_over: dict[str, tuple[object, ...]] = {}  # by service: the version and the reason
+        self._skipped_versions: dict[str, tuple[object, ...]] = {}  # by service: the version and the reason
         # By service: why it waits for a dependency, and the generations that have started.
         self._dependency_waits: dict[str, tuple[str | None, frozenset[int]]] = {}
         # By service version: the `mark` at which a task was refused, and why. It holds for all tasks of that version
         # until the next placement.
-        self._refused: dict[tuple[str, int, str, str], tuple[tuple[int, int, int], str, Obstacles]] = {}
-        self._ahead = 0  # units that `reserve_ahead` has counted
+        self._refusal_cache: dict[tuple[str, int, str, str], tuple[tuple[int, int, int], str, Obstacles]] = {}
+        self._ahead_count = 0  # units that `reserve_ahead` has counted
         self._hopeless_shapes: set[tuple[object, ...]] = set()  # shapes that preemption cannot help in this pass
 
     def in_turn(self) -> Iterator[Unit]:
@@ -205,14 +211,15 @@ class PlacementPass:
         assert self.first is not None
         table = self._draft.store.table(objects.Service)
         highest = self.first.precedence.priority
-        lower: dict[str, None] = {}
+        lower_priority_ids: dict[str, None] = {}
         for key in table.group_keys(_priority):
             services = table.grouped(_priority, key)
             if self.precedences.of_service(services[0]).priority < highest:
-                lower.update(dict.fromkeys(service.meta.id for service in services))
-        lower.update(dict.fromkeys(self._draft.changed(objects.Service)))  # a rollback may change its priority
-        yield from self.census.of_services(lower)
-        yield from (task for task in self.census.where(_is_ending) if task.service_id not in lower)
+                lower_priority_ids.update(dict.fromkeys(service.meta.id for service in services))
+        # Changed services count too, since a rollback may change a service's priority.
+        lower_priority_ids.update(dict.fromkeys(self._draft.changed(objects.Service)))
+        yield from self.census.of_services(lower_priority_ids)
+        yield from (task for task in self.census.where(_is_ending) if task.service_id not in lower_priority_ids)
 
     def attempt(self, unit: Unit) -> Attempt:
         """Tries to place the unit and reserves its resources; reserves nothing unless the whole unit fits."""
@@ -220,43 +227,47 @@ class PlacementPass:
         first = unit.tasks[0]
         key = (first.service_id, first.generation, first.image_digest, first.zone)
         is_cacheable = not unit.precedence.group and begins_afresh(self._draft, first)
-        if is_cacheable and (cached := self._refused.get(key)) is not None and cached[0] == checkpoint:
+        if is_cacheable and (cached := self._refusal_cache.get(key)) is not None and cached[0] == checkpoint:
             return Attempt(reasons={first.meta.id: cached[1]}, hindrances=cached[2])
         may_preempt = self._preemption.victim_count < VICTIMS_PER_PASS_MAX
         outcome = Attempt()
-        failed = unit.tasks[0]
+        failed_task = unit.tasks[0]
         reason = _too_large(unit)
         if not reason:
             for task in unit.tasks:
-                failed = task
+                failed_task = task
                 reason = self._place_task(task, outcome, len(unit.tasks) == 1, may_preempt)
                 if reason:
                     break
         if reason and is_cacheable and ignores_slots(spec_of(first)):
-            self._refused[key] = (checkpoint, reason, outcome.hindrances)
+            self._refusal_cache[key] = (checkpoint, reason, outcome.hindrances)
         if not reason and not outcome.rooms:
-            failed, reason = self._lease_resources(outcome)
+            failed_task, reason = self._lease_resources(outcome)
         if reason:
             self.undo(checkpoint)
             if not may_preempt:
                 self._draft.wake_at(self._draft.now_unix_ms)
-            return Attempt(reasons=_reasons(unit, failed, reason), hindrances=outcome.hindrances)
-        for room in outcome.rooms:
-            failed = room.task
-            reason = _wait_reason(room)
-            outcome.reasons.update(_reasons(unit, failed, reason))
-        for room in outcome.rooms:
-            outcome.reasons[room.task.meta.id] = _wait_reason(room)
+            return Attempt(reasons=_reasons(unit, failed_task, reason), hindrances=outcome.hindrances)
+        for preemption in outcome.rooms:
+            failed_task = preemption.task
+            reason = _wait_reason(preemption)
+            outcome.reasons.update(_reasons(unit, failed_task, reason))
+        for preemption in outcome.rooms:
+            outcome.reasons[preemption.task.meta.id] = _wait_reason(preemption)
         return outcome
 
     def skip_refused(self, task: objects.Task) -> None:
         """If the task's version was just refused, skips its remaining tasks that already show that reason."""
         service_id = task.service_id
         version = (task.generation, task.image_digest, task.zone)
-        cached = self._refused.get((service_id, *version))
-        if cached is None or cached[0] != self.mark() or self._passed_over.get(service_id) == (version, cached[1:]):
+        cached = self._refusal_cache.get((service_id, *version))
+        if (
+            cached is None
+            or cached[0] != self.mark()
+            or self._skipped_versions.get(service_id) == (version, cached[1:])
+        ):
             return
-        self._passed_over[service_id] = version, cached[1:]
+        self._skipped_versions[service_id] = version, cached[1:]
         reason = cached[1], tuple(cached[2])
         occupied_slots = self.census.slots_on_hosts(service_id)
         self.queue.pass_over(
@@ -268,12 +279,12 @@ class PlacementPass:
 
     def reserve_ahead(self, priority: int) -> None:
         """Reserves resources for the units of higher priority, up to UNITS_AHEAD_MAX of them."""
-        while self._ahead < min(len(self.units), UNITS_AHEAD_MAX):
-            unit = self.units[self._ahead]
+        while self._ahead_count < min(len(self.units), UNITS_AHEAD_MAX):
+            unit = self.units[self._ahead_count]
             if unit.precedence.priority <= priority:
                 return
             self.attempt(unit)
-            self._ahead += 1
+            self._ahead_count += 1
 
     def unit_of(self, task: objects.Task) -> Unit | None:
         """Returns the task's unit, or None if the task is not due."""
@@ -296,7 +307,7 @@ class PlacementPass:
         self._quotas.undo(taken_count)
 
     def _place_task(self, task: objects.Task, outcome: Attempt, alone: bool, may_preempt: bool) -> str:
-        """Places one task of a unit or makes room for it. Returns why it could not; empty on success."""
+        """Places one task of a unit, by preemption if needed. Returns why it could not; empty on success."""
         service = self._service(task.service_id)
         if service is None:
             return "its service is removed"
@@ -319,13 +330,13 @@ class PlacementPass:
             return ""
         key = _shape(candidate)
         if may_preempt and not is_move(task) and key not in self._hopeless_shapes:
-            room = self._preemption.make_room(candidate)
-            if room is not None:
+            preemption = self._preemption.make_room(candidate)
+            if preemption is not None:
                 self._quotas.take(task)
-                outcome.placed.append((candidate, room.node, objects.Lease(), ""))
-                outcome.rooms.append(room)
+                outcome.placed.append((candidate, preemption.node, objects.Lease(), ""))
+                outcome.rooms.append(preemption)
                 return ""
-            if alone:  # in a group, there may be room once the other members release theirs
+            if alone:  # in a group, the task may fit once the other members' reservations are undone
                 self._hopeless_shapes.add(key)
         outcome.hindrances = placement.hindrances
         return placement.reason
@@ -342,8 +353,8 @@ class PlacementPass:
         """Gets addresses, devices and pool space for the unit before any assignment. Returns what failed and why."""
         volumes: dict[str, list[objects.Volume]] = {}  # by node id
         for number, (candidate, node, _, _) in enumerate(outcome.placed):
-            if new := unplaced_volumes(candidate.volumes):
-                volumes[node.meta.id] = [*volumes.get(node.meta.id, ()), *new]
+            if new_volumes := unplaced_volumes(candidate.volumes):
+                volumes[node.meta.id] = [*volumes.get(node.meta.id, ()), *new_volumes]
                 if refusal := self._draft.pools.refusal(node, volumes[node.meta.id]):
                     return candidate.task, f"{node.meta.name} {refusal.verb_one}"
             try:
@@ -390,11 +401,11 @@ def _preempt(draft: Draft, victim: objects.Task, task: objects.Task, precedences
     victim_priority = precedences.priority(victim)
     name = name_for(victim.meta.tenant, task)
     stop_task(draft, victim, f"makes room for {name}, whose priority is {priority}; its own is {victim_priority}")
-    edited = draft.edit(victim)
-    edited.preempted.task_id = task.meta.id
-    edited.preempted.task = name
-    edited.preempted.priority = priority
-    edited.preempted.own_priority = victim_priority
+    updated_victim = draft.edit(victim)
+    updated_victim.preempted.task_id = task.meta.id
+    updated_victim.preempted.task = name
+    updated_victim.preempted.priority = priority
+    updated_victim.preempted.own_priority = victim_priority
 
 
 def _too_large(unit: Unit) -> str:
@@ -411,18 +422,18 @@ def _size_bytes(unit: Unit) -> int:
     return sum(map(size_with_spec, unit.tasks))
 
 
-def _reasons(unit: Unit, failed: objects.Task, reason: str) -> dict[str, str]:
+def _reasons(unit: Unit, failed_task: objects.Task, reason: str) -> dict[str, str]:
     """Returns the pending reason of each of the unit's tasks, given the task that kept it from being placed."""
     if not unit.precedence.group:
-        return {failed.meta.id: reason}
+        return {failed_task.meta.id: reason}
     whole = f"its group {unit.precedence.group} is placed as a whole"
-    reasons = {task.meta.id: f"{whole}, and {failed.meta.name} is not: {reason}" for task in unit.tasks}
-    reasons[failed.meta.id] = f"{reason}; {whole}" if len(unit.tasks) > 1 else reason
+    reasons = {task.meta.id: f"{whole}, and {failed_task.meta.name} is not: {reason}" for task in unit.tasks}
+    reasons[failed_task.meta.id] = f"{reason}; {whole}" if len(unit.tasks) > 1 else reason
     return reasons
 
 
 def awaited_task_names(room: PreemptionPlan) -> list[str]:
-    """Returns the names of the tasks whose end makes that room."""
+    """Returns the names of the tasks that must end before the preempting task can start."""
     preempted = [task for task in room.ending if task.preempted.task_id == room.task.meta.id]
     return sorted(name_for(room.task.meta.tenant, task) for task in [*room.victims, *(preempted or room.ending)])
 
@@ -444,9 +455,9 @@ def _with_volumes_of(candidate: Candidate, outcome: Attempt) -> Candidate:
         return candidate
     volumes = []
     for volume in candidate.volumes:
-        bound = deepcopy(volume)
-        bound.node_id = volume.node_id or hosts_by_volume.get(volume.meta.id, "")
-        volumes.append(bound)
+        bound_volume = deepcopy(volume)
+        bound_volume.node_id = volume.node_id or hosts_by_volume.get(volume.meta.id, "")
+        volumes.append(bound_volume)
     return replace(candidate, volumes=volumes)
 
 

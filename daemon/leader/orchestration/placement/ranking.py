@@ -1,10 +1,10 @@
 """Ranks all hosts for tasks of one shape: computed once, then updated as tasks are placed. Pure.
 
 A shape is a version of a service with its tasks' reservations. Two arrays rank the hosts, lower being better:
-`_policy` (the service's placement preferences) and, for ties, `_room` (free resources). Both pack bit fields into
-integers, most significant first, so one comparison covers all levels of the ranking in order. Placing other
-services' tasks changes the room on single hosts; placing the service's own also changes its counts on that host and
-in the host's groups. Within a pass room only shrinks, so a host that stops fitting never fits again.
+`_policy_score` (placement preferences) and, for ties, `_load_score` (reserved resources). Both pack bit fields
+into integers, most significant first, so one comparison covers all levels of the ranking in order. Placing other
+services' tasks changes the load of single hosts; placing the service's own also changes its counts on that host and
+in the host's groups. Within a pass free capacity only shrinks, so a host that stops fitting never fits again.
 
 A pass is one run of the orchestrator, which ends in one commit. A host's row is its index in the scheduler's arrays.
 `host` is such a row. A service *packs* if it prefers the fullest hosts.
@@ -32,8 +32,8 @@ ZONE_KEYS = (constraints.LABEL_PREFIX + ZONE_LABEL,)
 IMAGE_LEAD_TASKS_MAX = 3
 COARSE_PARTS = LOAD_PARTS // 10
 
-# Bit widths of the fields of `_policy`. Counts are relative to the smallest and leave HEADROOM for placements until the
-# next rebuild; larger differences are clipped.
+# Bit widths of the fields of `_policy_score`. Counts are relative to the smallest and leave HEADROOM for placements
+# until the next rebuild; larger differences are clipped.
 FAILURE_BITS = 2
 PREFERENCE_BITS = 11
 GROUP_BITS = 12
@@ -43,7 +43,7 @@ PREFERENCE_ZERO = 1 << (PREFERENCE_BITS - 1)
 HEADROOM = 512
 UNFIT = 1 << 62
 UNFIT_MIN = 1 << 61  # the score of an unfit host stays above this through all incremental updates
-# Largest values of the fields of `_room`.
+# Largest values of the fields of `_load_score`.
 FULLNESS_MAX = (1 << 22) - 1
 LOAD_MAX = (1 << 22) - 1
 COARSE_MAX = 31
@@ -87,13 +87,13 @@ class HostRanking:
     def best(self) -> int | None:
         """Returns the row of the best host, or None if none fits."""
         self._catch_up()
-        if not self._policy.size:
+        if not self._policy_score.size:
             return None
-        least = self._policy.min()
+        least = self._policy_score.min()
         if least >= UNFIT_MIN:
             return None
-        rows = (self._policy == least).nonzero()[0]
-        return int(rows[self._room[rows].argmin()])
+        rows = (self._policy_score == least).nonzero()[0]
+        return int(rows[self._load_score[rows].argmin()])
 
     def _build(self) -> None:
         hosts = self._hosts
@@ -117,9 +117,9 @@ class HostRanking:
             else:
                 counts = service_tasks.by_group(keys)[hosts.groups(keys)[0]]
             fields.append((_above_least(counts, fits, bits), bits))
-        self._policy = hosts.zeros()
+        self._policy_score = hosts.zeros()
         for values, bits in fields:
-            self._policy = (self._policy << bits) + values
+            self._policy_score = (self._policy_score << bits) + values
         self._steps: list[tuple[tuple[str, ...] | None, int]] = []
         offset = 0
         for keys, bits in reversed(self._keys):
@@ -127,29 +127,29 @@ class HostRanking:
                 self._steps.append((keys, 1 << offset))
             offset += bits
         self._preference_step = 1 << offset
-        self._policy[~fits] = UNFIT
-        self._room = self._room_of(np.arange(hosts.count))
+        self._policy_score[~fits] = UNFIT
+        self._load_score = self._load_scores_of(np.arange(hosts.count))
 
-    def _room_of(self, rows: Numbers) -> Numbers:
+    def _load_scores_of(self, rows: Numbers) -> Numbers:
         hosts = self._hosts
         load = np.minimum(hosts.load(rows, self._cpu_millis, self._memory_bytes), LOAD_MAX)
         coarse = np.minimum(load // COARSE_PARTS, COARSE_MAX)
-        room = (coarse << 1) + (self._image_absent[rows] | (hosts.task_count[rows] >= self._crowded_tasks))
+        high_bits = (coarse << 1) + (self._image_absent[rows] | (hosts.task_count[rows] >= self._crowded_tasks))
         if self._pack:
             fullness = np.clip(hosts.fullness(rows), 0, FULLNESS_MAX)
-            room += (FULLNESS_MAX - fullness) << 6
-        scores: Numbers = (((room << 22) + load) << 12) + np.minimum(hosts.task_count[rows], TASKS_MAX)
+            high_bits += (FULLNESS_MAX - fullness) << 6
+        scores: Numbers = (((high_bits << 22) + load) << 12) + np.minimum(hosts.task_count[rows], TASKS_MAX)
         return scores
 
-    def _room_at(self, host: int) -> int:
-        """Returns `_room_of` for one host; scalars are several times faster than one-element arrays."""
+    def _load_score_at(self, host: int) -> int:
+        """Returns `_load_scores_of` for one host; scalars are several times faster than one-element arrays."""
         hosts = self._hosts
         load = min(hosts.load_at(host, self._cpu_millis, self._memory_bytes), LOAD_MAX)
         absent = bool(self._image_absent[host] or hosts.task_count[host] >= self._crowded_tasks)
-        room = (min(load // COARSE_PARTS, COARSE_MAX) << 1) + absent
+        high_bits = (min(load // COARSE_PARTS, COARSE_MAX) << 1) + absent
         if self._pack:
-            room += (FULLNESS_MAX - min(max(hosts.fullness_at(host), 0), FULLNESS_MAX)) << 6
-        return (((room << 22) + load) << 12) + min(int(hosts.task_count[host]), TASKS_MAX)
+            high_bits += (FULLNESS_MAX - min(max(hosts.fullness_at(host), 0), FULLNESS_MAX)) << 6
+        return (((high_bits << 22) + load) << 12) + min(int(hosts.task_count[host]), TASKS_MAX)
 
     def _catch_up(self) -> None:
         new_count = len(self._log) - self._log_position
@@ -171,24 +171,24 @@ class HostRanking:
         rows = dict.fromkeys(self._log[self._log_position :])
         self._log_position = len(self._log)
         for host in rows:
-            if self._has_room(host):
-                self._room[host] = self._room_at(host)
+            if self._has_capacity(host):
+                self._load_score[host] = self._load_score_at(host)
             else:
-                self._policy[host] = UNFIT
+                self._policy_score[host] = UNFIT
 
     def _count_service_task(self, host: int) -> None:
         for keys, step in self._steps:
             if keys is None:
-                self._policy[host] += step
+                self._policy_score[host] += step
             else:
-                self._policy[self._hosts.rows_in_group(keys, host)] += step
+                self._policy_score[self._hosts.rows_in_group(keys, host)] += step
         for rows, change in self._rules.after(host):
             if change is None:
-                self._policy[rows] = UNFIT
+                self._policy_score[rows] = UNFIT
             else:
-                self._policy[rows] -= change * self._preference_step
+                self._policy_score[rows] -= change * self._preference_step
 
-    def _has_room(self, host: int) -> bool:
+    def _has_capacity(self, host: int) -> bool:
         hosts = self._hosts
         return bool(
             (not self._cpu_millis or hosts.cpu_free_millis.item(host) >= self._cpu_millis)

@@ -7,7 +7,7 @@ A host must pass every filter (filters.py, affinity.py). Those that do are ranke
    the zone (`node.labels.zone`);
 4. the lowest reserved share, in whole tenths; then having the image; then the exact share; then the fewest tasks.
 
-A service that sets `pack` takes the fullest host with room, rather than the one with the fewest of its tasks or the
+A service that sets `pack` takes the fullest host that fits, rather than the one with the fewest of its tasks or the
 least reserved. Ties go by name, so the result is deterministic.
 
 A pass is one run of the orchestrator, which ends in one commit. A host's row is its index in the scheduler's arrays.
@@ -110,10 +110,10 @@ class Scheduler:
         self._isolated = isolated
         self._failed_since_unix_ms = now_unix_ms - FAILURE_WINDOW_MS
         self.hosts = nodes if isinstance(nodes, Hosts) else Hosts(HostTable.of(nodes))
-        self._fixed: dict[tuple[str, int, str, Barred, str], FixedFilters] = {}
+        self._fixed_filters: dict[tuple[str, int, str, Barred, str], FixedFilters] = {}
         self._ports: dict[tuple[str, int], tuple[HostPort, ...]] = {}
         self._log: list[int] = []  # the host of each task that was placed
-        self._placed: list[objects.Task] = []  # the tasks that were placed, in the same order
+        self._placed_tasks: list[objects.Task] = []  # the tasks that were placed, in the same order
         self._rankings: dict[tuple[object, ...], HostRanking] = {}
         self._explanations: dict[tuple[object, ...], tuple[int, tuple[str, Obstacles]]] = {}
         self._locations = TaskLocations(self.hosts, self._rankings.clear)
@@ -126,7 +126,7 @@ class Scheduler:
         if isinstance(pinned_host, Placement):
             return pinned_host
         try:
-            fixed = self._fixed_of(candidate)
+            fixed = self._fixed_filters_of(candidate)
         except Refused as error:
             return Placement(None, error.message)
         best = (
@@ -140,13 +140,13 @@ class Scheduler:
         return Placement(self.hosts.nodes[best])
 
     def promise(self, host: int, task: objects.Task) -> None:
-        """Counts the task as placed on that row, whether or not there is room yet."""
+        """Counts the task as placed on that row, whether or not the capacity is free yet."""
         self._load_related(task)
         self._add(host, task)
         if requests := spec_of(task).resources.devices:
             self.hosts.devices.hold(host, task, self.hosts.devices.allot(host, requests) or ())
         self._log.append(host)
-        self._placed.append(task)
+        self._placed_tasks.append(task)
 
     @property
     def placed_count(self) -> int:
@@ -159,7 +159,7 @@ class Scheduler:
             return
         while len(self._log) > placed_count:
             host = self._log.pop()
-            task = self._placed.pop()
+            task = self._placed_tasks.pop()
             resources = spec_of(task).resources
             cpu = resources.cpu_reserved_millis
             memory = resources.memory_reserved_bytes
@@ -167,16 +167,16 @@ class Scheduler:
             self.hosts.devices.release(task.meta.id)
             if wanted(task):
                 self._locations.of(task.service_id).remove_last(task.slot)
-        self._rankings.clear()  # they assume that free room only shrinks
+        self._rankings.clear()  # they assume that free capacity only shrinks
         self._explanations.clear()
 
     def fits_ignoring_room(self, candidate: Candidate) -> Flags:
         """Returns, by host, whether the task would fit if the tasks there freed their resources."""
-        return self._fits(candidate, with_room=False)
+        return self._fits(candidate, check_capacity=False)
 
     def fits(self, candidate: Candidate) -> Flags:
         """Returns, by host, whether the task fits."""
-        return self._fits(candidate, with_room=True)
+        return self._fits(candidate, check_capacity=True)
 
     def preference_scores(self, task: objects.Task) -> Numbers:
         """Returns, by host, the score of the task's preferred affinities."""
@@ -198,18 +198,18 @@ class Scheduler:
         self._rankings.clear()
         self._explanations.clear()
 
-    def _fits(self, candidate: Candidate, with_room: bool) -> Flags:
+    def _fits(self, candidate: Candidate, check_capacity: bool) -> Flags:
         pinned_host = self._pinned_host(candidate)
         fits = np.zeros(self.hosts.count, dtype=np.bool_)
         if isinstance(pinned_host, Placement):
             return fits
         try:
-            filters = self._filters(candidate.task, self._fixed_of(candidate))
+            filters = self._filters(candidate.task, self._fixed_filters_of(candidate))
         except Refused:
             return fits
         fits[slice(None) if pinned_host is None else pinned_host] = True
         for host_filter in filters:
-            if with_room or not host_filter.room:
+            if check_capacity or not host_filter.room:
                 fits &= ~host_filter.refuses
         return fits
 
@@ -221,7 +221,7 @@ class Scheduler:
         pinned = self._pinned_host(candidate)
         if isinstance(pinned, Placement):
             raise Refused(pinned.reason)
-        filters = self._filters(candidate.task, self._fixed_of(candidate))
+        filters = self._filters(candidate.task, self._fixed_filters_of(candidate))
         results = []
         for host in range(self.hosts.count) if among is None else map(self.hosts.index.__getitem__, among):
             refusals = list(dict.fromkeys(host_filter.of(host) for host_filter in filters if host_filter.refuses[host]))
@@ -235,24 +235,24 @@ class Scheduler:
             results.append((self.hosts.nodes[host], refusals))
         return results
 
-    def _count(self, task: objects.Task, taken: bool = False) -> None:
-        """Counts an existing task on its host. `taken`: `hosts` already includes its resources."""
+    def _count(self, task: objects.Task, is_reserved: bool = False) -> None:
+        """Counts an existing task on its host. `is_reserved`: `hosts` already includes its resources."""
         host = self.hosts.index.get(task.node_id)
         if host is None:
             return
         if task.devices and not gone(task):
             self.hosts.devices.hold(host, task, task.devices)
-        # The room of a resumable task is kept until its host has reported it.
+        # A resumable task's resources stay reserved until its host has reported on it.
         if not ended(task) or (resumable(task) and self.hosts.nodes[host].state != objects.NODE_STATE_DOWN):
-            self._add(host, task, taken)
+            self._add(host, task, is_reserved)
             return
-        self.hosts.addresses_free[host] -= not (taken or gone(task))
+        self.hosts.addresses_free[host] -= not (is_reserved or gone(task))
         is_recent = task.meta.updated_unix_ms > self._failed_since_unix_ms
         if task.status.state == objects.TASK_STATE_FAILED and is_recent and not task.status.end_unseen:
             self._locations.of(task.service_id).add_failure(host)
 
-    def _add(self, host: int, task: objects.Task, taken: bool = False) -> None:
-        if not taken:
+    def _add(self, host: int, task: objects.Task, is_reserved: bool = False) -> None:
+        if not is_reserved:
             resources = spec_of(task).resources
             self.hosts.take(host, resources.cpu_reserved_millis, resources.memory_reserved_bytes, 1, 1)
         self.hosts.add_ports(host, self.ports_of(task))
@@ -260,10 +260,10 @@ class Scheduler:
             self._locations.add(host, task)
 
     def _load_related(self, task: objects.Task) -> None:
-        for other, alike in self._related(task):
-            self._count(other, taken=True)
-            if alike:
-                self._locations.add_alike(other.service_id, alike)
+        for other, sibling_places in self._related(task):
+            self._count(other, is_reserved=True)
+            if sibling_places:
+                self._locations.add_alike(other.service_id, sibling_places)
 
     def ports_of(self, task: objects.Task) -> tuple[HostPort, ...]:
         """Returns the task's host ports, cached by service version."""
@@ -273,11 +273,11 @@ class Scheduler:
             ports = self._ports[key] = host_ports(spec_of(task))
         return ports
 
-    def _fixed_of(self, candidate: Candidate) -> FixedFilters:
+    def _fixed_filters_of(self, candidate: Candidate) -> FixedFilters:
         task = candidate.task
         self._load_related(task)
         key = (task.service_id, task.generation, candidate.image.manifest_digest, candidate.barred, task.zone)
-        fixed = self._fixed.get(key)
+        fixed = self._fixed_filters.get(key)
         if fixed is None:
             wanted_constraints = constraints.of_task(task)
             filters = [*pool_filters(self.hosts, task.meta.tenant)]
@@ -292,7 +292,7 @@ class Scheduler:
             allowed = np.ones(self.hosts.count, dtype=np.bool_)
             for host_filter in filters:
                 allowed &= ~host_filter.refuses
-            fixed = self._fixed[key] = FixedFilters(filters, allowed, self.hosts.without(candidate.image))
+            fixed = self._fixed_filters[key] = FixedFilters(filters, allowed, self.hosts.without(candidate.image))
         return fixed
 
     def _filters(self, task: objects.Task, fixed: FixedFilters) -> list[Filter]:
@@ -395,8 +395,8 @@ class Scheduler:
         slot = task.slot if spec_of(task).HasField("placement") else 0  # otherwise the slot makes no difference
         version = (task.service_id, task.generation, candidate.image.manifest_digest)
         key = (*version, slot, task.zone, *reservations, candidate.barred)
-        placed, explanation = self._explanations.get(key, (-1, ("", ())))
-        if placed != len(self._log):
+        placed_count, explanation = self._explanations.get(key, (-1, ("", ())))
+        if placed_count != len(self._log):
             explanation = explain(self.hosts, self._filters(task, fixed))
             self._explanations[key] = (len(self._log), explanation)
         return explanation

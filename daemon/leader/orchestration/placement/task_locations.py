@@ -25,30 +25,30 @@ class TaskLocations:
 
     def __init__(self, hosts: Hosts, outdated: Callable[[], None]) -> None:
         self._hosts = hosts
-        self._outdated = outdated
+        self._on_outdated = outdated
         self._services: dict[str, ServiceTasks] = {}
         # The slot and host of each task, for services that `of` has not been called for yet.
         self._uncounted: dict[str, list[tuple[int, int]]] = {}
         self._ids: dict[Name, str] = {}
         self._referenced_names: set[Name] = set()  # services that another service's rules refer to
         self._guards: dict[Name, dict[tuple[str, tuple[str, ...]], ReverseAntiAffinity]] = {}
-        self._guarded: set[tuple[str, int]] = set()  # versions of services whose tasks were checked for guards
+        self._checked_versions: set[tuple[str, int]] = set()  # versions of services whose tasks were checked for guards
 
     def add(self, host: int, task: objects.Task) -> None:
-        """Counts a wanted task on that row."""
+        """Counts a task that should run on that row."""
         service_id = task.service_id
         service = self._services.get(service_id)
         if service is not None:
             service.add(task.slot, host)
         else:
             self._uncounted.setdefault(service_id, []).append((task.slot, host))
-        if (service_id, task.generation) in self._guarded:
+        if (service_id, task.generation) in self._checked_versions:
             return
-        self._guarded.add((service_id, task.generation))
+        self._checked_versions.add((service_id, task.generation))
         name = name_in_app(task, task.service)
         if self._ids.get(name) != service_id:
             if name in self._referenced_names:
-                self._outdated()
+                self._on_outdated()
             self._ids[name] = service_id
         for affinity in anti_affinities(task):
             guards = self._guards.setdefault(name_in_app(task, affinity.service), {})
@@ -57,7 +57,7 @@ class TaskLocations:
                 guards[key] = ReverseAntiAffinity(task.service, key[1], self.of(service_id))
 
     def add_alike(self, service_id: str, places: list[tuple[int, int]]) -> None:
-        """Counts more wanted tasks, given as (slot, row), of a version that `add` has seen."""
+        """Counts more such tasks, given as (slot, row), of a version that `add` has seen."""
         if (service := self._services.get(service_id)) is not None:
             service.add_all(places)
         else:

@@ -45,32 +45,36 @@ class VolumePlacement:
     def __init__(self, draft: Draft, nodes: Mapping[str, Node]) -> None:
         self._draft = draft
         self._nodes = nodes
-        self._waiting: set[str] = set()
+        self._blocked_ids: set[str] = set()
 
     def plan(self, ids: Iterable[str]) -> set[str]:
         """Plans these volumes. Returns those that any change in the cluster may unblock, not only one to them or their
         hosts."""
         draft = self._draft
-        seen = set[str]()
+        planned_ids = set[str]()
         for stored in self._needing_work(ids):
             if draft.full:
                 break
-            draft.isolate(stored.meta.id, self._plan_volume, stored.meta.id, seen)
-        return self._waiting
+            draft.isolate(stored.meta.id, self._plan_volume, stored.meta.id, planned_ids)
+        return self._blocked_ids
 
-    def _plan_volume(self, volume_id: str, seen: set[str]) -> None:
+    def _plan_volume(self, volume_id: str, planned_ids: set[str]) -> None:
         draft = self._draft
         if (volume := draft.get(Volume, volume_id)) is not None and volume.HasField("search"):
             follow_search(draft, volume, self._nodes)
-        for step in (self._tidy, lambda volume: self._change_host(volume, seen), self._keep_copies):
+        for step in (self._clean_up, lambda volume: self._change_host(volume, planned_ids), self._reconcile_copies):
             volume = draft.get(Volume, volume_id)
             if volume is not None and volume.HasField("claim") and not volume.search.restored:
                 step(volume)
         if (volume := draft.get(Volume, volume_id)) is not None and self._waits(volume):
-            self._waiting.add(volume_id)
+            self._blocked_ids.add(volume_id)
 
     def _needing_work(self, ids: Iterable[str]) -> list[Volume]:
-        """Returns the volumes that may need a step. A new reason must also be added to the index in raft/schema.py."""
+        """Returns the volumes that may need a step. A new reason must also be added to the index in raft/schema.py.
+
+        That index, `rests_on`, gives a volume's host if the volume needs nothing while that host is healthy, and ""
+        if it needs attention regardless.
+        """
         table = self._draft.store.table(Volume)
         stored = (volume for volume_id in ids if (volume := table.get(volume_id)) is not None)
         volumes = (
@@ -85,6 +89,7 @@ class VolumePlacement:
         return node.state != objects.NODE_STATE_DOWN and node.availability != objects.AVAILABILITY_DRAINING
 
     def _waits(self, volume: Volume) -> bool:
+        """Returns whether the volume is waiting for something that any change in the cluster may bring about."""
         if volume.HasField("search") or volume.HasField("conversion") or volume.HasField("move"):
             return True
         claim = volume.claim
@@ -126,7 +131,7 @@ class VolumePlacement:
             yield Candidate(task, image or objects.Image())
 
     def _target(self, group: Group, failover: bool) -> Node | None:
-        """Returns the eligible host with the newest data, and reserves room there for the group's tasks."""
+        """Returns the eligible host with the newest data, and reserves capacity there for the group's tasks."""
 
         def rank(node_id: str) -> tuple[int, int, str]:
             copies = [claims.copy_on(volume, node_id) or VolumeCopy() for volume in group.volumes]
@@ -144,7 +149,7 @@ class VolumePlacement:
             self._scheduler.promise(self._scheduler.hosts.index[best], candidate.task)
         return self._nodes[best]
 
-    def _tidy(self, volume: Volume) -> None:
+    def _clean_up(self, volume: Volume) -> None:
         draft = self._draft
         for copy in [copy for copy in volume.copies if copy.node_id not in self._nodes]:
             draft.edit(volume).copies.remove(copy)
@@ -153,15 +158,15 @@ class VolumePlacement:
         if in_trash(volume) and volume.node_id not in self._nodes and not claims.complete_copies(volume):
             draft.delete(volume)
 
-    def _change_host(self, volume: Volume, seen: set[str]) -> None:
-        if not volume.node_id or volume.meta.id in seen:
+    def _change_host(self, volume: Volume, planned_ids: set[str]) -> None:
+        if not volume.node_id or volume.meta.id in planned_ids:
             return
         current_host = self._nodes.get(volume.node_id)
         state = volume.claim.state
-        down = current_host is None or current_host.state == objects.NODE_STATE_DOWN
-        drains = current_host is not None and current_host.availability == objects.AVAILABILITY_DRAINING
+        is_down = current_host is None or current_host.state == objects.NODE_STATE_DOWN
+        is_draining = current_host is not None and current_host.availability == objects.AVAILABILITY_DRAINING
         has_problem = volume.problem or volume.claim.revoked or state == Claim.STATE_EXPIRED
-        if not (down or drains or has_problem or volume.HasField("move")):
+        if not (is_down or is_draining or has_problem or volume.HasField("move")):
             return
         group = Group(self._draft, volume, self._nodes)
         has_pending_task = any(alive(task) and not task.node_id for task in group.tasks)
@@ -171,30 +176,30 @@ class VolumePlacement:
             has_pending_task = not stateful and "" in self.refusals(group, failover=False).values()
         has_no_lasting_data = volume.storage.driver == MEMORY or not (volume.created or volume.HasField("source"))
         if has_no_lasting_data and (
-            current_host is None or (has_pending_task and (down or (drains and not group.holders)))
+            current_host is None or (has_pending_task and (is_down or (is_draining and not group.holders)))
         ):
             if not volume.created:
                 for task in group.holders:
                     self._draft.edit(task).fenced = True  # it never started, since its volumes never existed
             claims.unbind(self._draft.edit(volume), self._draft.new_id)
         elif volume.storage.driver != MEMORY:
-            seen.update(other.meta.id for other in group.volumes if other.created)
-            self._plan_group(group, down, drains)
+            planned_ids.update(other.meta.id for other in group.volumes if other.created)
+            self._plan_group(group, is_down, is_draining)
 
-    def _plan_group(self, group: Group, down: bool, drains: bool) -> None:
+    def _plan_group(self, group: Group, is_down: bool, is_draining: bool) -> None:
         volumes = group.volumes
         if any(volume.search.restored for volume in volumes):
             return
         self._revoke(group)
         volumes = group.volumes
         if any(volume.HasField("move") for volume in volumes):
-            self._move(group, down)
+            self._move(group, is_down)
         elif group.home is None or any(volume.claim.state == Claim.STATE_EXPIRED for volume in volumes):
             self._recover(group)
-        elif down or any(volume.problem for volume in volumes):
+        elif is_down or any(volume.problem for volume in volumes):
             self._undo_move(group)
         elif (
-            drains
+            is_draining
             and not any(map(in_trash, volumes))
             and not group.why_pinned(automatic=True)
             and not why_busy(self._draft, group)
@@ -213,7 +218,7 @@ class VolumePlacement:
             if volume.claim.revoked != revoked:
                 self._draft.edit(volume).claim.revoked = revoked
 
-    def _move(self, group: Group, down: bool) -> None:
+    def _move(self, group: Group, is_down: bool) -> None:
         draft = self._draft
         volumes = group.volumes
         move = next(volume.move for volume in volumes if volume.HasField("move"))
@@ -229,7 +234,7 @@ class VolumePlacement:
             group.give_up_move(f"{target.meta.name} {refusal.verb_one}")
         elif states == {Claim.STATE_RELEASED}:
             group.hand_over(target)
-        elif down or group.home is None or Claim.STATE_EXPIRED in states:
+        elif is_down or group.home is None or Claim.STATE_EXPIRED in states:
             group.give_up_move("its host is down")
         elif any(problems):
             group.give_up_move(next(filter(None, problems)))
@@ -239,12 +244,12 @@ class VolumePlacement:
             for volume in volumes:
                 draft.edit(volume).ClearField("move")
         elif all(map(_has_caught_up, volumes, copies)):
-            running = [*filter(alive, group.holders)]
-            within_budgets = not move.drain or all(may_disrupt(draft, task, self._nodes) for task in running)
-            if within_budgets and not any(hand_over_first(draft, task) for task in running):
+            live_tasks = [*filter(alive, group.holders)]
+            within_budgets = not move.drain or all(may_disrupt(draft, task, self._nodes) for task in live_tasks)
+            if within_budgets and not any(hand_over_first(draft, task) for task in live_tasks):
                 for volume in volumes:
                     draft.edit(volume).claim.state = Claim.STATE_RELEASING
-                for task in running:
+                for task in live_tasks:
                     stop_and_replace(draft, task, f"its volumes move to {target.meta.name}")
 
     def _recover(self, group: Group) -> None:
@@ -256,13 +261,13 @@ class VolumePlacement:
         leases_ended = not any(map(claims.is_leased, volumes))
         revoked = any(volume.claim.revoked for volume in volumes)
         if current_host is None:
-            lost = [volume for volume in volumes if not _survives_host_loss(volume)]
-            if not lost and group.why_pinned(automatic=False):
-                lost = [volume for volume in volumes if volume.copies]
-            for volume in map(draft.edit, lost if leases_ended else ()):
+            lost_volumes = [volume for volume in volumes if not _survives_host_loss(volume)]
+            if not lost_volumes and group.why_pinned(automatic=False):
+                lost_volumes = [volume for volume in volumes if volume.copies]
+            for volume in map(draft.edit, lost_volumes if leases_ended else ()):
                 volume.ClearField("copies")  # forgotten, not deleted: they may be all that is left
                 claims.unbind(volume, draft.new_id)
-            is_needed = not lost
+            is_needed = not lost_volumes
         else:
             is_needed = (
                 (revoked or not is_up) and _is_needed(group) and draft.now_unix_ms >= current_host.awaited_until_unix_ms
@@ -286,7 +291,7 @@ class VolumePlacement:
                     volume.failover.loss_ms = 0
                     claims.note_failure(volume, f"it was not moved: {reason}", self._draft.now_unix_ms)
 
-    def _keep_copies(self, volume: Volume) -> None:
+    def _reconcile_copies(self, volume: Volume) -> None:
         """Adds and discards copies of a healthy volume. One is discarded only when enough better ones are complete."""
         draft = self._draft
         wanted_count = volume.storage.copies
@@ -298,17 +303,17 @@ class VolumePlacement:
         if volume.removing or volume.problem or current_host is None or current_host.state != objects.NODE_STATE_READY:
             return
         viable_copies = [copy for copy in claims.retained_copies(volume) if self._is_viable(volume, copy)]
-        complete = sorted((copy for copy in viable_copies if copy.taken_unix_ms), key=self._keep_rank)
+        complete_copies = sorted((copy for copy in viable_copies if copy.taken_unix_ms), key=self._retention_rank)
         may_add = len(claims.retained_copies(volume)) < wanted_count + FAILING_COPIES_MAX
-        if len(complete) >= wanted_count:
+        if len(complete_copies) >= wanted_count:
             if len(claims.retained_copies(volume)) > wanted_count:
                 for copy in draft.edit(volume).copies:
-                    copy.discard = copy not in complete[:wanted_count]
+                    copy.discard = copy not in complete_copies[:wanted_count]
         elif len(viable_copies) < wanted_count and may_add and (node := self._host_for_copy(volume)) is not None:
             pool = draft.pools.reserve(node, volume)
             draft.edit(volume).copies.add(id=draft.new_id(), node_id=node.meta.id, pool=pool)
 
-    def _keep_rank(self, copy: VolumeCopy) -> tuple[bool, str]:
+    def _retention_rank(self, copy: VolumeCopy) -> tuple[bool, str]:
         node = self._nodes[copy.node_id]
         return bool(availability_refusals(node)), node.meta.name
 
@@ -337,7 +342,7 @@ class VolumePlacement:
         ]
         candidates = [node for node in candidates if draft.pools.refusal(node, [volume]) is None]
         if not candidates:
-            self._waiting.add(volume.meta.id)
+            self._blocked_ids.add(volume.meta.id)
             return None
         group = Group(draft, volume, self._nodes)
         fits = [self._scheduler.fits_ignoring_room(candidate) for candidate in self._candidates(group)]
@@ -345,10 +350,10 @@ class VolumePlacement:
         zones = {self._nodes[node_id].meta.labels.get(ZONE_LABEL) for node_id in used_hosts}
 
         def rank(node: Node) -> tuple[int, bool, bool, int, str]:
-            misfits = sum(not fit_by_host[self._scheduler.hosts.index[node.meta.id]] for fit_by_host in fits)
+            unfit_task_count = sum(not fit_by_host[self._scheduler.hosts.index[node.meta.id]] for fit_by_host in fits)
             free_bytes = sum(draft.pools.left_bytes(node.meta.id, pool) for pool in node.description.storage.pools)
             return (
-                misfits,
+                unfit_task_count,
                 node.meta.id not in sibling_copy_hosts,
                 node.meta.labels.get(ZONE_LABEL) in zones,
                 -free_bytes,
@@ -381,10 +386,10 @@ def why_busy(draft: Draft, group: Group) -> str:
 
 def _is_needed(group: Group) -> bool:
     """Returns whether the group is needed on another host. Volumes that nothing needs can wait for their own host."""
-    detached = any(
+    needs_detaching = any(
         volume.removing and DriverCapability.ATTACH in capabilities(volume.storage) for volume in group.volumes
     )
-    return (detached or any(map(alive, group.tasks))) and not group.why_pinned(automatic=True)
+    return (needs_detaching or any(map(alive, group.tasks))) and not group.why_pinned(automatic=True)
 
 
 def _has_caught_up(volume: Volume, copy: VolumeCopy) -> bool:

@@ -6,7 +6,8 @@ and `doctor`, `volume ls`, `volume why` and events show what is stored. To add a
 write.
 
 A *suspect* is a volume that may have a problem. A *setback* is the rollback of a host's disk to an earlier state. A
-copy is *ahead* if it has data that the volume itself lacks. A volume's `home` is its host.
+copy is *ahead* if it has data that the volume itself lacks. A volume's `home` is its host. The *fence* is the process
+that kills a volume's tasks when its host's lease expires.
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ class VolumeContext:
             *filter(None, map(table.get, (*self.fence_kills, *self.unused, *self.newer_copies, *self.left_behind))),
         ]
         volumes += (
-            volume for node in store.table(Node).where(_is_troubled) for volume in table.by("node", node.meta.id)
+            volume for node in store.table(Node).where(_has_disk_problem) for volume in table.by("node", node.meta.id)
         )
         return list({volume.meta.id: volume for volume in volumes}.values())
 
@@ -105,10 +106,14 @@ class VolumeContext:
         """Returns, by anonymous volume id, the oldest trash entry that its slot left behind on another host."""
         table = self.draft.store.table(Volume)
         entries: dict[str, Entry] = {}
-        for old in sorted(table.where(is_left_behind), key=lambda volume: (volume.trash.since_unix_ms, volume.meta.id)):
-            volume = table.unique("name", (old.meta.tenant, old.app, old.settings.name))
-            if volume is not None and old.trash.displaced:
-                entries.setdefault(volume.meta.id, whole_entry(old))
+        for trashed_volume in sorted(
+            table.where(is_left_behind), key=lambda volume: (volume.trash.since_unix_ms, volume.meta.id)
+        ):
+            volume = table.unique(
+                "name", (trashed_volume.meta.tenant, trashed_volume.app, trashed_volume.settings.name)
+            )
+            if volume is not None and trashed_volume.trash.displaced:
+                entries.setdefault(volume.meta.id, whole_entry(trashed_volume))
         return entries
 
     def name_of(self, node_id: str) -> str:
@@ -129,7 +134,7 @@ def _is_copied(volume: Volume) -> bool:
 
 
 def _is_suspect(volume: Volume) -> bool:
-    troubled = (
+    has_symptom = (
         volume.problems
         or volume.problem
         or volume.grow_problem
@@ -137,14 +142,14 @@ def _is_suspect(volume: Volume) -> bool:
         or volume.anonymous.target == LAYER_TARGET
         or (in_trash(volume) and is_listed(volume))
     )
-    return bool(troubled or volume.copies or volume.storage.copies or backups.needs_attention(volume.backup_status))
+    return bool(has_symptom or volume.copies or volume.storage.copies or backups.needs_attention(volume.backup_status))
 
 
 def _is_ahead(volume: Volume) -> bool:
     return volume.trash.cause == Trashed.CAUSE_AHEAD and not volume.removing
 
 
-def _is_troubled(node: Node) -> bool:
+def _has_disk_problem(node: Node) -> bool:
     return node.HasField("disk_setback") or any(
         pool.size_bytes and not pool.free_bytes for pool in node.description.storage.pools
     )
@@ -163,8 +168,8 @@ def _failures(volume: Volume, context: VolumeContext) -> Iterator[VolumeProblem]
         yield VolumeProblem(kind="unusable", level=ERROR, message=volume.problem, failure=True)
     if volume.grow_problem:
         yield VolumeProblem(kind="not-grown", level=WARNING, message=volume.grow_problem, failure=True)
-    if failing := [copy for copy in claims.retained_copies(volume) if copy.problem]:
-        message = f"a copy fails: {failing[0].problem}"
+    if failing_copies := [copy for copy in claims.retained_copies(volume) if copy.problem]:
+        message = f"a copy fails: {failing_copies[0].problem}"
         yield VolumeProblem(kind="copy-fails", level=WARNING, message=message, failure=True)
     if in_trash(volume):
         yield VolumeProblem(kind="set-aside", level=NOTE, message="set aside by a failover")
@@ -200,18 +205,20 @@ def _space(volume: Volume, context: VolumeContext) -> Iterator[VolumeProblem]:
 
 
 def _copies(volume: Volume, context: VolumeContext) -> Iterator[VolumeProblem]:
-    complete = claims.complete_copies(volume)
+    complete_copies = claims.complete_copies(volume)
     wanted_count = volume.storage.copies
     if not wanted_count or not volume.created:
         return
-    if len(complete) < wanted_count:
-        yield VolumeProblem(kind="copies-missing", level=WARNING, message=f"{len(complete)} of {wanted_count} copies")
+    if len(complete_copies) < wanted_count:
+        yield VolumeProblem(
+            kind="copies-missing", level=WARNING, message=f"{len(complete_copies)} of {wanted_count} copies"
+        )
     interval_ms = volume.storage.interval_ms or INTERVAL_MS_DEFAULT
     limit_ms = interval_ms * (1 if _has_problem(volume, "copy-lags") else LAG_INTERVALS_MAX)
-    lagging = [copy for copy in complete if (lag_ms(copy, context.draft.now_unix_ms) or 0) > limit_ms]
-    if lagging and len(complete) - len(lagging) < wanted_count:
-        hosts = " and ".join(sorted(context.name_of(copy.node_id) for copy in lagging))
-        lag = f"copies on {hosts} lag" if len(lagging) > 1 else f"copy on {hosts} lags"
+    lagging_copies = [copy for copy in complete_copies if (lag_ms(copy, context.draft.now_unix_ms) or 0) > limit_ms]
+    if lagging_copies and len(complete_copies) - len(lagging_copies) < wanted_count:
+        hosts = " and ".join(sorted(context.name_of(copy.node_id) for copy in lagging_copies))
+        lag = f"copies on {hosts} lag" if len(lagging_copies) > 1 else f"copy on {hosts} lags"
         yield VolumeProblem(
             kind="copy-lags",
             level=WARNING,

@@ -30,9 +30,9 @@ def follow_search(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> No
     finds = {node_id: find for node_id, find in search.finds.items() if node_id in nodes}
     if volume.removing or not (volume.node_id or search.restored):
         _end(draft.edit(volume))
-    elif (best := _newest(volume, finds)) is not None:
+    elif (best_node_id := _newest(volume, finds)) is not None:
         if not search.restored or _may_have_taken_over(volume) & nodes.keys() <= finds.keys():
-            take_found(draft, draft.edit(volume), nodes[best])
+            take_found(draft, draft.edit(volume), nodes[best_node_id])
     elif search.restored and in_trash(volume) and not volume.copies and finds.keys() == nodes.keys():
         draft.delete(volume)  # no file is deleted: a folder that turns up later is listed as unused
     elif search.restored:
@@ -44,7 +44,7 @@ def _newest(volume: Volume, finds: Mapping[str, VolumeFind]) -> str | None:
         if find.kind != VolumeFind.KIND_DATA:
             return False
         if node_id == volume.node_id:
-            return volume.search.restored  # otherwise its report ends the search
+            return volume.search.restored  # in any other search, that host's own volume report ends it
         return find.claim > volume.claim.number or not (volume.node_id or volume.claim.number)
 
     node_ids = sorted(node_id for node_id, find in finds.items() if is_usable(node_id, find))

@@ -37,9 +37,7 @@ class History:
     """Holds the recent recommendations for one service, in the leader's memory only."""
 
     began_ms: int
-    recommendations: deque[tuple[int, int]] = field(
-        default_factory=deque
-    )  # recommendations as (time, tasks), oldest first
+    recommendations: deque[tuple[int, int]] = field(default_factory=deque)  # (time, task count), oldest first
 
     def note(self, now_ms: int, tasks: int, keep_ms: int) -> None:
         self.recommendations.append((now_ms, tasks))
@@ -160,8 +158,8 @@ def apply_decision(
             return None
         if not state_changed and _as_shown(stored_status.loads) == _as_shown(format_loads(loads)):
             return None
-    after = deepcopy(service)
-    status = after.autoscaling
+    updated_service = deepcopy(service)
+    status = updated_service.autoscaling
     status.state = decision.state
     status.message = decision.message
     status.looked_unix_ms = now_ms
@@ -172,8 +170,8 @@ def apply_decision(
         status.replicas_after = decision.replicas
         status.changed_unix_ms = now_ms
         status.changed_message = decision.message
-        after.spec.replicas = decision.replicas
-    return after
+        updated_service.spec.replicas = decision.replicas
+    return updated_service
 
 
 def format_loads(loads: Sequence[Load]) -> list[objects.LoadMeasured]:

@@ -108,7 +108,7 @@ def partition_replicas(
     restricted_hosts = {node.meta.id for node in hosts.where(_is_restricted_to_tenants)}.union(
         draft.changed(objects.Node)
     )
-    dirty = []
+    dirty_slots = []
     tasks_to_check = []
     for slot, clean_slot in partition.clean.items():
         if (
@@ -116,10 +116,10 @@ def partition_replicas(
             or clean_slot.node_id in hosts_to_leave
             or clean_slot.node_id not in nodes
         ):
-            dirty.append(slot)
+            dirty_slots.append(slot)
         elif clean_slot.constrained or clean_slot.node_id in restricted_hosts:
             tasks_to_check.append(clean_slot.task)
-    partition.mark_dirty([*dirty, *(task.slot for task, _ in misplaced_tasks(tasks_to_check, nodes))])
+    partition.mark_dirty([*dirty_slots, *(task.slot for task, _ in misplaced_tasks(tasks_to_check, nodes))])
     return partition
 
 
@@ -132,13 +132,13 @@ def partition_job(draft: Draft, service: objects.Service) -> SlotPartition[Compl
     if [(run.number, run.generation) for run in active_runs(service)] != [(service.run_count, service.generation)]:
         return None
     if (partition := _partition(draft, service, _completed_slot)) is not None:
-        latest = service.run_count
+        latest_run = service.run_count
         kept_runs = {run.number for run in service.runs}
         partition.mark_dirty(
             [
                 slot
                 for slot, clean_slot in partition.clean.items()
-                if clean_slot.run != latest or not clean_slot.runs <= kept_runs
+                if clean_slot.run != latest_run or not clean_slot.runs <= kept_runs
             ]
         )
     return partition

@@ -3,6 +3,9 @@
 When a newer, ready task replaces the owner, the sharer is replaced too: its replacement joins the new owner, and
 both old tasks stay for a limited time until it is ready. When the owner ends or is told to stop anyway, the sharer
 is replaced at once: no task stays in namespaces whose owner is gone.
+
+A task is *wanted* if its desired state is running, and has *settled* once it has been ready for a moment. A new task is
+a copy of the task `like`, if that is given, and otherwise has the service's current version.
 """
 
 from __future__ import annotations
@@ -61,10 +64,10 @@ def kept_for_sharers(
     """Returns those of `older`, which `newest` has replaced, that must stay until their sharers have followed. In an
     update the wait is limited. If the owner is replaced by a task of the same version, it also waits for the sharers'
     disruption budgets."""
-    return [task for task in older if not ended(task) and _is_kept(draft, task, newest, nodes)]
+    return [task for task in older if not ended(task) and _must_stay(draft, task, newest, nodes)]
 
 
-def _is_kept(draft: Draft, task: objects.Task, newest: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
+def _must_stay(draft: Draft, task: objects.Task, newest: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
     for service, sharer in sharers_of(draft, task):
         if not serving(sharer) or not owner_was_replaced(draft, sharer):
             continue
@@ -72,9 +75,9 @@ def _is_kept(draft: Draft, task: objects.Task, newest: objects.Task, nodes: Mapp
         others = [other for other in tasks if wanted(other) and other.meta.id != sharer.meta.id]
         if not others:
             return True  # its replacement is about to be created
-        last = max(others, key=age_key)
-        until_unix_ms = last.meta.created_unix_ms + FOLLOW_OWNER_MS_MAX
-        if not ended(last) and not last.attempt and until_unix_ms > draft.now_unix_ms:
+        replacement = max(others, key=age_key)
+        until_unix_ms = replacement.meta.created_unix_ms + FOLLOW_OWNER_MS_MAX
+        if not ended(replacement) and not replacement.attempt and until_unix_ms > draft.now_unix_ms:
             draft.wake_at(until_unix_ms)
             return True
         if newest.generation == task.generation and draft_refusal(draft, sharer, nodes):

@@ -1,4 +1,4 @@
-"""Stops the last tasks of a draining host: those tied to it by a volume, or that no other host can take. Pure.
+"""Stops the *tied* tasks of a draining host: those with a volume there, or that no other host can take. Pure.
 
 They cannot be replaced elsewhere first, so they are stopped once every movable task has moved, as far as their
 services' disruption budgets allow, and each after its dependants. Their successors stay pending, with a reason, until
@@ -39,20 +39,24 @@ def stop_tied_tasks(draft: Draft, nodes: Mapping[str, objects.Node]) -> None:
             task = draft.get(objects.Task, stored.meta.id)
             if task is not None and alive(task):
                 tasks.append(task)
-        tied: list[objects.Task] = []
+        tied_tasks: list[objects.Task] = []
         for task in tasks:
             if can_move := draft.isolate(task.service_id, _can_move, draft, task, node):
-                tied = []
+                tied_tasks = []
                 break
             if can_move is not None:
-                tied.append(task)
-        if not tied:
+                tied_tasks.append(task)
+        if not tied_tasks:
             continue
-        moving = [volume for volume in draft.volumes() if volume.node_id == node.meta.id and volume.HasField("move")]
+        moving_volumes = [
+            volume for volume in draft.volumes() if volume.node_id == node.meta.id and volume.HasField("move")
+        ]
         # Tasks whose volumes are moving stop later, when most of their data have moved.
-        due = {task.meta.id: task for task in tied if not any(uses(task, volume) for volume in moving)}
-        for task in sorted(due.values(), key=age_key):
-            draft.isolate(task.service_id, _stop_tied_task, draft, task, nodes, due)
+        tasks_to_stop = {
+            task.meta.id: task for task in tied_tasks if not any(uses(task, volume) for volume in moving_volumes)
+        }
+        for task in sorted(tasks_to_stop.values(), key=age_key):
+            draft.isolate(task.service_id, _stop_tied_task, draft, task, nodes, tasks_to_stop)
 
 
 def _can_move(draft: Draft, task: objects.Task, node: objects.Node) -> bool:
@@ -111,10 +115,10 @@ def _stop_if_overdue(draft: Draft, task_id: str, node: objects.Node, began_unix_
 
 
 def _draining_nodes(draft: Draft, nodes: Mapping[str, objects.Node]) -> list[objects.Node]:
-    return [nodes[node.meta.id] for node in draft.store.table(objects.Node).where(_drains)]
+    return [nodes[node.meta.id] for node in draft.store.table(objects.Node).where(_is_draining)]
 
 
-def _drains(node: objects.Node) -> bool:
+def _is_draining(node: objects.Node) -> bool:
     availabilities = (node.availability, *(cordon.availability for cordon in cordons_of(node)))
     return objects.AVAILABILITY_DRAINING in availabilities and node.state != objects.NODE_STATE_DOWN
 
@@ -140,8 +144,8 @@ def lasting_obstacles(task: objects.Task) -> Obstacles:
 
 def _has_no_other_host(draft: Draft, task: objects.Task, node: objects.Node) -> bool:
     others = filter(alive, draft.tasks_of(task.service_id, (task.slot,)))
-    waiting = [other for other in others if not assigned(other)]
-    refused = any(other.status.message and not other.attempt for other in waiting)
-    if refused and any(cordon.allow_downtime for cordon in cordons_of(node)):
+    pending_tasks = [other for other in others if not assigned(other)]
+    is_unplaceable = any(other.status.message and not other.attempt for other in pending_tasks)
+    if is_unplaceable and any(cordon.allow_downtime for cordon in cordons_of(node)):
         return True
-    return any(hindered_by(other, reason) for other in waiting for reason in lasting_obstacles(task))
+    return any(hindered_by(other, reason) for other in pending_tasks for reason in lasting_obstacles(task))

@@ -35,10 +35,11 @@ def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) ->
     """Assigns each address that a service or the cluster requests to a host, and moves those whose host is unfit.
 
     The current holder keeps an address while it is fit. Otherwise it goes to the host with the most ready tasks of
-    its services, then with the fewest addresses. Without a fit host it stays where it is. A rehearsal assigns none.
+    its services, then with the fewest addresses. Without a fit host it stays where it is. A rehearsal (a practice
+    copy of a cluster) assigns none.
     """
     cluster_addresses = {address.ip: address for address in draft.store.table(ClusterAddress) if address.ip}
-    requested = (
+    services_by_address = (
         {}
         if is_rehearsal(draft.store)
         else {**_requested_addresses(draft), **{address: [] for address in cluster_addresses}}
@@ -47,15 +48,15 @@ def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) ->
         lease.meta.name.removeprefix(FLOATING_PREFIX): lease
         for lease in draft.store.table(objects.Lease).by("kind", objects.Lease.KIND_FLOATING_ADDRESS)
     }
-    for address in sorted(leases.keys() - requested.keys()):
+    for address in sorted(leases.keys() - services_by_address.keys()):
         draft.delete(leases[address])
-    counts = Counter(leases[address].holder_id for address in leases.keys() & requested.keys())
+    counts = Counter(leases[address].holder_id for address in leases.keys() & services_by_address.keys())
     stretched = any(map(is_stretched, draft.store.table(objects.Cluster)))
 
     def place(address: str) -> None:
         lease = leases.get(address)
         services = list(
-            filter(None, (draft.store.get(objects.Service, service_id) for service_id in requested[address]))
+            filter(None, (draft.store.get(objects.Service, service_id) for service_id in services_by_address[address]))
         )
         routed = any(service.spec.http.routes for service in services)
         holder = nodes.get(lease.holder_id) if lease is not None else None
@@ -70,13 +71,19 @@ def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) ->
         else:
             host_constraints = [text for service in services for text in service.spec.constraints]
             in_site = _site_of(address, holder, nodes, host_constraints) if stretched else _any_node
-            if holder is not None and _may_keep(draft, holder, routed, requested[address]) and in_site(holder):
+            if (
+                holder is not None
+                and _may_keep(draft, holder, routed, services_by_address[address])
+                and in_site(holder)
+            ):
                 return
-            candidates = [node_id for node_id, node in nodes.items() if _fit(node, routed) and in_site(node)]
+            candidates = [node_id for node_id, node in nodes.items() if _is_fit(node, routed) and in_site(node)]
         if not candidates or (holder is not None and holder.meta.id in candidates):
             return
-        ready = _ready_tasks(draft, requested[address])
-        best = min(candidates, key=lambda node_id: (-ready.get(node_id, 0), counts[node_id], nodes[node_id].meta.name))
+        ready_counts = _ready_tasks(draft, services_by_address[address])
+        best = min(
+            candidates, key=lambda node_id: (-ready_counts.get(node_id, 0), counts[node_id], nodes[node_id].meta.name)
+        )
         counts[best] += 1
         if lease is not None:
             draft.edit(lease).holder_id = best
@@ -85,8 +92,10 @@ def place_floating_addresses(draft: Draft, nodes: Mapping[str, objects.Node]) ->
             assert new_lease is not None
             draft.create(new_lease)
 
-    for address in sorted(requested):
-        owner_id = cluster_addresses[address].meta.id if address in cluster_addresses else requested[address][0]
+    for address in sorted(services_by_address):
+        owner_id = (
+            cluster_addresses[address].meta.id if address in cluster_addresses else services_by_address[address][0]
+        )
         draft.isolate(owner_id, place, address)
 
 
@@ -139,11 +148,11 @@ def _serves_both(node: objects.Node) -> bool:
 
 
 def _serves_routes(node: objects.Node) -> bool:
-    return _fit(node, routed=True) and not proxy_fails(node)
+    return _is_fit(node, routed=True) and not proxy_fails(node)
 
 
 def _serves_api(node: objects.Node) -> bool:
-    return node.voter and _fit(node, routed=False)
+    return node.voter and _is_fit(node, routed=False)
 
 
 def _requested_addresses(draft: Draft) -> dict[str, list[str]]:
@@ -169,7 +178,7 @@ def _may_keep(draft: Draft, holder: objects.Node, routed: bool, service_ids: lis
     )
 
 
-def _fit(node: objects.Node, routed: bool) -> bool:
+def _is_fit(node: objects.Node, routed: bool) -> bool:
     return _is_up(node, routed) and not is_unreachable(node)
 
 

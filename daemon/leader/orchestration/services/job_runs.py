@@ -51,8 +51,8 @@ def reopen_run(service: objects.Service, number: int) -> None:
 
 def prune_runs(service: objects.Service) -> None:
     """Drops the oldest ended runs beyond the number that the job keeps."""
-    ended = [run for run in service.runs if run.finished_unix_ms]
-    for run in ended[: max(0, len(ended) - (service.spec.job.keep or KEEP_DEFAULT))]:
+    ended_runs = [run for run in service.runs if run.finished_unix_ms]
+    for run in ended_runs[: max(0, len(ended_runs) - (service.spec.job.keep or KEEP_DEFAULT))]:
         service.runs.remove(run)
 
 
@@ -86,7 +86,7 @@ def begin_scheduled(service: objects.Service, now_unix_ms: int, held: bool = Fal
     cron = schedule_of(service)
     if cron is None:
         return
-    if not service.scheduled_to_unix_ms:  # a new schedule makes up for no earlier times
+    if not service.scheduled_to_unix_ms:  # a new schedule does not catch up on earlier times
         service.scheduled_to_unix_ms = now_unix_ms
     elif now_unix_ms < service.next_run_unix_ms:
         return

@@ -6,7 +6,8 @@ Invariants of each run:
 - once the run has ended, no task of it is started, and those still running have been told to stop.
 
 A generation is the number of a version of a service. `Service.skipped` means that a rollback of the app restored this
-version without running it again. A task is *alive* if it is wanted and has not ended.
+version without running it again. A task is *wanted* if its desired state is running, *alive* if it is wanted and has
+not ended, and *gone* once its host has cleaned it up.
 """
 
 from __future__ import annotations
@@ -84,24 +85,24 @@ def _plan_version(draft: Draft, service: objects.Service, nodes: Mapping[str, ob
     elif job_runs.is_run_due(service) and not earlier_migration(draft, service):
         job_runs.begin_run(service, draft.now_unix_ms)
     slots = partition_job(draft, service)
-    planned = slots.others if slots is not None else None
-    mark_lost_tasks(draft, draft.tasks_of(service.meta.id, planned), nodes)
+    planned_slots = slots.others if slots is not None else None
+    mark_lost_tasks(draft, draft.tasks_of(service.meta.id, planned_slots), nodes)
     by_run: dict[int, list[objects.Task]] = {}
-    for task in sorted(draft.tasks_of(service.meta.id, planned), key=age_key):
+    for task in sorted(draft.tasks_of(service.meta.id, planned_slots), key=age_key):
         by_run.setdefault(task.run, []).append(task)
     for task in by_run.pop(0, ()):  # from before the service became a job
         stop_task(draft, task, "replaced by a newer version")
-    latest = service.run_count
+    latest_run = service.run_count
     may_overlap = service.spec.schedule.overlap == objects.Schedule.OVERLAP_ALLOW and service.spec.HasField("schedule")
     for active_run in job_runs.active_runs(service):
         run = Run(active_run, by_run.get(active_run.number, []), slots.clean if slots is not None else ())
-        if active_run.number != latest and (not may_overlap or _is_superseded(draft, service, active_run)):
+        if active_run.number != latest_run and (not may_overlap or _is_superseded(draft, service, active_run)):
             _end(draft, run, objects.JobRun.OUTCOME_STOPPED, REPLACED)
         else:
             _plan_run(draft, service, run, nodes)
     runs_before = len(service.runs)
     job_runs.prune_runs(service)
-    _forget_tasks(draft, service, planned if len(service.runs) == runs_before else None)
+    _prune_tasks(draft, service, planned_slots if len(service.runs) == runs_before else None)
     _remove_when_over(draft, service)
 
 
@@ -128,10 +129,10 @@ def _is_suspended_by_release(service: objects.Service) -> bool:
 def _is_suspended_for_disk_use(draft: Draft, service: objects.Service) -> bool:
     """Returns whether the last run was stopped for filling a disk, which suspends the schedule until a new version
     or a manual run."""
-    last = service.runs[-1] if service.runs else objects.JobRun()
-    if last.outcome != objects.JobRun.OUTCOME_FAILED or last.generation != service.generation:
+    last_run = service.runs[-1] if service.runs else objects.JobRun()
+    if last_run.outcome != objects.JobRun.OUTCOME_FAILED or last_run.generation != service.generation:
         return False
-    return any(task.run == last.number and is_disk_stopped(task) for task in draft.tasks_of(service.meta.id))
+    return any(task.run == last_run.number and is_disk_stopped(task) for task in draft.tasks_of(service.meta.id))
 
 
 def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[str, objects.Node]) -> None:
@@ -143,11 +144,11 @@ def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[s
             _end(draft, run, objects.JobRun.OUTCOME_FAILED, why)
             return
         draft.wake_at(deadline_unix_ms)
-    done = {task.slot for task in run.tasks if job_runs.completed(task)}.union(run.clean)
-    slots = _slots(service, run, nodes, done)
+    completed_slots = {task.slot for task in run.tasks if job_runs.completed(task)}.union(run.clean)
+    slots = _slots(service, run, nodes, completed_slots)
     run.record.wanted = len(slots)
-    run.record.succeeded = len(done)
-    if len(done) == len(slots) and (slots or not is_global(service.spec)):
+    run.record.succeeded = len(completed_slots)
+    if len(completed_slots) == len(slots) and (slots or not is_global(service.spec)):
         _end(draft, run, objects.JobRun.OUTCOME_SUCCEEDED, "")
         return
     if _is_rolled_back(draft, service, run):
@@ -156,15 +157,15 @@ def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[s
     for task in run.tasks:
         if task.slot not in slots and alive(task):
             stop_task(draft, task, "its host is to have no task of the job any more")
-    todo = sorted(set(slots) - done)
+    open_slots = sorted(set(slots) - completed_slots)
     retries = {}
-    for slot in list(todo):
+    for slot in list(open_slots):
         newest = run.newest(slot) if run.of_slot(slot) else None
         if newest is None or not ended(newest):
             continue
         retry = next_job_retry(newest, draft.now_unix_ms)
         if retry is None and _is_about_to_report(newest, nodes):
-            todo.remove(slot)
+            open_slots.remove(slot)
             continue
         if retry is None:
             why = f"{newest.meta.name}: {end_reason(newest)}"
@@ -173,7 +174,7 @@ def _plan_run(draft: Draft, service: objects.Service, run: Run, nodes: Mapping[s
         retries[slot] = retry
     free_parallelism = service.spec.job.parallelism or len(slots)
     free_parallelism -= sum(alive(task) for task in run.tasks if task.slot in slots)
-    for slot in todo:
+    for slot in open_slots:
         if free_parallelism <= 0 and not run.of_slot(slot):
             continue
         if draft.full:
@@ -236,11 +237,11 @@ def _plan_slot(
 
 
 def _slots(
-    service: objects.Service, run: Run, nodes: Mapping[str, objects.Node], done: Collection[int]
+    service: objects.Service, run: Run, nodes: Mapping[str, objects.Node], completed_slots: Collection[int]
 ) -> Collection[int]:
     """Returns the run's slots. A global job has one for each host that may have a task now or has completed one."""
     if is_global(service.spec):
-        return {*slots_of(service, nodes, run.tasks), *done}
+        return {*slots_of(service, nodes, run.tasks), *completed_slots}
     is_outdated = run.record.wanted and run.record.generation != service.generation
     return range(1, (run.record.wanted if is_outdated else service.spec.replicas) + 1)
 
@@ -260,7 +261,7 @@ def _end(draft: Draft, run: Run, outcome: objects.JobRun.Outcome.ValueType, why:
     job_runs.end_run(run.record, outcome, why, draft.now_unix_ms)
 
 
-def _forget_tasks(draft: Draft, service: objects.Service, slots: Collection[int] | None) -> None:
+def _prune_tasks(draft: Draft, service: objects.Service, slots: Collection[int] | None) -> None:
     """Stops the tasks of ended runs, and deletes old task records. The last run's ended tasks stay wanted."""
     kept_runs = {run.number for run in service.runs}
     active_numbers = {run.number for run in job_runs.active_runs(service)}

@@ -6,8 +6,8 @@ still happen to it:
   good as soon as another task of its slot is ready, or one of its volumes may have changed hosts. A job's task is
   replaced as soon as another has a host.
 - A host that is back reports such a task. Until then its slot gets no other task. If the task still runs, or has ended
-  in the meantime, it takes its place again, and its replacement is dropped. A replacement that is starting gives way
-  only to a task that is ready.
+  in the meantime, it gets its slot back, and its replacement is dropped. A replacement that is already starting is
+  dropped only for a task that is ready.
 - While it is `reachable`, only its host's daemon is down. It stays in load balancing, and gets new connections as long
   as its service has no other ready task, or, if it was the primary, no other primary.
 - It is `relieved` once there is such a task to take its traffic.
@@ -70,7 +70,7 @@ def _plan_absence(
     ):
         draft.edit(task).ClearField("absence")
         return
-    if task.absence.kept and _is_given_up(node):
+    if task.absence.kept and _is_drained_for_good(node):
         task = draft.edit(task)
         task.absence.kept = False
         task.status.message = task.status.message.removesuffix(KEPT_SUFFIX)
@@ -81,7 +81,7 @@ def _plan_absence(
     if resumable(task) and not may_resume and is_job(service.spec):
         stop_task(draft, task, "its run has ended")
     if may_resume and host_is_back:
-        if _is_accounted_for(draft, task):
+        if _has_reported_state(draft, task):
             _resume(draft, task, service, other_tasks)
             relieved_cache.clear()
             return
@@ -91,7 +91,8 @@ def _plan_absence(
             draft.wake_at(until_unix_ms)
     if (relieved := relieved_cache.get(task.status.primary)) is None:
         relieved = relieved_cache[task.status.primary] = _is_relieved(draft, service, task.status.primary)
-    if relieved and task.status.primary:  # for good, or it would get the clients back when the new primary fails
+    # The task loses the primary role for good, or it would get the clients back when the new primary fails.
+    if relieved and task.status.primary:
         task = draft.edit(task)
         task.status.primary = False
     still_serves = task.absence.reachable and not host_is_back and not relieved and _is_in_range(task, service)
@@ -111,7 +112,7 @@ def _is_relieved(draft: Draft, service: objects.Service, was_primary: bool) -> b
     return any(successor.status.primary or not was_primary for successor in successors)
 
 
-def _is_given_up(node: objects.Node) -> bool:
+def _is_drained_for_good(node: objects.Node) -> bool:
     """Returns whether an operator drains the host for good; a drain for maintenance or shutdown expects it back."""
     return node.availability == objects.AVAILABILITY_DRAINING and not is_temporarily_cordoned(node)
 
@@ -135,8 +136,8 @@ def _is_still_needed(
     draft: Draft, task: objects.Task, service: objects.Service, other_tasks: list[objects.Task]
 ) -> bool:
     """Returns whether the service still needs the task and no other task has taken over from it."""
-    rivals = filter(wanted, other_tasks) if kept(task) else other_tasks  # a failed rollout may have left newer ones
-    if any(_has_replaced(draft, rival, task) for rival in _successors(task, rivals)):
+    candidates = filter(wanted, other_tasks) if kept(task) else other_tasks  # a failed rollout may have left newer ones
+    if any(_has_replaced(draft, successor, task) for successor in _successors(task, candidates)):
         return False
     if task.shares_with:
         owner = draft.get(objects.Task, task.shares_with)
@@ -163,7 +164,7 @@ def _has_replaced(draft: Draft, successor: objects.Task, lost: objects.Task) -> 
     return bool(successor.status.ready or succeeded(successor) or (reported.state and not reported.ready))
 
 
-def _is_accounted_for(draft: Draft, task: objects.Task) -> bool:
+def _has_reported_state(draft: Draft, task: objects.Task) -> bool:
     """Returns whether the host has reported that the task runs, or how it ended."""
     status = task.absence.reported
     if status.state in ENDED_STATES:
@@ -181,10 +182,10 @@ def _resume(draft: Draft, task: objects.Task, service: objects.Service, other_ta
     replacements = [other for other in _successors(task, other_tasks) if other.generation == task.generation]
     for replacement in replacements:
         stop_task(draft, replacement, "not needed: the task that it was to replace is back")
-    resumed = draft.edit(task)
+    resumed_task = draft.edit(task)
     if replacements:  # the slot's next task inherits from the newest one
-        resumed.order_unix_ms = max(map(order_unix_ms, replacements)) + 1
-    resumed.status.CopyFrom(task.absence.reported)
-    resumed.desired = objects.DESIRED_STATE_RUNNING
+        resumed_task.order_unix_ms = max(map(order_unix_ms, replacements)) + 1
+    resumed_task.status.CopyFrom(task.absence.reported)
+    resumed_task.desired = objects.DESIRED_STATE_RUNNING
     for name in ("absence", "desired_message", "interrupted"):
-        resumed.ClearField(name)
+        resumed_task.ClearField(name)

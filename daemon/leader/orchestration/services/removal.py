@@ -1,4 +1,8 @@
-"""Removes services and apps: first their tasks, then what they held, then the objects themselves. Pure."""
+"""Removes services and apps: first their tasks, then their resources, then the objects themselves. Pure.
+
+A task is *gone* once its host has cleaned it up. A *lease* is the stored allocation of an address or port. A *preview*
+is an app that is removed when it expires.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,7 @@ def remove_service(draft: Draft, service: objects.Service, nodes: Mapping[str, o
     up, or is removed.
     """
     mark_lost_tasks(draft, draft.tasks_of(service.meta.id), nodes)
-    running = False
+    has_unfinished_task = False
     tasks = draft.tasks_of(service.meta.id)
     lowest_slot_to_stop = 0
     if is_ordered(service.spec):
@@ -43,8 +47,8 @@ def remove_service(draft: Draft, service: objects.Service, nodes: Mapping[str, o
             return
         if (dependants_have_stopped and task.slot >= lowest_slot_to_stop) or not assigned(task):
             stop_task(draft, task, "its service is removed")
-        running = running or not _is_finished(draft, task)
-    if running or not dependants_have_stopped or not trash_with_service(draft, service):
+        has_unfinished_task = has_unfinished_task or not _is_finished(draft, task)
+    if has_unfinished_task or not dependants_have_stopped or not trash_with_service(draft, service):
         return
     for task in draft.tasks_of(service.meta.id):
         if draft.full:
@@ -63,9 +67,9 @@ def remove_orphans(draft: Draft, service_id: str, nodes: Mapping[str, objects.No
             return
         mark_lost_tasks(draft, [task], nodes)
         stop_task(draft, task, "its service is removed")
-        latest = draft.get(objects.Task, task.meta.id)
-        if latest is not None and ended(latest) and gone(latest):
-            draft.delete(latest)
+        current_task = draft.get(objects.Task, task.meta.id)
+        if current_task is not None and ended(current_task) and gone(current_task):
+            draft.delete(current_task)
 
 
 def remove_empty_apps(draft: Draft, apps: Iterable[AppName]) -> set[AppName]:
@@ -145,28 +149,30 @@ def remove_unused_networks(draft: Draft, apps: Iterable[AppName]) -> set[AppName
 def _remove_unused_networks(draft: Draft, app: AppName) -> bool:
     """Deletes one app's unused networks. Returns whether one of them has to stay for now."""
 
-    def latest(service: objects.Service) -> objects.Service | None:
+    def drafted_service(service: objects.Service) -> objects.Service | None:
         return draft.get(objects.Service, service.meta.id)  # it may have been rolled back in this pass
 
-    unreferenced = {network.meta.name: network for network in draft.store.table(objects.Network).by("app", app)}
-    has_services = stays = False
-    for service in filter(None, map(latest, draft.store.table(objects.Service).by("app", app))):
+    unreferenced_networks = {
+        network.meta.name: network for network in draft.store.table(objects.Network).by("app", app)
+    }
+    has_services = has_network_in_use = False
+    for service in filter(None, map(drafted_service, draft.store.table(objects.Service).by("app", app))):
         has_services = True
         for name in (name for spec in _versions(service) for name in _own_networks(spec)):
-            unreferenced.pop(name, None)
-        if not unreferenced:
+            unreferenced_networks.pop(name, None)
+        if not unreferenced_networks:
             break
     if has_services:
-        for network in unreferenced.values():
+        for network in unreferenced_networks.values():
             tasks = draft.store.table(objects.Task).grouped(_networks, network.meta.id)
             latest_tasks = (draft.get(objects.Task, task.meta.id) for task in tasks)
             if any(task and not gone(task) for task in latest_tasks) or network.meta.id in external_ids(
-                draft.store, latest
+                draft.store, drafted_service
             ):
-                stays = True
+                has_network_in_use = True
             else:
                 _remove_network(draft, network)
-    return stays
+    return has_network_in_use
 
 
 def _networks(task: objects.Task) -> Iterable[str]:
@@ -184,12 +190,12 @@ def _own_networks(spec: objects.ServiceSpec) -> list[str]:
 
 
 def _is_finished(draft: Draft, task: objects.Task) -> bool:
-    latest = draft.get(objects.Task, task.meta.id)
-    if latest is None:
+    current_task = draft.get(objects.Task, task.meta.id)
+    if current_task is None:
         return True
-    if latest.status.state == objects.TASK_STATE_LOST:
+    if current_task.status.state == objects.TASK_STATE_LOST:
         return True
-    return ended(latest) and gone(latest)
+    return ended(current_task) and gone(current_task)
 
 
 # Volumes that are removed with their data: once nothing uses one, it goes to the trash. If it cannot be kept, or
@@ -203,16 +209,24 @@ Name = tuple[str, str, str]  # tenant, app, name within the app
 
 def remove_volumes(draft: Draft) -> None:
     """Advances the removal of all marked volumes. Hosts report deleted data (daemon/leader/reports/plan.py)."""
-    marked = (volume.meta.id for volume in draft.store.table(objects.Volume).by("removing", True))
-    removing = [volume for volume_id in marked if (volume := draft.get(objects.Volume, volume_id)) is not None]
-    if not removing:
+    marked_ids = (volume.meta.id for volume in draft.store.table(objects.Volume).by("removing", True))
+    marked_volumes = [
+        volume for volume_id in marked_ids if (volume := draft.get(objects.Volume, volume_id)) is not None
+    ]
+    if not marked_volumes:
         return
-    used, external = _used_volumes(draft, {(volume.meta.tenant, volume.app) for volume in removing})
-    names = {_name(volume) for volume in removing}
+    used_names, external_volume_ids = _used_volumes(
+        draft, {(volume.meta.tenant, volume.app) for volume in marked_volumes}
+    )
+    names = {_name(volume) for volume in marked_volumes}
 
     def remove(volume: objects.Volume) -> None:
         name = _name(volume)
-        if volume.meta.id in external or name in used or (_template(name) in used and _template(name) in names):
+        if (
+            volume.meta.id in external_volume_ids
+            or name in used_names
+            or (_template(name) in used_names and _template(name) in names)
+        ):
             return
         if volume.HasField("claim") and clones_of(draft.store, volume):
             return
@@ -228,7 +242,7 @@ def remove_volumes(draft: Draft) -> None:
         elif not any(other != name and _template(other) == name for other in names):
             draft.delete(volume)  # its per-slot volumes are gone, so the name is free for a new one
 
-    for volume in removing:
+    for volume in marked_volumes:
         if draft.full:
             return
         draft.isolate(volume.meta.id, remove, volume)
@@ -236,26 +250,26 @@ def remove_volumes(draft: Draft) -> None:
 
 def _used_volumes(draft: Draft, apps: Collection[AppName]) -> tuple[set[Name], set[str]]:
     """Returns the names of the volumes that these apps' services and tasks use, and the ids of all used as external."""
-    used: set[Name] = set()
-    external: set[str] = set()
+    used_names: set[Name] = set()
+    external_volume_ids: set[str] = set()
     table = draft.store.table(objects.Service)
     tasks = draft.store.table(objects.Task)
-    stored = [*table.where(uses_external), *(service for app in apps for service in table.by("app", app))]
+    stored_services = [*table.where(uses_external), *(service for app in apps for service in table.by("app", app))]
     stored_tasks = [*tasks.where(_has_external_volumes), *(task for app in apps for task in tasks.by("app", app))]
     services = [
         service
-        for stored_service in stored
+        for stored_service in stored_services
         if (service := draft.get(objects.Service, stored_service.meta.id)) is not None
     ]
     users: list[objects.Service | objects.Task] = [*services]
     users += [task for task in stored_tasks if not gone(task) and not task.fenced]
     for user in users:
         spec = spec_of_any(user)
-        external.update(spec.external_volumes.values())
+        external_volume_ids.update(spec.external_volumes.values())
         for name in named_volumes(spec):
             if name not in spec.external_volumes:
-                used.add((user.meta.tenant, user.app, name))
-    return used, external
+                used_names.add((user.meta.tenant, user.app, name))
+    return used_names, external_volume_ids
 
 
 def _has_external_volumes(task: objects.Task) -> bool:

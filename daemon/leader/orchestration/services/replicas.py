@@ -1,8 +1,8 @@
 """Plans the slots of one service: fills them, replaces ended tasks, updates, and moves off draining hosts. Pure.
 
 Invariants, for each slot from 1 to replicas (for a global service: for each host that should have a task):
-- one task is wanted, or two while the newer replaces the older (surge); the older is told to stop only when the
-  newer has settled, that is, has been ready for a moment;
+- one task is *wanted* (its desired state is running), or two while the newer replaces the older (surge); the older is
+  stopped only when the newer has settled, that is, has been ready for a moment;
 - a service that keeps data in a volume stops the old task first instead: its tasks are tied to one host, and two of
   them must not use the volume at once;
 - an update replaces as many ready tasks at a time as the service sets (default one); a new task that fails halts it,
@@ -23,7 +23,7 @@ Invariants, for each slot from 1 to replicas (for a global service: for each hos
 a task of the newest version. A *gap* is a slot that stays empty until its old task has ended. A *misfit* is a task
 whose host no longer meets its constraints. A *closed* slot is one of a global service whose host accepts no tasks. In a
 *scan*, a host checks whether a task's writable layer holds data. `Service.skipped` means that a rollback of the app
-restored this version without running it again.
+restored this version without running it again. A new task is a copy of the task `like`, if that is given.
 """
 
 from __future__ import annotations
@@ -112,12 +112,12 @@ def plan_service(
 ) -> None:
     """Plans one service that is not being removed. `only` limits it to these slots, as steady_state.py allows."""
     partition = partition_replicas(draft, service, nodes) if only is None else None
-    planned = only if partition is None else partition.others  # grows as slots are marked dirty
-    mark_lost_tasks(draft, draft.tasks_of(service.meta.id, planned), nodes)
+    planned_slots = only if partition is None else partition.others  # grows as slots are marked dirty
+    mark_lost_tasks(draft, draft.tasks_of(service.meta.id, planned_slots), nodes)
     if service.spec.HasField("stateful"):
-        expire_hand_overs(draft, draft.tasks_of(service.meta.id, planned))
-    follow_owners(draft, service, planned)
-    _follow_zones(draft, service, planned)
+        expire_hand_overs(draft, draft.tasks_of(service.meta.id, planned_slots))
+    follow_owners(draft, service, planned_slots)
+    _follow_zones(draft, service, planned_slots)
     service = begin_rollout(draft, service)
     is_held_back = False
     if rollout_unfinished(service):
@@ -125,7 +125,7 @@ def plan_service(
         is_held_back = waits_for_migration(draft, service) or waits_for_dependencies(draft, service)
     if partition is not None:
         partition.mark_dirty(changed_slots(draft, service.meta.id))
-    slots = observe_slots(draft, service, planned, partition or SlotPartition())
+    slots = observe_slots(draft, service, planned_slots, partition or SlotPartition())
     slots.held_back = is_held_back
     slots.misfits = reasons_to_move(slots.tasks, nodes)
     hosts = nodes if only is None or not is_global(service.spec) else hosts_of_slots(draft.store, only, nodes)
@@ -149,10 +149,10 @@ def plan_service(
     waits_for_higher_slot = is_ordered(service.spec) and any(slot not in desired_slots for slot in slots.stopping)
     for slot in sorted(slots.wanted, reverse=True):
         if slot not in desired_slots:
-            leaving = slots.wanted.pop(slot)
+            surplus_tasks = slots.wanted.pop(slot)
             if waits_for_higher_slot or draft.full:
-                continue  # the one above it is not gone yet, or the next pass does it
-            for task in leaving:
+                continue  # a higher slot must be emptied first, or the draft is full and the next pass continues
+            for task in surplus_tasks:
                 is_draining = _is_draining(task, nodes)
                 may_stop = may_disrupt(draft, task, nodes) if is_draining else _may_remove(draft, service, task)
                 if may_stop:
@@ -168,10 +168,10 @@ def plan_service(
     if desired_slots or not disconnected_slots:
         _update(draft, slots, len(desired_slots), closed_slots(service, hosts))
     _drain(draft, slots, nodes)
-    give_up_layers(draft, draft.tasks_of(service.meta.id, planned))
+    give_up_layers(draft, draft.tasks_of(service.meta.id, planned_slots))
     if service.skipped:  # its logs may tell why the release was rolled back
         slots_with_history = {task.slot for task in slots.tasks}
-    prune_tasks(draft, draft.tasks_of(service.meta.id, planned), slots_with_history)
+    prune_tasks(draft, draft.tasks_of(service.meta.id, planned_slots), slots_with_history)
 
 
 def _may_remove(draft: Draft, service: objects.Service, task: objects.Task) -> bool:
@@ -235,14 +235,14 @@ def _inherits_from(slots: Slots, slot: int) -> str:
 def _live_older_tasks(draft: Draft, slots: Slots, slot: int, older: Sequence[objects.Task]) -> list[objects.Task]:
     """Returns the live tasks that the newest is to replace, and marks the ended ones as stopped. While the old version
     is needed, its last ended task gets a successor of that version."""
-    live = [task for task in older if not ended(task)]
+    live_tasks = [task for task in older if not ended(task)]
     ended_tasks = [task for task in older if ended(task)]
-    if ended_tasks and not live and slots.needs_old and not slots.current(ended_tasks[-1]):
+    if ended_tasks and not live_tasks and slots.needs_old and not slots.current(ended_tasks[-1]):
         successor = _successor_of(draft, slots, slot, ended_tasks.pop())
-        live = [successor]
+        live_tasks = [successor]
     for task in ended_tasks:
         stop_task(draft, task, "")
-    return [task for task in live if not ended(task)]
+    return [task for task in live_tasks if not ended(task)]
 
 
 def _successor_of(draft: Draft, slots: Slots, slot: int, ended_task: objects.Task) -> objects.Task:
@@ -278,26 +278,26 @@ def _finish_surge(
     if slots.before_switch and slots.current(newest):
         return [*older, newest]
     if settled(newest, draft.now_unix_ms):
-        remaining = _kept_tasks(draft, slots, older, nodes) or kept_for_sharers(draft, older, newest, nodes)
+        remaining_tasks = _retained_tasks(draft, slots, older, nodes) or kept_for_sharers(draft, older, newest, nodes)
         for task in older:
-            if task not in remaining:
+            if task not in remaining_tasks:
                 stop_task(draft, task, _why_replaced(slots, task, newest, nodes))
-        return [*remaining, newest]
+        return [*remaining_tasks, newest]
     settle_unix_ms = settled_at_unix_ms(newest)
     if settle_unix_ms is not None:
         draft.wake_at(settle_unix_ms)
     for task in older:
-        must_move = _leaves(slots, task, nodes) or is_move(newest) or owner_was_replaced(draft, task)
+        must_move = _must_leave(slots, task, nodes) or is_move(newest) or owner_was_replaced(draft, task)
         if task.generation == newest.generation and serving(task) and not must_move:
             # Stop those on draining hosts too, or they would get another replacement that is just as needless.
-            needless = [newest, *(other for other in older if _leaves(slots, other, nodes))]
-            for other in needless:
+            needless_tasks = [newest, *(other for other in older if _must_leave(slots, other, nodes))]
+            for other in needless_tasks:
                 stop_task(draft, other, "not needed: the task that it was to replace may stay")
-            return [other for other in older if other not in needless]
-    remaining = []
+            return [other for other in older if other not in needless_tasks]
+    remaining_tasks = []
     for task in older:
         # A task that is not serving may hold what the new task needs; a volume or a port must be released first.
-        blocks_new_task = _stops_first(slots, task, _leaves(slots, task, nodes) or is_move(newest)) or _holds_port(
+        blocks_new_task = _stops_first(slots, task, _must_leave(slots, task, nodes) or is_move(newest)) or _holds_port(
             task, newest, nodes
         )
         blocks_new_task = (
@@ -309,11 +309,11 @@ def _finish_surge(
         if not is_fallback and (in_the_way or not assigned(task)):
             stop_task(draft, task, _why_replaced(slots, task, newest, nodes))
         else:
-            remaining.append(task)
-    return [*remaining, newest]
+            remaining_tasks.append(task)
+    return [*remaining_tasks, newest]
 
 
-def _kept_tasks(
+def _retained_tasks(
     draft: Draft, slots: Slots, older: Sequence[objects.Task], nodes: Mapping[str, objects.Node]
 ) -> list[objects.Task]:
     """Returns the old tasks that stay for a while after a blue/green switch."""
@@ -335,14 +335,14 @@ def _template_task(draft: Draft, slots: Slots, slot: int) -> objects.Task | None
     if (older := older_task_at_stop(slots.service, slots.tasks, slot)) is not None:
         return older
     # A task of a version that is held back would leave the slot empty.
-    last = slots.last_started.get(slot) if slots.held_back else None
-    if last is not None and must_not_rerun(draft, slots.service, last):
+    last_task = slots.last_started.get(slot) if slots.held_back else None
+    if last_task is not None and must_not_rerun(draft, slots.service, last_task):
         return None
-    slots.has_older = slots.has_older or last is not None
+    slots.has_older = slots.has_older or last_task is not None
     if has_own_volumes(spec) or not slots.has_older or not slots.at_limit:
-        return last
-    old = [tasks[-1] for tasks in slots.wanted.values() if not slots.current(tasks[-1])]
-    return min([*old, *slots.clean_template], key=age_key, default=last)
+        return last_task
+    old_tasks = [tasks[-1] for tasks in slots.wanted.values() if not slots.current(tasks[-1])]
+    return min([*old_tasks, *slots.clean_template], key=age_key, default=last_task)
 
 
 def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, str]) -> None:
@@ -350,75 +350,79 @@ def _update(draft: Draft, slots: Slots, slot_count: int, closed: Mapping[int, st
     if slots.held_back or restores_older_tasks(slots.service, (tasks[-1] for tasks in slots.wanted.values())):
         return
     _mark_next_to_update_dirty(draft, slots, closed)
-    outdated = []
-    unsettled = len(slots.gaps)
+    outdated_slots = []
+    unsettled_count = len(slots.gaps)
     skipped_slots = set(slots.service.rollout.failed_slots) if slots.limits.has_failure_action else set()
     for slot, tasks in sorted(slots.wanted.items()):
         newest = tasks[-1]
         if slots.current(newest):
             settle_unix_ms = settled_at_unix_ms(newest)
             if not settled(newest, draft.now_unix_ms) and not is_completed(newest) and slot not in skipped_slots:
-                unsettled += 1
+                unsettled_count += 1
                 if settle_unix_ms is not None:
                     draft.wake_at(settle_unix_ms)
         else:
-            outdated.append(slot)
-    blocked_slots = [slot for slot in outdated if slot in closed and _leaves_a_gap(slots, slot)]
+            outdated_slots.append(slot)
+    blocked_slots = [slot for slot in outdated_slots if slot in closed and _leaves_a_gap(slots, slot)]
     if is_global(slots.service.spec):
         set_waiting_message(
             draft, slots.service, f"waits until {closed[blocked_slots[0]]} accepts tasks" if blocked_slots else ""
         )
-    elif any(map(has_primary_probe, (slots.service.spec, *(spec_of(slots.wanted[slot][-1]) for slot in outdated)))):
+    elif any(
+        map(has_primary_probe, (slots.service.spec, *(spec_of(slots.wanted[slot][-1]) for slot in outdated_slots)))
+    ):
         set_waiting_message(draft, slots.service, "")
-    fetching = {slot for slot in outdated if _waits_for_image(draft, slots, slots.wanted[slot][-1])}
-    if fetching and len(fetching) == len(outdated):
+    fetching_slots = {slot for slot in outdated_slots if _waits_for_image(draft, slots, slots.wanted[slot][-1])}
+    if fetching_slots and len(fetching_slots) == len(outdated_slots):
         return
-    counts = _counts(draft, slots, slot_count, len(outdated), unsettled, skipped_slots)
+    counts = _counts(draft, slots, slot_count, len(outdated_slots), unsettled_count, skipped_slots)
     slots.limits = limits_of_rollout(slots.service, slot_count)  # a traffic split may just have ended
     settled_unix_ms = slots.service.rollout.settled_unix_ms or draft.now_unix_ms
     if not advance(draft, slots.service, slots.limits, counts) or slots.halted:
         return
     slots_left = limits_of_rollout(slots.service, slot_count).limit - counts.fresh - len(slots.gaps)
-    primary_count = sum(claims_role(slots.wanted[slot][-1]) for slot in outdated)
+    primary_count = sum(claims_role(slots.wanted[slot][-1]) for slot in outdated_slots)
 
     def update_order(slot: int) -> tuple[bool, bool, bool, int]:
         return slot in closed, claims_role(slots.wanted[slot][-1]), _costs_a_ready_task(slots, slot), slot
 
     def keep_delay_elapsed() -> None:
         # No replacement began, so the update's `delay` must not start again.
-        if not unsettled and rollout_unfinished(slots.service):
+        if not unsettled_count and rollout_unfinished(slots.service):
             draft.edit(slots.service).rollout.settled_unix_ms = settled_unix_ms
 
-    outdated.sort(key=update_order)
-    if _waits_for_scans(draft, slots, outdated[: max(min(slots_left, slots.limits.at_once - unsettled), 0)]):
+    outdated_slots.sort(key=update_order)
+    if _waits_for_scans(
+        draft, slots, outdated_slots[: max(min(slots_left, slots.limits.at_once - unsettled_count), 0)]
+    ):
         keep_delay_elapsed()
         return
-    for slot in outdated:
+    for slot in outdated_slots:
         if draft.full or slots_left <= 0:
             return
-        if slot in fetching or slot in blocked_slots:
+        if slot in fetching_slots or slot in blocked_slots:
             continue
         old = slots.wanted[slot][-1]
-        if _costs_a_ready_task(slots, slot) and unsettled >= slots.limits.at_once:
+        if _costs_a_ready_task(slots, slot) and unsettled_count >= slots.limits.at_once:
             return
         has_turn = not claims_role(old) or counts.outdated <= primary_count
         if reason := update_wait(draft, slots.service, old) if has_turn else "waits until the standbys are updated":
             set_waiting_message(draft, slots.service, reason)
             keep_delay_elapsed()
             return
-        unsettled += 1
+        unsettled_count += 1
         slots_left -= 1
         _replace(draft, slots, slot, old, None, "replaced by a newer version")
 
 
-def _waits_for_scans(draft: Draft, slots: Slots, due: Iterable[int]) -> bool:
-    """Returns whether hosts have yet to say if the tasks that are replaced next have data, and so must stop first."""
-    waits = False
-    for old in (slots.wanted[slot][-1] for slot in due):
+def _waits_for_scans(draft: Draft, slots: Slots, next_slots: Iterable[int]) -> bool:
+    """Returns whether hosts have yet to report if the tasks to replace next have data, and so must stop first."""
+    is_scan_pending = False
+    for old in (slots.wanted[slot][-1] for slot in next_slots):
         may_hand_over = _is_only_restarted(slots, old) or writable_files(spec_of(old).container.mounts)
         if may_hand_over and not (slots.stop_first or _stops_first(slots, old)):
-            waits |= draft.full or waits_for_scan(draft, old)
-    return waits
+            is_scan_pending |= draft.full or waits_for_scan(draft, old)
+    return is_scan_pending
 
 
 def _mark_next_to_update_dirty(draft: Draft, slots: Slots, closed: Mapping[int, str]) -> None:
@@ -428,14 +432,14 @@ def _mark_next_to_update_dirty(draft: Draft, slots: Slots, closed: Mapping[int, 
     if slots.clean_fresh == len(clean):
         return
     generation = service.generation
-    dirty = []
+    dirty_slots = []
     # One extra slot is included, so that the update stops there and does not go on to the closed slots.
-    remaining = min(slots.limits.at_once, CHANGES_MAX) + 1
+    remaining_count = min(slots.limits.at_once, CHANGES_MAX) + 1
     for slot in sorted(slot for slot, clean_slot in clean.items() if clean_slot.generation != generation):
-        if slot in closed or remaining:
-            dirty.append(slot)
-            remaining -= slot not in closed and not _waits_for_image(draft, slots, clean[slot].task)
-    mark_dirty(draft, slots, dirty)
+        if slot in closed or remaining_count:
+            dirty_slots.append(slot)
+            remaining_count -= slot not in closed and not _waits_for_image(draft, slots, clean[slot].task)
+    mark_dirty(draft, slots, dirty_slots)
     until_unix_ms = service.rollout.started_unix_ms + IMAGE_WAIT_MS_MAX
     if slots.clean_fresh < len(clean) and draft.now_unix_ms < until_unix_ms:
         draft.wake_at(until_unix_ms)  # the others may wait for their image
@@ -454,28 +458,28 @@ def _costs_a_ready_task(slots: Slots, slot: int) -> bool:
 
 
 def _counts(
-    draft: Draft, slots: Slots, slot_count: int, outdated: int, unsettled: int, skipped_slots: Set[int]
+    draft: Draft, slots: Slots, slot_count: int, outdated_count: int, unsettled_count: int, skipped_slots: Set[int]
 ) -> RolloutProgress:
     is_rollback = bool(slots.service.rollout.back_to)  # its version has served before, so it need not settle
     newest = [tasks[-1] for tasks in slots.wanted.values()]
-    ready = slots.clean_fresh + sum(
+    ready_count = slots.clean_fresh + sum(
         slots.current(task)
         and (settled(task, draft.now_unix_ms) or is_completed(task) or (is_rollback and serving(task)))
         for task in newest
     )
-    split = slots.service.traffic.generation if slots.service.HasField("traffic") else 0
-    older = sum(task.generation < split for tasks in slots.wanted.values() for task in tasks[:-1])
-    end_split(draft, slots.service, older)
+    split_generation = slots.service.traffic.generation if slots.service.HasField("traffic") else 0
+    older_count = sum(task.generation < split_generation for tasks in slots.wanted.values() for task in tasks[:-1])
+    end_split(draft, slots.service, older_count)
     return RolloutProgress(
         slots=slot_count,
-        fresh=len(newest) - outdated + slots.clean_fresh,
-        outdated=outdated + len(slots.partition.clean) - slots.clean_fresh,
-        unsettled=unsettled,
+        fresh=len(newest) - outdated_count + slots.clean_fresh,
+        outdated=outdated_count + len(slots.partition.clean) - slots.clean_fresh,
+        unsettled=unsettled_count,
         replacing=sum(
             len(tasks) > 1 and slots.current(tasks[-1]) and slot not in skipped_slots and not slots.kept_until_unix_ms
             for slot, tasks in slots.wanted.items()
         ),
-        all_ready=ready == slot_count,
+        all_ready=ready_count == slot_count,
     )
 
 
@@ -483,17 +487,20 @@ def _drain(draft: Draft, slots: Slots, nodes: Mapping[str, objects.Node]) -> Non
     """Starts moving tasks off draining hosts. Tasks tied to the host by a volume are left to drain.py."""
     if named_volumes(slots.service.spec) or is_companion(slots.service.spec):
         return
-    split = slots.service.traffic.generation  # the old tasks of a blue/green change do not count as moving
-    moving = sum(sum(alive(task) and task.generation >= split for task in tasks) > 1 for tasks in slots.wanted.values())
+    split_generation = slots.service.traffic.generation  # the old tasks of a blue/green change do not count as moving
+    moving_count = sum(
+        sum(alive(task) and task.generation >= split_generation for task in tasks) > 1
+        for tasks in slots.wanted.values()
+    )
     for slot, tasks in sorted(slots.wanted.items()):
-        if draft.full or moving >= DRAINS_AT_ONCE_MAX:
+        if draft.full or moving_count >= DRAINS_AT_ONCE_MAX:
             return
         newest = tasks[-1]
-        if not alive(newest) or not _leaves(slots, newest, nodes) or waits_for_data(newest, nodes[newest.node_id]):
+        if not alive(newest) or not _must_leave(slots, newest, nodes) or waits_for_data(newest, nodes[newest.node_id]):
             continue
         if is_migrating(draft, newest) or (stops_first(spec_of(newest)) and not may_disrupt(draft, newest, nodes)):
             continue
-        moving += 1
+        moving_count += 1
         may_stay = is_temporarily_cordoned(nodes[newest.node_id]) and may_stay_for_layer(spec_of(newest))
         if may_stay and waits_for_scan(draft, newest):
             continue
@@ -532,17 +539,18 @@ def _replace(
 def _stops_first(slots: Slots, old: objects.Task, leaves: bool = False) -> bool:
     """Returns whether the old task must end before the new one starts, because it keeps data or must be alone in its
     slot. False while the new image is unknown, since the new task could not start anyway."""
-    alone = stops_first(spec_of(old)) or slots.service.spec.HasField("stateful")
-    return (alone or (not leaves and _hands_over(slots, old))) and bool(slots.service.image_digest)
+    must_be_alone = stops_first(spec_of(old)) or slots.service.spec.HasField("stateful")
+    return (must_be_alone or (not leaves and _passes_local_data(slots, old))) and bool(slots.service.image_digest)
 
 
-def _hands_over(slots: Slots, old: objects.Task) -> bool:
+def _passes_local_data(slots: Slots, old: objects.Task) -> bool:
     """Returns whether the old task passes host-local data to the next one; never with start-first or blue/green."""
     in_layer = old.status.written == objects.TaskStatus.WRITTEN_DATA and _is_only_restarted(slots, old)
     return not _must_start_first(slots) and (in_layer or has_local_mounts(old))
 
 
 def _is_only_restarted(slots: Slots, old: objects.Task) -> bool:
+    """Returns whether the service's versions since that of the old task only restart the same container."""
     return created_generation(slots.service) <= old.generation < slots.service.generation
 
 
@@ -570,12 +578,12 @@ def _holds_port(old: objects.Task, newest: objects.Task, nodes: Mapping[str, obj
 def _may_hold_address(slots: Slots, old: objects.Task, newest: objects.Task) -> bool:
     """Returns whether the new version may have failed because the old task holds a port in their shared network."""
     container = spec_of(old).container
-    last = slots.last_started.get(old.slot, old)
-    if not newest.attempt or last.generation == old.generation or not ended(last) or _must_start_first(slots):
+    last_task = slots.last_started.get(old.slot, old)
+    if not newest.attempt or last_task.generation == old.generation or not ended(last_task) or _must_start_first(slots):
         return False
     if container.network_of:
-        return last.shares_with == old.shares_with
-    return container.host_network and last.node_id == old.node_id
+        return last_task.shares_with == old.shares_with
+    return container.host_network and last_task.node_id == old.node_id
 
 
 def _must_start_first(slots: Slots) -> bool:
@@ -599,7 +607,7 @@ def _why_replaced(slots: Slots, task: objects.Task, newest: objects.Task, nodes:
     return newest.move.why or slots.misfits.get(task.meta.id) or "replaced"
 
 
-def _leaves(slots: Slots, task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
+def _must_leave(slots: Slots, task: objects.Task, nodes: Mapping[str, objects.Node]) -> bool:
     return task.meta.id in slots.misfits or _is_draining(task, nodes)
 
 

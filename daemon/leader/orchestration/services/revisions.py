@@ -94,7 +94,7 @@ def rollback_config(before: objects.Service, after: objects.Service) -> objects.
 
 
 def keep_revision(before: objects.Service, after: objects.Service, bytes_max: int = REVISIONS_BYTES_MAX) -> None:
-    """Records `before` as a revision in `after`, dropping the oldest revisions to make room."""
+    """Records `before` as a revision in `after`, dropping the oldest revisions to stay within the limits."""
     rollout = before.rollout if before.rollout.generation == before.generation else Rollout()
     after.revisions.add(
         generation=before.generation,
@@ -147,35 +147,37 @@ def plan_revert(
     """Returns the rolled-back service and all changes that the rollback needs. The replica count, autoscaling and
     the service's labels stay as they are. Raises Refused if something that the revision used is gone or has another
     holder."""
-    after = deepcopy(service)
-    after.spec.CopyFrom(revision.spec)
-    after.spec.replicas = service.spec.replicas
+    reverted_service = deepcopy(service)
+    reverted_service.spec.CopyFrom(revision.spec)
+    reverted_service.spec.replicas = service.spec.replicas
     for name in ("autoscale", "zones"):
-        after.spec.ClearField(name)
+        reverted_service.spec.ClearField(name)
         if service.spec.HasField(name):
-            getattr(after.spec, name).CopyFrom(getattr(service.spec, name))
-    _keep_routes(service.spec, after.spec)
-    after.spec.ClearField("export")  # as with routes, a removed export does not come back
+            getattr(reverted_service.spec, name).CopyFrom(getattr(service.spec, name))
+    _keep_routes(service.spec, reverted_service.spec)
+    reverted_service.spec.ClearField("export")  # as with routes, a removed export does not come back
     if service.spec.HasField("export"):
-        after.spec.export.CopyFrom(service.spec.export)
-    check_routes(store, service.meta.tenant, service.app, {service.meta.name: after.spec}, whole_app=False)
-    check_address_grants(store, service.meta.tenant, {service.meta.name: after.spec})
-    after.image_digest = revision.image_digest
-    start_rollout(service, after, [f"back to revision {revision.generation}"], now_unix_ms, revision.generation)
-    after.rollout.message = why[:REASON_CHARACTERS_MAX]
-    if missing := missing_parts(store, after):
+        reverted_service.spec.export.CopyFrom(service.spec.export)
+    check_routes(store, service.meta.tenant, service.app, {service.meta.name: reverted_service.spec}, whole_app=False)
+    check_address_grants(store, service.meta.tenant, {service.meta.name: reverted_service.spec})
+    reverted_service.image_digest = revision.image_digest
+    start_rollout(
+        service, reverted_service, [f"back to revision {revision.generation}"], now_unix_ms, revision.generation
+    )
+    reverted_service.rollout.message = why[:REASON_CHARACTERS_MAX]
+    if missing := missing_parts(store, reverted_service):
         raise Refused(
             f"{', '.join(missing)}, which revision {revision.generation} of {service.app}/{service.meta.name} used, is "
             "gone; deploy the older file instead",
             Kind.NOT_POSSIBLE,
         )
     changes = ChangeSet()
-    settle_vip(store, leases, changes, after)
+    settle_vip(store, leases, changes, reverted_service)
     ports = PortLeases(store, leases)
-    ports.want(after)
+    ports.want(reverted_service)
     ports.settle(changes, set())
-    changes.update(after)
-    return after, changes
+    changes.update(reverted_service)
+    return reverted_service, changes
 
 
 def _keep_routes(current: objects.ServiceSpec, earlier: objects.ServiceSpec) -> None:

@@ -7,7 +7,8 @@ what had been replaced, and one after a blue/green switch finds all its tasks re
 A generation is the number of a version of a service. A task has *settled* once it has been ready for a moment. A
 migration is a service that runs once, and whose completion other services wait for, such as a database migration. The
 *split* (`Service.traffic`) says whether the old or the new tasks of a blue/green change get traffic. `Rollout.released`
-means that its dependencies were met once, and `back_to` is the revision that a rollback returns to.
+means that its dependencies were met once, and `back_to` is the revision that a rollback returns to. A task is *wanted*
+if its desired state is running.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ def begin_rollout(draft: Draft, service: objects.Service) -> objects.Service:
     idle_ids = {task.meta.id for task in tasks if not gets_traffic(service, task)}
     current_tasks: list[objects.Task] = []
     older_tasks: list[objects.Task] = []
-    matches_service = _comparer(service)
+    matches_service = _cached_same_tasks(service)
     for task in tasks:
         if task.generation != service.generation and alive(task) and matches_service(task):
             draft.edit(task).generation = service.generation
@@ -47,12 +48,12 @@ def begin_rollout(draft: Draft, service: objects.Service) -> objects.Service:
     for task in older_tasks:
         if task.meta.id in idle_ids:  # the idle side of a superseded blue/green change
             stop_task(draft, task, "its version is not wanted any more")
-    started = draft.edit(service)
-    started.rollout.begun = True
+    updated_service = draft.edit(service)
+    updated_service.rollout.begun = True
     blue_green = service.spec.rollout.strategy == objects.RolloutSpec.STRATEGY_BLUE_GREEN
     if older_tasks and (blue_green or had_split):
         switched = any(task.meta.id in serving_ids for task in current_tasks)
-        started.traffic.CopyFrom(
+        updated_service.traffic.CopyFrom(
             objects.TrafficSplit(
                 generation=service.generation,
                 switched=switched,
@@ -60,11 +61,11 @@ def begin_rollout(draft: Draft, service: objects.Service) -> objects.Service:
             )
         )
     else:
-        started.ClearField("traffic")
-    return started
+        updated_service.ClearField("traffic")
+    return updated_service
 
 
-def _comparer(service: objects.Service) -> Callable[[objects.Task], bool]:
+def _cached_same_tasks(service: objects.Service) -> Callable[[objects.Task], bool]:
     """Returns `same_tasks` for this service, cached for tasks that are alike."""
     cache: dict[tuple[object, ...], bool] = {}
     by_slot = has_own_volumes(service.spec)
@@ -143,7 +144,7 @@ class RolloutProgress:
     outdated: int
     unsettled: int  # fresh ones that have not settled yet
     replacing: int  # fresh ones that have an older task still
-    all_ready: bool  # every slot is fresh and may be relied on
+    all_ready: bool  # every slot is fresh, and its task has settled or completed (in a rollback: is ready)
 
 
 def rollout_unfinished(service: objects.Service) -> bool:
@@ -195,19 +196,19 @@ def handle_failures(
     new_slots = sorted(failed_by_slot.keys() - set(service.rollout.failed_slots))
     if not new_slots:
         return False
-    edited = draft.edit(service)
-    edited.rollout.failed_slots.extend(new_slots)
-    count = len(edited.rollout.failed_slots)
+    updated_service = draft.edit(service)
+    updated_service.rollout.failed_slots.extend(new_slots)
+    count = len(updated_service.rollout.failed_slots)
     action = limits.config.failure_action
     if action == objects.FAILURE_ACTION_CONTINUE or count * MILLION <= limits.config.max_failure_millionths * slots:
         return False
     message = f"{count} of {slots} new tasks failed: {end_reason(failed_by_slot[new_slots[0]])}"
-    if action == objects.FAILURE_ACTION_ROLLBACK and not edited.rollout.back_to:
-        edited.rollout.reverting = True
-        edited.rollout.message = message
+    if action == objects.FAILURE_ACTION_ROLLBACK and not updated_service.rollout.back_to:
+        updated_service.rollout.reverting = True
+        updated_service.rollout.message = message
         return True
-    edited.rollout.state = Rollout.STATE_FAILED
-    edited.rollout.message = message
+    updated_service.rollout.state = Rollout.STATE_FAILED
+    updated_service.rollout.message = message
     return False
 
 

@@ -1,7 +1,7 @@
 """Finds the versions of secrets and configs, and removes those that nothing uses. Pure.
 
 A *file* is one version of a secret or config. A generated secret *unlocks* data if it may be the password of a database
-in a volume.
+in a volume. A task is *gone* once its host has cleaned it up.
 """
 
 from __future__ import annotations
@@ -71,8 +71,8 @@ def remove_unused_files(draft: Draft, ids: Iterable[str]) -> set[str]:
         if any(release.app == file.app and draft.get(Release, release.meta.id) is not None for release in releases):
             return
         tasks = store.table(objects.Task).grouped(mounted_files, identifier)
-        mounted = (mounted_files(latest) for task in tasks if (latest := draft.get(objects.Task, task.meta.id)))
-        if draft.full or any(mounted) or _unlocks_data(draft, file):
+        mounted_ids = (mounted_files(latest) for task in tasks if (latest := draft.get(objects.Task, task.meta.id)))
+        if draft.full or any(mounted_ids) or _unlocks_data(draft, file):
             retained_ids.add(identifier)
         elif _may_have_moved(store, file):
             draft.edit(file).outlives_app = True
@@ -101,8 +101,8 @@ def _may_have_moved(store: Store, file: objects.TaskFile) -> bool:
     """Returns whether a generated secret may unlock data that were copied from the default tenant into another."""
     if not file.generated or file.meta.tenant != DEFAULT_TENANT or _is_superseded(store, file):
         return False
-    others = (tenant.meta.name for tenant in store.table(objects.Tenant) if tenant.isolated)
-    return any(store.table(objects.Volume).ids_by("app", (tenant, file.app)) for tenant in others)
+    isolated_tenants = (tenant.meta.name for tenant in store.table(objects.Tenant) if tenant.isolated)
+    return any(store.table(objects.Volume).ids_by("app", (tenant, file.app)) for tenant in isolated_tenants)
 
 
 def _unlocks_data(draft: Draft, file: objects.TaskFile) -> bool:
@@ -110,8 +110,8 @@ def _unlocks_data(draft: Draft, file: objects.TaskFile) -> bool:
     if not file.generated or _is_superseded(draft.store, file):
         return False
     volumes = draft.store.table(objects.Volume).ids_by("app", (file.meta.tenant, file.app))
-    latest = filter(None, (draft.get(objects.Volume, volume_id) for volume_id in volumes))
-    return any(map(is_listed, latest)) or bool(anonymous_volumes.of_app(draft, file.meta.tenant, file.app))
+    current_volumes = filter(None, (draft.get(objects.Volume, volume_id) for volume_id in volumes))
+    return any(map(is_listed, current_volumes)) or bool(anonymous_volumes.of_app(draft, file.meta.tenant, file.app))
 
 
 def mounted_files(task: objects.Task) -> set[str]:

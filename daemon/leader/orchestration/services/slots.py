@@ -1,7 +1,7 @@
 """Observes the slots of one service: their wanted tasks, and how far an update has come. Pure.
 
 A *clean* slot needs no planning, and is only counted until it is marked dirty (clean_slots.py). A slot is *fresh* if
-its newest task has the service's current version.
+its newest task has the service's current version. A task is *wanted* if its desired state is running.
 """
 
 from __future__ import annotations
@@ -78,8 +78,8 @@ class Slots:
     @cached_property
     def clean_template(self) -> list[objects.Task]:
         """Returns a list with the oldest outdated task of the clean slots, or an empty one."""
-        old = (slot.task for slot in self.partition.clean.values() if slot.generation != self.service.generation)
-        return heapq.nsmallest(1, old, key=age_key)
+        old_tasks = (slot.task for slot in self.partition.clean.values() if slot.generation != self.service.generation)
+        return heapq.nsmallest(1, old_tasks, key=age_key)
 
     def current(self, task: objects.Task) -> bool:
         return task.generation == self.service.generation

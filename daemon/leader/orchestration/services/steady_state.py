@@ -5,7 +5,8 @@ nothing planned for other slots depends on it. A new reason to plan a slot must 
 every pass with a full one, and so reveal a missing reason.
 
 A pass is one run of the orchestrator, which ends in one commit. A task has *settled* once it has been ready for a
-moment. A task has an `absence` if it was lost with its host and may still be running.
+moment. A task has an `absence` if it was lost with its host and may still be running. It is *wanted* if its desired
+state is running.
 """
 
 from __future__ import annotations
@@ -67,23 +68,23 @@ def pending_work_of(
     if _is_busy(service) or active_runs(service) or waits_to_run:
         return PendingWork(None, wake_at_unix_ms)
     tasks = draft.tasks_of(service_id, slots)
-    job = is_job(service.spec)
-    dependent = {task.slot for task, _ in misplaced_tasks(tasks, nodes)}
-    self_contained: set[int] = set()
+    service_is_job = is_job(service.spec)
+    dependent_slots = {task.slot for task, _ in misplaced_tasks(tasks, nodes)}
+    self_contained_slots: set[int] = set()
     seen_slots: set[int] = set()
     for task in tasks:
         if task.hand_over_unix_ms and wanted(task):
-            dependent.add(task.slot)
+            dependent_slots.add(task.slot)
         elif task.HasField("absence"):
-            (dependent if task.shares_with or wanted(task) else self_contained).add(task.slot)
-        elif wanted(task) and not (job and ended(task)):
+            (dependent_slots if task.shares_with or wanted(task) else self_contained_slots).add(task.slot)
+        elif wanted(task) and not (service_is_job and ended(task)):
             if task.slot in seen_slots or task.generation != service.generation or _may_move(task, nodes):
-                dependent.add(task.slot)
+                dependent_slots.add(task.slot)
             elif serving(task) and not settled(task, draft.now_unix_ms):
-                self_contained.add(task.slot)
+                self_contained_slots.add(task.slot)
             seen_slots.add(task.slot)
-    is_self_contained = bool(self_contained) and not dependent
-    return PendingWork(frozenset(dependent | self_contained), wake_at_unix_ms, is_self_contained)
+    is_self_contained = bool(self_contained_slots) and not dependent_slots
+    return PendingWork(frozenset(dependent_slots | self_contained_slots), wake_at_unix_ms, is_self_contained)
 
 
 def _is_busy(service: objects.Service) -> bool:

@@ -27,17 +27,19 @@ def stop_service(draft: Draft, service: Service, nodes: Mapping[str, Node]) -> N
     mark_lost_tasks(draft, draft.tasks_of(service.meta.id), nodes)
     tasks = draft.tasks_of(service.meta.id)
     lowest_slot_to_stop = 0
-    running = [task for task in tasks if assigned(task) and not ended(task)]
+    running_tasks = [task for task in tasks if assigned(task) and not ended(task)]
     if is_ordered(service.spec):
-        lowest_slot_to_stop = max((task.slot for task in running), default=0)
-    waits = bool(running) and waits_for_dependants(draft, service, lambda other, _: other.stopped or other.removing)
+        lowest_slot_to_stop = max((task.slot for task in running_tasks), default=0)
+    must_wait = bool(running_tasks) and waits_for_dependants(
+        draft, service, lambda other, _: other.stopped or other.removing
+    )
     for task in tasks:
         if draft.full:
             return
         if ended(task):
             if not (is_job(service.spec) or is_completed(task)):
                 _stop(draft, task)
-        elif not assigned(task) or (not waits and task.slot >= lowest_slot_to_stop):
+        elif not assigned(task) or (not must_wait and task.slot >= lowest_slot_to_stop):
             _stop(draft, task)
     if service.spec.HasField("schedule") and active_runs(service):
         for run in active_runs(draft.edit(service)):
@@ -52,7 +54,7 @@ def _stop(draft: Draft, task: Task) -> None:
 
 
 def finish_start(draft: Draft, service: Service) -> Service:
-    """Forgets the last stop once its tasks have ended and a new one has run. Returns the service."""
+    """Clears `stopped_generation` once the stopped tasks have ended and a new task has run. Returns the service."""
     if not service.stopped_generation:
         return service
     tasks = draft.tasks_of(service.meta.id)
@@ -68,20 +70,20 @@ def finish_start(draft: Draft, service: Service) -> Service:
 def restores_older_tasks(service: Service, tasks: Iterable[Task]) -> bool:
     """Returns whether a start is bringing back tasks of an older version. The update waits until each is ready or has
     failed once, since it would otherwise replace all the unready ones at once."""
-    older = (task for task in tasks if alive(task) and task.generation != service.generation)
+    older_tasks = (task for task in tasks if alive(task) and task.generation != service.generation)
     return service.stopped_generation == service.generation and any(
-        not (serving(task) or task.attempt) for task in older
+        not (serving(task) or task.attempt) for task in older_tasks
     )
 
 
 def older_task_at_stop(service: Service, tasks: Iterable[Task], slot: int) -> Task | None:
     """Returns the slot's task of an older version, if the stop came during an update. The slot starts with that
-    version again, or a start would spread a canary or a version that fails."""
+    version again, or starting the service would give every slot the canary or a failing version."""
     if service.stopped_generation != service.generation or not rollout_unfinished(service):
         return None
     slot_tasks = [task for task in tasks if task.slot == slot]
-    older = max((task for task in slot_tasks if task.generation != service.generation), key=age_key, default=None)
-    if older is None or not older.by_service_stop:
+    older_task = max((task for task in slot_tasks if task.generation != service.generation), key=age_key, default=None)
+    if older_task is None or not older_task.by_service_stop:
         return None
-    is_of_earlier_stop = any(task.meta.created_unix_ms > older.meta.updated_unix_ms for task in slot_tasks)
-    return None if is_of_earlier_stop else older
+    is_of_earlier_stop = any(task.meta.created_unix_ms > older_task.meta.updated_unix_ms for task in slot_tasks)
+    return None if is_of_earlier_stop else older_task
