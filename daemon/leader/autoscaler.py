@@ -102,10 +102,10 @@ def plan_autoscale(
         if service is None or not is_autoscaled(service) or draft.change_count >= CHANGES_MAX:
             continue
         decision = boundary.run(service_id, decide, service, recommendation, histories[service_id], now_ms)
-        after = (
+        updated_service = (
             boundary.run(service_id, apply_decision, service, decision, service_loads, draft.now_unix_ms)
             if decision
             else None
         )
-        if after is not None:
-            draft.update(after)
+        if updated_service is not None:
+            draft.update(updated_service)

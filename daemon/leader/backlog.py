@@ -34,20 +34,22 @@ class Direction:
 
 @dataclass
 class Backlog:
-    """Collects the hosts that were heard, and those of them that the leader keeps waiting."""
+    """Collects the hosts that sent a heartbeat, and those of them whose streams wait for the leader."""
 
-    _heard: set[str] = field(default_factory=set)
-    _waiting: set[str] = field(default_factory=set)
+    _reporting_ids: set[str] = field(default_factory=set)
+    _waiting_ids: set[str] = field(default_factory=set)
 
     def note(self, node_id: str, *, is_waiting: bool) -> None:
-        self._heard.add(node_id)
+        self._reporting_ids.add(node_id)
         if is_waiting:
-            self._waiting.add(node_id)
+            self._waiting_ids.add(node_id)
 
     def take(self) -> bool:
         """Returns whether most hosts were kept waiting since the last call. If only a few were, their links may be
         slow."""
-        most_wait = len(self._waiting) >= WAITING_HOSTS_MIN and 2 * len(self._waiting) > len(self._heard)
-        self._heard.clear()
-        self._waiting.clear()
+        most_wait = len(self._waiting_ids) >= WAITING_HOSTS_MIN and 2 * len(self._waiting_ids) > len(
+            self._reporting_ids
+        )
+        self._reporting_ids.clear()
+        self._waiting_ids.clear()
         return most_wait

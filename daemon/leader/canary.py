@@ -52,9 +52,9 @@ class CanaryHistory:
             if since_ms is not None and now_ms - since_ms >= BAD_MS_MAX:
                 self.boundary.run(service_id, _roll_back, draft, service, verdict.message)
             elif verdict.state != service.rollout.check_state or not service.rollout.check_message:
-                after = draft.edit(service)
-                after.rollout.check_state = verdict.state
-                after.rollout.check_message = verdict.message
+                updated_service = draft.edit(service)
+                updated_service.rollout.check_state = verdict.state
+                updated_service.rollout.check_message = verdict.message
 
 
 def _roll_back(draft: Draft, service: objects.Service, message: str) -> None:

@@ -1,4 +1,4 @@
-"""Gives the API handlers access to this host's role in the cluster, for as long as it has one.
+"""Gives a voter's API handlers access to the Raft store, the current leadership and the other hosts.
 
 A *silent* host is one whose daemon has stopped reporting, but which does not count as down yet.
 """

@@ -23,7 +23,7 @@ GONE_AFTER_MS = 3 * NOTED_EVERY_MS  # then a copy is no longer reported
 
 @dataclass(frozen=True)
 class Origin:
-    """Says where a host's daemon runs, and since when. Builds before 0.10 tell only the address."""
+    """Says where a host's daemon runs, and since when. Builds before 0.10 report only the address."""
 
     address: str = ""
     machine_id: str = ""
@@ -55,11 +55,11 @@ def plan_copy_seen(draft: Draft, node_id: str, origin: Origin, session_origin: O
     """Records a copy. `session_origin` is where the host's session comes from, if it has one."""
     if (node := draft.store.get(objects.Node, node_id)) is None:
         return
-    after = draft.edit(node)
-    if (copy := known_copy(after, origin)) is None:
-        if len(after.copies) < COPIES_MAX:
+    updated_node = draft.edit(node)
+    if (copy := known_copy(updated_node, origin)) is None:
+        if len(updated_node.copies) < COPIES_MAX:
             machine_id = origin.machine_id if origin.is_other_machine(session_origin) else ""
-            after.copies.add(address=origin.address, machine_id=machine_id, seen_unix_ms=draft.now_unix_ms)
+            updated_node.copies.add(address=origin.address, machine_id=machine_id, seen_unix_ms=draft.now_unix_ms)
     elif draft.now_unix_ms - copy.seen_unix_ms >= NOTED_EVERY_MS:
         copy.address = origin.address
         copy.seen_unix_ms = draft.now_unix_ms
@@ -80,9 +80,11 @@ def plan_copies_gone(draft: Draft) -> None:
 
 
 def _is_gone(draft: Draft, node: objects.Node, copy: objects.NodeCopy) -> bool:
-    """Returns whether the copy has long been silent, or a new host has joined from its address since it was seen."""
-    successors = (other.meta.created_unix_ms for other in same_address(draft.store, node, copy.address))
-    return draft.now_unix_ms - copy.seen_unix_ms > GONE_AFTER_MS or max(successors, default=0) > copy.seen_unix_ms
+    """Returns whether the copy was last seen long ago, or a new host has joined from its address since then."""
+    join_times_unix_ms = (other.meta.created_unix_ms for other in same_address(draft.store, node, copy.address))
+    return (
+        draft.now_unix_ms - copy.seen_unix_ms > GONE_AFTER_MS or max(join_times_unix_ms, default=0) > copy.seen_unix_ms
+    )
 
 
 def copy_text(node: objects.Node) -> str:

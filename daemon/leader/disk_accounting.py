@@ -38,15 +38,19 @@ def plan_disk_use(draft: Draft, reported: Mapping[str, Mapping[str, int]]) -> No
             by_tenant.setdefault(name, {})[node_id] = amount
     for tenant in draft.store.table(objects.Tenant).where(_is_isolated):
         name = tenant.meta.name
-        stored = tenant.disk_use.written_bytes
-        figures = {node_id: stored[node_id] for node_id in stored if node_id not in reported} | by_tenant.get(name, {})
-        use = TenantDiskUse(
-            written_bytes={node_id: amount for node_id, amount in figures.items() if node_id in nodes and amount > 0},
+        stored_bytes = tenant.disk_use.written_bytes
+        bytes_by_node = {
+            node_id: stored_bytes[node_id] for node_id in stored_bytes if node_id not in reported
+        } | by_tenant.get(name, {})
+        disk_use = TenantDiskUse(
+            written_bytes={
+                node_id: amount for node_id, amount in bytes_by_node.items() if node_id in nodes and amount > 0
+            },
             sized_bytes=sized_bytes(tenant_objects.of(name)) if tenant.quota.HasField("disk_bytes") else 0,
         )
-        if use != tenant.disk_use and draft.size_bytes < PLAN_BYTES_MAX:
-            after = draft.edit(tenant)
-            after.disk_use.CopyFrom(use)
+        if disk_use != tenant.disk_use and draft.size_bytes < PLAN_BYTES_MAX:
+            updated_tenant = draft.edit(tenant)
+            updated_tenant.disk_use.CopyFrom(disk_use)
 
 
 def _is_isolated(tenant: objects.Tenant) -> bool:

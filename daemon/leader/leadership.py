@@ -4,9 +4,9 @@ They start after a read barrier, begin with a full reconcile, and stop as soon a
 
 A session is a host's stream to the leader. The process clock leaves out the time in which this process was stalled; the
 process is *behind* while it cannot keep up with its work. A *hold* suspends the replacement of tasks while many hosts
-are silent at once. A *copy* of a host is another machine with its key. `open_variables` decrypts environment variables.
-A fault boundary catches and records an error in the planning of one object, so that the other objects are still
-planned.
+miss their heartbeats at once. A *copy* of a host is another machine with its key. `open_variables` decrypts environment
+variables. A fault boundary catches and records an error in the planning of one object, so that the other objects are
+still planned.
 """
 
 from __future__ import annotations
@@ -82,10 +82,10 @@ class Term:
     cleanup: contextlib.ExitStack  # closed when the term ends
 
     def is_busy(self) -> bool:
-        waiting = (
+        has_long_queue = (
             self.writer.changes_waiting() >= BUSY_CHANGES_MIN or self.sessions.reports_waiting() >= BUSY_REPORTS_MIN
         )
-        return waiting or self.process_clock.behind
+        return has_long_queue or self.process_clock.behind
 
     def overload(self) -> Overload | None:
         """Describes the leader's overload, or returns None if there is none."""
@@ -136,7 +136,7 @@ class Leadership:
         )
         self._voter_replace_ms = timing.voter_replace_ms
         self._changed = Signal()
-        self._previous_leader: tuple[str, float] | None = None  # its node id, and when it was last heard
+        self._previous_leader: tuple[str, float] | None = None  # its node id, and the time of its last message
         self._has_led = False  # since this daemon's start
 
     async def wait_changed(self) -> None:

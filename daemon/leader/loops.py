@@ -27,7 +27,7 @@ M = TypeVar("M", bound=Message)
 
 BACK_OFF_S_MIN = 0.1
 BACK_OFF_S_MAX = 5.0
-CLOSE_POLL_S = 0.25  # between rounds while hosts are waited for
+CLOSE_POLL_S = 0.25  # the short interval between rounds of a loop that is waiting for hosts
 PAUSE_S_MIN = 0.02  # between rounds, so that changes are handled in batches
 PAUSE_S_MAX = 1.0  # the longest pause that `share_max` imposes after a round
 
@@ -184,18 +184,20 @@ class Loops:
 
     def _record_failure(self, name: str, error: Exception) -> None:
         message, expected = _describe_error(error)
-        before = self.failing.get(name)
-        if before is None or before.error != message:
+        previous_failure = self.failing.get(name)
+        if previous_failure is None or previous_failure.error != message:
             logger.warning("%s: %s", name, message, exc_info=None if expected else error)
-        self.failing[name] = Failure(before.since_unix_ms if before is not None else self._now_unix_ms(), message)
+        self.failing[name] = Failure(
+            previous_failure.since_unix_ms if previous_failure is not None else self._now_unix_ms(), message
+        )
 
 
 def _describe_error(error: Exception) -> tuple[str, bool]:
     """Returns a message for the error, and whether it is expected in normal operation. The text of an unexpected
     error may hold secrets, so only its type and location are given."""
-    first = innermost(error)
-    if isinstance(first, Refused | NotServed):
-        return str(first), True
-    if isinstance(first, trio.TooSlowError):
+    cause = innermost(error)
+    if isinstance(cause, Refused | NotServed):
+        return str(cause), True
+    if isinstance(cause, trio.TooSlowError):
         return "it took too long", True
     return kind_and_place(error), False

@@ -34,11 +34,11 @@ def sign_renewal(
     pem = open_authority(cluster, cluster_key).sign_node(
         key, cluster.meta.id, draft.now_unix_ms, has_api_name(cluster, node.role)
     )
-    changed = draft.edit(node)
-    changed.certificate_expires_unix_ms = validity_unix_ms(load_certificate(pem))[1]
+    updated_node = draft.edit(node)
+    updated_node.certificate_expires_unix_ms = validity_unix_ms(load_certificate(pem))[1]
     if node.role == objects.NODE_ROLE_VOTER and not node.public_key:
-        changed.public_key = public_key_der(key)
+        updated_node.public_key = public_key_der(key)
         # Encrypt the cluster key for this voter. If the store was restored from an older backup, the voter's own copy
         # may be from a later key rotation.
-        changed.wrapped_cluster_key = wrap(required_key(cluster_key), changed)
+        updated_node.wrapped_cluster_key = wrap(required_key(cluster_key), updated_node)
     return host_pb2.RenewCertificateReply(certificate_pem=pem, ca_certificate_pem=cluster.ca_certificate_pem)

@@ -104,7 +104,7 @@ class Sessions:
         self._may_be_deposed = may_be_deposed
         self._heartbeat_s = heartbeat_s
         # A host that has only moved is accepted before it would count as down.
-        self._original_s_max = min(ORIGINAL_HEARTBEATS_MAX * heartbeat_s, down_s - heartbeat_s / 2)
+        self._original_wait_s_max = min(ORIGINAL_HEARTBEATS_MAX * heartbeat_s, down_s - heartbeat_s / 2)
         self._writer = writer
         self._clock = clock
         self._started_s = clock()
@@ -149,24 +149,24 @@ class Sessions:
         """Serves a session until the host or its connection ends it. Raises Refused for a removed or outdated host."""
         self.require_member(node_id)
         self._require_leadership()
-        first: HostReport | None = await receive()
-        if first is None:
+        first_report: HostReport | None = await receive()
+        if first_report is None:
             return
-        origin = copies.Origin.of(first)
+        origin = copies.Origin.of(first_report)
         await self._refuse_copy(node_id, origin)
         self._require_leadership()  # `close` did not know of this session yet
-        self._require_level(node_id, first)
+        self._require_level(node_id, first_report)
         with trio.CancelScope() as scope:
-            session = Session(node_id, scope, self._outboxes.open(node_id, first.digests), origin)
-            before = self._sessions.pop(node_id, None)
-            if before is not None:
-                before.scope.cancel()
+            session = Session(node_id, scope, self._outboxes.open(node_id, first_report.digests), origin)
+            previous_session = self._sessions.pop(node_id, None)
+            if previous_session is not None:
+                previous_session.scope.cancel()
             self._sessions[node_id] = session
             self._origins[node_id] = origin
             try:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._send_instructions, session, send)
-                    await self._receive_reports(session, first, receive)
+                    await self._receive_reports(session, first_report, receive)
                     nursery.cancel_scope.cancel()
             finally:
                 self._outboxes.drop(session.outbox)
@@ -196,8 +196,10 @@ class Sessions:
         self.last_heard_s[node_id] = now_s
         if self._may_be_deposed():
             return heartbeats.write_answer(session.pulse_key, heartbeats.NO_MAJORITY)
-        in_step = all(direction.sent == direction.received for direction in directions) and not session.outbox.is_due()
-        revision = self._outboxes.withdrawn_revision(node_id) if in_step else 0
+        is_in_sync = (
+            all(direction.sent == direction.received for direction in directions) and not session.outbox.is_due()
+        )
+        revision = self._outboxes.withdrawn_revision(node_id) if is_in_sync else 0
         if session.told_heartbeat_ms != heartbeat_ms_of(self._store, node_id):
             session.notify()
         return heartbeats.write_answer(
@@ -238,9 +240,9 @@ class Sessions:
         self.why_too_old.pop(node_id, None)
 
     def silent_ms(self, node_id: str) -> int:
-        """Returns the milliseconds since a host was last heard, or -1 if it never was."""
-        heard_s = self.last_heard_s.get(node_id)
-        return -1 if heard_s is None else int((self._clock() - heard_s) * 1000)
+        """Returns the milliseconds since a host's last heartbeat or report, or -1 if it has sent none."""
+        last_message_s = self.last_heard_s.get(node_id)
+        return -1 if last_message_s is None else int((self._clock() - last_message_s) * 1000)
 
     def cluster_network_revision(self) -> int:
         """Returns the revision up to which every host that is up has applied settings, keys and certificates."""
@@ -268,8 +270,8 @@ class Sessions:
         nodes = (self._store.get(objects.Node, node_id) for node_id in self._sessions.keys() - self.confirmed(revision))
         return any(node is not None and node.state == objects.NODE_STATE_READY for node in nodes)
 
-    async def _receive_reports(self, session: Session, first: HostReport, receive: Receive) -> None:
-        report: HostReport | None = first
+    async def _receive_reports(self, session: Session, first_report: HostReport, receive: Receive) -> None:
+        report: HostReport | None = first_report
         while report is not None:
             self.last_heard_s[session.node_id] = self._clock()
             self.heartbeats_s[session.node_id] = min(report.heartbeat_ms / 1000, heartbeats.HEARTBEAT_S_MAX)
@@ -298,43 +300,43 @@ class Sessions:
             report = await receive()
 
     async def _refuse_copy(self, node_id: str, origin: copies.Origin) -> None:
-        """Raises Refused if the caller is another machine than the one that the node is (copies.py)."""
+        """Raises Refused if the caller is a copy of the node (copies.py)."""
         node = self._store.get(objects.Node, node_id)
         session_origin = copies.Origin()
         if node is None:
             return
         if copies.known_copy(node, origin) is None:
-            if (rival := await self._rival(node_id, origin)) is None:
+            if (competing_origin := await self._competing_origin(node_id, origin)) is None:
                 self._undecided_s.pop(node_id, None)
                 return
-            session_origin = rival
+            session_origin = competing_origin
         await self._writer.commit(lambda draft: copies.plan_copy_seen(draft, node_id, origin, session_origin))
         message = f"this machine is a copy of {node.meta.name} at {node.address}"
         raise Refused(f"{message}; {copies.copy_advice(node.meta.name)}", Kind.NOT_POSSIBLE, COPY_OF_HOST)
 
-    async def _rival(self, node_id: str, origin: copies.Origin) -> copies.Origin | None:
+    async def _competing_origin(self, node_id: str, origin: copies.Origin) -> copies.Origin | None:
         """Returns the origin of the node's open session, if that is not the caller's machine and stays active.
 
         One message could be a late one from a daemon that has ended, so this waits for two.
         """
         heartbeat_s = self.heartbeats_s.get(node_id) or self._heartbeat_s
         started_s = self._clock()
-        first_s = None
+        first_message_s = None
         while (node := self._store.get(objects.Node, node_id)) is not None:
             self._require_leadership()
-            heard_s = self.last_heard_s.get(node_id, self._started_s)
+            last_message_s = self.last_heard_s.get(node_id, self._started_s)
             if (session := self._sessions.get(node_id)) is None:
-                if not self._expects_original(node, origin, self._clock() - heard_s):
+                if not self._expects_original(node, origin, self._clock() - last_message_s):
                     break
             elif not copies.may_be_copy(session.origin, origin):
                 break
-            elif first_s is not None and heard_s >= first_s + heartbeat_s / 2:
+            elif first_message_s is not None and last_message_s >= first_message_s + heartbeat_s / 2:
                 return session.origin
             # While a worker counts as up, it may only be delayed. A voter that has moved is needed at once.
-            elif self._clock() >= heard_s + 2 * heartbeat_s and (node.voter or not host_is_up(node)):
+            elif self._clock() >= last_message_s + 2 * heartbeat_s and (node.voter or not host_is_up(node)):
                 break
-            elif first_s is None and heard_s > started_s:
-                first_s = heard_s
+            elif first_message_s is None and last_message_s > started_s:
+                first_message_s = last_message_s
             self._undecided_s[node_id] = self._clock()
             await trio.sleep(COPY_POLL_S)
         return None
@@ -345,17 +347,17 @@ class Sessions:
         if node.voter or origin.address in ("", node.address):
             return False
         is_other = self._origins.get(node.meta.id, origin).is_other_machine(origin)
-        return silent_s < self._original_s_max or (is_other and host_is_up(node))
+        return silent_s < self._original_wait_s_max or (is_other and host_is_up(node))
 
     def _require_leadership(self) -> None:
         if self._closed:
             raise Refused("this leader's time in office is over", Kind.UNAVAILABLE)
 
-    def _require_level(self, node_id: str, first: HostReport) -> None:
+    def _require_level(self, node_id: str, first_report: HostReport) -> None:
         """Raises Refused if the host's build is below the cluster's feature level: it would misread its assignments."""
         node = self._store.get(objects.Node, node_id)
         name = node.meta.name if node is not None else node_id
-        problem = why_too_old(self._store, name, first.feature_level, first.fairway_version)
+        problem = why_too_old(self._store, name, first_report.feature_level, first_report.fairway_version)
         if problem:
             self.why_too_old[node_id] = problem
             raise Refused(problem, Kind.NOT_POSSIBLE)

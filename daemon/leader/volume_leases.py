@@ -7,7 +7,7 @@ with a copy may have promised the volume's host not to take over for a while lon
 its own promise (daemon/agent/volumes/promises.py).
 
 A daemon that stops for a restart gets a longer lease. Every leader knows of it, because the stop is stored with the
-node until the next daemon reports, and the next daemon shortens the lease again before it reports.
+node until the restarted daemon reports, and that daemon shortens the lease again before it reports.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from raft.transaction import PLAN_BYTES_MAX
 from spec.volumes.storage import DriverCapability, capabilities
 from storage.fence import WATCHDOG_S
 
-MARGIN_S = 2.0  # extra time for the fence to act
+MARGIN_S = 2.0  # extra time for the fence, the host's process that stops writes when a lease expires
 DRIFT = 1.01  # the largest ratio between the clock rates of two hosts
 RESTART_LEASE_MS = 60_000  # enough for a new build that fails, and its rollback (daemon/operations/upgrade/trial.py)
 Key = tuple[str, int]  # volume id, claim
@@ -41,9 +41,9 @@ class VolumeLeases:
         self._writer = writer
         self._clock = clock
         self._last_heard_s = last_heard_s
-        self._renewed: dict[Key, tuple[float, int]] = {}  # when, and the longest lease that the host may have
+        self._renewals: dict[Key, tuple[float, int]] = {}  # (time, the longest lease that the host may have, in ms)
         self._watchdogs: dict[str, bool] = {}  # whether each node has a watchdog, by id; kept after the node's removal
-        self._expired: set[Key] = set()  # never renewed again, whether or not the store says so yet
+        self._expired_keys: set[Key] = set()  # never renewed again, whether or not the store says so yet
 
     def renew(self, node_id: str, request: RenewClaimsRequest) -> RenewClaimsReply:
         """Renews the claims that are still the host's. The reply may be sent only if a read barrier came between the
@@ -54,30 +54,37 @@ class VolumeLeases:
             return reply
         for key in request.claims.items():
             volume = store.get(Volume, key[0])
-            if volume is None or volume.node_id != node_id or key in self._expired or volume.claim.revoked:
+            if volume is None or volume.node_id != node_id or key in self._expired_keys or volume.claim.revoked:
                 continue
             if is_leased(volume) and _key(volume) == key:
-                self._renewed[key] = self._clock(), _longest_ms(store, volume)
+                self._renewals[key] = self._clock(), _longest_ms(store, volume)
                 reply.lease_ms[key[0]] = volume.claim.lease_ms
                 if feature_level_of(store) >= DATA_LEVEL:
                     reply.terms[key[0]].CopyFrom(_terms(store, volume))
                     if request.stop_id and request.stop_id == node.life.stop_id:
-                        reply.lease_ms[key[0]] = self._renewed[key][1]
+                        reply.lease_ms[key[0]] = self._renewals[key][1]
         return reply
 
     async def work(self) -> float | None:
         """Ends the claims whose lease has run out. Returns the seconds until the next one may."""
         store = self._writer.store
         now_s = self._clock()
-        leased = {_key(volume): volume for volume in store.table(Volume).where(is_leased)}
-        self._renewed = {key: self._renewed.get(key) or (now_s, _longest_ms(store, leased[key])) for key in leased}
-        left_s = {key: at_s + self._expiry_s(leased[key], ms) - now_s for key, (at_s, ms) in self._renewed.items()}
-        self._expired = {key for key in leased if key in self._expired or left_s[key] <= 0}
-        if self._expired:
+        leased_volumes = {_key(volume): volume for volume in store.table(Volume).where(is_leased)}
+        self._renewals = {
+            key: self._renewals.get(key) or (now_s, _longest_ms(store, leased_volumes[key])) for key in leased_volumes
+        }
+        remaining_s = {
+            key: at_s + self._expiry_s(leased_volumes[key], ms) - now_s for key, (at_s, ms) in self._renewals.items()
+        }
+        self._expired_keys = {key for key in leased_volumes if key in self._expired_keys or remaining_s[key] <= 0}
+        if self._expired_keys:
             await self._writer.commit(self._expire)
         # A renewal may shorten an extended lease.
-        soonest_s = (min(left_s[key], self._expiry_s(volume, volume.claim.lease_ms)) for key, volume in leased.items())
-        return max(min(soonest_s), 0) if leased else None
+        soonest_s = (
+            min(remaining_s[key], self._expiry_s(volume, volume.claim.lease_ms))
+            for key, volume in leased_volumes.items()
+        )
+        return max(min(soonest_s), 0) if leased_volumes else None
 
     def _expiry_s(self, volume: Volume, lease_ms: int) -> float:
         if (node := self._writer.store.get(Node, volume.node_id)) is not None:
@@ -86,11 +93,11 @@ class VolumeLeases:
         return lease_ms / 1000 * DRIFT + MARGIN_S + (WATCHDOG_S if watchdog else 0)
 
     def _expire(self, draft: Draft) -> None:
-        for key in sorted(self._expired):
+        for key in sorted(self._expired_keys):
             stored = draft.store.get(Volume, key[0])
             if stored is not None and is_leased(stored) and _key(stored) == key and draft.size_bytes < PLAN_BYTES_MAX:
                 volume = draft.edit(stored)
-                silent_s = self._clock() - self._last_heard_s.get(volume.node_id, self._renewed[key][0])
+                silent_s = self._clock() - self._last_heard_s.get(volume.node_id, self._renewals[key][0])
                 volume.claim.state = Claim.STATE_EXPIRED
                 volume.claim.heard_unix_ms = draft.now_unix_ms - int(silent_s * 1000)
                 if feature_level_of(draft.store) >= DATA_LEVEL and DriverCapability.ATTACH not in capabilities(

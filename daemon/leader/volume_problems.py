@@ -51,7 +51,7 @@ class VolumeProblems:
             if (problems := self.boundary.run(volume.meta.id, problems_of, volume, context)) is None:
                 continue
             stored_kinds = {problem.kind for problem in volume.problems}
-            lasting = []
+            lasting_problems = []
             for problem in problems:
                 key = volume.meta.id, problem.kind
                 seen_since_s[key] = self._seen_since_s.get(key, now_s)
@@ -60,9 +60,9 @@ class VolumeProblems:
                     or problem.kind not in TRANSIENT_KINDS
                     or now_s - seen_since_s[key] >= SETTLE_S
                 ):
-                    lasting.append(problem)
-            if lasting != [*volume.problems] and not draft.full:
-                edited = draft.edit(volume)
-                edited.ClearField("problems")
-                edited.problems.extend(lasting)
+                    lasting_problems.append(problem)
+            if lasting_problems != [*volume.problems] and not draft.full:
+                updated_volume = draft.edit(volume)
+                updated_volume.ClearField("problems")
+                updated_volume.problems.extend(lasting_problems)
         self._seen_since_s = seen_since_s

@@ -205,7 +205,7 @@ class Writer:
             self._check(self.store, builder)
             transaction = builder.build(change.request_id, actor, self._now_unix_ms())
             level_problem = feature_level_problem(self.store, transaction)
-            if level_problem:  # before it is chained to others: older builds would stop at it
+            if level_problem:  # checked before chaining, since older builds would halt at this transaction
                 raise Refused(level_problem, Kind.NOT_POSSIBLE)
             return transaction
         except Exception as error:

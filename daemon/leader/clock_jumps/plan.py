@@ -46,18 +46,22 @@ def plan_correction(draft: Draft) -> None:
     """Resets as many future times as fit into one transaction. Each affected wait starts again."""
     now_unix_ms = draft.now_unix_ms
     for kind, paths in _TIMES.items():
-        stored: Any
-        for stored in _future_tasks(draft.store, now_unix_ms) if kind is objects.Task else draft.store.table(kind):
+        stored_object: Any
+        for stored_object in (
+            _future_tasks(draft.store, now_unix_ms) if kind is objects.Task else draft.store.table(kind)
+        ):
             if draft.full:
                 return
-            if any(getattr(message, name) > now_unix_ms + SKEW_MS_MAX for message, name in _fields(stored, paths)):
-                for message, name in _fields(draft.edit(stored), paths):
+            if any(
+                getattr(message, name) > now_unix_ms + SKEW_MS_MAX for message, name in _fields(stored_object, paths)
+            ):
+                for message, name in _fields(draft.edit(stored_object), paths):
                     if getattr(message, name) > now_unix_ms:
                         setattr(message, name, now_unix_ms)
-                if kind is objects.Task and stored.not_before_unix_ms:
-                    draft.edit(stored).not_before_unix_ms -= stored.meta.updated_unix_ms - now_unix_ms
-            if kind is objects.Service and _is_scheduled_too_far(stored, now_unix_ms):
-                draft.edit(stored).scheduled_to_unix_ms = 0
+                if kind is objects.Task and stored_object.not_before_unix_ms:
+                    draft.edit(stored_object).not_before_unix_ms -= stored_object.meta.updated_unix_ms - now_unix_ms
+            if kind is objects.Service and _is_scheduled_too_far(stored_object, now_unix_ms):
+                draft.edit(stored_object).scheduled_to_unix_ms = 0
 
 
 def _future_tasks(store: Store, now_unix_ms: int) -> list[objects.Task]:
@@ -65,10 +69,10 @@ def _future_tasks(store: Store, now_unix_ms: int) -> list[objects.Task]:
     return [task for task in store.table(objects.Task) if task.meta.updated_unix_ms > now_unix_ms + SKEW_MS_MAX]
 
 
-def _fields(stored: Message, paths: Sequence[str]) -> Iterator[tuple[Any, str]]:
+def _fields(stored_object: Message, paths: Sequence[str]) -> Iterator[tuple[Any, str]]:
     for path in paths:
         *steps, name = path.split(".")
-        messages: list[Any] = [stored]
+        messages: list[Any] = [stored_object]
         for step in steps:
             values = [getattr(message, step) for message in messages]
             messages = [

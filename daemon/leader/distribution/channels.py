@@ -4,6 +4,9 @@ A service is *offered* on channels, and a host that subscribes to one of those g
 rules may give a host more than it needs, never less. They do not check whether a network policy allows a connection,
 only whether it names both ends: the caller's host must load-balance the connection, and the target's host must
 recognise the caller.
+
+An *endpoint* is a task's entry in the load balancer. A network policy has two *sides*, each of which is a channel: the
+services that it selects, and the peers in its rules.
 """
 
 from __future__ import annotations
@@ -35,7 +38,7 @@ EVERYTHING: Channel = ("everything", "")  # every service is offered on it
 ROUTES: Channel = ("routes", "")
 _SELECTED = "selected"  # the side of a policy with the services that it selects
 _PEER = "peer"  # the side with the peers in its rules
-_Place = tuple[str, str]  # tenant and app; an empty app means the whole tenant
+_Namespace = tuple[str, str]  # tenant and app; an empty app means the whole tenant
 
 
 def service_channel(service_id: str) -> Channel:
@@ -73,12 +76,13 @@ class Channels:
         self.boundary = FaultBoundary(DISTRIBUTION)
         self._services: dict[str, _Service] = {}
         self._policies: dict[str, _Sides] = {}  # by policy id; a service's inline policy has the service's id
-        self._services_at: dict[_Place, set[str]] = {}
-        self._policies_at: dict[_Place, set[str]] = {}  # by the places of their selectors
+        self._services_at: dict[_Namespace, set[str]] = {}
+        self._policies_at: dict[_Namespace, set[str]] = {}  # by the namespaces of their selectors
         self._members: dict[Channel, set[str]] = {}  # the service ids on each side of a policy
         self._sides: dict[str, set[Channel]] = {}  # by service id
-        self._public: set[str] = set()  # policies that every host enforces, at a published port
-        self._routed: dict[tuple[str, str, str], set[str]] = {}  # tenant, app, name -> services with routes to it
+        self._public_policy_ids: set[str] = set()  # policies that every host enforces, at a published port
+        # (tenant, app, name) of a service -> ids of the services with routes to it
+        self._route_sources: dict[tuple[str, str, str], set[str]] = {}
 
     def known_ids(self) -> set[str]:
         return self._services.keys() | self._policies.keys()
@@ -92,13 +96,13 @@ class Channels:
             *sides,
             *(("network", network_id) for network_id in networks),
         }
-        if any(side == _PEER and policy_id in self._public for side, policy_id in sides):
+        if any(side == _PEER and policy_id in self._public_policy_ids for side, policy_id in sides):
             channels.add(PUBLIC)
         if (service := self._services.get(service_id)) is not None:
             channels.add(("vip", service.frontend.vip))
             if service.published:
                 channels.add(PUBLIC)
-            if (service.frontend.tenant, service.frontend.app, service.frontend.service) in self._routed:
+            if (service.frontend.tenant, service.frontend.app, service.frontend.service) in self._route_sources:
                 channels.add(ROUTES)
         return frozenset(channels)
 
@@ -127,33 +131,33 @@ class Channels:
         before = self._services.get(service_id)
         if before == after:
             return set()
-        touched = {service_id}
+        affected_ids = {service_id}
         sides = set(self._sides.get(service_id, ()))
         for channel in sides:
             self._set_side(service_id, channel, present=False)
         if before is not None:
-            touched |= self._index(service_id, before, present=False)
+            affected_ids |= self._index(service_id, before, present=False)
             del self._services[service_id]
         if after is not None:
             self._services[service_id] = after
-            touched |= self._index(service_id, after, present=True)
-            for policy_id in _services_at(self._policies_at, _places(after.frontend)):
+            affected_ids |= self._index(service_id, after, present=True)
+            for policy_id in _services_at(self._policies_at, _namespaces(after.frontend)):
                 for side, selector in self._policies[policy_id].selectors:
                     if matches(selector, after.frontend):
                         self._set_side(service_id, (side, policy_id), present=True)
         for side, policy_id in sides.union(self._sides.get(service_id, ())):
             if side == _SELECTED:
-                touched.update(self._update_public(policy_id))
-        return touched
+                affected_ids.update(self._update_public(policy_id))
+        return affected_ids
 
     def _index(self, service_id: str, service: _Service, *, present: bool) -> set[str]:
         """Adds the service to the indexes, or removes it. Returns the services that its routes may lead to."""
         tenant = service.frontend.tenant
         app = service.frontend.app
-        for place in _places(service.frontend):
-            _set_member(self._services_at, place, service_id, present=present)
+        for namespace in _namespaces(service.frontend):
+            _set_member(self._services_at, namespace, service_id, present=present)
         for name in service.routes_to:
-            _set_member(self._routed, (tenant, app, name), service_id, present=present)
+            _set_member(self._route_sources, (tenant, app, name), service_id, present=present)
         app_service_ids = self._services_at.get((tenant, app), ()) if service.routes_to else ()
         return {
             other_id for other_id in app_service_ids if self._services[other_id].frontend.service in service.routes_to
@@ -163,14 +167,14 @@ class Channels:
         before = self._policies.get(policy_id)
         if before == after:
             return set()
-        touched = set()
+        affected_ids = set()
         if before is not None:
             del self._policies[policy_id]
             for side, selector in before.selectors:
                 _set_member(self._policies_at, (selector.tenant, selector.app), policy_id, present=False)
                 for service_id in list(self._members.get((side, policy_id), ())):
                     self._set_side(service_id, (side, policy_id), present=False)
-                    touched.add(service_id)
+                    affected_ids.add(service_id)
         if after is not None:
             self._policies[policy_id] = after
             for side, selector in after.selectors:
@@ -178,8 +182,8 @@ class Channels:
                 for service_id in self._services_at.get((selector.tenant, selector.app), ()):
                     if matches(selector, self._services[service_id].frontend):
                         self._set_side(service_id, (side, policy_id), present=True)
-                        touched.add(service_id)
-        return touched.union(self._update_public(policy_id))
+                        affected_ids.add(service_id)
+        return affected_ids.union(self._update_public(policy_id))
 
     def _set_side(self, service_id: str, channel: Channel, *, present: bool) -> None:
         _set_member(self._members, channel, service_id, present=present)
@@ -191,9 +195,9 @@ class Channels:
         public = (
             any(self._services[service_id].published for service_id in selected) and self._policies[policy_id].ingress
         )
-        if public == (policy_id in self._public):
+        if public == (policy_id in self._public_policy_ids):
             return ()
-        self._public ^= {policy_id}
+        self._public_policy_ids ^= {policy_id}
         return self._members.get((_PEER, policy_id), ())
 
 
@@ -234,12 +238,13 @@ def _sides(policy: Policy | None) -> _Sides | None:
     return _Sides(((_SELECTED, policy.selects), *peers), bool(policy.ingress)) if peers else None
 
 
-def _places(service: Frontend) -> tuple[_Place, _Place]:
+def _namespaces(service: Frontend) -> tuple[_Namespace, _Namespace]:
     return (service.tenant, service.app), (service.tenant, "")
 
 
-def _services_at(index: dict[_Place, set[str]], places: Iterable[_Place]) -> set[str]:
-    return {service_id for place in places for service_id in index.get(place, ())}
+def _services_at(index: dict[_Namespace, set[str]], namespaces: Iterable[_Namespace]) -> set[str]:
+    """Returns the ids that `index` has for any of these apps or tenants."""
+    return {object_id for namespace in namespaces for object_id in index.get(namespace, ())}
 
 
 def _set_member(index: dict[K, set[V]], key: K, member: V, *, present: bool) -> None:

@@ -2,7 +2,7 @@
 
 Changes are tracked by topic: COMMON, or a service id for changes that take the service's tasks out of load balancing. A
 topic is *settled* up to a revision once every host that is up has applied its changes up to there. Such a host is
-waited for even if it is not connected to the leader, since its load balancers keep working while its daemon is away.
+waited for even if it is not connected to the leader, since its load balancers keep working while its daemon is down.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Confirmations:
         self.revision = revision  # the newest revision
         self._previous_revision = max(revision - 1, 0)  # a batch may span several revisions
         self.advanced: set[str] = set()
-        self._confirmed: dict[str, int] = {}  # by node id
+        self._confirmed_revisions: dict[str, int] = {}  # by node id
         self._waits: dict[str, deque[_Wait]] = {}  # of each host that is up, oldest first
         self._open: dict[str, Counter[int]] = {}  # topic -> `_Wait.settled` -> number of such waits
 
@@ -53,7 +53,7 @@ class Confirmations:
     def confirmed_revision(self, node_id: str) -> int:
         """Returns the revision up to which one host has applied the changes of all topics."""
         if node_id not in self._waits:
-            return self._confirmed.get(node_id, 0)
+            return self._confirmed_revisions.get(node_id, 0)
         return min((wait.settled for wait in self._waits[node_id]), default=self.revision)
 
     def expect(self, topics: Collection[str], node_ids: Iterable[str], settled: int | None = None) -> None:
@@ -61,7 +61,7 @@ class Confirmations:
         hosts = {
             node_id
             for node_id in node_ids
-            if node_id in self._waits and self._confirmed.get(node_id, 0) < self.revision
+            if node_id in self._waits and self._confirmed_revisions.get(node_id, 0) < self.revision
         }
         if not hosts:
             return
@@ -77,8 +77,8 @@ class Confirmations:
 
     def confirm(self, node_id: str, revision: int) -> None:
         """Records a confirmation. Ignores a revision beyond the newest: it predates a restore of the cluster."""
-        if self._confirmed.get(node_id, 0) < revision <= self.revision:
-            self._confirmed[node_id] = revision
+        if self._confirmed_revisions.get(node_id, 0) < revision <= self.revision:
+            self._confirmed_revisions[node_id] = revision
             self._release(node_id, revision)
 
     def set_up(self, node_id: str) -> bool:
@@ -86,7 +86,7 @@ class Confirmations:
         if node_id in self._waits:
             return False
         self._waits[node_id] = deque()
-        self.expect([ANY], [node_id], self._confirmed.get(node_id, 0))
+        self.expect([ANY], [node_id], self._confirmed_revisions.get(node_id, 0))
         return bool(self._waits[node_id])
 
     def mark_down(self, node_id: str) -> None:
@@ -95,7 +95,7 @@ class Confirmations:
 
     def forget(self, node_id: str) -> None:
         self.mark_down(node_id)
-        self._confirmed.pop(node_id, None)
+        self._confirmed_revisions.pop(node_id, None)
 
     def _release(self, node_id: str, revision: int) -> None:
         waits = self._waits.get(node_id)

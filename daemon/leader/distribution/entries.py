@@ -37,7 +37,7 @@ class Parts:
     def __init__(self) -> None:
         self._entries: dict[str, Entries] = {}
         self._digests: dict[str, int] = {}
-        self._joined: dict[str, bytes] = {}
+        self._serialised_parts: dict[str, bytes] = {}
 
     def set(self, part: str, key: str, item: HostItem | None) -> bytes:
         """Sets or removes an item, and returns the entry to send to hosts."""
@@ -49,7 +49,7 @@ class Parts:
             entries[key] = put(item)
             digest ^= _digest(entries[key])
         self._digests[part] = digest
-        self._joined.pop(part, None)
+        self._serialised_parts.pop(part, None)
         if not entries:
             del self._entries[part], self._digests[part]
         return entries.get(key) or removal(key)
@@ -67,12 +67,12 @@ class Parts:
 
     def serialised(self, part: str) -> bytes:
         """Returns all entries of a part, followed by its digest."""
-        joined = self._joined.get(part)
-        if joined is None:
-            joined = b"".join([*self.entries(part).values(), *self.stamp(part).values()])
+        part_bytes = self._serialised_parts.get(part)
+        if part_bytes is None:
+            part_bytes = b"".join([*self.entries(part).values(), *self.stamp(part).values()])
             if part in self._entries:
-                self._joined[part] = joined
-        return joined
+                self._serialised_parts[part] = part_bytes
+        return part_bytes
 
 
 def _digest(entry: bytes) -> int:

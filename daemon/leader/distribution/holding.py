@@ -1,11 +1,11 @@
-"""Decides how long the leader gathers changes that concern many hosts before it handles them together. Pure."""
+"""Decides how long the leader delays (*holds*) changes that concern many hosts, to handle them in one batch. Pure."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterable
 
-UNHELD_HOSTS_MAX = 32  # changes for up to this many hosts are not held back
+UNHELD_HOSTS_MAX = 32  # changes for up to this many hosts are not delayed
 HOLD_S_PER_HOST = 0.001
 HOLD_S_MAX = 2.0
 RECENT_WINDOW_S = 0.5

@@ -72,9 +72,9 @@ class HostStates:
         self._stale_service_ids: set[str] = set()
         self._common: dict[str, bytes] = {}  # serialised items by key
         self._per_host: dict[str, dict[str, Source]] = {}  # by node id
-        self._holder: dict[str, str] = {}  # key of a per-host item -> node id
+        self._node_id_of: dict[str, str] = {}  # key of a per-host item -> node id
         self._region_keys = list(region_items(store))
-        self._partial = partial_by_default(store)
+        self._partial_by_default = partial_by_default(store)
         self._stretched = is_any_stretched(store)
         self._common.update((key, _serialised(item)) for key, item in self._all_common())
         for host_item in self._all_host_items():
@@ -121,7 +121,7 @@ class HostStates:
     def _host_items(self, batch: ChangeBatch) -> Iterable[OwnItem]:
         """Returns the per-host items that a batch may have changed, each once."""
         if batch.resync:
-            items = [*((key, None, "") for key in self._holder), *self._all_host_items()]
+            items = [*((key, None, "") for key in self._node_id_of), *self._all_host_items()]
         else:
             items = [host_item for change in batch.changes for host_item in self._host_items_of(change)]
         return {host_item[0]: host_item for host_item in items}.values()
@@ -145,13 +145,13 @@ class HostStates:
     def _common_items(self, batch: ChangeBatch) -> dict[str, HostItem | None]:
         """Returns the common items that a batch may have changed, with None for removed ones."""
         changed_items: dict[str, HostItem | None] = {}
-        before = self._partial, self._stretched
-        self._partial = partial_by_default(self._store)
+        before = self._partial_by_default, self._stretched
+        self._partial_by_default = partial_by_default(self._store)
         self._stretched = is_any_stretched(self._store)
         if batch.resync:
             changed_items.update(dict.fromkeys(self._common))
             changed_items.update(self._all_common())
-        elif before != (self._partial, self._stretched):
+        elif before != (self._partial_by_default, self._stretched):
             changed_items.update((item.key, item) for item in _node_items(self._store))
         for change in batch.changes:
             changed_items.update(self._common_of(change))
@@ -196,9 +196,9 @@ class HostStates:
         for task in (change.before, change.after):
             if isinstance(task, objects.Task):
                 node = self._store.get(objects.Node, task.node_id)
-                is_away = node is None or node.state == objects.NODE_STATE_DOWN
+                is_host_down = node is None or node.state == objects.NODE_STATE_DOWN
                 items |= self._stateful_items(
-                    task, bool(task.address) and (is_away or task.status.state == objects.TASK_STATE_LOST)
+                    task, bool(task.address) and (is_host_down or task.status.state == objects.TASK_STATE_LOST)
                 )
         return items
 
@@ -236,7 +236,11 @@ class HostStates:
 
     def _common_of_node(self, change: Change) -> dict[str, HostItem | None]:
         node = self._store.get(objects.Node, change.id)
-        items = {f"node/{change.id}": _node_item(node, self._partial, self._stretched) if node is not None else None}
+        items = {
+            f"node/{change.id}": _node_item(node, self._partial_by_default, self._stretched)
+            if node is not None
+            else None
+        }
         before = cast(objects.Node | None, change.before)
         after = cast(objects.Node | None, change.after)
         if _has_vote(before) != _has_vote(after):
@@ -333,16 +337,16 @@ class HostStates:
     def _set_host_item(self, key: str, item: Source | None, node_id: str) -> list[tuple[str, Source | None]]:
         """Stores a per-host item. Returns (node id, the item or None for a removal) for each affected host."""
         affected: list[tuple[str, Source | None]] = []
-        holder = self._holder.get(key, "")
-        if holder and (item is None or holder != node_id):
-            del self._holder[key]
-            del self._per_host[holder][key]
-            affected.append((holder, None))
+        previous_node_id = self._node_id_of.get(key, "")
+        if previous_node_id and (item is None or previous_node_id != node_id):
+            del self._node_id_of[key]
+            del self._per_host[previous_node_id][key]
+            affected.append((previous_node_id, None))
         if item is not None and node_id:
             node_sources = self._per_host.setdefault(node_id, {})
             before = node_sources.get(key)
             node_sources[key] = item
-            self._holder[key] = node_id
+            self._node_id_of[key] = node_id
             if before is None or _differs_for_host(key, before, item):
                 affected.append((node_id, item))
         return affected
@@ -387,7 +391,7 @@ def _plain_items(table: str, identifier: str, store: Store) -> dict[str, HostIte
 def _plain_item(store: Store, kind: Kind, stored: Message) -> HostItem:
     item = HostItem(key=f"{kind.for_hosts}/{meta_of(stored).id}")
     getattr(item, kind.for_hosts).CopyFrom(without_secrets(stored) if kind.secret else stored)
-    # The list of holders is cut short, so that further holders cause no update.
+    # The list of hosts that have the image is truncated, so that further ones cause no update.
     if isinstance(stored, objects.Image) and len(stored.node_ids) > HOLDERS_SENT_MAX:
         voters = {node.meta.id for node in store.table(objects.Node).where(_has_vote)}
         item.image.node_ids[HOLDERS_SENT_MAX:] = sorted(voters.intersection(stored.node_ids[HOLDERS_SENT_MAX:]))
@@ -505,8 +509,10 @@ def _host_view_of(task: objects.Task) -> objects.Task:
 
 
 def _sought_item(volume: objects.Volume | None) -> HostItem | None:
-    """Returns the item that makes every host search for a volume's data and keep whatever could be them. If its data
-    are not missing, but some host has other, unused data of it, hosts keep those without searching."""
+    """Returns the item that makes every host search for a volume's data, and not delete any folder that may hold it.
+
+    If the data is not missing, but some host has other, unused data of the volume, hosts retain that without searching.
+    """
     if volume is None or not (
         volume.HasField("search") or any(problem.kind == UNUSED_DATA for problem in volume.problems)
     ):

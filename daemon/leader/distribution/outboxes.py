@@ -66,7 +66,7 @@ class CompleteStates:
     """
 
     def __init__(self) -> None:
-        self._sending: dict[object, tuple[float, int]] = {}  # since when, and how many bytes; oldest first
+        self._in_flight: dict[object, tuple[float, int]] = {}  # (start time, size in bytes), oldest first
         self._bytes = 0
         self._waiting = trio.lowlevel.ParkingLot()
 
@@ -76,20 +76,20 @@ class CompleteStates:
                 await self._waiting.park()
         key = object()
         data = make()
-        self._sending[key] = trio.current_time(), len(data)
+        self._in_flight[key] = trio.current_time(), len(data)
         self._bytes += len(data)
         try:
             await send(data)
         finally:
-            self._bytes -= self._sending.pop(key, (0, 0))[1]
+            self._bytes -= self._in_flight.pop(key, (0, 0))[1]
             self._waiting.unpark()
 
     def _is_full(self) -> bool:
         while self._bytes > COMPLETE_BYTES_MAX:
-            oldest = next(iter(self._sending))
-            if trio.current_time() < self._sending[oldest][0] + COMPLETE_S_MAX:
+            oldest = next(iter(self._in_flight))
+            if trio.current_time() < self._in_flight[oldest][0] + COMPLETE_S_MAX:
                 return True
-            self._bytes -= self._sending.pop(oldest)[1]
+            self._bytes -= self._in_flight.pop(oldest)[1]
         return False
 
 
@@ -103,8 +103,8 @@ class Outboxes:
         self._plan = Distribution(store, open_variables)
         self._partly_applied = False  # a batch was only partly applied
         self._outboxes: dict[str, Outbox] = {}
-        self._reported: dict[str, int] = {}  # the confirmed revision of each host in session, by node id
-        self._delayed: list[tuple[float, str]] = []  # a heap: when it is due, node id
+        self._reported_revisions: dict[str, int] = {}  # the confirmed revision of each host in session, by node id
+        self._delay_heap: list[tuple[float, str]] = []  # a heap: when it is due, node id
         self._recent_hosts = RecentHosts()
         self._waiting: dict[str, dict[str, None]] = {}  # topic -> hosts to notify when it progresses
         self.complete_states = CompleteStates()
@@ -125,17 +125,17 @@ class Outboxes:
     def drop(self, outbox: Outbox) -> None:
         if self._outboxes.get(outbox.node_id) is outbox:
             del self._outboxes[outbox.node_id]
-            self._reported.pop(outbox.node_id, None)
+            self._reported_revisions.pop(outbox.node_id, None)
 
     def confirm(self, node_id: str, revision: int) -> None:
         """Records that the host's balancers have applied this revision."""
-        self._reported[node_id] = revision
+        self._reported_revisions[node_id] = revision
         self._plan.confirmations.confirm(node_id, revision)
         self._wake_waiting()
 
     def reported(self, node_id: str) -> int:
         """Returns the revision that a host in session has last confirmed."""
-        return self._reported.get(node_id, 0)
+        return self._reported_revisions.get(node_id, 0)
 
     def ask_to_confirm(self, revision: int) -> bool:
         """Asks the hosts to confirm this revision. Returns False if it has not been distributed yet."""
@@ -166,12 +166,12 @@ class Outboxes:
         """Empties the outbox, and returns `instruction` serialised with its contents."""
         outbox.wake = trio.Event()
         state = self._state(outbox)
-        instruction.cluster_network_revision = lowest = self.withdrawn_revision(outbox.node_id)
-        if lowest < outbox.sent_revision:
-            for service_id, settled in self._plan.withdrawals(outbox.node_id).items():
-                if settled > lowest:
-                    instruction.service_revisions[service_id] = settled
-                if settled < outbox.sent_revision:
+        instruction.cluster_network_revision = lowest_revision = self.withdrawn_revision(outbox.node_id)
+        if lowest_revision < outbox.sent_revision:
+            for service_id, settled_revision in self._plan.withdrawals(outbox.node_id).items():
+                if settled_revision > lowest_revision:
+                    instruction.service_revisions[service_id] = settled_revision
+                if settled_revision < outbox.sent_revision:
                     self._waiting.setdefault(service_id, {})[outbox.node_id] = None
         return instruction.SerializeToString() + (SerialisedState(state=state).SerializeToString() if state else b"")
 
@@ -216,7 +216,7 @@ class Outboxes:
         self._plan = Distribution(self._store, self._open_variables)
         self._waiting = {}
         for node_id, outbox in self._outboxes.items():
-            self._plan.confirmations.confirm(node_id, self._reported.get(node_id, 0))
+            self._plan.confirmations.confirm(node_id, self._reported_revisions.get(node_id, 0))
             outbox.digests = outbox.digests or {}
             outbox.pending = []
             outbox.notify()
@@ -239,25 +239,25 @@ class Outboxes:
                 if due_s <= now_s:
                     outbox.notify()
                 else:
-                    heapq.heappush(self._delayed, (due_s, node_id))
+                    heapq.heappush(self._delay_heap, (due_s, node_id))
 
     def _release_due(self) -> float:
         """Wakes the outboxes that are due, and returns when the next one is."""
         now_s = trio.current_time()
-        while self._delayed and self._delayed[0][0] <= now_s:
-            outbox = self._outboxes.get(heapq.heappop(self._delayed)[1])
+        while self._delay_heap and self._delay_heap[0][0] <= now_s:
+            outbox = self._outboxes.get(heapq.heappop(self._delay_heap)[1])
             if outbox is not None and outbox.due_s <= now_s:
                 outbox.notify()
-        return self._delayed[0][0] if self._delayed else math.inf
+        return self._delay_heap[0][0] if self._delay_heap else math.inf
 
     def _wake_waiting(self) -> None:
         """Wakes the hosts that wait for a topic that has progressed. The others learn at their next heartbeat."""
-        advanced = self._plan.confirmations.advanced
-        for topic in list(self._waiting) if ANY in advanced else sorted(advanced):
+        advanced_topics = self._plan.confirmations.advanced
+        for topic in list(self._waiting) if ANY in advanced_topics else sorted(advanced_topics):
             for node_id in self._waiting.pop(topic, ()):
                 if (outbox := self._outboxes.get(node_id)) is not None:
                     outbox.notify()
-        advanced.clear()
+        advanced_topics.clear()
 
 
 def _add(outbox: Outbox, entries: Entries) -> None:

@@ -58,7 +58,7 @@ class _EndpointChanges:
 
     entries: Entries = field(default_factory=dict)
     prompt: bool = False  # traffic must stop, or must be allowed for a new task or primary
-    awaited: set[str] = field(default_factory=set)  # services with a task that may wait for its withdrawal
+    awaited: set[str] = field(default_factory=set)  # services with a task whose stop may wait for its withdrawal
 
 
 class Distribution:
@@ -73,7 +73,7 @@ class Distribution:
         self._channels = channels.Channels()
         self._networks: dict[str, Counter[str]] = {}  # service id -> number of endpoints on each network
         self._tasks: dict[str, dict[str, str]] = {}  # node id -> task id -> service id
-        self._ready: set[str] = set()  # ids of the tasks with a ready endpoint
+        self._ready_task_ids: set[str] = set()  # ids of the tasks with a ready endpoint
         self._deliveries: list[Delivery] = []
         self._begin()
 
@@ -106,11 +106,11 @@ class Distribution:
         state = HostState(complete=True, resumed=bool(remaining_digests), revision=self.revision, names_logs=True)
         state.put.extend(self._states.own_items(node_id))
         needed_parts = (*COMMON_PARTS, *map(endpoints_part, sorted(self._scopes.services_of(node_id))))
-        stale = [
+        stale_parts = [
             parts.serialised(part) for part in needed_parts if remaining_digests.pop(part, 0) != parts.digest(part)
         ]
         state.digests.update(dict.fromkeys(remaining_digests, 0))
-        return b"".join([state.SerializeToString(), *stale])
+        return b"".join([state.SerializeToString(), *stale_parts])
 
     def withdrawals(self, node_id: str) -> dict[str, int]:
         """Returns the settled revision of each service that has a task without a ready endpoint on the host."""
@@ -118,7 +118,7 @@ class Distribution:
         return {
             tasks[task_id]: self.confirmations.settled(tasks[task_id])
             for task_id in tasks
-            if task_id not in self._ready
+            if task_id not in self._ready_task_ids
         }
 
     def advance(self, batch: ChangeBatch) -> list[Delivery]:
@@ -126,26 +126,26 @@ class Distribution:
         deltas = self._states.advance(batch)
         self.confirmations.advance(self.revision)
         self._deliveries = []
-        touched = self._follow_all() if batch.resync else self._follow(batch)
+        affected_ids = self._follow_all() if batch.resync else self._follow(batch)
         self._follow_nodes(batch)
         endpoints, common = _split(deltas)
         self._send_common(common, deltas.before)
-        for service_id in sorted(touched | self._send_endpoints(endpoints, deltas.before)):
+        for service_id in sorted(affected_ids | self._send_endpoints(endpoints, deltas.before)):
             gained, lost = self._scopes.offer(service_id, self._offered_channels(service_id))
             self._rescope([service_id], gained, gain=True)
             self._rescope([service_id], lost, gain=False)
-        self._resubscribe(self._send_own(deltas) | self._affected_reasons(touched, common))
+        self._resubscribe(self._send_own(deltas) | self._affected_reasons(affected_ids, common))
         return self._deliveries
 
     def _follow(self, batch: ChangeBatch) -> set[str]:
         """Returns the services whose channels may have changed."""
-        touched = set()
+        affected_ids = set()
         for table, identifier in dict.fromkeys((change.table, change.id) for change in batch.changes):
             if table == "services":
-                touched |= self._channels.set_service(identifier, self._store.get(objects.Service, identifier))
+                affected_ids |= self._channels.set_service(identifier, self._store.get(objects.Service, identifier))
             elif table == "policies":
-                touched |= self._channels.set_policy(identifier, self._store.get(objects.Policy, identifier))
-        return touched
+                affected_ids |= self._channels.set_policy(identifier, self._store.get(objects.Policy, identifier))
+        return affected_ids
 
     def _follow_all(self) -> set[str]:
         before = self._channels.known_ids()
@@ -158,15 +158,15 @@ class Distribution:
 
     def _follow_nodes(self, batch: ChangeBatch) -> None:
         """Updates the set of hosts whose confirmations are awaited."""
-        changed = {change.id for change in batch.changes if change.table == "nodes"}
+        changed_ids = {change.id for change in batch.changes if change.table == "nodes"}
         if batch.resync:
-            changed = {*self._tasks, *(node.meta.id for node in self._store.table(objects.Node))}
-        for node_id in sorted(changed):
+            changed_ids = {*self._tasks, *(node.meta.id for node in self._store.table(objects.Node))}
+        for node_id in sorted(changed_ids):
             node = self._store.get(objects.Node, node_id)
             if node is None:
                 self.confirmations.forget(node_id)
                 continue
-            if node_id not in self._tasks:  # it has joined, and so knows nothing older
+            if node_id not in self._tasks:  # the host has just joined, so it has no older state to update
                 self._tasks[node_id] = {}
                 self.confirmations.confirm(node_id, self.revision - 1)
             if not host_is_up(node):
@@ -193,19 +193,19 @@ class Distribution:
     def _send_endpoints(self, items: Mapping[str, HostItem | None], before: Mapping[str, HostItem]) -> set[str]:
         """Sends endpoint changes to the hosts that already know their services. Returns those services."""
         by_service: dict[str, _EndpointChanges] = defaultdict(_EndpointChanges)
-        owners = set()
+        task_node_ids = set()
         for key, item in items.items():
             old_item = before.get(key)
             endpoint = (item or before[key]).endpoint
             changes = by_service[endpoint.service_id]
             changes.entries[key] = self._parts.set(endpoints_part(endpoint.service_id), key, item)
-            owners.add(endpoint.node_id)
+            task_node_ids.add(endpoint.node_id)
             if old_item is not None:
                 self._count_endpoint(old_item.endpoint, -1)
             if item is not None:
                 self._count_endpoint(item.endpoint, 1)
             changes.prompt |= old_item is None or endpoint.primary or old_item.endpoint.suspended
-            if old_item is not None and old_item.endpoint.ready and endpoint.task_id not in self._ready:
+            if old_item is not None and old_item.endpoint.ready and endpoint.task_id not in self._ready_task_ids:
                 changes.prompt = True
                 task = self._store.get(objects.Task, endpoint.task_id)
                 if task is None or task.status.state not in _ENDED_ON_HOST:
@@ -224,7 +224,7 @@ class Distribution:
                 self._deliveries.append(Delivery(hosts, changes.entries, pace, bool(changes.awaited)))
                 if changes.awaited:
                     self.confirmations.expect(changes.awaited, hosts)
-        self._deliveries.append(Delivery(owners, {}, Pace.AT_ONCE))
+        self._deliveries.append(Delivery(task_node_ids, {}, Pace.AT_ONCE))
         return set(by_service)
 
     def _count_endpoint(self, endpoint: objects.Endpoint, step: int) -> None:
@@ -236,9 +236,9 @@ class Distribution:
         if not counts:
             del self._networks[endpoint.service_id]
         if step > 0 and endpoint.ready:
-            self._ready.add(endpoint.task_id)
+            self._ready_task_ids.add(endpoint.task_id)
         else:
-            self._ready.discard(endpoint.task_id)
+            self._ready_task_ids.discard(endpoint.task_id)
 
     def _offered_channels(self, service_id: str) -> frozenset[Channel]:
         """Returns the channels that a service is offered on: none if it has no endpoints."""

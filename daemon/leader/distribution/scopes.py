@@ -1,7 +1,8 @@
 """Tracks which host gets the endpoints of which service. Pure.
 
 Hosts subscribe to channels, such as a network, and services are offered on channels (channels.py). A host gets a
-service's endpoints if they share a channel. Nothing is stored per pair of host and service.
+service's endpoints (its tasks' entries in the load balancer) if they share a channel. Nothing is stored per pair of
+host and service.
 """
 
 from __future__ import annotations

@@ -54,11 +54,17 @@ def plan_encryption(draft: Draft, acknowledged_revision: int) -> None:
         if goal == mode.sending and not mode.others:
             continue
         nodes = nodes_up(draft.store)
-        follows = acknowledged_revision >= required_revision(cluster, nodes)
-        rested = draft.now_unix_ms - cluster.encryption.sending_since_unix_ms >= DROP_AFTER_MS
-        after = step(mode, goal, follows=follows, rested=rested, ready=not not_ready(nodes, goal, mode.sending))
-        if after is not None:
-            draft.update(_with_mode(cluster, after, draft.now_unix_ms))
+        is_acknowledged = acknowledged_revision >= required_revision(cluster, nodes)
+        is_drop_delay_over = draft.now_unix_ms - cluster.encryption.sending_since_unix_ms >= DROP_AFTER_MS
+        next_mode = step(
+            mode,
+            goal,
+            follows=is_acknowledged,
+            rested=is_drop_delay_over,
+            ready=not not_ready(nodes, goal, mode.sending),
+        )
+        if next_mode is not None:
+            draft.update(_with_mode(cluster, next_mode, draft.now_unix_ms))
 
 
 def is_settled(store: Store, now_unix_ms: int) -> bool:
@@ -146,8 +152,8 @@ def not_ready(nodes: Sequence[objects.Node], goal: int, sending: int) -> list[ob
 
 
 def _with_mode(cluster: objects.Cluster, mode: Mode, now_unix_ms: int) -> objects.Cluster:
-    after = deepcopy(cluster)
-    state = after.encryption
+    updated_cluster = deepcopy(cluster)
+    state = updated_cluster.encryption
     if state.sending != mode.sending:
         state.sending_since_unix_ms = now_unix_ms
         state.rotation_asked = False
@@ -156,7 +162,7 @@ def _with_mode(cluster: objects.Cluster, mode: Mode, now_unix_ms: int) -> object
     state.changed_unix_ms = now_unix_ms
     del state.receiving[:]
     state.receiving.extend(mode.receiving)
-    return after
+    return updated_cluster
 
 
 def state_at_start(settings: objects.NetworkSettings, now_unix_ms: int) -> objects.EncryptionState:

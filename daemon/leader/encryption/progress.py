@@ -62,7 +62,7 @@ def _summary(store: Store, cluster: objects.Cluster, is_acknowledged: bool, now_
     state = f"hosts send {_describe_epoch(mode.sending)}"
     nodes = nodes_up(store)
     problems = [node for node in nodes if node.network.encryption_problem]
-    cut_off = (
+    problem_text = (
         f"; {_names(problems)} cannot encrypt and {_gets_or_get(problems)} no tasks"
         if mode.sending and problems
         else ""
@@ -70,30 +70,30 @@ def _summary(store: Store, cluster: objects.Cluster, is_acknowledged: bool, now_
     if goal == mode.sending:
         if mode.others:
             accepted = " and ".join(f"what is sent {_describe_epoch(epoch)}" for epoch in mode.others)
-            return f"{state}; they still take {accepted} for a moment{cut_off}"
-        return state + cut_off
-    if closed := [node for node in nodes if node.network.closed_port]:
+            return f"{state}; they still take {accepted} for a moment{problem_text}"
+        return state + problem_text
+    if blocked_nodes := [node for node in nodes if node.network.closed_port]:
         return (
             f"{state}; before they send {_describe_epoch(goal)}, "
-            f"open UDP port {closed[0].network.closed_port} between all hosts: "
-            f"probes do not reach {_names(closed)} there"
+            f"open UDP port {blocked_nodes[0].network.closed_port} between all hosts: "
+            f"probes do not reach {_names(blocked_nodes)} there"
         )
-    waiting = not_ready(nodes, goal, mode.sending) if goal in mode.receiving else []
-    failing = [node for node in waiting if node.network.encryption_problem]
-    if failing:
-        reason = failing[0].network.encryption_problem
+    keyless_nodes = not_ready(nodes, goal, mode.sending) if goal in mode.receiving else []
+    failing_nodes = [node for node in keyless_nodes if node.network.encryption_problem]
+    if failing_nodes:
+        reason = failing_nodes[0].network.encryption_problem
         return (
             f"{state}; they cannot change to sending {_describe_epoch(goal)}, "
-            f"because {_names(failing)} cannot: {reason}"
+            f"because {_names(failing_nodes)} cannot: {reason}"
         )
-    if waiting:
+    if keyless_nodes:
         return (
             f"{state}; before they send {_describe_epoch(goal)}, "
-            f"{_names(waiting)} {'has' if len(waiting) == 1 else 'have'} to "
+            f"{_names(keyless_nodes)} {'has' if len(keyless_nodes) == 1 else 'have'} to "
             "make a key"
         )
     wait = "" if is_acknowledged else ", once every host that is up knows of it"
-    return f"{state}; next they send {_describe_epoch(goal)}{wait}{cut_off}"
+    return f"{state}; next they send {_describe_epoch(goal)}{wait}{problem_text}"
 
 
 def _describe_epoch(epoch: int) -> str:

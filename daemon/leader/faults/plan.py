@@ -39,7 +39,7 @@ def describe_faults(store: Store, reported: Iterable[Reported]) -> dict[str, Pla
     """Returns one fault for each object and planner, by id. Hosts that are down and removed objects are left out."""
     hosts: dict[tuple[str, str], set[str]] = {}
     errors: dict[tuple[str, str], str] = {}
-    current: set[tuple[str, str]] = set()  # a fault of an outdated task must not fail the deploy that replaces it
+    current_keys: set[tuple[str, str]] = set()  # a fault of an outdated task must not fail the deploy that replaces it
     for node_id, fault in reported:
         task = store.get(objects.Task, fault.subject_id)  # a task's fault is recorded on its service
         key = task.service_id if task is not None else fault.subject_id, fault.planner[:PLANNER_CHARACTERS_MAX]
@@ -50,7 +50,7 @@ def describe_faults(store: Store, reported: Iterable[Reported]) -> dict[str, Pla
             hosts.setdefault(key, set()).add(node.meta.name)
         service = store.get(objects.Service, key[0])
         if task is None or service is None or task.generation == service.generation:
-            current.add(key)
+            current_keys.add(key)
         errors.setdefault(key, fault.error[:ERROR_CHARACTERS_MAX])
     faults: dict[str, PlannerFault] = {}
     counts: Counter[str] = Counter()
@@ -71,16 +71,16 @@ def describe_faults(store: Store, reported: Iterable[Reported]) -> dict[str, Pla
             planner=planner,
             error=error,
             hosts=sorted(hosts.get((subject_id, planner), ()))[:HOSTS_SHOWN_MAX],
-            blocking=planner in BLOCKING_PLANNERS and (subject_id, planner) in current,
+            blocking=planner in BLOCKING_PLANNERS and (subject_id, planner) in current_keys,
         )
     return faults
 
 
 def plan_faults(draft: Draft, wanted: Mapping[str, PlannerFault], *, complete: bool) -> None:
     """Makes the store hold the `wanted` faults. It removes others only if every planner has reported (`complete`)."""
-    stored = draft.store.table(PlannerFault).by_id()
-    for fault_id in sorted(wanted.keys() | stored.keys()):
-        before = stored.get(fault_id)
+    stored_faults = draft.store.table(PlannerFault).by_id()
+    for fault_id in sorted(wanted.keys() | stored_faults.keys()):
+        before = stored_faults.get(fault_id)
         after = wanted.get(fault_id)
         if draft.change_count >= CHANGES_MAX:
             break

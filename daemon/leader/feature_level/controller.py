@@ -25,7 +25,7 @@ async def raise_feature_level(member: Member, writer: Writer) -> None:
     """Checks once whether the level can rise, and raises it if so."""
     if not may_rise(writer.store):
         return
-    before = feature_level_of(writer.store)
+    previous_level = feature_level_of(writer.store)
     new_level = await writer.commit(lambda draft: plan_level(draft, member.status().voters, FEATURE_LEVEL))
-    if feature_level_of(writer.store) > before:  # read back: what is committed counts, not what was asked for
+    if feature_level_of(writer.store) > previous_level:  # read back: what is committed counts, not what was asked for
         logger.info("every host knows feature level %d: the cluster is at it now", new_level)

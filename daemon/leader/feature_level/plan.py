@@ -37,7 +37,7 @@ def next_level(store: Store, voters: Iterable[str], leader_level: int) -> int:
 
     `voters`: node ids of the committed membership; `leader_level`: that of this leader's build. Every voter must be
     up, since one that is down may return with any build. Other hosts count while they are up; one that returns too
-    old is told so, and runs without the cluster until it is upgraded.
+    old is refused, and runs without the cluster until it is upgraded.
     """
     current_level = feature_level_of(store)
     voter_ids = set(voters)
@@ -59,8 +59,8 @@ def plan_level(draft: Draft, voters: Iterable[str], leader_level: int) -> int:
     new_level = next_level(store, voter_ids, leader_level)
     if new_level > feature_level_of(store):
         for cluster in store.table(objects.Cluster):
-            raised = draft.edit(cluster)
-            raised.feature_level = new_level
+            updated_cluster = draft.edit(cluster)
+            updated_cluster.feature_level = new_level
         for node in store.table(objects.Node):
             if node.meta.id in voter_ids:  # a concurrent change of a voter forces a new plan
                 draft.check(node)

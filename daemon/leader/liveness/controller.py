@@ -4,9 +4,9 @@ A round evaluates the suspects: hosts that are overdue, not ready or changed. As
 few others in rotation.
 
 A host is *silent* while its daemon does not report, and *overdue* after half of the time that makes it down. It is *in
-session* once it has reported to this leader. A host that is down *rests*: it is not evaluated until it is heard or
-changed. A *hold* suspends the replacement of tasks while many hosts are silent at once, and a leader that hears under a
-third of a large cluster is *blind* (hold.py).
+session* once it has reported to this leader. A host that is down is *at rest*: it is not evaluated until it reports or
+its record changes. A *hold* suspends the replacement of tasks while many hosts are silent at once, and a leader that
+gets heartbeats from under a third of a large cluster is *blind* (hold.py).
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from proto.rules.paths import AddressOf, as_given
 logger = logging.getLogger(__name__)
 
 SWEEP_HOSTS = 16  # how many hosts the rotation adds to each round
-BLIND_PROBES_MAX = 16  # a blind leader (hold.py) probes only a sample, to tell overload from a partition
+BLIND_PROBES_MAX = 16  # a blind leader (hold.py) probes only a sample, to distinguish overload from a partition
 PAUSE_S_PER_SUSPECT = 0.001
 PAUSE_S_MAX = 1.0
 
@@ -77,12 +77,12 @@ class LivenessController:
         self.silence = Silence()  # at the last round
         self._hold: Hold | None = None
         self._changed = writer.store.table(Node).follow()
-        self._watched = set(writer.store.table(Node).by_id())  # until ready and in session, or resting
-        self._resting: dict[str, float | None] = {}  # hosts that are down -> when they were last heard
+        self._watched_ids = set(writer.store.table(Node).by_id())  # until ready and in session, or at rest
+        self._resting: dict[str, float | None] = {}  # hosts at rest -> the time of their last heartbeat
         self._sweep_queue: list[str] = []
 
     def hold_left_s(self) -> float:
-        """Returns the most seconds for which tasks of silent hosts will still not be replaced, or 0 without a hold."""
+        """Returns the seconds until the hold expires, or 0 without a hold."""
         return max(self._hold.until_s - self._clock(), 0) if self._hold is not None else 0
 
     async def work(self) -> float:
@@ -94,8 +94,10 @@ class LivenessController:
         suspects = self._suspects(limits)
         self._update_hold(suspects, limits)
         blind = is_blind(self._hold, limits, clock())
-        silent = hosts_to_probe(store, signals, limits, clock(), suspects)[: BLIND_PROBES_MAX if blind else None]
-        self._prober.probe_hosts(self._nursery, silent, lambda node: (signals.down_s(node, limits) - limits.down_s) / 2)
+        silent_nodes = hosts_to_probe(store, signals, limits, clock(), suspects)[: BLIND_PROBES_MAX if blind else None]
+        self._prober.probe_hosts(
+            self._nursery, silent_nodes, lambda node: (signals.down_s(node, limits) - limits.down_s) / 2
+        )
         node_ids = [node.meta.id for node in suspects]
         is_draft_full = False
 
@@ -107,16 +109,16 @@ class LivenessController:
 
         if suspects:
             await self._writer.commit(plan)
-        for before in silent:
-            node = store.get(Node, before.meta.id)
-            if node is not None and node.state == NODE_STATE_DOWN != before.state:
+        for probed_node in silent_nodes:
+            node = store.get(Node, probed_node.meta.id)
+            if node is not None and node.state == NODE_STATE_DOWN != probed_node.state:
                 logger.warning("host %s is down: %s", node.meta.name, node.state_message)
                 self._on_down(node.meta.id)
         if is_draft_full:
             return 0
         self._stop_watching(node_ids, limits)
         pause_s = min(len(suspects) * PAUSE_S_PER_SUSPECT, PAUSE_S_MAX)
-        return max(idle_wait_s(store, signals, limits, clock(), self._watched), CLOSE_POLL_S, pause_s)
+        return max(idle_wait_s(store, signals, limits, clock(), self._watched_ids), CLOSE_POLL_S, pause_s)
 
     def _suspects(self, limits: Limits) -> list[Node]:
         nodes = self._writer.store.table(Node)
@@ -124,28 +126,30 @@ class LivenessController:
         now_s = self._clock()
         heard_s = signals.last_heard_s
         heartbeats_s = signals.heartbeats_s
-        watched = self._watched
+        watched_ids = self._watched_ids
         resting = self._resting
         if self._changed.lost:
             self._changed = nodes.follow()
-            watched.update(nodes.by_id())
-        watched.update(self._changed.take(), signals.refused)
-        watched.update(node_id for node_id, at_s in resting.items() if heard_s.get(node_id) != at_s)
+            watched_ids.update(nodes.by_id())
+        watched_ids.update(self._changed.take(), signals.refused)
+        watched_ids.update(node_id for node_id, at_s in resting.items() if heard_s.get(node_id) != at_s)
         overdue_s = now_s - limits.down_s / 2
-        half = SILENCE_HEARTBEATS_MAX / 2
-        watched.update(
+        overdue_heartbeats = SILENCE_HEARTBEATS_MAX / 2
+        watched_ids.update(
             node_id
             for node_id, at_s in heard_s.items()
-            if at_s < overdue_s and at_s < now_s - half * heartbeats_s.get(node_id, 0) and node_id not in resting
+            if at_s < overdue_s
+            and at_s < now_s - overdue_heartbeats * heartbeats_s.get(node_id, 0)
+            and node_id not in resting
         )
         self._sweep_queue = self._sweep_queue or list(nodes.by_id())
-        watched.update(self._sweep_queue[-SWEEP_HOSTS:])
+        watched_ids.update(self._sweep_queue[-SWEEP_HOSTS:])
         del self._sweep_queue[-SWEEP_HOSTS:]
-        for node_id in sorted(watched):
+        for node_id in sorted(watched_ids):
             resting.pop(node_id, None)
             if node_id not in nodes:
-                watched.remove(node_id)
-        return list(filter(None, map(nodes.get, sorted(watched))))
+                watched_ids.remove(node_id)
+        return list(filter(None, map(nodes.get, sorted(watched_ids))))
 
     def _stop_watching(self, node_ids: list[str], limits: Limits) -> None:
         store = self._writer.store
@@ -157,7 +161,7 @@ class LivenessController:
                 self._resting[node_id] = signals.last_heard_s.get(node_id)
             elif is_not_ready(node) or node.awaited_until_unix_ms or not signals.in_session(node_id):
                 continue
-            self._watched.remove(node_id)
+            self._watched_ids.remove(node_id)
 
     def _update_hold(self, suspects: list[Node], limits: Limits) -> None:
         now_s = self._clock()

@@ -1,15 +1,15 @@
 """Decides when the leader suspends the replacement of tasks because many hosts are silent at once. Pure.
 
-When many hosts are silent, the fault is more likely the leader's or the network's, and the other hosts could hardly
-take all their tasks. This starts a hold, during which no task is replaced because its host is silent. Hosts whose
-kernels do not answer a TCP probe are still marked down, so that they get no traffic, but their tasks wait for them as
-after a power cut. A leader that hears under a third of a large cluster is blind, and changes nothing: otherwise the
-first hosts to return would find no endpoints.
+A host is *silent*, or *unheard*, while its heartbeats are overdue. When many hosts are silent, the fault is more likely
+the leader's or the network's, and the other hosts could hardly take all their tasks. This starts a *hold*, during which
+no task is replaced because its host is silent. Hosts whose kernels do not answer a TCP probe are still marked down, so
+that they get no traffic, but their tasks wait for them as after a power cut. A leader that gets heartbeats from under a
+third of a large cluster is *blind*, and changes nothing: otherwise the first hosts to return would find no endpoints.
 
 In a small cluster, a third of the hosts are silent after any election. So a hold needs the evidence of probes there.
 
-`Node.held` marks a host that is down and whose tasks wait because of a hold. `Limits.restart_s` is the time that a
-daemon gets for a restart.
+`Node.held` marks a host that is down and whose tasks wait because of a hold; any other host that is down is *given up*.
+`Limits.restart_s` is the time that a daemon gets for a restart.
 """
 
 from __future__ import annotations
@@ -95,8 +95,8 @@ def next_hold(hold: Hold | None, silence: Silence, limits: Limits, now_s: float)
     are_returning = hold is not None and now_s < hold.until_s and 0 < silence.answering < hold.answering
     is_leader_slow = silence.suggests_overload or are_returning
     if not (is_leader_slow or silence.is_large_scale or silence.suggests_partition):
-        lasts = hold is not None and now_s <= hold.needed_s + limits.restart_s
-        return hold if lasts else None
+        is_still_valid = hold is not None and now_s <= hold.needed_s + limits.restart_s
+        return hold if is_still_valid else None
     short_until_s = now_s + min(limits.hold_s, SHORT_HOLD_S)
     hold = hold or Hold(now_s + limits.hold_s if silence.is_large_scale else short_until_s, now_s)
     is_blinded = silence.is_large_scale and 3 * silence.unheard > 2 * silence.expected

@@ -1,12 +1,12 @@
-"""Decides which hosts are up, from when each was last heard. Pure.
+"""Decides which hosts are up, from the time of each one's last heartbeat. Pure.
 
-A silent fairwayd does not mean a dead host. A host whose kernel still answers has only lost its daemon, to a crash,
+Missing heartbeats do not mean a dead host. A host whose kernel still answers has only lost its daemon, to a crash,
 an upgrade or a lack of CPU: its containers and balancers still work, and replacing all its tasks would do more harm
 than good if the daemon is back a moment later. So it is first marked silent, with a separate time limit: it keeps
 its tasks and gets no new ones. After that it is down, but its kernel is still probed for as long as lost tasks on it
 may still get traffic (daemon/leader/orchestration/services/lost_tasks.py).
 
-Times named `_s` are seconds for which this leader was running. A new leader has heard from nobody, so every host
+Times named `_s` are seconds for which this leader was running. A new leader has no heartbeats yet, so every host
 gets the full limit from the leader's start. Only the previous leader has a known last contact (as a voter), so its
 kernel is probed sooner. Silence alone never makes a host down: a probe must have failed, or its daemon must have had
 all of `restart_s` to report to this leader.
@@ -17,8 +17,8 @@ stored with the node, so that a later leader honours it. A host that returns aft
 rebalancing.
 
 While many hosts are silent at once, none of their tasks is replaced. This is called a hold (hold.py). A leader that
-hears under a third of a large cluster is *blind*, and changes nothing about the silent hosts. `Node.missed` marks a
-host whose tasks have stopped waiting for it.
+gets heartbeats from under a third of a large cluster is *blind*, and changes nothing about the silent hosts.
+`Node.missed` marks a host whose tasks have stopped waiting for it.
 """
 
 from __future__ import annotations
@@ -41,10 +41,10 @@ from raft.transaction import PLAN_BYTES_MAX
 UPGRADE_S_MAX = 120.0  # enough for a new build that hangs, and its rollback (daemon/operations/upgrade/trial.py)
 # A peer keeps a WireGuard session that this host lost in a reboot for 15 s, then tries a handshake every 5 s.
 TUNNEL_RETURN_S_MAX = 30.0
-# No further host is added to a draft of this size; the rest is room for the last host's tasks.
+# No further host is added to a draft of this size; the remaining bytes are for the last host's tasks.
 HOSTS_BYTES_MAX = PLAN_BYTES_MAX // 2
-_HELD = "one of many hosts that fell silent at once; its tasks wait for it"
-_STOPPED = {
+_HOLD_MESSAGE = "one of many hosts that fell silent at once; its tasks wait for it"
+_STOP_MESSAGES = {
     objects.DaemonLife.STOP_DAEMON: "its fairwayd was stopped",
     objects.DaemonLife.STOP_HOST: "it was shut down",
     objects.DaemonLife.STOP_HOST_DRAINED: "it was shut down",
@@ -119,7 +119,7 @@ class LivenessSignals:
         return now_s - self.answered_s.get(node.meta.id, float("-inf")) <= self.down_s(node, limits)
 
     def in_session(self, node_id: str) -> bool:
-        """Returns whether the host was heard in this term. Earlier contact, as a voter, shows that it was up but
+        """Returns whether the host has reported in this term. Earlier contact, as a voter, shows that it was up but
         says nothing of its tasks, so it can lead to the state down but never to ready."""
         return self.last_heard_s.get(node_id, float("-inf")) >= self.started_s
 
@@ -145,14 +145,14 @@ def plan_liveness(
         if state == objects.NODE_STATE_DOWN and _is_joining(node, signals, limits, draft.now_unix_ms):
             continue
         until_unix_ms = 0 if node.held else _awaited_until(node, signals, limits, draft.now_unix_ms)
-        held = False
+        is_held = False
         if state == objects.NODE_STATE_DOWN and until_unix_ms:
             message = "not back since the whole cluster stopped; its tasks wait for it"
         elif state == objects.NODE_STATE_DOWN and node.meta.id not in signals.refused:
             until_unix_ms = _held_until(node, hold_left_s, draft.now_unix_ms)
-            held = bool(until_unix_ms)
-            message = _HELD if until_unix_ms else message
-        if node.held and not held and message == node.state_message:
+            is_held = bool(until_unix_ms)
+            message = _HOLD_MESSAGE if until_unix_ms else message
+        if node.held and not is_held and message == node.state_message:
             message = "not heard of"
         is_unchanged = state == node.state and until_unix_ms == node.awaited_until_unix_ms
         kernel_answers = signals.answers(node, now_s, limits)
@@ -160,21 +160,23 @@ def plan_liveness(
             if state == objects.NODE_STATE_DOWN and not kernel_answers and signals.probe_failed(node.meta.id):
                 _withdraw_absent_tasks(draft, node)
             continue
-        after = draft.edit(node)
-        after.state_message = message
-        after.awaited_until_unix_ms = until_unix_ms
-        after.held = held
+        updated_node = draft.edit(node)
+        updated_node.state_message = message
+        updated_node.awaited_until_unix_ms = until_unix_ms
+        updated_node.held = is_held
         if state != node.state:
-            after.state = state
-            after.state_since_unix_ms = draft.now_unix_ms
-            after.was_shut_down = state == objects.NODE_STATE_DOWN and node.life.stop == objects.DaemonLife.STOP_HOST
+            updated_node.state = state
+            updated_node.state_since_unix_ms = draft.now_unix_ms
+            updated_node.was_shut_down = (
+                state == objects.NODE_STATE_DOWN and node.life.stop == objects.DaemonLife.STOP_HOST
+            )
         if state == objects.NODE_STATE_DOWN:
-            after.missed = node.missed or bool(node.awaited_until_unix_ms and not until_unix_ms)
+            updated_node.missed = node.missed or bool(node.awaited_until_unix_ms and not until_unix_ms)
             if limits.data_wait_s is not None and feature_level_of(draft.store) >= STALL_LEVEL:
-                after.data_wait_s = limits.data_wait_s
-            _mark_tasks_lost(draft, after, kernel_answers)
+                updated_node.data_wait_s = limits.data_wait_s
+            _mark_tasks_lost(draft, updated_node, kernel_answers)
         elif state == objects.NODE_STATE_READY and node.missed:
-            after.missed = False
+            updated_node.missed = False
             late_host_returned = True
     if late_host_returned:
         _request_rebalance(draft)
@@ -193,7 +195,7 @@ def hosts_to_probe(
 
 
 def is_at_rest(store: Store, node: objects.Node, signals: LivenessSignals, limits: Limits, now_s: float) -> bool:
-    """Returns whether the host is down and needs no evaluation until it is heard or changed."""
+    """Returns whether the host is down and needs no evaluation until it reports or its record changes."""
     if node.state != objects.NODE_STATE_DOWN or node.awaited_until_unix_ms or _reachable_tasks(store, node):
         return False
     return not signals.in_session(node.meta.id) or signals.silent_s(node.meta.id, now_s) > signals.down_s(node, limits)
@@ -224,6 +226,7 @@ def _is_joining(node: objects.Node, signals: LivenessSignals, limits: Limits, no
 
 
 def is_given_up(node: objects.Node) -> bool:
+    """Returns whether the host is down, and no hold delays the replacement of its tasks."""
     return not host_is_up(node) and not node.held
 
 
@@ -233,7 +236,7 @@ def host_is_up(node: objects.Node) -> bool:
 
 
 def _evaluate(
-    node: objects.Node, signals: LivenessSignals, limits: Limits, now_s: float, holding: bool
+    node: objects.Node, signals: LivenessSignals, limits: Limits, now_s: float, is_hold_active: bool
 ) -> tuple[objects.NodeState.ValueType, str]:
     """Returns the host's state and the reason for it."""
     node_id = node.meta.id
@@ -246,19 +249,19 @@ def _evaluate(
         return node.state, node.state_message
     if node_id in signals.refused:
         return objects.NODE_STATE_DOWN, signals.refused[node_id]
-    answered = signals.answers(node, now_s, limits)
-    stop_message = "" if node.life.upgrading else _STOPPED.get(node.life.stop, "")
-    if not host_is_up(node) or (not answered and signals.probe_failed(node_id)):
+    kernel_answers = signals.answers(node, now_s, limits)
+    stop_message = "" if node.life.upgrading else _STOP_MESSAGES.get(node.life.stop, "")
+    if not host_is_up(node) or (not kernel_answers and signals.probe_failed(node_id)):
         return objects.NODE_STATE_DOWN, stop_message or f"not heard of for more than {down_s:g} s"
     # Keep the state while its probe is in flight. Also keep it during a hold in a large cluster: thousands of hosts
     # would be marked silent, and each change would be sent to every host.
-    if not answered or (holding and down_s > limits.down_s):
+    if not kernel_answers or (is_hold_active and down_s > limits.down_s):
         return node.state, node.state_message
     if node.life.upgrading and silent_s <= UPGRADE_S_MAX:
         return objects.NODE_STATE_SILENT, "its fairwayd is being upgraded"
     if node.life.changing_role and silent_s <= UPGRADE_S_MAX:
         return objects.NODE_STATE_SILENT, "its fairwayd restarts as a voter"
-    if min(silent_s, now_s - signals.started_s) > limits.restart_s and not holding:
+    if min(silent_s, now_s - signals.started_s) > limits.restart_s and not is_hold_active:
         message = stop_message or f"the host answers, its fairwayd does not for more than {limits.restart_s:g} s"
         return objects.NODE_STATE_DOWN, message
     return objects.NODE_STATE_SILENT, stop_message or "the host answers, its fairwayd does not"
@@ -291,12 +294,12 @@ def _mark_tasks_lost(draft: Draft, node: objects.Node, answers: bool) -> None:
             return
         if ended(task):
             continue
-        after = draft.edit(task)
+        updated_task = draft.edit(task)
         if waits_for_host(task, node, draft.now_unix_ms):
-            after.status.ready = False
-            after.status.message = f"waits for {node.meta.name}, which is not back yet"
+            updated_task.status.ready = False
+            updated_task.status.message = f"waits for {node.meta.name}, which is not back yet"
         else:
-            lose_with_host(after, node, reachable=answers)
+            lose_with_host(updated_task, node, reachable=answers)
 
 
 def _reachable_tasks(store: Store, node: objects.Node) -> list[objects.Task]:
@@ -308,13 +311,13 @@ def _withdraw_absent_tasks(draft: Draft, node: objects.Node) -> None:
     for task in _reachable_tasks(draft.store, node):
         if draft.size_bytes >= PLAN_BYTES_MAX:
             return
-        after = draft.edit(task)
-        after.absence.reachable = False
+        updated_task = draft.edit(task)
+        updated_task.absence.reachable = False
 
 
 def _request_rebalance(draft: Draft) -> None:
     for cluster in draft.store.table(objects.Cluster):
         if cluster.feature_level < WORKLOADS_LEVEL:
             continue  # older builds cannot rebalance
-        after = draft.edit(cluster)
-        after.rebalancing.after_return = True
+        updated_cluster = draft.edit(cluster)
+        updated_cluster.rebalancing.after_return = True

@@ -1,4 +1,4 @@
-"""Probes the kernels of silent hosts to find out whether they are alive.
+"""Probes the kernels of hosts that miss their heartbeats, to find out whether they are alive.
 
 The kernel answers a TCP connection to fairwayd's port whatever fairwayd does: it accepts if fairwayd hangs or is
 starting, and refuses (RFC 9293, 3.10.7.1) if it is not running. A host that has no power, or that a partition cuts
@@ -48,12 +48,12 @@ class HostProber:
         def waited_s(node: objects.Node) -> float:
             return now_s - self._probed_s.get(node.meta.id, float("-inf"))
 
-        due = [
+        due_nodes = [
             node
             for node in nodes
             if node.meta.id not in self._in_flight and waited_s(node) >= self._timeout_s + longer_s(node)
         ]
-        for node in sorted(due, key=waited_s, reverse=True)[: PROBES_AT_ONCE_MAX - len(self._in_flight)]:
+        for node in sorted(due_nodes, key=waited_s, reverse=True)[: PROBES_AT_ONCE_MAX - len(self._in_flight)]:
             self._probed_s[node.meta.id] = now_s
             self._in_flight.add(node.meta.id)
             nursery.start_soon(self._probe, node.meta.id, node.address, node.api_port)

@@ -1,1 +1,1 @@
-"""Weighs the tasks of services that are balanced by load."""
+"""Sets the load-balancing weights of the tasks of services that are balanced by load."""

@@ -32,8 +32,8 @@ def plan_weights(draft: Draft, loads: Mapping[str, TaskLoad], boundary: FaultBou
         for task, weight in boundary.run(service.meta.id, _new_weights, draft.store, service, loads) or ():
             if draft.change_count >= CHANGES_MAX:
                 return
-            after = draft.edit(task)
-            after.status.balance_weight = weight
+            updated_task = draft.edit(task)
+            updated_task.status.balance_weight = weight
 
 
 def _new_weights(
@@ -42,8 +42,8 @@ def _new_weights(
     service_tasks = store.table(objects.Task).by("service", service.meta.id)
     tasks = [task for task in service_tasks if task.status.state == objects.TASK_STATE_RUNNING]
     target_weights = weights({task.meta.id: _load(loads.get(task.meta.id), service) for task in tasks}, _base(service))
-    stepped = ((task, step(target_weights[task.meta.id], task.status.balance_weight)) for task in tasks)
-    return [(task, weight) for task, weight in stepped if weight != task.status.balance_weight]
+    new_weights = ((task, step(target_weights[task.meta.id], task.status.balance_weight)) for task in tasks)
+    return [(task, weight) for task, weight in new_weights if weight != task.status.balance_weight]
 
 
 def weights(loads: Mapping[str, float | None], base: float) -> dict[str, float]:

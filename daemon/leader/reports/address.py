@@ -34,13 +34,13 @@ def has_refused_address(node: objects.Node) -> bool:
 
 def plan_refused_addresses(draft: Draft) -> None:
     """Accepts the addresses that have become free, because their hosts have moved too or are down."""
-    taken = set()
+    accepted_addresses = set()
     for node in draft.store.table(objects.Node).where(has_refused_address):
-        place = zone_of(node), node.refused_address
-        if node.state == objects.NODE_STATE_DOWN or place in taken:
+        zone_and_address = zone_of(node), node.refused_address
+        if node.state == objects.NODE_STATE_DOWN or zone_and_address in accepted_addresses:
             continue
         if not note_address(draft.store, draft.edit(node), node.refused_address):
-            taken.add(place)
+            accepted_addresses.add(zone_and_address)
 
 
 def address_problem(store: Store, node: objects.Node, address: str) -> str:

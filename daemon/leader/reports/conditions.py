@@ -32,7 +32,7 @@ def merge_conditions(
     Conditions of paths to hosts that are down (`down`: node ids) are dropped. A changed message does not make a
     condition new. The condition `UNREACHABLE`, which the leader sets, is kept and comes last.
     """
-    since = {(condition.kind, condition.node_id): condition.since_unix_ms for condition in before}
+    start_times = {(condition.kind, condition.node_id): condition.since_unix_ms for condition in before}
     by_key: dict[tuple[str, str], objects.NodeCondition] = {}
     for condition in reported:
         if condition.kind == UNREACHABLE or (condition.node_id in down and condition.kind in PATH_KINDS):
@@ -42,7 +42,7 @@ def merge_conditions(
             kind=condition.kind,
             node_id=condition.node_id,
             message=condition.message[:MESSAGE_CHARACTERS_MAX],
-            since_unix_ms=since.get(key) or now_unix_ms,
+            since_unix_ms=start_times.get(key) or now_unix_ms,
         )
     conditions = [by_key[key] for key in sorted(by_key)]
     leader_conditions = [deepcopy(condition) for condition in before if condition.kind == UNREACHABLE]
@@ -50,8 +50,8 @@ def merge_conditions(
         return [*conditions, *leader_conditions]
     # The conditions that matter least are left out.
     conditions.sort(key=lambda condition: (bool(condition.node_id), condition.kind == CLOSED_PROBE_PORT))
-    left_out = len(conditions) - CONDITIONS_MAX + 1
+    omitted_count = len(conditions) - CONDITIONS_MAX + 1
     summary = objects.NodeCondition(
-        kind=MORE, message=f"{left_out} more conditions", since_unix_ms=since.get((MORE, "")) or now_unix_ms
+        kind=MORE, message=f"{omitted_count} more conditions", since_unix_ms=start_times.get((MORE, "")) or now_unix_ms
     )
     return [*conditions[: CONDITIONS_MAX - 1], summary, *leader_conditions]

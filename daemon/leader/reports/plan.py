@@ -1,4 +1,4 @@
-"""Applies host reports in one transaction: task states, descriptions, addresses and held images. Pure.
+"""Applies host reports in one transaction: task states, descriptions, addresses and local images. Pure.
 
 A *find* is a host's result of a search for a volume's missing data. A *setback* is the rollback of a host's disk to an
 earlier state. To detect one, the daemon writes time marks to its disk and reports them (`DiskAge`).
@@ -44,7 +44,7 @@ def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> boo
     nodes: dict[str, objects.Node] = {}
     image_digests: dict[str, Iterable[str]] = {}  # by node id
     volumes: dict[str, objects.Volume] = {}
-    discarded: set[tuple[str, str]] = set()  # (volume, host)
+    discarded_volumes: set[tuple[str, str]] = set()  # (volume, host)
     by_volume: dict[str, list[NodeVolumeReport]] = {}
     trash_reports: list[tuple[str, TrashReport]] = []
     for node_id, report in reports:
@@ -65,12 +65,12 @@ def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> boo
             image_digests[node_id] = report.images
         if report.volumes_unchanged_known:
             _note_unchanged(store, volumes, node_id, set(report.volumes_unchanged))
-        discarded |= {(volume_id, node_id) for volume_id in report.volumes_discarded}
+        discarded_volumes |= {(volume_id, node_id) for volume_id in report.volumes_discarded}
         volume_reports: list[VolumeReport | VolumeFind] = [*report.volumes, *report.finds]
         volume_reports += _assumed_finds(store, node_id, report)
         for volume_report in volume_reports:
             by_volume.setdefault(volume_report.volume_id, []).append((node_id, volume_report))
-    for volume_id, node_id in sorted(discarded):
+    for volume_id, node_id in sorted(discarded_volumes):
         volume = store.get(objects.Volume, volume_id)
         if volume is not None and volume.discard and volume.node_id == node_id and not volume.HasField("claim"):
             draft.delete(volume)
@@ -79,8 +79,8 @@ def plan_reports(draft: Draft, reports: Iterable[tuple[str, HostReport]]) -> boo
     for node in nodes.values():
         draft.update(node)
         if node.disk_setback != (store.get(objects.Node, node.meta.id) or node).disk_setback:
-            for held_volume in filter(is_in_default_pool, store.table(objects.Volume).by("node", node.meta.id)):
-                note_setback(volumes.setdefault(held_volume.meta.id, deepcopy(held_volume)), node.disk_setback)
+            for local_volume in filter(is_in_default_pool, store.table(objects.Volume).by("node", node.meta.id)):
+                note_setback(volumes.setdefault(local_volume.meta.id, deepcopy(local_volume)), node.disk_setback)
     images = _with_holders(store, image_digests)
     unreported_volumes = [volume for volume_id, volume in volumes.items() if volume_id not in by_volume]
     for stored in (*images, *unreported_volumes):
@@ -157,17 +157,17 @@ def _describe(node: objects.Node, report: HostReport, store: Store) -> None:
 
 
 def _note_conditions(node: objects.Node, report: HostReport, store: Store, now_unix_ms: int) -> None:
-    down = {other.meta.id for other in store.table(objects.Node).where(_is_down)} if report.conditions else set()
-    conditions = merge_conditions(node.conditions, report.conditions, down, now_unix_ms)
+    down_ids = {other.meta.id for other in store.table(objects.Node).where(_is_down)} if report.conditions else set()
+    conditions = merge_conditions(node.conditions, report.conditions, down_ids, now_unix_ms)
     del node.conditions[:]
     node.conditions.extend(conditions)
 
 
 def _note_disk_age(node: objects.Node, age: DiskAge, now_unix_ms: int) -> None:
-    """Records a setback if a new daemon has found an older mark than the one that was reported last."""
+    """Records a setback if a restarted daemon has found an older mark than the one that was reported last."""
     stored_age = node.disk_age
-    # If the last daemon found no mark, its folder was empty. A mark from before it started then only means that the
-    # real disk is mounted again.
+    # If the daemon found no mark at its previous start, its folder was empty. A mark from before that start then only
+    # means that the real disk is mounted again.
     oldest_unix_ms = 1 if stored_age.found_unix_ms else stored_age.first_unix_ms
     if age.first_unix_ms != stored_age.first_unix_ms and oldest_unix_ms <= age.found_unix_ms < stored_age.last_unix_ms:
         setback = DiskSetback(

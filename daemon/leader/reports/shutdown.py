@@ -11,7 +11,7 @@ HOLDER = "shutdown"
 
 def plan_shutdowns(draft: Draft) -> None:
     for node in draft.store.table(objects.Node).where(_has_outdated_cordon):
-        after = draft.edit(node)
+        updated_node = draft.edit(node)
         if _requests_drain(node):
             cordon = objects.Cordon(
                 holder=HOLDER,
@@ -21,9 +21,9 @@ def plan_shutdowns(draft: Draft) -> None:
                 since_unix_ms=draft.now_unix_ms,
                 temporary=True,
             )
-            set_cordon(after, cordon)
+            set_cordon(updated_node, cordon)
         else:
-            remove_cordon(after, HOLDER)
+            remove_cordon(updated_node, HOLDER)
 
 
 def _requests_drain(node: objects.Node) -> bool:

@@ -64,7 +64,8 @@ class StatusMerge:
 
 def merge_status(stored: objects.TaskStatus, reported: objects.TaskStatus, now_unix_ms: int) -> None:
     """Updates `stored` in place, unless the report holds nothing new."""
-    if stored.state == objects.TASK_STATE_LOST and reported.fenced_volume_id:  # its host is back, and knows better
+    # The host of a lost task is back, and reports that it killed the task because a volume's lease expired.
+    if stored.state == objects.TASK_STATE_LOST and reported.fenced_volume_id:
         stored.fenced_volume_id = reported.fenced_volume_id
         stored.message = reported.message[:MESSAGE_CHARACTERS_MAX]
         stored.finished_unix_ms = stored.finished_unix_ms or now_unix_ms
@@ -72,7 +73,7 @@ def merge_status(stored: objects.TaskStatus, reported: objects.TaskStatus, now_u
         return
     if reported.state in (objects.TASK_STATE_UNSPECIFIED, objects.TASK_STATE_PENDING):
         return
-    if reported.state == objects.TASK_STATE_LOST:  # only the cluster can say that
+    if reported.state == objects.TASK_STATE_LOST:  # only the leader may mark a task as lost
         return
     merged = deepcopy(reported)
     merged.message = reported.message[:MESSAGE_CHARACTERS_MAX]

@@ -55,12 +55,12 @@ def merge_trash(draft: Draft, node_id: str, report: TrashReport) -> bool:
             if key in report.evict and eviction_order([entry]):
                 end_entry(draft, entry, Trashed.END_EVICTED)
             elif key in report.sizes and entry.is_whole and not entry.record.HasField("size_bytes"):
-                _confirm(draft, entry, report.sizes[key])
+                _start_retention(draft, entry, report.sizes[key])
     return True
 
 
 def merge_replaced(draft: Draft, volume: Volume, node_id: str, report: VolumeReport) -> None:
-    """Takes over, in place, the list of earlier contents that the holder of the volume's claim has reported."""
+    """Stores in `volume` the list of earlier contents, if the reporting host is the one that may write to it."""
     if not report.HasField("replaced") or (volume.node_id, volume.claim.number) != (node_id, report.claim):
         return
     stored_entries = {entry.id: deepcopy(entry) for entry in volume.replaced.entries}
@@ -86,8 +86,8 @@ def _inner_record(draft: Draft, volume: Volume, reported: Trashed) -> Trashed:
     return record
 
 
-def _confirm(draft: Draft, stored: Entry, size_bytes: int) -> None:
-    """Starts the entry's retention period, now that its host is up and has the data, and gives up its copies."""
+def _start_retention(draft: Draft, stored: Entry, size_bytes: int) -> None:
+    """Starts the entry's retention period, now that its host is up and has the data, and drops its copies."""
     if (entry := editable_entry(draft, stored)) is None:
         return
     volume = entry.volume
@@ -146,7 +146,7 @@ def _add_entry(draft: Draft, node_id: str, reported_volume: FoundVolume) -> None
     record = _record(draft, volume, reported_volume.trash)
     if entries_with_id(draft.store, record.id):
         record.id = removal_id(reported_volume.id)
-    _put(draft, volume, record, is_foreign=origin is None)
+    _move_to_trash(draft, volume, record, is_foreign=origin is None)
 
 
 def _merge_anonymous(draft: Draft, node_id: str, reported_volume: FoundVolume) -> None:
@@ -155,9 +155,9 @@ def _merge_anonymous(draft: Draft, node_id: str, reported_volume: FoundVolume) -
         task = None
     if task is not None and task.layer_left_behind and reported_volume.target == LAYER_TARGET:  # the layer is saved now
         draft.edit(task).layer_left_behind = False
-    if (existing := draft.get(Volume, reported_volume.id)) is not None:
-        if task is not None and existing.node_id == node_id:
-            _note_holder(draft, existing, task, reported_volume.target)
+    if (existing_volume := draft.get(Volume, reported_volume.id)) is not None:
+        if task is not None and existing_volume.node_id == node_id:
+            _note_holder(draft, existing_volume, task, reported_volume.target)
         return
     if (
         reported_volume.id in draft.store.table(Volume)
@@ -168,7 +168,7 @@ def _merge_anonymous(draft: Draft, node_id: str, reported_volume: FoundVolume) -
         key = reported_volume.id.rpartition("-")[2]
         matches = [other for other in of_app(draft, DEFAULT_TENANT, volume.app) if other.anonymous.key == key]
         volume.meta.name = matches[0].meta.name if len(matches) == 1 else "anonymous"
-        _put(draft, volume, new_record(draft, volume, Trashed.CAUSE_LEFT_BEHIND), is_foreign=True)
+        _move_to_trash(draft, volume, new_record(draft, volume, Trashed.CAUSE_LEFT_BEHIND), is_foreign=True)
         return
     owner = volume.anonymous
     spec = spec_of(task)
@@ -181,16 +181,18 @@ def _merge_anonymous(draft: Draft, node_id: str, reported_volume: FoundVolume) -
     owner.target = (reported_volume.target or mount.target)[:PATH_CHARACTERS_MAX]
     if owner.key == target_key(LAYER_TARGET):
         owner.target = LAYER_TARGET
-        for older in of_slot(draft, task.meta.tenant, task.app, task.service, task.slot):
-            if older.anonymous.key == owner.key:
-                put_in_trash(draft, draft.edit(older), new_record(draft, older, Trashed.CAUSE_LEFT_BEHIND))
+        for older_volume in of_slot(draft, task.meta.tenant, task.app, task.service, task.slot):
+            if older_volume.anonymous.key == owner.key:
+                put_in_trash(
+                    draft, draft.edit(older_volume), new_record(draft, older_volume, Trashed.CAUSE_LEFT_BEHIND)
+                )
     set_holder(volume, task)
     volume.meta.name = anonymous_name(owner)
     if reported_volume.target:
         owner.files_digest = mount.shipped.digest
     if is_job(spec) or (mount.kind == Mount.KIND_SHIPPED and not reported_volume.target):
         put_in_trash(draft, volume, new_record(draft, volume, Trashed.CAUSE_TASK_ENDED))
-        volume.removing = spec.job.once and spec.HasField("backup")  # a drill has only data from a backup
+        volume.removing = spec.job.once and spec.HasField("backup")  # a test restore has only data from a backup
     elif task.service_id not in draft.store.table(Service):
         put_in_trash(draft, volume, new_record(draft, volume, Trashed.CAUSE_SERVICE_REMOVED))
     else:
@@ -210,7 +212,7 @@ def _note_holder(draft: Draft, volume: Volume, task: Task, target: str) -> None:
         draft.edit(volume).anonymous.target = target[:PATH_CHARACTERS_MAX]
 
 
-def _put(draft: Draft, volume: Volume, record: Trashed, is_foreign: bool) -> None:
+def _move_to_trash(draft: Draft, volume: Volume, record: Trashed, is_foreign: bool) -> None:
     if is_foreign:
         record.foreign = True
         del record.secret_ids[:]

@@ -48,7 +48,7 @@ def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms
     if report.active and claim.state == Claim.STATE_GRANTED and report.csi.ByteSize() <= CSI_BYTES_MAX:
         if report.HasField("csi") and not volume.created:
             volume.csi.CopyFrom(report.csi)
-        if in_trash(volume) and not volume.created:  # from now on somebody can look at it
+        if in_trash(volume) and not volume.created:  # its retention starts now that it can be inspected
             volume.kept_until_unix_ms = max(volume.kept_until_unix_ms, whole_entry(volume).expiry_from(now_unix_ms))
         claim.state = Claim.STATE_ACTIVE
         claim.takeover_wait_ms = 0
@@ -57,9 +57,9 @@ def merge_report(volume: Volume, node_id: str, report: VolumeReport, now_unix_ms
     if report.HasField("full"):
         volume.full = report.full
         volume.out_of_inodes = report.out_of_inodes
-    reported = {copy.id: copy for copy in report.copies}
+    reported_copies = {copy.id: copy for copy in report.copies}
     for stored_copy in volume.copies:
-        if (reported_copy := reported.get(stored_copy.id)) is not None:
+        if (reported_copy := reported_copies.get(stored_copy.id)) is not None:
             stored_copy.taken_unix_ms = reported_copy.taken_unix_ms or stored_copy.taken_unix_ms
             stored_copy.ahead = reported_copy.ahead
             stored_copy.current = reported_copy.current

@@ -60,7 +60,7 @@ class VoterController:
         self._learners: dict[str, Peer] = {}
         self._seen_membership: dict[str, tuple[str, ...]] = {}  # node id -> the membership that it has seen
         self._behind_since_s: dict[str, float] = {}  # of each ready host without a vote that has yet to catch up
-        self._changing = trio.Lock()  # held by each round, and by each command that changes the voters
+        self._change_lock = trio.Lock()  # held by each round, and by each command that changes the voters
 
     def next_step(self) -> VoterStep | None:
         """Returns the change that is due. Hosts that have failed to catch up get no vote until they do."""
@@ -95,7 +95,7 @@ class VoterController:
         """
         if not self.has_few_voters():
             return ""
-        async with self._turn():
+        async with self._locked():
             if not self.has_few_voters():
                 return ""
             step = vote_move(self._local_node(), self.successor(wanted=wanted))
@@ -118,7 +118,7 @@ class VoterController:
         if node.role != objects.NODE_ROLE_VOTER or not self.has_few_voters():
             yield
             return
-        async with self._turn():
+        async with self._locked():
             try:
                 # This also fails while Raft still works on the addition that an interrupted command asked for.
                 await self._member.remove_voter(node.meta.id)
@@ -127,22 +127,22 @@ class VoterController:
             yield
 
     @contextlib.asynccontextmanager
-    async def _turn(self) -> AsyncIterator[None]:
-        with trio.move_on_after(TURN_WAIT_S_MAX) as waiting:
-            await self._changing.acquire()
-        if waiting.cancelled_caught:
+    async def _locked(self) -> AsyncIterator[None]:
+        with trio.move_on_after(TURN_WAIT_S_MAX) as timeout:
+            await self._change_lock.acquire()
+        if timeout.cancelled_caught:
             raise voters_changing()
         try:
             yield
         finally:
-            self._changing.release()
+            self._change_lock.release()
 
     def _local_node(self) -> objects.Node:
         return find_node(self._writer.store, self._member.settings.node_id)
 
     async def work(self) -> float | None:
         """Takes the next step if one is due; see `Loop`. Raises NotServed, Refused, trio.TooSlowError."""
-        async with self._changing:
+        async with self._change_lock:
             return await self._round()
 
     async def _round(self) -> float | None:
@@ -151,17 +151,21 @@ class VoterController:
         await self._update_learners(nodes, status)
         await self._update_addresses(nodes, status)
         if status.lost_logs:
-            await self._take_vote_of_lost_disk(status.lost_logs[0])
+            await self._remove_voter_with_lost_log(status.lost_logs[0])
             return None
         if (step := self.next_step()) is not None and await self._can_begin(step):
             await self._change(step)
         voters = self._member.status().voters
         await self._writer.commit(lambda draft: record_voters(draft, voters))
-        if step is None and (blocked := self._plan()) is not None and blocked.add is not None:
+        if step is None and (blocked_step := self._plan()) is not None and blocked_step.add is not None:
             self._report_stalled(nodes)
-        in_touch = all(peer.connected and peer.lag_entries == 0 for peer in status.peers)
-        ready = all(node.state == objects.NODE_STATE_READY for node in nodes if node.meta.id in voters)
-        return ticker.until_idle_tick_s() if step is None and in_touch and ready and not self._learners else None
+        all_peers_current = all(peer.connected and peer.lag_entries == 0 for peer in status.peers)
+        all_voters_ready = all(node.state == objects.NODE_STATE_READY for node in nodes if node.meta.id in voters)
+        return (
+            ticker.until_idle_tick_s()
+            if step is None and all_peers_current and all_voters_ready and not self._learners
+            else None
+        )
 
     def _plan(self, stalled: Container[str] = ()) -> VoterStep | None:
         store = self._writer.store
@@ -183,7 +187,7 @@ class VoterController:
                     Kind.UNAVAILABLE,
                 )
 
-    async def _take_vote_of_lost_disk(self, node_id: str) -> None:
+    async def _remove_voter_with_lost_log(self, node_id: str) -> None:
         """Removes the vote of a host that lost its log. It can get a vote again like any newcomer."""
         logger.warning("voters: %s has lost its state: its vote is taken until it has caught up", node_id)
         with trio.fail_after(CHANGE_TIMEOUT_S):
@@ -255,25 +259,25 @@ class VoterController:
     async def _update_learners(self, nodes: list[objects.Node], status: RaftStatus) -> None:
         """Replicates the log to hosts of role voter that have no vote, a few at a time, until they have caught up."""
         lag = {peer.node_id: peer.lag_entries for peer in status.peers}
-        wanted = {
+        nonvoters = {
             node_id: peer for node_id, peer in voter_peers(self._writer.store).items() if node_id not in status.voters
         }
-        caught_up = {
+        caught_up_ids = {
             peer.node_id for peer in status.peers if peer.connected and 0 <= peer.lag_entries <= CATCH_UP_ENTRIES
         }
-        ready = {node.meta.id for node in nodes if node.state == objects.NODE_STATE_READY}
+        ready_ids = {node.meta.id for node in nodes if node.state == objects.NODE_STATE_READY}
         self._behind_since_s = {
             node_id: self._behind_since_s.get(node_id, trio.current_time())
-            for node_id in (wanted.keys() & ready) - caught_up
+            for node_id in (nonvoters.keys() & ready_ids) - caught_up_ids
             if self._seen_membership.get(node_id) != status.voters
         }
         for node_id in list(self._learners):
-            if node_id not in wanted or lag.get(node_id) == 0:
+            if node_id not in nonvoters or lag.get(node_id) == 0:
                 peer = self._learners.pop(node_id)
-                if node_id in wanted:
+                if node_id in nonvoters:
                     self._seen_membership[node_id] = status.voters
                 await self._member.follow(peer, wanted=False)
-        for node_id, peer in wanted.items():
+        for node_id, peer in nonvoters.items():
             if self._seen_membership.get(node_id) == status.voters or self._learners.get(node_id) == peer:
                 continue
             if len(self._learners) < LEARNERS_MAX:

@@ -6,15 +6,16 @@ largest of 1, 3 and 5 that the hosts of role voter allow. The rules, in order:
 - a host that was removed loses its vote;
 - a leader whose host is drained hands over, so that its restart costs no election;
 - growing from one to three passes through two, and only begins when both newcomers are up;
-- a voter that is down for longer than the limit is replaced: the newcomer is added first, and proves itself by
-  catching up, then the old voter is removed;
+- a voter that is down for longer than the limit is *gone*, and is replaced: the newcomer is added first and must catch
+  up, then the old voter is removed;
 - five voters of which two are gone become three, which can lose one again; three never become one automatically,
   because two copies of the state are better than one;
 - voters move if zones are uneven by two or more;
 - a host that does not receive the log counts as down, so that it blocks no other newcomer;
 - the only voter, once drained, gives an active host a vote and hands over to it. The new leader then finds two voters
   where one is enough, and removes the other. After an interruption, any leader does so, which ends or undoes the move;
-- a host that gave up the only vote for a reboot gets it back, so that operators know which host the cluster needs.
+- a host that *lent* the only vote, that is, handed it over for a reboot, gets it back, so that operators know which
+  host the cluster needs.
 
 Each step is committed before the next is planned.
 """
@@ -90,7 +91,12 @@ class _Plan:
     """Classifies the candidates, and proposes each kind of step."""
 
     def __init__(
-        self, nodes_by_id: dict[str, objects.Node], voter_ids: list[str], leader_id: str, gone_before: int, level: int
+        self,
+        nodes_by_id: dict[str, objects.Node],
+        voter_ids: list[str],
+        leader_id: str,
+        gone_before_unix_ms: int,
+        level: int,
     ) -> None:
         self._nodes = nodes_by_id
         self._voter_ids = voter_ids
@@ -102,14 +108,14 @@ class _Plan:
             if node.role == objects.NODE_ROLE_VOTER and supported_level(node.description) >= level
         ]
         self._newcomers = [node for node in candidates if node.meta.id not in voter_ids and _is_up(node)]
-        self._gone = [node_id for node_id in voter_ids if _is_gone(nodes_by_id[node_id], gone_before)]
+        self._gone_ids = [node_id for node_id in voter_ids if _is_gone(nodes_by_id[node_id], gone_before_unix_ms)]
         self._zones = Counter(_zone(nodes_by_id[node_id]) for node_id in voter_ids)
-        most = wanted_count(len(voter_ids) + len(self._newcomers))
-        usable = wanted_count(len(voter_ids) - len(self._gone) + len(self._newcomers))
-        if len(voter_ids) == 1 or (len(voter_ids) == most == 5 and len(self._gone) == 1):
-            self._target_count = most
+        count_with_all = wanted_count(len(voter_ids) + len(self._newcomers))
+        count_without_gone = wanted_count(len(voter_ids) - len(self._gone_ids) + len(self._newcomers))
+        if len(voter_ids) == 1 or (len(voter_ids) == count_with_all == 5 and len(self._gone_ids) == 1):
+            self._target_count = count_with_all
         else:
-            self._target_count = max(usable, min(most, 3))
+            self._target_count = max(count_without_gone, min(count_with_all, 3))
 
     def grow(self) -> VoterStep | None:
         if len(self._voter_ids) >= self._target_count or not self._newcomers:
@@ -121,17 +127,17 @@ class _Plan:
         others = [node_id for node_id in self._voter_ids if node_id != self._leader_id]
         if len(self._voter_ids) <= max(self._target_count, 1) or not others:
             return None
-        last = max(others, key=self._dispensable)
-        name = self._nodes[last].meta.name
-        reason = "it is gone" if last in self._gone else f"{self._target_count} are enough"
-        return VoterStep(f"{name} loses its vote: {reason}", remove=last)
+        removed_id = max(others, key=self._removal_rank)
+        name = self._nodes[removed_id].meta.name
+        reason = "it is gone" if removed_id in self._gone_ids else f"{self._target_count} are enough"
+        return VoterStep(f"{name} loses its vote: {reason}", remove=removed_id)
 
     def replace(self) -> VoterStep | None:
-        if not self._gone or not self._newcomers:
+        if not self._gone_ids or not self._newcomers:
             return None
         newcomer = self._best_newcomer()
-        gone = self._nodes[self._gone[0]].meta.name
-        return VoterStep(f"{newcomer.meta.name} gets a vote in place of {gone}, which is gone", add=newcomer)
+        gone_name = self._nodes[self._gone_ids[0]].meta.name
+        return VoterStep(f"{newcomer.meta.name} gets a vote in place of {gone_name}, which is gone", add=newcomer)
 
     def spread(self) -> VoterStep | None:
         """Adds a voter if the most crowded zone has at least two more voters than the newcomer's."""
@@ -171,10 +177,10 @@ class _Plan:
             ),
         )
 
-    def _dispensable(self, node_id: str) -> tuple[bool, bool, int, bool, str]:
+    def _removal_rank(self, node_id: str) -> tuple[bool, bool, int, bool, str]:
         node = self._nodes[node_id]
         draining = node.availability == objects.AVAILABILITY_DRAINING
-        return (node_id in self._gone, not _is_up(node), self._zones[_zone(node)], draining, node_id)
+        return (node_id in self._gone_ids, not _is_up(node), self._zones[_zone(node)], draining, node_id)
 
 
 def _hand_over(nodes_by_id: dict[str, objects.Node], voter_ids: list[str], leader_id: str) -> VoterStep | None:
@@ -219,8 +225,8 @@ def record_voters(draft: Draft, voters: Iterable[str]) -> None:
     voter_ids = set(voters)
     for node in voter_nodes(draft.store, sorted(voter_ids)):
         if node.voter != (node.meta.id in voter_ids):
-            changed = draft.edit(node)
-            changed.voter = node.meta.id in voter_ids
+            updated_node = draft.edit(node)
+            updated_node.voter = node.meta.id in voter_ids
         if node.lent_vote and (voter_ids == {node.meta.id} or len(voter_ids) >= REDUNDANT_VOTERS_MIN):
             draft.edit(node).lent_vote = False
 

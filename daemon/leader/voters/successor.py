@@ -65,7 +65,9 @@ def _refusal(leader: objects.Node, node: objects.Node, active_only: bool, level:
         problem = f"{name} is in maintenance or shutting down; wait until it is back"
         return only_voter_refusal(leader, problem, Kind.UNAVAILABLE)
     # A drained leader hands over to an active host, so the vote would come straight back.
-    returns = node.availability == objects.AVAILABILITY_DRAINING and leader.availability == objects.AVAILABILITY_ACTIVE
-    if returns or (active_only and node.availability != objects.AVAILABILITY_ACTIVE):
+    would_come_back = (
+        node.availability == objects.AVAILABILITY_DRAINING and leader.availability == objects.AVAILABILITY_ACTIVE
+    )
+    if would_come_back or (active_only and node.availability != objects.AVAILABILITY_ACTIVE):
         return only_voter_refusal(leader, f"{name} is not active; first run `fairway host activate {name}`")
     return None
