@@ -58,7 +58,7 @@ class EventArchive:
         self._file = EventFile(folder / FILE_NAME)
         self._lock = trio.Lock()
         self._batches = store.watch()
-        self._covered: list[Span] | None = None  # the revisions that the file covers; None until it has been read
+        self._covered_spans: list[Span] | None = None  # the revisions that the file covers; None until it has been read
         self._unwritten: deque[tuple[Span, list[PositionedEvent]]] = deque()
         self._unwritten_count = 0
         self._failing = False
@@ -129,7 +129,7 @@ class EventArchive:
     async def gaps(self) -> list[Span]:
         """Returns the revision spans whose events are missing. Raises Refused."""
         await self._run_in_thread(self._load)
-        return gaps(merge_spans([*(self._covered or ()), *(span for span, _ in self._unwritten)]), self.revision)
+        return gaps(merge_spans([*(self._covered_spans or ()), *(span for span, _ in self._unwritten)]), self.revision)
 
     async def newest_of(self, wanted: Sequence[Span]) -> tuple[Span, list[PositionedEvent]] | None:
         """Returns the newest part of these revisions that the file has, with its events. Raises Refused."""
@@ -150,8 +150,8 @@ class EventArchive:
 
     def _enqueue(self, span: Span, events: list[PositionedEvent]) -> None:
         if not events and self._unwritten and self._unwritten[-1][0][1] == span[0]:
-            last, events_before = self._unwritten.pop()
-            self._unwritten.append(((last[0], span[1]), events_before))
+            last_span, events_before = self._unwritten.pop()
+            self._unwritten.append(((last_span[0], span[1]), events_before))
             return
         self._unwritten.append((span, events))
         self._unwritten_count += len(events)
@@ -175,15 +175,15 @@ class EventArchive:
         if self._failing:
             self._failing = False
             logger.info("events are written to %s again", self._file.path)
-        written = {span for span, _ in pending}
-        while self._unwritten and self._unwritten[0][0] in written:
+        written_spans = {span for span, _ in pending}
+        while self._unwritten and self._unwritten[0][0] in written_spans:
             self._unwritten_count -= len(self._unwritten.popleft()[1])
         return True
 
     def _load(self) -> list[Span]:
-        if self._covered is None:
-            self._covered = self._file.covered()
-        return self._covered
+        if self._covered_spans is None:
+            self._covered_spans = self._file.covered()
+        return self._covered_spans
 
     def _store_events(self, spans: Sequence[Span], events: Sequence[PositionedEvent], now_unix_ms: int) -> None:
         covered = merge_spans([*self._load(), *spans])
@@ -195,7 +195,7 @@ class EventArchive:
             bytes_max = min(bytes_max, max(BYTES_MIN, self._file.size_bytes()[1] - (1 << 20)))
         self._file.prune(newest_unix_ms - AGE_MS_MAX, bytes_max)
         self._file.write(events, covered)
-        self._covered = covered
+        self._covered_spans = covered
 
     async def _run_in_thread(self, work: Callable[..., T], *arguments: Any) -> T:
         """Runs `work` in a thread, and raises Refused if the file is unusable.
@@ -210,7 +210,7 @@ class EventArchive:
                     logger.warning("%s is damaged (%s); beginning a new one", self._file.path, error)
                     with contextlib.suppress(sqlite3.Error, OSError):
                         await trio.to_thread.run_sync(self._file.set_aside)
-                    self._covered = None
+                    self._covered_spans = None
                     self._open_gap()
                 elif not self._failing:
                     self._failing = True

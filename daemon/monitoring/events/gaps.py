@@ -32,8 +32,8 @@ async def fill_gaps(voter: VoterContext, archive: EventArchive) -> None:
         archive.gap_opened = trio.Event()
         done = False
         with contextlib.suppress(Refused):
-            answered = [await _fill_from(voter, archive, node) for node in _other_voters(voter)]
-            done = not await archive.gaps() or (all(answered) and backoff.delay >= CATCH_UP_S)
+            replies_complete = [await _fill_from(voter, archive, node) for node in _other_voters(voter)]
+            done = not await archive.gaps() or (all(replies_complete) and backoff.delay >= CATCH_UP_S)
         if not archive.gap_opened.is_set():
             archive.backfill_tried.set()
         with trio.move_on_after(math.inf if done else backoff.delay):
