@@ -1,9 +1,9 @@
 """Declares the loops and handlers of diagnosis, metrics, history, events and alerts.
 
 Each public function yields the Features of one area. A Feature lists the loops, API handlers and metrics that the
-daemon runs. `parts` holds the daemon's shared components, of which `parts.subject` bundles those that the doctor
-inspects, and `parts.places` knows the voters' addresses. `view_listeners` are called when the host's view of the
-cluster changes. If one of the `vital_loops` fails, so does the daemon.
+daemon runs. `parts` holds the daemon's shared components. The doctor runs the health checks of `fairway doctor`.
+`view_listeners` are called when the host's copy of the cluster's state (its "view") changes. If one of the
+`vital_loops` fails, so does the daemon.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ def alerts(parts: Parts) -> Iterator[Feature]:
         updates = voter_parts.image_updates
         trackers = voter_parts.health
         yield Feature(
-            leader_loops=lambda leading: [AlertController(voter, leading, trackers.of(leading)).loop()],
+            leader_loops=lambda term: [AlertController(voter, term, trackers.of(term)).loop()],
             control_handlers=[ControlAlerts(), ControlProblems(trackers)],
             metrics=[partial(alert_metrics, voter)],
         )

@@ -1,4 +1,8 @@
-"""Derives human-readable events from changes to the store. Pure."""
+"""Derives human-readable events from changes to the store. Pure.
+
+The trash holds removed or replaced volume data for a while. A volume is "listed" if `fairway volume ls` shows it, and
+"named" if it is also not anonymous. `back_to` is the release or revision that a rollback returns to.
+"""
 
 from __future__ import annotations
 
@@ -118,9 +122,11 @@ def _release(before: Release | None, after: Release) -> list[EventDetails]:
 
 
 def _rotation(before: Rotation, after: Rotation) -> list[EventDetails]:
-    replaced = " and ".join(name for name, is_replaced in (("CA", after.ca), ("cluster key", after.key)) if is_replaced)
+    replaced_names = " and ".join(
+        name for name, is_replaced in (("CA", after.ca), ("cluster key", after.key)) if is_replaced
+    )
     action = {Rotation.PHASE_TRUST: "rotating", Rotation.PHASE_DONE: "rotated"}.get(after.phase)
-    return [(action, replaced, False)] if action and before.phase != after.phase else []
+    return [(action, replaced_names, False)] if action and before.phase != after.phase else []
 
 
 def _task(before: objects.Task | None, after: objects.Task | None) -> list[EventDetails]:
@@ -209,7 +215,7 @@ def _node(before: objects.Node | None, after: objects.Node | None) -> list[Event
     if before.state != after.state:
         if after.state == objects.NODE_STATE_DOWN:
             details.append(("down", after.state_message, True))
-        elif after.state == objects.NODE_STATE_SILENT:
+        elif after.state == objects.NODE_STATE_SILENT:  # the host's kernel responds, but its daemon does not
             details.append(("silent", after.state_message, True))
         elif after.state == objects.NODE_STATE_READY:
             details.append(("ready", after.state_message, bool(after.state_message)))
@@ -224,7 +230,7 @@ def _node(before: objects.Node | None, after: objects.Node | None) -> list[Event
         details.append(
             ("unreachable", UNREACHABLE_MESSAGE, True) if is_unreachable(after) else ("reachable", "", False)
         )
-    # A clone of the machine runs with the same identity.
+    # A "running copy" is a clone of the machine that runs with the same identity.
     if has_running_copy(after) and not has_running_copy(before):
         details.append(("copied", copy_text(after), True))
     return details
@@ -326,7 +332,7 @@ def _image(before: objects.Image | None, after: objects.Image | None) -> list[Ev
 
 
 def _event(revision: int, change: Change, action: str, message: str, warning: bool) -> objects.Event:
-    subject = cast(objects.Task, change.after or change.before)  # any kind: only Meta and app are read
+    subject = cast(objects.Task, change.after or change.before)  # may be of any type; only `meta` and `app` are read
     is_trashed = isinstance(stored := change.after or change.before, objects.Volume) and not is_listed(stored)
     return objects.Event(
         unix_ms=change.unix_ms or subject.meta.updated_unix_ms,

@@ -1,7 +1,7 @@
 """Records this host's usage history, and sends a summary of it to the replica hosts that keep a copy.
 
 A tick is the 15-second unit of time, and a span is a range of ticks. A line holds the time series of one host, service,
-slot, route or volume. The summary is the history at a lower resolution.
+slot, route or volume. The summary is the history at a lower resolution, and an extract is an encoded span of it.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ logger = logging.getLogger(__name__)
 
 WAITING_TICKS_MAX = 20  # ticks that are buffered while the disk stalls; later ones are dropped and leave a gap
 SEND_S_MAX = 5.0
-SENDS_MAX = 32  # requests to one replica host per round; enough for all 30 days
+SENDS_MAX = 32  # requests to one replica host per round; enough to send the whole 30 days of history
 SLOT_METRICS = ("cpu", "memory")  # the metrics of slots that a summary includes
 
 
@@ -45,9 +45,10 @@ class HistoryAgent:
         self._peers = peers
         self._ticks = Ticks()
         self._routes = RouteRates()
-        self._waiting, self._to_write = trio.open_memory_channel[tuple[Span, Lines]](WAITING_TICKS_MAX)
+        self._queue_sender, self._queue_receiver = trio.open_memory_channel[tuple[Span, Lines]](WAITING_TICKS_MAX)
         self._minute_ended = trio.Event()
-        self._kept_until: dict[str, int] = {}  # by replica host: the tick at which its summary ends, as last reported
+        # By replica host: the tick at which its copy of the summary ends, as last reported.
+        self._replica_end_ticks: dict[str, int] = {}
         self._service_ids: tuple[int, dict[str, str]] = -1, {}  # cached with the version of the view's frontends
 
     def take(self, sample: UsageSample) -> None:
@@ -57,7 +58,7 @@ class HistoryAgent:
         routes = self._routes.values(counters, self._routed_services() if counters else {})
         lines = lines_of(tick, chain(usage_values(sample, self._node_id), routes))
         try:
-            self._waiting.send_nowait((Span(tick, 1, 1), lines))
+            self._queue_sender.send_nowait((Span(tick, 1, 1), lines))
         except trio.WouldBlock:
             logger.debug("the disk is too slow for the history")
 
@@ -72,7 +73,7 @@ class HistoryAgent:
 
     async def write(self) -> None:
         minute = 0
-        async for span, lines in self._to_write:
+        async for span, lines in self._queue_receiver:
             await self._archive.write(span, lines)
             previous_minute = minute
             minute = span.end // SUMMARY.fine.width
@@ -83,37 +84,37 @@ class HistoryAgent:
         while True:
             await self._minute_ended.wait()
             self._minute_ended = trio.Event()
-            kept_until: dict[str, int] = {}
-            extracts: dict[Span, history.HistoryExtract] = {}  # caches the last one for the next replica host
+            end_ticks: dict[str, int] = {}
+            extracts: dict[Span, history.HistoryExtract] = {}  # the last extract, reused for the next replica host
             for node in candidates(self._node_id, self._view.nodes):
                 try:
-                    kept_until[node.meta.id] = await self._send(node, extracts)
+                    end_ticks[node.meta.id] = await self._send(node, extracts)
                 except (grpc.aio.AioRpcError, ConnectionError) as error:  # it is down, or has an older release
                     logger.debug("%s does not take this host's summary: %s", node.meta.name, error)
-                if len(kept_until) == SUMMARY_REPLICAS:
+                if len(end_ticks) == SUMMARY_REPLICAS:
                     break
-            self._kept_until = kept_until
+            self._replica_end_ticks = end_ticks
 
     async def _send(self, replica: Node, extracts: dict[Span, history.HistoryExtract]) -> int:
         """Sends until the replica host is up to date, and returns the tick at which its summary ends."""
-        first, until = await self._archive.with_local_store(
+        first_tick, until_tick = await self._archive.with_local_store(
             lambda local_store: (local_store.first_tick() or 0, local_store.until_tick())
         )
-        kept_until = self._kept_until.get(replica.meta.id, -1)
+        replica_end_tick = self._replica_end_ticks.get(replica.meta.id, -1)
         for _ in range(SENDS_MAX):
-            request = history.KeepSummaryRequest(follows_tick=kept_until)
-            if kept_until >= 0:
-                if (span := next_span(kept_until, first, until)) is None:
+            request = history.KeepSummaryRequest(follows_tick=replica_end_tick)
+            if replica_end_tick >= 0:
+                if (span := next_span(replica_end_tick, first_tick, until_tick)) is None:
                     break
                 if span not in extracts:
                     extracts.clear()
                     extracts[span] = await self._archive.with_local_store(partial(_summary, span))
                 request.extract.CopyFrom(extracts[span])
-            # Get the stub only now: a channel may be closed during any wait.
+            # Get the stub just before the call, because its gRPC channel may be closed during any await.
             stub = self._peers.host(replica.meta.id, replica.address, replica.api_port)
             reply: history.KeepSummaryReply = await call(stub.KeepSummary(request, timeout=SEND_S_MAX))  # type: ignore[arg-type]
-            kept_until = reply.until_tick
-        return kept_until
+            replica_end_tick = reply.until_tick
+        return replica_end_tick
 
 
 def _summary(span: Span, local_store: HistoryStore) -> history.HistoryExtract:

@@ -1,4 +1,4 @@
-"""Holds this host's own usage history and the summaries that it keeps for others. File access runs in a thread.
+"""Stores this host's usage history and the summaries that other hosts replicate to it. File access runs in a thread.
 
 A summary is another host's history at a lower resolution. A tick is the 15-second unit of time, a span is a range of
 ticks, and a line holds the time series of one host, service, slot, route or volume.
@@ -37,7 +37,7 @@ class Archive:
         self._lock = trio.Lock()
 
     async def close_on_cancel(self) -> None:
-        """Closes the files when cancelled. An open file could lock out the next archive of this process."""
+        """Closes the files when cancelled. Their locks could otherwise block a later Archive in this process."""
         try:
             await trio.sleep_forever()
         finally:

@@ -5,7 +5,7 @@ more 15-second ticks.
 
 A line is encoded as its metrics' names and a newline. Then each metric has a bitmap of the measured ticks, the cells'
 totals and, if a cell has several ticks, their peaks. Numbers are little-endian floats, transposed by byte so that they
-compress.
+compress. An extract is the protobuf message that carries the encoded lines of one span.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from proto.history_pb2 import HistoryExtract, HistorySpan
 CELLS_MAX = 1_500
 SPAN_TICKS_MAX = 3 * KEPT_TICKS  # rounding to whole cells can extend a range at both ends
 METRICS_MAX = 16  # per line
-NAME_BYTES_MAX = 512  # limits a line's metric names together, and separately its key
+NAME_BYTES_MAX = 512  # applies to the joined metric names of a line, and separately to the line's key
 _PLAIN = b"p"
 _DEFLATED = b"z"
 _DEFLATED_FROM_BYTES = 256

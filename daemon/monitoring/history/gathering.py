@@ -33,7 +33,7 @@ _NOT_SERVED = (grpc.StatusCode.UNIMPLEMENTED, grpc.StatusCode.PERMISSION_DENIED)
 
 @dataclass(frozen=True)
 class _HostsWithData:
-    """Remembers which hosts had data when all were last asked."""
+    """Caches which hosts had data for a query when it was last sent to all hosts."""
 
     asked_s: float  # monotonic
     span: Span
@@ -59,7 +59,7 @@ class Gatherer:
 
     async def answer(self, query: HistoryQuery) -> history.ReadHistoryReply:
         gathering = _Gathering(self._voter, query)
-        if query.current_hosts:
+        if query.current_hosts:  # the caller wants only the hosts where the services or volumes are now
             await gathering.ask(query.node_ids)
         elif query.owners:
             await self._ask_hosts(query, gathering)
@@ -96,7 +96,7 @@ class _Gathering:
         self._lines: Lines = {}
         self._hosts: dict[Key, set[str]] = {}  # names of the hosts that contributed to each line
         self._truncated = query.truncated
-        self._merging = trio.Lock()
+        self._merge_lock = trio.Lock()
         self._contributors: set[str] = set()
         self._replicas: dict[str, list[tuple[int, str]]] = {}  # by node id: (end tick, replica host) of its summaries
         self.asked: set[str] = set()
@@ -144,7 +144,7 @@ class _Gathering:
             rpc = self._voter.host(self._voter.node(node_id)).ReadHostHistory(request, timeout=HOST_S_MAX)
             reply: history.ReadHostHistoryReply = await call(rpc)  # type: ignore[arg-type]
             if reply.extract.lines:
-                async with self._merging:
+                async with self._merge_lock:
                     await trio.to_thread.run_sync(self._merge, self._voter.node_name(subject_node_id), reply.extract)
                 self._contributors.add(node_id)
         except Refused:

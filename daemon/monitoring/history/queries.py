@@ -42,7 +42,7 @@ POINTS = 240
 LINES = 100
 
 REPLY_POINTS_MAX = 200_000
-FINER_POINTS_MAX = 100_000  # points from all hosts together, when asking for a finer resolution than the reply has
+FINER_POINTS_MAX = 100_000  # total points that the hosts may send if queried at a finer resolution than the reply's
 TARGETS_MAX = 1_000
 
 _Target = objects.Node | objects.Volume | objects.Service
@@ -66,9 +66,9 @@ class HistoryQuery:
     owners: Mapping[str, Owner]  # by id, in the order of their names
     lines_max: int
     truncated: bool
-    node_ids: frozenset[str]  # where the owners are now
+    node_ids: frozenset[str]  # the hosts where the owners are now
     all_tenants: bool
-    current_hosts: bool  # only `node_ids` are asked
+    current_hosts: bool  # whether to query only `node_ids`, and no hosts where the owners ran earlier
 
     def for_hosts(self) -> history.ReadHostHistoryRequest:
         slots = [owner.parts for owner in self.owners.values()]
@@ -106,8 +106,8 @@ def build_query(store: Store, request: history.ReadHistoryRequest, now_unix_ms: 
     units = UNITS.get(request.kind)
     if units is None:
         raise Refused(f"there is no history of kind {request.kind}")
-    if unknown := [metric for metric in request.metrics if metric not in units]:
-        raise Refused(f"this history has no metric {unknown[0][:64]!r}; it has {', '.join(units)}")
+    if unknown_metrics := [metric for metric in request.metrics if metric not in units]:
+        raise Refused(f"this history has no metric {unknown_metrics[0][:64]!r}; it has {', '.join(units)}")
     if len(request.targets) > TARGETS_MAX:
         raise Refused(f"at most {TARGETS_MAX} targets can be named")
     metrics = list(dict.fromkeys(request.metrics or units))
@@ -118,9 +118,9 @@ def build_query(store: Store, request: history.ReadHistoryRequest, now_unix_ms: 
         if isinstance(stored, objects.Node):
             owners[stored.meta.id] = Owner(stored.meta.name, "")
             continue
-        existing = owners.get(stored.meta.id)
-        earlier_slots = existing.parts if existing else frozenset()
-        parts = earlier_slots | {slot} if slot and (not existing or existing.parts) else ()
+        existing_owner = owners.get(stored.meta.id)
+        earlier_slots = existing_owner.parts if existing_owner else frozenset()
+        parts = earlier_slots | {slot} if slot and (not existing_owner or existing_owner.parts) else ()
         name = full_name(stored) if isinstance(stored, objects.Volume) else f"{stored.app}/{stored.meta.name}"
         owners[stored.meta.id] = Owner(name, tenant_of(stored), frozenset(parts))
     selected_owners = dict(sorted(owners.items(), key=lambda item: (item[1].name, item[1].tenant))[:lines_max])
@@ -157,12 +157,12 @@ def span_of(request: history.ReadHistoryRequest, now_unix_ms: int) -> tuple[Span
     if start >= end:
         raise Refused(f"history is kept for {KEPT_TICKS // DAY_TICKS} days, and the range ends before that")
     if request.kind in (history.HISTORY_KIND_SERVICE, history.HISTORY_KIND_ROUTE):
-        # Only some hosts have measured the current tick: every sum would end with a dip.
+        # Leave out the current tick. Only some hosts have measured it, so every sum would end with a dip.
         end = min(end, (now_unix_ms - TICK_SLACK_MS) // TICK_MS)
         start = max(min(start, end - 1), 0)
     points = min(max(request.points_max or POINTS, 2), CELLS_MAX)  # a short range can still lie across two cells
-    narrowest = 1 if start >= now - OWN.fine.kept_ticks else OWN.coarse.width
-    spans = [span_over(start, end, width) for width in WIDTHS_TICKS if width >= narrowest]
+    width_min = 1 if start >= now - OWN.fine.kept_ticks else OWN.coarse.width
+    spans = [span_over(start, end, width) for width in WIDTHS_TICKS if width >= width_min]
     return next((span for span in spans if span.cells <= points), spans[-1]), end
 
 
@@ -203,8 +203,10 @@ def _owners_by_app(store: Store, kind: int) -> dict[tuple[str, str], list[_Targe
     """Returns the services or volumes that can have this kind of history, by tenant and app."""
     owners: Iterable[objects.Service | objects.Volume] = store.table(objects.Volume).where(is_listed)
     if kind != history.HISTORY_KIND_VOLUME:
-        routed = kind == history.HISTORY_KIND_ROUTE
-        owners = (service for service in store.table(objects.Service) if service.spec.HasField("http") or not routed)
+        needs_routes = kind == history.HISTORY_KIND_ROUTE
+        owners = (
+            service for service in store.table(objects.Service) if service.spec.HasField("http") or not needs_routes
+        )
     by_app: dict[tuple[str, str], list[_Target]] = {}
     for owner in owners:
         by_app.setdefault((tenant_of(owner), owner.app), []).append(owner)

@@ -24,24 +24,26 @@ class Ticks:
     """
 
     def __init__(self) -> None:
-        self._last: tuple[int, float] | None = None
+        self._previous_tick_and_time: tuple[int, float] | None = None
 
     def of(self, unix_ms: int, monotonic_s: float) -> int:
         tick = unix_ms // TICK_MS
-        if self._last is not None:
-            counted_tick = self._last[0] + round((monotonic_s - self._last[1]) / TICK_S)
+        if self._previous_tick_and_time is not None:
+            counted_tick = self._previous_tick_and_time[0] + round(
+                (monotonic_s - self._previous_tick_and_time[1]) / TICK_S
+            )
             tick = (
                 counted_tick if -TICK_SLACK_MS <= unix_ms - counted_tick * TICK_MS < TICK_MS + TICK_SLACK_MS else tick
             )
-        self._last = tick, monotonic_s
+        self._previous_tick_and_time = tick, monotonic_s
         return tick
 
 
 def usage_values(sample: UsageSample, node_id: str) -> Values:
     host = sample.host
     values = {"memory": float(host.memory_bytes - host.memory_available_bytes), **_rates(sample.host_rates)}
-    if shares := [1 - disk.free_bytes / disk.size_bytes for disk in host.disks if disk.size_bytes]:
-        values["disk_full"] = max(shares)
+    if used_fractions := [1 - disk.free_bytes / disk.size_bytes for disk in host.disks if disk.size_bytes]:
+        values["disk_full"] = max(used_fractions)
     yield Key(history.HISTORY_KIND_HOST, node_id), values
     for volume in sample.volumes:
         yield Key(history.HISTORY_KIND_VOLUME, volume.volume_id), {"used": volume.used_bytes}
@@ -72,7 +74,8 @@ class RouteRates:
     def values(self, counters: tuple[float, Mapping[Flow, Counts]] | None, service_ids: Mapping[str, str]) -> Values:
         """Yields the rates of routes.
 
-        `counters` is (monotonic seconds, counts by flow), and `service_ids` is keyed by the proxy's service names.
+        `counters` is (monotonic seconds, counts by flow), where a flow is (service, route, caller). `service_ids` is
+        keyed by the proxy's service names.
         """
         previous = self._previous
         self._previous = counters
@@ -91,8 +94,8 @@ class RouteRates:
 def lines_of(tick: int, values: Values) -> Lines:
     """Builds the lines of one tick, summing values with the same key: a service's tasks or a route's callers."""
     sums: dict[Key, dict[str, float]] = {}
-    for key, measured in values:
+    for key, metric_values in values:
         line = sums.setdefault(key, {})
-        for metric, value in measured.items():
+        for metric, value in metric_values.items():
             line[metric] = line.get(metric, 0.0) + max(value, 0.0)
     return {key: {metric: Series.of_tick(tick, value) for metric, value in line.items()} for key, line in sums.items()}

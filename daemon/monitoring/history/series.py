@@ -1,7 +1,7 @@
 """Represents time series that can be resampled and summed while keeping their gaps. Pure.
 
 Time is counted in ticks. A cell of several ticks has the total and the peak of their values, and one bit per tick
-says whether it was measured. So a slot that moves to another host in the middle of a cell is not counted twice.
+says whether it was measured. So a task that moves to another host in the middle of a cell is not counted twice.
 A line holds the series of one subject, such as a service or a host, by metric.
 """
 
@@ -116,13 +116,13 @@ class Series:
         """Overwrites the cells that `newer` has measured. It must have the same width and lie within this span."""
         width = self.span.width
         shift = newer.span.start - self.span.start
-        replaced = 0
+        replaced_bits = 0
         for index, count in enumerate(_counts(newer.measured, newer.span)):
             if count:
                 self.totals[shift // width + index] = newer.totals[index]
                 self.peaks[shift // width + index] = newer.peaks[index]
-                replaced |= ((1 << width) - 1) << (index * width)
-        self.measured = self.measured & ~(replaced << shift) | newer.measured << shift
+                replaced_bits |= ((1 << width) - 1) << (index * width)
+        self.measured = self.measured & ~(replaced_bits << shift) | newer.measured << shift
 
 
 def _counts(measured: int, span: Span) -> list[int]:

@@ -6,8 +6,8 @@ line holds the time series of one host, service, slot, route or volume.
 There are two tiers, fine and coarse. Each is cut into periods of 120 cells, with one row per line and period. The
 current fine period is in memory, with a journal of one row per write; when it ends, it goes into both tiers.
 
-A tier keeps the periods that were written last, whatever their time: a clock that jumps ahead deletes nothing. After
-a clock was set back, new measurements replace those of the same time.
+A tier retains the most recently written periods, whatever their timestamps, so a clock that jumps ahead deletes
+nothing. After the clock is set back, new measurements replace those with the same timestamps.
 """
 
 from __future__ import annotations
@@ -32,7 +32,8 @@ logger = logging.getLogger(__name__)
 
 PERIOD_CELLS = 120
 LINES_MAX = 4_000  # in one fine period
-# Slots and routes get no new line once a period has this many, which reserves room for the host, services and volumes.
+# Slots and routes ("parts") get no new line once a period has this many lines. The rest are reserved for the host,
+# services and volumes.
 PARTS_UNTIL_LINES = 3_000
 ROW_OVERHEAD_BYTES = 100
 _DAMAGED = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR)
@@ -149,25 +150,25 @@ class HistoryStore:
         if period != self._period:
             self._period = period
             self._open_lines = {}
-        accepted = {}
+        accepted_lines = {}
         for key, line in lines.items():
             lines_max = PARTS_UNTIL_LINES if key.part else LINES_MAX
             if (key in self._open_lines or len(self._open_lines) < lines_max) and _fits(
                 self._open_lines.get(key, {}), line
             ):
                 overlay_line(self._open_lines.setdefault(key, {}), line, period)
-                accepted[key] = line
-        return accepted
+                accepted_lines[key] = line
+        return accepted_lines
 
     def _end_period(self, database: sqlite3.Connection) -> None:
         if self._period is None:
             return
         coarse = self.layout.coarse
         database.execute("DELETE FROM journal")  # done first: on a full disk, this frees the only usable pages
-        merged = _put(database, self.layout.fine, self._period, self._open_lines)
+        merged_lines = _put(database, self.layout.fine, self._period, self._open_lines)
         coarse_lines = {
             key: {metric: series.resampled(coarse.width) for metric, series in line.items()}
-            for key, line in merged.items()
+            for key, line in merged_lines.items()
         }
         _put(database, coarse, coarse.period(self._period.start), coarse_lines)
 
@@ -190,8 +191,10 @@ class HistoryStore:
         """Returns whether `read` may find something."""
         coarse = self.layout.coarse
         keys = "SELECT DISTINCT kind, owner, part FROM lines WHERE width = ? AND start >= ? AND start < ?"
-        stored = self._select(keys, coarse.width, coarse.period(span.start).start, span.end)
-        return any(map(line_filter.matches, self._open_lines)) or any(line_filter.matches(Key(*row)) for row in stored)
+        stored_keys = self._select(keys, coarse.width, coarse.period(span.start).start, span.end)
+        return any(map(line_filter.matches, self._open_lines)) or any(
+            line_filter.matches(Key(*row)) for row in stored_keys
+        )
 
     def _pieces(self, span: Span, until: int, line_filter: LineFilter) -> Iterator[tuple[Key, Line]]:
         """Yields pieces of lines that cover each moment once, from the fine tier where it is needed and available."""
@@ -225,9 +228,9 @@ class HistoryStore:
             yield from _cut_lines(lines.items(), span.start, until)
         for period in reversed(self._periods(coarse, span)):
             if ranges := [(low, high) for low, high in coarse_ranges if max(low, period.start) < min(high, period.end)]:
-                stored = list(self._stored(period, line_filter))
+                stored_lines = list(self._stored(period, line_filter))
                 for start, end in ranges:
-                    yield from _cut_lines(stored, start, end)
+                    yield from _cut_lines(stored_lines, start, end)
 
     def _periods(self, tier: Tier, span: Span) -> list[Span]:
         query = "SELECT start FROM periods WHERE width = ? AND start >= ? AND start < ? ORDER BY start"
@@ -246,7 +249,7 @@ class HistoryStore:
                 values = [*values, *line_filter.owner_ids]
         for kind, owner_id, part, packed in self._select(query, *values):
             if line_filter.matches(key := Key(kind, owner_id, part)):
-                yield key, _unpacked(packed, period, line_filter.metrics)
+                yield key, _unpack_row(packed, period, line_filter.metrics)
 
     # ---- the file ------------------------------------------------------------------------------------
 
@@ -301,7 +304,7 @@ class HistoryStore:
 
 def _journal(database: sqlite3.Connection, extract: HistoryExtract) -> None:
     database.execute("INSERT INTO journal VALUES (?)", [zlib.compress(extract.SerializeToString(), 1)])
-    # A clock that keeps going back would never end the period.
+    # Limit the journal's size, because the period never ends if the clock is set back again and again.
     database.execute("DELETE FROM journal WHERE rowid <= last_insert_rowid() - ?", [2 * PERIOD_CELLS])
 
 
@@ -309,7 +312,7 @@ def _fits(line: Line, newer: Line) -> bool:
     return len(line.keys() | newer.keys()) <= METRICS_MAX
 
 
-def _unpacked(packed: bytes, period: Span, metrics: Collection[str] = ()) -> Line:
+def _unpack_row(packed: bytes, period: Span, metrics: Collection[str] = ()) -> Line:
     """Decodes a row, treating a damaged one as a gap."""
     try:
         return unpack_line(packed, period, metrics)
@@ -319,8 +322,8 @@ def _unpacked(packed: bytes, period: Span, metrics: Collection[str] = ()) -> Lin
 
 def _cut_lines(lines: Collection[tuple[Key, Line]], start: int, end: int) -> Iterator[tuple[Key, Line]]:
     for key, line in lines:
-        if cut := {metric: piece for metric, series in line.items() if (piece := series.cut(start, end)).measured}:
-            yield key, cut
+        if cut_line := {metric: piece for metric, series in line.items() if (piece := series.cut(start, end)).measured}:
+            yield key, cut_line
 
 
 def _put(database: sqlite3.Connection, tier: Tier, period: Span, lines: Lines) -> Lines:
@@ -331,12 +334,12 @@ def _put(database: sqlite3.Connection, tier: Tier, period: Span, lines: Lines) -
     (size_bytes,) = database.execute(
         "SELECT coalesce(max(bytes), 0) FROM periods WHERE width = ? AND start = ?", period_key
     ).fetchone()
-    merged = {}
+    merged_lines = {}
     rows = []
     for key, newer in sorted(lines.items(), key=lambda item: bool(item[0].part)):
         query = "SELECT series FROM lines WHERE width = ? AND start = ? AND kind = ? AND owner = ? AND part = ?"
         stored_row = database.execute(query, (*period_key, *key)).fetchone()
-        line = _unpacked(stored_row[0], period) if stored_row else {}
+        line = _unpack_row(stored_row[0], period) if stored_row else {}
         overlay_line(line, newer, period)
         packed = pack_line(line)
         grown_bytes = (
@@ -344,12 +347,12 @@ def _put(database: sqlite3.Connection, tier: Tier, period: Span, lines: Lines) -
         )
         if size_bytes + grown_bytes <= tier.bytes_max // 2:  # one period must not evict all others
             size_bytes += grown_bytes
-            merged[key] = line
+            merged_lines[key] = line
             rows.append((*period_key, *key, packed))
     database.execute("REPLACE INTO periods (width, start, bytes) VALUES (?, ?, ?)", (*period_key, size_bytes))
     _prune(database, tier)
     database.executemany("REPLACE INTO lines VALUES (?, ?, ?, ?, ?, ?)", rows)
-    return merged
+    return merged_lines
 
 
 def _prune(database: sqlite3.Connection, tier: Tier) -> None:

@@ -20,7 +20,7 @@ CANDIDATES_MAX = 8
 
 
 def candidates(local_id: str, nodes: Sequence[Node]) -> list[Node]:
-    """Returns possible replica hosts in the order in which to try them. The first is in another zone, if any is."""
+    """Returns possible replica hosts in the order in which to try them. One in another zone comes first."""
     zone = next((_zone(node) for node in nodes if node.meta.id == local_id), "")
     others = (node for node in nodes if node.meta.id != local_id)
     ring = heapq.nsmallest(CANDIDATES_MAX, others, key=lambda node: (node.meta.id < local_id, node.meta.id))

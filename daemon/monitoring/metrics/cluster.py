@@ -50,7 +50,7 @@ class ClusterMetrics:
 
     async def refresh(self) -> None:
         store = self._voter.store
-        if not self._leads():
+        if not self._is_leader():
             self._revision = -1
             self._samples = {}
         elif (revision := store.revision) != self._revision:
@@ -66,11 +66,11 @@ class ClusterMetrics:
             self._samples = samples
 
     def __call__(self) -> list[Family]:
-        if not self._leads():
+        if not self._is_leader():
             return []
         return [family(f"fairway_{name}", help, self._samples.get(name, ())) for name, help in _HELP.items()]
 
-    def _leads(self) -> bool:
+    def _is_leader(self) -> bool:
         return self._voter.leadership.current is not None and self._voter.member.status().quorum
 
 
@@ -97,7 +97,7 @@ def _service_samples(service: objects.Service, tasks: list[objects.Task]) -> Nam
         values["service_tasks_running"] = states[objects.TASK_STATE_RUNNING]
         values["service_tasks_ready"] = sum(map(serving, tasks))
         values["service_tasks_pending"] = states[objects.TASK_STATE_PENDING]
-    elif not service.spec.job.once:
+    elif not service.spec.job.once:  # `once` marks the one-off jobs of `fairway run`
         for run in service.runs:
             if run.outcome in (objects.JobRun.OUTCOME_SUCCEEDED, objects.JobRun.OUTCOME_FAILED):
                 values["cluster_job_last_run_failed"] = run.outcome == objects.JobRun.OUTCOME_FAILED

@@ -1,4 +1,8 @@
-"""Lists targets for Prometheus' HTTP service discovery (https://prometheus.io/docs/prometheus/latest/http_sd/)."""
+"""Lists targets for Prometheus' HTTP service discovery (https://prometheus.io/docs/prometheus/latest/http_sd/).
+
+`Visible` is a predicate that says whether the scraper may see a given tenant and app. A `FaultBoundary` catches and
+records an error in one service, so that the others are still listed.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,7 @@ Group = dict[str, Any]
 def _host_address(store: Store, node: objects.Node) -> str:
     """Returns the address to scrape.
 
-    In a cluster with several sites, that is the overlay address: only it is unique, and reached through encryption.
+    A "stretched" cluster spans several sites. There, only the overlay address is unique and has encrypted traffic.
     """
     return node.network.tunnel_address if is_stretched(cluster_of(store)) else node.address
 

@@ -1,4 +1,4 @@
-"""Exports the counters of this host's proxy as metrics."""
+"""Exports the request counters of this host's HTTP proxy as metrics. A flow is a (service, route, caller) tuple."""
 
 from __future__ import annotations
 

@@ -34,7 +34,7 @@ STALE_S_MAX = 24 * 3600.0  # how long the cache is used while no voter answers, 
 VOTER_S_MAX = 1.5  # time limit for one voter's answer
 VOTERS_ASKED_MAX = 4
 CACHED_MAX = 4096  # credentials
-WRONG_PER_MINUTE_MAX = 30  # wrong credentials from one address that a worker checks with voters
+WRONG_PER_MINUTE_MAX = 30  # after this many wrong credentials from one address, a worker stops asking the voters
 _UNKNOWN = "the cluster does not know this token"
 _Key = tuple[str, str, bytes]
 
@@ -73,7 +73,7 @@ class Scrapers:
         peers: Peers,
         voters: Callable[[], Sequence[Leader]],
     ) -> None:
-        """`store` returns None on a host without a vote. `voters` returns the voters that it then asks, in order."""
+        """`store` returns None on a host without a vote, which instead asks the hosts from `voters`, in order."""
         self._identity = identity
         self._revocations = revocations
         self._store = store
@@ -151,7 +151,7 @@ class Scrapers:
 
 
 def _by_token(authorization: str) -> CheckScraperRequest:
-    # The discovery of Prometheus 2.42 leaves out the scheme unless the configuration names it.
+    # The service discovery of Prometheus 2.42 omits the `Bearer` scheme unless its configuration names one.
     scheme, _, token = authorization.rpartition(" ")
     if not token or scheme.strip().lower() not in ("bearer", ""):
         problem = "send a viewer's token as `Authorization: Bearer TOKEN`, or its certificate"

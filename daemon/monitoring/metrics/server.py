@@ -106,8 +106,8 @@ class MetricsServer:
             finally:
                 self._connections.remove(connection)
 
-    async def _serve(self, plain: trio.SocketStream, address: str, scope: trio.CancelScope) -> None:
-        stream = trio.SSLStream(plain, self._context(), server_side=True, https_compatible=True)
+    async def _serve(self, tcp_stream: trio.SocketStream, address: str, scope: trio.CancelScope) -> None:
+        stream = trio.SSLStream(tcp_stream, self._context(), server_side=True, https_compatible=True)
         http = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
         scope.deadline = trio.current_time() + FIRST_REQUEST_S_MAX
         try:
@@ -196,6 +196,6 @@ def _header(request: h11.Request, name: bytes) -> str:
     return next((value.decode("latin-1") for key, value in request.headers if key == name), "")
 
 
-def _accepts_gzip(accepted: str) -> bool:
-    codings = (entry.partition(";q=") for entry in accepted.lower().replace(" ", "").split(","))
+def _accepts_gzip(accept_encoding: str) -> bool:
+    codings = (entry.partition(";q=") for entry in accept_encoding.lower().replace(" ", "").split(","))
     return any(name == "gzip" and (not weight or weight.strip("0.")) for name, _, weight in codings)

@@ -1,4 +1,4 @@
-"""Exports the collector's samples as metrics of tasks, services, volumes and the host."""
+"""Exports this host's resource usage samples as Prometheus metrics of tasks, services, volumes and the host."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ class UsageMetrics:
 
     async def refresh(self) -> None:
         self._sample = await self._collector.read_now()
-        self._note_services(self._sample.monotonic_s)
+        self._register_services(self._sample.monotonic_s)
 
     def __call__(self) -> Iterator[Family]:
         if (sample := self._sample) is not None:
@@ -88,7 +88,7 @@ class UsageMetrics:
 
     def _count(self, sample: UsageSample) -> None:
         now_s = sample.monotonic_s
-        self._note_services(now_s)
+        self._register_services(now_s)
         for slot, count in sample.restarts.items():
             self._totals(slot, now_s).restarts += count
         for slot, count in sample.oom_kills.items():
@@ -97,7 +97,7 @@ class UsageMetrics:
             key: totals for key, totals in self._services.items() if now_s - totals.seen_s < SERVICE_KEPT_S
         }
 
-    def _note_services(self, now_s: float) -> None:
+    def _register_services(self, now_s: float) -> None:
         """Creates each service's counters at 0, since Prometheus would otherwise miss their first increase."""
         for task in self._view.tasks:
             if not spec_of(task).job.once:  # each `fairway run` has a new name, which would add new series

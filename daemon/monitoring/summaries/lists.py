@@ -1,5 +1,6 @@
-"""Builds pages of stored objects. A page begins after a key, so changes between pages neither repeat nor skip a row.
+"""Builds paginated lists of hosts, apps, services, tasks, volumes and routes.
 
+A page begins after a sort key, so changes between two requests neither repeat nor skip a row.
 A tally holds the cached counts of a service's tasks. A task is "history" if it has ended and awaits no replacement.
 """
 
@@ -214,7 +215,7 @@ class ListBuilder:
             terms, f"{task.app}/{meta.name}", meta.id, host, task.address, spec_of(task).container.image
         )
 
-    # ---- their rows -----------------------------------------------------------------------------------
+    # ---- building rows --------------------------------------------------------------------------------
 
     def _has_problem(self, stored: Any) -> bool:
         return self.problems.worst(stored) is not None
@@ -225,7 +226,7 @@ class ListBuilder:
 
     def _node_row(self, node: objects.Node) -> Summary:
         tasks = [task for task in self._tasks.by("node", node.meta.id) if task.service_id in self.services]
-        reserved = [spec_of(task).resources for task in tasks if not ended(task)]
+        reservations = [spec_of(task).resources for task in tasks if not ended(task)]
         details = summaries.NodeSummary(
             role=node.role,
             state=node.state,
@@ -235,11 +236,11 @@ class ListBuilder:
             voter=node.voter,
             address=node.address,
             fairway_version=node.description.fairway_version,
-            task_count=len(reserved),
+            task_count=len(reservations),
             cpu_millis=node.description.cpu_millis,
-            cpu_reserved_millis=sum(resources.cpu_reserved_millis for resources in reserved),
+            cpu_reserved_millis=sum(resources.cpu_reserved_millis for resources in reservations),
             memory_bytes=node.description.memory_bytes,
-            memory_reserved_bytes=sum(resources.memory_reserved_bytes for resources in reserved),
+            memory_reserved_bytes=sum(resources.memory_reserved_bytes for resources in reservations),
             machine_cpu_millis=node.description.machine_cpu_millis,
             machine_memory_bytes=node.description.machine_memory_bytes,
         )

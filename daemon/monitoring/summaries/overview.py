@@ -11,7 +11,7 @@ from proto.summaries_pb2 import Overview
 from spec.volumes.trash import is_listed
 
 PROBLEMS_MAX = 50
-# Limits the hosts' problems if there are others too: a lost rack must not hide the services that it took down.
+# Limits host problems when there are other problems too, so that a failed rack does not hide the services it took down.
 NODE_PROBLEMS_MAX = 20
 
 
@@ -37,10 +37,10 @@ async def overview_of(lists: ListBuilder) -> Overview:
     node_problems = [problem for problem in problems if isinstance(problem.subject, objects.Node)]
     other_problems = [problem for problem in problems if not isinstance(problem.subject, objects.Node)]
     overview.problem_count = len(problems)
-    shown = [*node_problems[: max(NODE_PROBLEMS_MAX, PROBLEMS_MAX - len(other_problems))], *other_problems][
+    shown_problems = [*node_problems[: max(NODE_PROBLEMS_MAX, PROBLEMS_MAX - len(other_problems))], *other_problems][
         :PROBLEMS_MAX
     ]
-    overview.problems.extend(map(lists.problems.entry, shown))
+    overview.problems.extend(map(lists.problems.entry, shown_problems))
     return overview
 
 

@@ -25,7 +25,7 @@ _KINDS = {
     names.JOB_FAILED: Entry.KIND_JOB_FAILED,
 }
 # The kinds of objects that have rows in the lists.
-_WITH_ROWS = (objects.Node, objects.Service, objects.Volume)
+_TYPES_WITH_ROWS = (objects.Node, objects.Service, objects.Volume)
 
 
 class RowProblems:
@@ -43,23 +43,26 @@ class RowProblems:
     def worst(self, subject: Any) -> Problem | None:
         """Returns the subject's worst visible problem.
 
-        `subject` must be one that the caller sees. Tasks that are only starting are no problem here.
+        `subject` must be one that the caller sees. Tasks that are still starting do not count as a problem.
         """
         return next(filter(self._is_shown, self._health.of(subject.meta.id)), None)
 
     def of_overview(self) -> Iterator[Problem]:
         """Yields the worst problem of each host, service and volume.
 
-        For other kinds of objects, it yields each problem that no other problem explains.
+        For other kinds of objects, it yields each problem that is not caused by another problem.
         """
         for subject_id, (first, *_) in self._health.by_subject.items():
-            if not isinstance(first.subject, _WITH_ROWS):
+            if not isinstance(first.subject, _TYPES_WITH_ROWS):
                 yield from (problem for problem in self._visible.of(subject_id) if not self._has_cause(problem))
             elif self._store.get(type(first.subject), subject_id) and (worst := self.worst(first.subject)):
                 yield worst
 
     def since_unix_ms(self, problem: Problem) -> int:
-        """Returns when the problem began, or 0. Its alert may be older than the ended tasks in the store."""
+        """Returns when the problem began, or 0.
+
+        The alert's start counts too, because the first tasks that failed may have been deleted from the store.
+        """
         times = (problem.since_unix_ms, self._alert_times.get(problem.key, 0))
         return min(filter(None, times), default=0)
 

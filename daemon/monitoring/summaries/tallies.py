@@ -20,7 +20,7 @@ CHANGES_KEPT_MAX = 2_000  # store changes buffered between two queries; with mor
 class Tally:
     """Holds the counts of one service's tasks."""
 
-    wanted: int = 0
+    wanted: int = 0  # the desired number of running tasks
     running: int = 0
     ready: int = 0
     updated: int = 0  # ready tasks of the service's current version
@@ -42,7 +42,7 @@ class Tallies:
         self._cache: dict[str, Tally] = {}
 
     def of(self, service: objects.Service) -> Tally:
-        self._forget_changed()
+        self._invalidate_changed_services()
         identifier = service.meta.id
         if (tally := self._cache.get(identifier)) is None:
             tally = tally_of(service, self._store.table(objects.Task).by("service", identifier))
@@ -50,7 +50,7 @@ class Tallies:
                 self._cache[identifier] = tally
         return tally
 
-    def _forget_changed(self) -> None:
+    def _invalidate_changed_services(self) -> None:
         if self._revision == self._store.revision:
             return
         batch = self._changes.take()
@@ -87,15 +87,15 @@ def tally_of(service: objects.Service, tasks: Sequence[objects.Task]) -> Tally:
 def _count_restarts(tally: Tally, tasks: Sequence[objects.Task]) -> None:
     """Counts the restarts after failures.
 
-    A slot keeps only a few ended tasks, but `attempt` counts all of its failures in a row.
+    The store retains only a few ended tasks per slot, but `attempt` counts all of the slot's consecutive failures.
     """
-    failed = [task for task in tasks if is_history(task) and _has_failed(task)]
-    counts = Counter(task.slot for task in failed)
+    failed_tasks = [task for task in tasks if is_history(task) and _has_failed(task)]
+    counts = Counter(task.slot for task in failed_tasks)
     tally.restart_count = sum(
         max(task.attempt, counts[task.slot]) for task in tasks if wanted(task) and counts[task.slot]
     )
     tally.failed_unix_ms = max(
-        (task.status.finished_unix_ms or task.meta.updated_unix_ms for task in failed), default=0
+        (task.status.finished_unix_ms or task.meta.updated_unix_ms for task in failed_tasks), default=0
     )
 
 

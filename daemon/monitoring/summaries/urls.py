@@ -41,18 +41,18 @@ class Urls:
     @cached_property
     def _any_address(self) -> str:
         """Returns the address of a ready host, if possible of one that serves routes and has a public address."""
-        ready = (node for node in self._store.table(objects.Node) if node.state == objects.NODE_STATE_READY)
-        return _address(min(ready, key=_preference, default=None))
+        ready_nodes = (node for node in self._store.table(objects.Node) if node.state == objects.NODE_STATE_READY)
+        return _address(min(ready_nodes, key=_preference, default=None))
 
     @cached_property
     def _wildcards(self) -> set[tuple[str, str]]:
         return wildcards_with_tls(unfiltered(self._store).table(objects.Service).where(has_routes))
 
     def _route_urls(self, service: objects.Service) -> Iterator[tuple[int, str]]:
-        """Yields the URLs of a service's routes.
+        """Yields the sort rank and URL of each of a service's routes.
 
-        If only another service's route enables TLS for a host name, and not through a wildcard, the URL has the scheme
-        `http`. It still works, since the proxy redirects it to `https`.
+        A URL has the scheme `https` if one of this service's routes, or any wildcard route, enables TLS for its host
+        name. If only another service enables TLS, the `http` URL still works, since the proxy redirects it.
         """
         routes = service.spec.http.routes
         tls_hosts = {host for route in routes if route.HasField("tls") for host in route.hosts}

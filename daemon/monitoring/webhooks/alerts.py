@@ -61,11 +61,11 @@ class AlertSender:
         failures = 0
         repeat_at_s = 0.0
         while (webhook := store.get(Webhook, webhook_id)) is not None:
-            changed = self._changed.next
+            change_event = self._changed.next
             needs_repeats = webhook.type == Webhook.TYPE_ALERTMANAGER
             is_repeat_due = needs_repeats and trio.current_time() >= repeat_at_s
-            due = due_messages(store, webhook, clock.unix_ms(), is_repeat_due)
-            if due.messages:
+            due_batch = due_messages(store, webhook, clock.unix_ms(), is_repeat_due)
+            if due_batch.messages:
                 if failure := await self._send_all(webhook, is_repeat_due):
                     await self._back_off(webhook, failure, failures)
                     failures += 1
@@ -73,9 +73,9 @@ class AlertSender:
                 failures = 0
                 repeat_at_s = trio.current_time() + ALERTMANAGER_REPEAT_S if is_repeat_due else repeat_at_s
                 continue
-            wake_at_s = math.inf if due.again_ms is None else trio.current_time() + due.again_ms / 1000
+            wake_at_s = math.inf if due_batch.again_ms is None else trio.current_time() + due_batch.again_ms / 1000
             with trio.move_on_at(repeat_at_s if needs_repeats and not is_repeat_due else wake_at_s):
-                await changed.wait()
+                await change_event.wait()
                 await trio.sleep(GATHER_S)
 
     async def _send_all(self, webhook: Webhook, repeat: bool) -> DeliveryResult | None:
@@ -88,11 +88,11 @@ class AlertSender:
                 store = await context.current_store()  # fails on a deposed leader, which must not send as well
             except Refused as refused:
                 return DeliveryResult(refused.message, may_retry=True)
-            pending = due_messages(store, webhook, clock.unix_ms(), repeat).messages
+            pending_messages = due_messages(store, webhook, clock.unix_ms(), repeat).messages
             message = next(
                 (
                     message
-                    for message in pending
+                    for message in pending_messages
                     if not tried_alert_ids.issuperset(alert.meta.id for alert in message.alerts)
                 ),
                 None,

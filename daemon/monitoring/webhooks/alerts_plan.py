@@ -4,7 +4,7 @@ A Notice is stored before an alert is sent, marked when the webhook has accepted
 accepted the alert's resolution. So any leader knows what is left to do.
 
 An alert is "explained" by another alert that is its cause. A `confined` webhook belongs to a tenant, and gets only that
-tenant's alerts.
+tenant's alerts. The heartbeat is a periodic request to an outside monitor, which raises an alarm when it stops.
 """
 
 from __future__ import annotations
@@ -70,9 +70,9 @@ def _differences(store: Store, now_unix_ms: int) -> Iterator[tuple[Notice, bool]
     for notice in store.table(Notice):
         if not _is_needed(store, notice, now_unix_ms):
             yield notice, False
-    firing = [alert for alert in store.table(Alert) if alert.state == Alert.STATE_FIRING]
+    firing_alerts = [alert for alert in store.table(Alert) if alert.state == Alert.STATE_FIRING]
     for webhook in filter(gets_alerts, store.table(Webhook)):
-        for alert in firing:
+        for alert in firing_alerts:
             if _lacks_notice(store, webhook, alert):
                 yield _new_notice(webhook, alert), True
 
@@ -125,30 +125,30 @@ def due_messages(store: Store, webhook: Webhook, now_unix_ms: int, repeat: bool 
     for notice in store.table(Notice).by("webhook", webhook.meta.id):
         if _is_needed(store, notice, now_unix_ms):
             groups[group_of(notice.alert)].append((notice, _current_alert(store, notice)))
-    explained: dict[str, list[Alert]] = defaultdict(list)
+    alerts_by_cause: dict[str, list[Alert]] = defaultdict(list)
     if groups:
         for alert in store.table(Alert):
             # The alert's notice is about to be created. Until then its group is not sent, as it may look resolved.
             if _lacks_notice(store, webhook, alert):
                 groups.pop(group_of(alert), None)
             if alert.explained_by and alert.state == Alert.STATE_FIRING and wants(webhook, alert):
-                explained[alert.explained_by].append(alert)
+                alerts_by_cause[alert.explained_by].append(alert)
     messages = []
     waits_ms = []
     for members in groups.values():
         alerts = sort_alerts(alert for _, alert in members)
-        firing = [alert for alert in alerts if alert.state == Alert.STATE_FIRING]
+        firing_alerts = [alert for alert in alerts if alert.state == Alert.STATE_FIRING]
         if not repeat and not any(_has_changed(*member) for member in members):
             continue
-        quiet_ms = now_unix_ms - max(notice.sent_unix_ms for notice, _ in members)
-        if firing and 0 <= quiet_ms < GROUP_INTERVAL_MS and webhook.type != Webhook.TYPE_ALERTMANAGER:
-            waits_ms.append(GROUP_INTERVAL_MS - quiet_ms)
+        since_last_sent_ms = now_unix_ms - max(notice.sent_unix_ms for notice, _ in members)
+        if firing_alerts and 0 <= since_last_sent_ms < GROUP_INTERVAL_MS and webhook.type != Webhook.TYPE_ALERTMANAGER:
+            waits_ms.append(GROUP_INTERVAL_MS - since_last_sent_ms)
             continue
-        affected = sort_alerts(alert for cause in firing for alert in explained[cause.meta.id])
-        superseded = [
+        affected_alerts = sort_alerts(alert for cause in firing_alerts for alert in alerts_by_cause[cause.meta.id])
+        superseded_alerts = [
             notice.alert for notice, alert in members if notice.sent_unix_ms and notice.alert.severity < alert.severity
         ]
-        messages.append(Message(firing, alerts[len(firing) :], affected, superseded))
+        messages.append(Message(firing_alerts, alerts[len(firing_alerts) :], affected_alerts, superseded_alerts))
     messages.sort(
         key=lambda message: (not message.firing, message.severity, message.alerts[0].since_unix_ms, message.group)
     )
@@ -188,16 +188,16 @@ def plan_delivered(draft: Draft, webhook: Webhook, message: Message) -> None:
             continue
         is_repetition = notice is not None and notice.sent_unix_ms and notice.alert.severity == alert.severity
         if not (is_repetition and webhook.type == Webhook.TYPE_ALERTMANAGER):
-            after = deepcopy(notice) or _new_notice(webhook, alert)  # a silence may have deleted the notice
-            after.sent_unix_ms = draft.now_unix_ms
-            after.alert.severity = alert.severity
-            (draft.create if notice is None else draft.update)(after)
+            updated_notice = deepcopy(notice) or _new_notice(webhook, alert)  # a silence may have deleted the notice
+            updated_notice.sent_unix_ms = draft.now_unix_ms
+            updated_notice.alert.severity = alert.severity
+            (draft.create if notice is None else draft.update)(updated_notice)
 
 
 def why_no_heartbeat(store: Store, webhook: Webhook, now_unix_ms: int) -> str:
-    """Returns why the heartbeat is withheld, or "" while all is well.
+    """Returns why the heartbeat is withheld, or "" if it may be sent.
 
-    A cluster-wide heartbeat ignores the alerts of apps, which would mask an outage of the cluster itself.
+    A cluster-wide heartbeat ignores the alerts of apps. If they stopped it, a later cluster outage would go unnoticed.
     """
     for alert in _alerts_for(webhook, store.table(Alert)):
         if alert.state == Alert.STATE_FIRING and not alert.silenced_by:
@@ -213,8 +213,8 @@ def why_no_heartbeat(store: Store, webhook: Webhook, now_unix_ms: int) -> str:
 
 def _alerts_for(webhook: Webhook, alerts: Iterable[Alert]) -> list[Alert]:
     includes_apps = webhook.confined or webhook.only_app
-    relevant = (alert for alert in alerts if wants(webhook, alert) and (includes_apps or not alert.app))
-    return sorted(relevant, key=lambda alert: (alert.since_unix_ms, alert.meta.id))
+    relevant_alerts = (alert for alert in alerts if wants(webhook, alert) and (includes_apps or not alert.app))
+    return sorted(relevant_alerts, key=lambda alert: (alert.since_unix_ms, alert.meta.id))
 
 
 def _owner(webhook: Webhook) -> tuple[str, str]:

@@ -41,7 +41,7 @@ logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 60.0
 RESPONSE_CHARACTERS_MAX = 200
-_KEY = re.compile(r"[\w.~+%-]{8,}")  # what may be a key in a URL, header or template
+_KEY = re.compile(r"[\w.~+%-]{8,}")  # matches anything that may be an API key in a URL, header or template
 
 
 async def deliver(context: VoterContext, webhook: Webhook, message: Message) -> DeliveryResult:
@@ -49,17 +49,21 @@ async def deliver(context: VoterContext, webhook: Webhook, message: Message) -> 
 
     The result quotes no secret. For a tenant's webhook, it also quotes no response from a private network.
     """
-    if is_rehearsal(context.store):
+    if is_rehearsal(context.store):  # a practice cluster, restored from a backup, must not notify the real receivers
         return DeliveryResult(HELD_BACK, may_retry=True)
     try:
-        unsealed = {name: unseal_field(context.identity, webhook, name) for name in kind_of_message(Webhook).secret}
+        decrypted_fields = {
+            name: unseal_field(context.identity, webhook, name) for name in kind_of_message(Webhook).secret
+        }
     except Refused as refused:
         return DeliveryResult(refused.message)
     store = context.store
-    url = unsealed["sealed_url"].decode()
-    password = unsealed["sealed_password"]
+    url = decrypted_fields["sealed_url"].decode()
+    password = decrypted_fields["sealed_password"]
     cluster = next((cluster.meta.name for cluster in store.table(objects.Cluster)), "")
-    template, headers = (unsealed[name].decode(errors="replace") for name in ("sealed_template", "sealed_headers"))
+    template, headers = (
+        decrypted_fields[name].decode(errors="replace") for name in ("sealed_template", "sealed_headers")
+    )
     envelope = Envelope(webhook, url, cluster, clock.unix_ms(), template, headers_in(headers))
     addresses: list[str] = []
 
@@ -71,7 +75,7 @@ async def deliver(context: VoterContext, webhook: Webhook, message: Message) -> 
     if webhook.type == Webhook.TYPE_EMAIL:
         result = await _mail(message, envelope, password, guard)
     else:
-        result = await _request(message, envelope, unsealed["sealed_secret"], login, guard)
+        result = await _request(message, envelope, decrypted_fields["sealed_secret"], login, guard)
     if webhook.confined and not all(map(is_public, addresses)):
         return replace(result, response_text="")
     path = urlsplit(url)._replace(scheme="", netloc="").geturl()
@@ -114,9 +118,9 @@ def _redact(secrets: Iterable[str], text: str) -> str:
 def plan_outcome(draft: Draft, webhook_id: str, problem: str, audit_revision: int = 0) -> None:
     stored = draft.store.get(Webhook, webhook_id)
     if stored is not None and (stored.problem != problem or audit_revision > stored.audit_revision):
-        after = draft.edit(stored)
-        after.problem = problem
-        after.audit_revision = max(stored.audit_revision, audit_revision)
+        updated_webhook = draft.edit(stored)
+        updated_webhook.problem = problem
+        updated_webhook.audit_revision = max(stored.audit_revision, audit_revision)
 
 
 async def record_outcome(context: VoterContext, webhook: Webhook, problem: str, audit_revision: int = 0) -> None:
@@ -127,10 +131,10 @@ async def record_outcome(context: VoterContext, webhook: Webhook, problem: str, 
     def plan(draft: Draft) -> None:
         plan_outcome(draft, webhook.meta.id, problem, audit_revision)
 
-    leading = context.leadership.current
-    if leading is not None and preview(plan, context.store, clock.unix_ms()):
+    leader_term = context.leadership.current
+    if leader_term is not None and preview(plan, context.store, clock.unix_ms()):
         try:
-            await leading.writer.commit(plan)
+            await leader_term.writer.commit(plan)
         except Refused as refused:
             logger.warning("the state of webhook %s was not stored: %s", webhook.meta.name, refused.message)
 

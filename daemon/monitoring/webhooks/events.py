@@ -33,7 +33,7 @@ WAITING_MAX = 1_000  # events queued for one webhook; beyond that, the oldest ar
 BATCH_EVENTS_MAX = 50  # events in one request
 RETRY_WAITS_S = (1.0, 5.0, 25.0, 60.0, *(300.0,) * 12)  # about an hour in total
 AUDIT_RETRY_WAITS_S = (1.0, 5.0, 15.0, 30.0)  # the last wait repeats
-AUDIT_GATHER_S = 1.0  # pause after a request with less than a full page of records, since each request costs a commit
+AUDIT_GATHER_S = 1.0  # pause after sending less than a full page of records, since each request costs a Raft commit
 
 
 def wants(webhook: Webhook, event: objects.Event) -> bool:
@@ -67,39 +67,42 @@ class WebhookSender:
     def __init__(self, context: VoterContext, events: EventLog) -> None:
         self._context = context
         self._events = events
-        self._waiting: dict[str, EventQueue] = {}  # by webhook id, while something is being sent to it
+        self._queues: dict[str, EventQueue] = {}  # by webhook id, while something is being sent to it
 
     async def run(self) -> None:
         """Follows the event log until cancelled, and sends events while this host leads."""
         _, position = self._events.after(0)
         async with trio.open_nursery() as nursery:
             while True:
-                changed = self._events.changed.next
+                log_changed = self._events.changed.next
                 events, position = self._events.after(position)
                 if self._context.leadership.current is not None:
                     for webhook in self._context.store.table(Webhook):
                         if matching_events := [event for event in events if wants(webhook, event)]:
                             self._add(nursery, webhook.meta.id, matching_events)
-                await changed.wait()
+                await log_changed.wait()
 
     def _add(self, nursery: trio.Nursery, webhook_id: str, events: Sequence[objects.Event]) -> None:
-        if webhook_id not in self._waiting:
-            self._waiting[webhook_id] = EventQueue(WAITING_MAX)
-            nursery.start_soon(self._send_waiting, webhook_id)
-        self._waiting[webhook_id].extend(events)
+        if webhook_id not in self._queues:
+            self._queues[webhook_id] = EventQueue(WAITING_MAX)
+            nursery.start_soon(self._send_queue, webhook_id)
+        self._queues[webhook_id].extend(events)
 
-    async def _send_waiting(self, webhook_id: str) -> None:
-        queue = self._waiting[webhook_id]
+    async def _send_queue(self, webhook_id: str) -> None:
+        queue = self._queues[webhook_id]
         try:
             while queue and (webhook := self._context.store.get(Webhook, webhook_id)) is not None:
                 await self._send(webhook, queue.take(BATCH_EVENTS_MAX))
         except Exception:
             logger.exception("sending events to a webhook failed")
         finally:
-            del self._waiting[webhook_id]
+            del self._queues[webhook_id]
 
     async def _send(self, webhook: Webhook, events: Sequence[objects.Event]) -> None:
-        """Sends the events until they are accepted or retrying is pointless. A rehearsal drops them."""
+        """Sends the events until they are accepted or retrying is pointless.
+
+        A rehearsal, which is a practice cluster restored from a backup, drops them.
+        """
         for wait_s in (*RETRY_WAITS_S, 0.0):
             result = await deliver(self._context, webhook, Message(events=events))
             await record_outcome(self._context, webhook, result.problem)
@@ -127,7 +130,7 @@ class AuditSender:
         revision = 0
         failures = 0
         while (webhook := context.store.get(Webhook, webhook_id)) is not None:
-            added = index.added.next
+            record_added = index.added.next
             revision = max(revision, webhook.audit_revision)
             page = index.page(revision, functools.partial(wants_record, webhook))
             if page.records:
@@ -140,5 +143,5 @@ class AuditSender:
             revision = page.revision
             failures = 0
             if not index.has_more(revision):
-                await added.wait()
+                await record_added.wait()
             await trio.sleep(AUDIT_GATHER_S if len(page.records) in range(1, PAGE_RECORDS) else 0)

@@ -1,4 +1,4 @@
-"""Formats a message for each type of receiver, keeping text from tasks and users from becoming markup. Pure."""
+"""Formats a message for each type of webhook receiver. Text from tasks and users is never rendered as markup. Pure."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ from spec.audit import record_fields
 from spec.webhook_bodies import TEXT, Placeholders, content_type, render_body
 
 ALERTMANAGER_REPEAT_S = 60.0
-# How long Alertmanager keeps an alert firing without a repeat. This outlasts an election or a restart of the only host.
+# How long Alertmanager keeps an alert firing unless it is sent again. This is longer than a leader election, or the
+# restart of a cluster's only host.
 ALERTMANAGER_VALID_MS = 15 * 60_000
 ALERTS_IN_JSON_MAX = 100
 _MARKUP = re.compile(r"(?<!\w)@(?=\w)|\](?=\()")
@@ -217,7 +218,7 @@ def _rfc_3339(unix_ms: int) -> str:
 
 
 def _template(message: Message, envelope: Envelope) -> Request:
-    first = next(iter(message.alerts), Alert())
+    first_alert = next(iter(message.alerts), Alert())
     message_id = message.id(envelope.webhook.meta.id)
     values = Placeholders(
         status=message.status,
@@ -227,10 +228,10 @@ def _template(message: Message, envelope: Envelope) -> Request:
         cluster=envelope.cluster,
         group=message.group or message_id,
         id=message_id,
-        alert=first.meta.name,
-        subject=_disable_markup(one_line(first.subject)),
-        app=first.app,
-        reason=_disable_markup(one_line(first.reason)),
+        alert=first_alert.meta.name,
+        subject=_disable_markup(one_line(first_alert.subject)),
+        app=first_alert.app,
+        reason=_disable_markup(one_line(first_alert.reason)),
         count=len(message.alerts or message.events),
     )
     body = render_body(envelope.template, envelope.headers, values).encode()

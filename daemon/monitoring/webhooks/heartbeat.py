@@ -1,4 +1,7 @@
-"""Requests a URL at intervals while all is well, for a service that raises the alarm when the requests stop."""
+"""Implements a dead man's switch: the leader requests a URL at intervals while the cluster is healthy.
+
+The outside monitor at that URL raises an alarm when the requests stop.
+"""
 
 from __future__ import annotations
 
@@ -30,19 +33,19 @@ class Heartbeats:
         while (webhook := self._context.store.get(Webhook, webhook_id)) is not None:
             began_s = trio.current_time()
             interval_s = webhook.interval_ms / 1000
-            result = await self._beat(webhook)
+            result = await self._send_heartbeat(webhook)
             if result.problem != webhook.problem:
                 await record_outcome(self._context, webhook, result.problem)
             await trio.sleep_until(began_s + (result.wait_s([RETRY_S], 0) if result.may_retry else interval_s))
 
-    async def _beat(self, webhook: Webhook) -> DeliveryResult:
+    async def _send_heartbeat(self, webhook: Webhook) -> DeliveryResult:
         try:
             store = await self._context.current_store()  # fails unless a majority confirms the leader
-            failing = self._context.leading().failing
+            failing_loops = self._context.leading().failing
         except Refused as refused:
             return DeliveryResult(refused.message, may_retry=True)
         now_unix_ms = clock.unix_ms()
-        for name, failure in failing.items():  # a failing loop may be the one that would raise an alert
+        for name, failure in failing_loops.items():  # a failing loop may be the one that would raise an alert
             if now_unix_ms - failure.since_unix_ms >= FAILING_MS_MAX:
                 return DeliveryResult(f"held back while the leader's loop {name!r} fails", may_retry=True)
         if reason := why_no_heartbeat(store, webhook, now_unix_ms):

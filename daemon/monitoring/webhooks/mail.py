@@ -190,14 +190,14 @@ def _log_in(session: _Session, server: Server) -> str:
 def _submit(session: _Session, host: str, mail: Mail) -> DeliveryResult:
     _expect(f"the sender {mail.sender}", session.mail(mail.sender), 250)
     replies = {recipient: session.rcpt(recipient) for recipient in mail.recipients}
-    declined = {recipient: reply for recipient, reply in replies.items() if reply[0] not in (250, 251)}
-    if len(declined) == len(replies):
-        raise _Declined("all recipients", min(declined.values()))
+    declined_replies = {recipient: reply for recipient, reply in replies.items() if reply[0] not in (250, 251)}
+    if len(declined_replies) == len(replies):
+        raise _Declined("all recipients", min(declined_replies.values()))
     code, reply_text = _expect("the message", session.data(mail.encoded()), 250)
     with contextlib.suppress(OSError):  # the server has already accepted the message
         assert session.sock is not None
         session.sock.settimeout(QUIT_S_MAX)
         session.quit()
-    if declined:
-        return _declined_result(host, ", ".join(declined), *min(declined.values()), partly=True)
+    if declined_replies:
+        return _declined_result(host, ", ".join(declined_replies), *min(declined_replies.values()), partly=True)
     return DeliveryResult(status=f"status {code}", response_text=reply_text.decode(errors="replace"))

@@ -1,4 +1,4 @@
-"""Defines one message to a receiver, and renders it as text within a size limit. Pure."""
+"""Defines one message to a webhook's receiver, and renders it as text within a size limit. Pure."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ TITLE_CHARACTERS_MAX = 160
 LINE_CHARACTERS_MAX = 400
 AFFECTED_NAMES_MAX = 10
 WITH_LOGS_MAX = 3  # alerts per message whose log lines are included
-_LEFT_OUT = "... and {} more"
+_OMITTED_LINES_TEXT = "... and {} more"
 _CONTROLS = re.compile(r"\x1b\[[0-9;]{0,32}m|[\x00-\x08\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
 
 
@@ -116,16 +116,16 @@ def text_of(message: Message, style: Style, title: str = "") -> str:
     """
     lines = [*filter(None, [title]), *message.lines()]
     output: list[str] = []
-    remaining = style.size_max - len(_LEFT_OUT) - 8
+    remaining_size = style.size_max - len(_OMITTED_LINES_TEXT) - 8
 
     def fits(line: str) -> bool:
-        nonlocal remaining
-        remaining -= style.size(line) + 1
-        return remaining >= 0
+        nonlocal remaining_size
+        remaining_size -= style.size(line) + 1
+        return remaining_size >= 0
 
     for line in lines:
         if not fits(escaped := style.escape(one_line(line))):
-            return "\n".join([*output, _LEFT_OUT.format(len(lines) - len(output))])
+            return "\n".join([*output, _OMITTED_LINES_TEXT.format(len(lines) - len(output))])
         output.append(escaped)
     fence = [style.fence] if style.fence else []
     for alert in [alert for alert in message.firing if alert.log_lines][:WITH_LOGS_MAX]:
