@@ -1,4 +1,4 @@
-"""Advances the cluster from one encryption epoch to the next, unless its port is blocked between hosts.
+"""Advances the cluster from one encryption epoch to the next, unless the next epoch's port is blocked between hosts.
 
 An epoch is one set of WireGuard keys, and uses a different UDP port than the one before it. A firewall that passes only
 the port in use would otherwise cut off all hosts at the next automatic key rotation.
@@ -35,9 +35,9 @@ PROBE_RESULT_VALID_S = 60.0  # how long a successful round of probes stays valid
 def sites_of(store: Store) -> list[list[objects.Node]]:
     """Returns the hosts of each site that has more than one. The hosts of a site reach each other directly. Pure."""
     sites: dict[str, list[objects.Node]] = defaultdict(list)
-    stretched = is_any_stretched(store)
+    has_several_sites = is_any_stretched(store)
     for node in sorted(store.table(objects.Node), key=lambda node: node.network.ordinal):
-        sites[zone_of(node) if stretched else ""].append(node)
+        sites[zone_of(node) if has_several_sites else ""].append(node)
     return [site for site in sites.values() if len(site) > 1]
 
 
@@ -95,8 +95,8 @@ class EncryptionController:
     async def _probe(self, epoch: int) -> set[str]:
         """Returns the ids of the hosts that probes reach at the current port, but not at that of `epoch`.
 
-        A host that they reach at neither has nothing to lose by the change. One that cannot be probed keeps its last
-        result.
+        A host that is unreachable at both ports is left out, since the change makes it no worse. A host that cannot be
+        probed keeps its last result.
         """
         if (
             self._last_success is not None

@@ -1,4 +1,4 @@
-"""Probes the paths between hosts that a change would bring into use."""
+"""Sends UDP probes between hosts, to check that no firewall blocks the paths that a planned change would need."""
 
 from __future__ import annotations
 
@@ -49,16 +49,16 @@ def new_dials(nodes: Iterable[objects.Node], before: objects.Node, after: object
         changes_zone or public_endpoint(after) != public_endpoint(before)
     ):
         return []
-    others = [node for node in nodes if node.meta.id != after.meta.id and node.state == objects.NODE_STATE_READY]
-    paths = [HostPair(node, after) for node in others]
+    other_nodes = [node for node in nodes if node.meta.id != after.meta.id and node.state == objects.NODE_STATE_READY]
+    paths = [HostPair(node, after) for node in other_nodes]
     if changes_zone or not after.public_address:
-        paths += [HostPair(after, node) for node in others]
+        paths += [HostPair(after, node) for node in other_nodes]
     by_zones: dict[tuple[str, str], list[HostPair]] = defaultdict(list)
     for path in paths:
         if path_between(path.source, path.target, stretched=True) is Path.PUBLIC:
             by_zones[zone_of(path.source), zone_of(path.target)].append(path)
-    ranked = [(rank, path) for group in by_zones.values() for rank, path in enumerate(group)]
-    return [path for _, path in sorted(ranked, key=lambda item: item[0])[:PATHS_MAX]]
+    ranked_paths = [(rank, path) for group in by_zones.values() for rank, path in enumerate(group)]
+    return [path for _, path in sorted(ranked_paths, key=lambda item: item[0])[:PATHS_MAX]]
 
 
 async def blocked_paths(peers: Peers, paths: Sequence[HostPair]) -> list[str]:
@@ -107,14 +107,18 @@ async def probe_port(
             async with peers.temporary_host(target.meta.id, target.address, target.api_port) as stub:
                 request = AwaitProbesRequest(probes=probes, ipv6=":" in target.address, port=own_port)
                 await_call: Any = stub.AwaitProbes(request, timeout=ANSWER_S_MAX)
-                arrived = probes.keys() & set((await call(await_call)).probes)
+                arrived_probes = probes.keys() & set((await call(await_call)).probes)
                 wait_ended_s = trio.current_time()
-                missing = probes.keys() - arrived
+                missing_probes = probes.keys() - arrived_probes
         except grpc.aio.AioRpcError:
-            arrived = set()
-            missing = set()
-        if not missing:
+            arrived_probes = set()
+            missing_probes = set()
+        if not missing_probes:
             nursery.cancel_scope.cancel()
     # A probe counts as lost only if it was sent while the target was waiting.
-    lost_probes = (probe for probe in missing & sent_s.keys() if abs(sent_s[probe] - wait_ended_s) < PROBING_S / 2)
-    return ProbeResults(*(sorted(probes[probe].meta.name for probe in group) for group in (arrived, lost_probes)))
+    lost_probes = (
+        probe for probe in missing_probes & sent_s.keys() if abs(sent_s[probe] - wait_ended_s) < PROBING_S / 2
+    )
+    return ProbeResults(
+        *(sorted(probes[probe].meta.name for probe in group) for group in (arrived_probes, lost_probes))
+    )

@@ -79,7 +79,7 @@ def paths(parts: Parts) -> Iterator[Feature]:
     voter = parts.voter
     session = parts.link.connection
 
-    async def rerouted(node_ids: Collection[str]) -> None:
+    async def on_rerouted(node_ids: Collection[str]) -> None:
         if voter is not None and any(node.meta.id in node_ids for node in parts.peer_addresses.voters()):
             voter.member.moved(parts.voter_directory.own_address())
         for node_id in node_ids:
@@ -87,7 +87,7 @@ def paths(parts: Parts) -> Iterator[Feature]:
         if session.leader is not None and session.leader.node_id in node_ids:
             session.moved()
 
-    parts.tunnel.on_rerouted = rerouted
+    parts.tunnel.on_rerouted = on_rerouted
     yield Feature(
         background_loops={"paths to the voters": parts.roster_client.run},
         view_listeners=[parts.peer_addresses.sync_from_view],

@@ -55,17 +55,17 @@ class AddressController:
         return Loop("cluster addresses", POLL_INTERVAL_S_MAX, self._work, wakes=changes_to("addresses"))
 
     async def _work(self) -> None:
-        running: list[_AddressWorker] = []
+        workers: list[_AddressWorker] = []
 
         async def run(address: ClusterAddress) -> None:
-            running.append(worker := _AddressWorker(self._voter, address, self._run_hook, self._last_contact_s))
+            workers.append(worker := _AddressWorker(self._voter, address, self._run_hook, self._last_contact_s))
             try:
                 await worker.run()
             finally:
-                running.remove(worker)
+                workers.remove(worker)
 
         async def wake_all() -> None:
-            for worker in running:
+            for worker in workers:
                 worker.changed.set()
 
         await for_each(self._voter.store, ClusterAddress, run, wakes=_is_relevant, on_change=wake_all)
@@ -112,7 +112,7 @@ class _AddressWorker:
         store = self._voter.store
         self._address = address = store.get(ClusterAddress, self._address.meta.id) or self._address
         if is_rehearsal(store):
-            self._status = AddressStatus(held=True)  # a rehearsal cluster publishes nothing
+            self._status = AddressStatus(held=True)  # a rehearsal (a practice copy of a cluster) publishes nothing
             await self._store_status()
             return float("inf")
         self._status.held = False
@@ -136,10 +136,10 @@ class _AddressWorker:
         address = self._address
         status = self._status
         regions = self._regions
-        chosen = self._hosts.choose(store, address, trio.current_time())
-        self._set_hosts([store.table(objects.Node).by_id()[node_id] for node_id in chosen])
+        addresses_by_node = self._hosts.choose(store, address, trio.current_time())
+        self._set_hosts([store.table(objects.Node).by_id()[node_id] for node_id in addresses_by_node])
         status.addresses[:] = of_family(
-            (address for host_addresses in chosen.values() for address in host_addresses), address
+            (address for host_addresses in addresses_by_node.values() for address in host_addresses), address
         )
         if address.all_regions:
             regions.follow(store.table(Region), self._answered_recently)
@@ -184,7 +184,7 @@ class _AddressWorker:
     async def _run_txt_heartbeats(self) -> None:
         """Exchanges TXT heartbeats while regions are cut off.
 
-        It never backs off, since other regions would take a pause for a failure.
+        It never backs off, since other regions would conclude from a pause that this region has failed.
         """
         while True:
             while not self._regions.needs_heartbeat:
@@ -231,11 +231,13 @@ class _AddressWorker:
 
     async def _store_status(self) -> None:
         def plan(draft: Draft) -> None:
-            if (stored := draft.store.get(ClusterAddress, self._address.meta.id)) is not None:
-                status = draft.edit(stored).status
+            if (stored_address := draft.store.get(ClusterAddress, self._address.meta.id)) is not None:
+                status = draft.edit(stored_address).status
                 status.CopyFrom(self._status)
                 status.SetInParent()
 
-        stored = self._voter.store.get(ClusterAddress, self._address.meta.id)
-        if stored is not None and (stored.status != self._status or not stored.HasField("status")):
+        stored_address = self._voter.store.get(ClusterAddress, self._address.meta.id)
+        if stored_address is not None and (
+            stored_address.status != self._status or not stored_address.HasField("status")
+        ):
             await self._voter.leading().writer.commit(plan)

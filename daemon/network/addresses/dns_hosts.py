@@ -20,6 +20,7 @@ from raft.store import Store
 HOSTS_MAX = 8  # per cluster, since DNS answers must stay small
 HOLD_DOWN_S = 30.0  # how long a removed host must be healthy before it is listed again
 HOLD_DOWN_S_MAX = 600.0  # caps that delay, which doubles if the host fails again within this time
+# The values of `node.life.stop` that mean that the whole host is shutting down, and not only its daemon.
 _HOST_STOPS = (objects.DaemonLife.STOP_HOST, objects.DaemonLife.STOP_HOST_DRAINED)
 
 
@@ -37,31 +38,35 @@ class HostSelector:
 
     def choose(self, store: Store, address: ClusterAddress, now_s: float) -> dict[str, list[str]]:
         """Returns IP addresses by node id. Prefers voters, which also serve the API, then hosts already listed."""
-        allowed = allowed_hosts(address)
-        listed = set(address.status.host_ids)
-        up_nodes = [node for node in store.table(objects.Node).where(_takes_traffic) if allowed(node)]
-        self._track_health(store, listed, {node.meta.id for node in up_nodes if not proxy_fails(node)}, now_s)
+        is_allowed = allowed_hosts(address)
+        listed_ids = set(address.status.host_ids)
+        up_nodes = [node for node in store.table(objects.Node).where(_takes_traffic) if is_allowed(node)]
+        self._track_health(store, listed_ids, {node.meta.id for node in up_nodes if not proxy_fails(node)}, now_s)
         # A proxy that reports an error may still serve its last configuration, which is better than nothing.
         tiers: list[Iterable[objects.Node]] = [
             (node for node in up_nodes if not proxy_fails(node) and node.meta.id not in self._relist_at_s),
             (node for node in up_nodes if not proxy_fails(node)),
             up_nodes,
         ]
-        chosen: dict[str, list[str]] = {}
+        addresses_by_node: dict[str, list[str]] = {}
         for nodes in tiers:
-            for node in sorted(nodes, key=lambda node: (not node.voter, node.meta.id not in listed, node.meta.name)):
-                if len(chosen) == HOSTS_MAX:
+            for node in sorted(
+                nodes, key=lambda node: (not node.voter, node.meta.id not in listed_ids, node.meta.name)
+            ):
+                if len(addresses_by_node) == HOSTS_MAX:
                     break
                 if node_addresses := of_family(addresses_of(store, node), address):
-                    chosen[node.meta.id] = node_addresses
-            if chosen:
+                    addresses_by_node[node.meta.id] = node_addresses
+            if addresses_by_node:
                 break
-        for node_id in chosen:
+        for node_id in addresses_by_node:
             self._relist_at_s.pop(node_id, None)
-        return chosen
+        return addresses_by_node
 
-    def _track_health(self, store: Store, listed: Collection[str], healthy_ids: Collection[str], now_s: float) -> None:
-        for node_id in listed:
+    def _track_health(
+        self, store: Store, listed_ids: Collection[str], healthy_ids: Collection[str], now_s: float
+    ) -> None:
+        for node_id in listed_ids:
             if node_id not in healthy_ids and node_id not in self._relist_at_s:
                 removed_at_s, hold_down_s = self._last_removals.get(node_id, (float("-inf"), 0.0))
                 is_flapping = now_s - removed_at_s < hold_down_s + HOLD_DOWN_S_MAX
@@ -94,13 +99,13 @@ def addresses_of(store: Store, node: objects.Node) -> list[str]:
     node_addresses = [
         address for address in node.description.addresses if lease_id(FLOATING_PREFIX + address) not in leases
     ]
-    best: dict[int, str] = {}
+    address_by_family: dict[int, str] = {}
     for address in (
         *(address for address in usable_addresses([main_address, *node_addresses]) if not is_private(address)),
         main_address,
     ):
-        best.setdefault(ip_address(address).version, address)
-    return list(best.values())
+        address_by_family.setdefault(ip_address(address).version, address)
+    return list(address_by_family.values())
 
 
 def of_family(addresses: Iterable[str], address: ClusterAddress) -> list[str]:
@@ -113,7 +118,7 @@ def of_family(addresses: Iterable[str], address: ClusterAddress) -> list[str]:
 def _takes_traffic(node: objects.Node) -> bool:
     """Returns whether a node can take traffic.
 
-    One whose daemon is silent can, since its proxy keeps serving while the daemon restarts.
+    A node whose daemon is unresponsive (SILENT) still can, since its proxy keeps serving while the daemon restarts.
     """
     up = node.state in (objects.NODE_STATE_READY, objects.NODE_STATE_SILENT) and node.life.stop not in _HOST_STOPS
     available = node.availability != objects.AVAILABILITY_DRAINING and not is_unreachable(node)

@@ -16,7 +16,7 @@ from daemon.state.cluster_addresses import usable_addresses
 from proto.regions_pb2 import Region
 
 HEARTBEAT_EVERY_S = 10.0
-ROUNDS_UNTIL_DARK = 2.9  # just under three, so that the third round of heartbeats finds a region dark
+ROUNDS_UNTIL_DARK = 2.9  # just under three, so that a region is declared dark in the third round of heartbeats
 
 
 def heartbeat_name(dns_name: str, region: str) -> str:

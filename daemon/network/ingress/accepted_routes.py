@@ -48,8 +48,8 @@ def digests_of(
     files = {name: _digest(content) for name, content in contents.items()}
 
     def with_files(http: Http) -> bytes:
-        used = (files.get(file.file_id, b"") for file in proxy_files(http))
-        return _digest(http.SerializeToString(deterministic=True), *used)
+        file_digests = (files.get(file.file_id, b"") for file in proxy_files(http))
+        return _digest(http.SerializeToString(deterministic=True), *file_digests)
 
     shared_digest = _digest(
         repr(settings).encode(),
@@ -66,12 +66,12 @@ def digests_of(
     if any(route.underscore_headers for _, route in routes):
         # A route that allows underscores in header names has a filter with a pattern. The pattern covers the headers
         # that other routes' authentication sets, so it can grow too large because of those routes.
-        dependent = [
+        dependent_indexes = [
             index for index, (_, route) in enumerate(routes) if route.underscore_headers or identity_headers_of(route)
         ]
-        combined = _digest(*(digests[index] for index in dependent))
-        for index in dependent:
-            digests[index] = _digest(digests[index], combined)
+        combined_digest = _digest(*(digests[index] for index in dependent_indexes))
+        for index in dependent_indexes:
+            digests[index] = _digest(digests[index], combined_digest)
     return digests
 
 

@@ -2,6 +2,7 @@
 
 The "view" is this host's copy of the cluster's state. A "crossing" is a call of a local task that may go to another
 region. A "fault" is an object that the proxy cannot be configured with, and that the planner therefore leaves out.
+"Silent" hosts do not answer probes, and connection attempts to their tasks are "abortable".
 """
 
 from __future__ import annotations
@@ -72,14 +73,14 @@ class ProxyAgent:
         self._proxy: Proxy | None = None
         self._planner = self._new_planner()
         self._retries = RetrySchedule()
-        # The last configuration that failed although no object was at fault, and the reason.
+        # The last configuration whose failure could not be traced to any object, and the reason for the failure.
         self._last_diagnosis: tuple[Configuration | None, str] | None = None
         self._applied: DesiredProxy | None = None
         self._fetch_at_s = 0.0
         self._fetch_backoff = Backoff(FETCH_BACK_OFF_S_MIN, FETCH_BACK_OFF_S_MAX)
         self._wake = trio.Event()
         self._reconciled = Signal()
-        self._running = trio.CancelScope()
+        self._run_scope = trio.CancelScope()
         self._stopped = trio.Event()
         reports.proxy(0 if settings.folder.exists() else None)
 
@@ -99,7 +100,7 @@ class ProxyAgent:
 
     async def run(self) -> None:
         """Reconciles the proxy until cancelled. The proxy keeps running after that."""
-        with self._running:
+        with self._run_scope:
             await self._wait_for_leader()
             while True:
                 self._wake = trio.Event()
@@ -114,7 +115,7 @@ class ProxyAgent:
 
     async def remove(self) -> None:
         """Stops the agent and removes the proxy, after this host has left the cluster."""
-        self._running.cancel()
+        self._run_scope.cancel()
         await self._stopped.wait()
         await trio.to_thread.run_sync(remove_proxy, self._settings)
 
@@ -132,7 +133,7 @@ class ProxyAgent:
                 ):
                     break
                 progress("waits for its routes in the mesh")
-                with trio.move_on_after(0.1):  # the kernel's rules may be applied last
+                with trio.move_on_after(0.1):  # also poll, since the kernel's network rules may be applied last
                     await self._reconciled.next.wait()
             return
         raise TaskFailure(f"its routes in the mesh are not ready: {self.error or 'the proxy is busy'}")
@@ -141,16 +142,20 @@ class ProxyAgent:
         """Waits briefly for a task's cross-region routes. The task may never use them, so it starts in any case."""
         with trio.move_on_after(CROSSINGS_WAIT_S_MAX):
             while self._proxy_view.calls_other_regions(task):
-                planned = any(
+                is_planned = any(
                     task.address in crossing.sources for crossing in (self._applied.crossings if self._applied else ())
                 )
-                if planned and not self._secrets.lacks(task.service_id) and self._reports.network_revision >= revision:
+                if (
+                    is_planned
+                    and not self._secrets.lacks(task.service_id)
+                    and self._reports.network_revision >= revision
+                ):
                     return
                 with trio.move_on_after(0.1):
                     await self._reconciled.next.wait()
 
     async def _wait_for_leader(self) -> None:
-        """Waits for an up-to-date view.
+        """Waits for an up-to-date view, or until this host probes the endpoints itself because it has no leader.
 
         It stops waiting if a running proxy exits, since the view saved on disk is then better than no proxy.
         """
@@ -181,8 +186,15 @@ class ProxyAgent:
                 self._secrets.signer_pem = cluster.ca_certificate_pem
             if desired is not None and self._reports.proxy_revision is None:
                 self._reports.proxy(self._reports.network_revision)
-            died = self._proxy is not None and self._proxy.is_missing()
-            if desired != self._applied or desired is None or died or self.error or retry or self._secrets.outdated():
+            has_proxy_died = self._proxy is not None and self._proxy.is_missing()
+            if (
+                desired != self._applied
+                or desired is None
+                or has_proxy_died
+                or self.error
+                or retry
+                or self._secrets.outdated()
+            ):
                 await self._apply(desired, retry and bool(self._planner.faults))
             if self._secrets.outdated() and self._fetch_backoff.delay > POLL_INTERVAL_S:
                 error = "no voter has sent the keys and files that the proxy needs"
@@ -208,7 +220,7 @@ class ProxyAgent:
 
     async def _apply(self, desired: DesiredProxy | None, retry: bool) -> None:
         """Applies the plan. If Envoy rejects it, applies one without the rejected parts."""
-        configuration = await self._planned_with_secrets(desired, retry)
+        configuration = await self._plan_with_secrets(desired, retry)
         try:
             await self._install(configuration)
         except NetworkError as failure:
@@ -216,7 +228,7 @@ class ProxyAgent:
                 raise
             if explanation := await self._diagnose(failure, desired, configuration):
                 raise NetworkError(explanation) from None
-            await self._install(await self._planned_with_secrets(desired, False))
+            await self._install(await self._plan_with_secrets(desired, False))
         previous = self._applied
         self._applied = desired
         self._last_diagnosis = None
@@ -229,11 +241,11 @@ class ProxyAgent:
         # Envoy reports a configuration as loaded shortly before its worker threads apply it.
         await trio.sleep(INTERVAL_S_MIN)
         if self._proxy is not None:
-            with contextlib.suppress(NetworkError):  # a kernel without SOCK_DESTROY leaves them to their timeout
+            with contextlib.suppress(NetworkError):  # without SOCK_DESTROY in the kernel, the attempts time out
                 await trio.to_thread.run_sync(self._proxy.abort_connects, addresses)
 
     async def _diagnose(self, failure: NetworkError, desired: DesiredProxy, configuration: Configuration | None) -> str:
-        """Returns what is wrong with this host, or "" if objects are at fault, which the planner then leaves out."""
+        """Returns what is wrong with this host, or "" if the cause is faulty objects, which the planner now omits."""
         if self._last_diagnosis is None or self._last_diagnosis[0] != configuration:
             try:
                 if await trio.to_thread.run_sync(self._planner.find_faults, desired):
@@ -247,7 +259,7 @@ class ProxyAgent:
             failure.message_if_valid if isinstance(failure, NotAccepted) else str(failure)
         )
 
-    async def _planned_with_secrets(self, desired: DesiredProxy | None, retry: bool) -> Configuration | None:
+    async def _plan_with_secrets(self, desired: DesiredProxy | None, retry: bool) -> Configuration | None:
         outdated_before = self._secrets.outdated()
         configuration = await self._plan_configuration(desired, retry)
         if self._secrets.outdated() and (
@@ -272,7 +284,7 @@ class ProxyAgent:
     async def _plan_configuration(self, desired: DesiredProxy | None, retry: bool) -> Configuration | None:
         self._secrets.needed = set()
         if desired is None:
-            self._planner = self._new_planner()  # the old planner holds secrets
+            self._planner = self._new_planner()  # drop the secrets that the old planner has cached
             return None
         return await trio.to_thread.run_sync(self._planner.plan, desired, retry)
 

@@ -36,7 +36,7 @@ def check_auth(store: Store, tenant: str, app: str, http_by_service: Mapping[str
     names = set()
     for route in (route for http in http_by_service.values() for route in http.routes):
         if new_settings := auth_needing_newer_build(route, content_of):
-            require_level(store, MONITORING_LEVEL, new_settings)
+            require_level(store, MONITORING_LEVEL, new_settings)  # refuses unless all hosts run a new enough version
         if route.jwt_auth.url:
             names.add(key_set_name(route.jwt_auth))
             host = urlsplit(route.jwt_auth.url).hostname or ""
@@ -50,6 +50,7 @@ def check_auth(store: Store, tenant: str, app: str, http_by_service: Mapping[str
 
 
 def _routes_of(service: objects.Service) -> list[Route]:
+    """Returns the service's routes, including the old ones that stay in force until a release switches traffic."""
     return [*service.spec.http.routes, *service.transition.kept_http.routes]
 
 
@@ -75,10 +76,13 @@ def key_set_problem(store: Store, tenant: str, auth: JwtAuth) -> str:
     """Returns the problem with a route's JWT keys for the route list, or ""."""
     if not auth.url:
         return ""
-    stored = unfiltered(store).table(KeySet).unique("name", (tenant, key_set_name(auth)))
-    if stored is None:
+    stored_key_set = unfiltered(store).table(KeySet).unique("name", (tenant, key_set_name(auth)))
+    if stored_key_set is None:
         return "waits for its JWT keys"
-    return stored.problem and f"{'uses its last JWT keys' if stored.keys else 'has no JWT keys'}: {stored.problem}"
+    return (
+        stored_key_set.problem
+        and f"{'uses its last JWT keys' if stored_key_set.keys else 'has no JWT keys'}: {stored_key_set.problem}"
+    )
 
 
 def plan_fetched(draft: Draft, key: Key, keys: str | None, problem: str, from_outside: bool = False) -> None:
@@ -86,30 +90,32 @@ def plan_fetched(draft: Draft, key: Key, keys: str | None, problem: str, from_ou
 
     `keys` is None if the fetch failed. `from_outside` means that the key server is outside the cluster.
     """
-    stored = draft.store.table(KeySet).unique("name", key)
-    updated = KeySet()
-    updated.CopyFrom(stored or KeySet(meta=objects.Meta(id=draft.new_id(), tenant=key[0], name=key[1], format=1)))
-    updated.problem = problem
+    stored_key_set = draft.store.table(KeySet).unique("name", key)
+    updated_key_set = KeySet()
+    updated_key_set.CopyFrom(
+        stored_key_set or KeySet(meta=objects.Meta(id=draft.new_id(), tenant=key[0], name=key[1], format=1))
+    )
+    updated_key_set.problem = problem
     if keys is not None:
-        updated.keys = keys
-        updated.failing_since_unix_ms = 0
-        updated.from_outside = from_outside
+        updated_key_set.keys = keys
+        updated_key_set.failing_since_unix_ms = 0
+        updated_key_set.from_outside = from_outside
     else:
-        updated.failing_since_unix_ms = updated.failing_since_unix_ms or draft.now_unix_ms
-        if draft.now_unix_ms >= updated.failing_since_unix_ms + STALE_MS_MAX:
-            updated.keys = ""
-    if stored is None:
+        updated_key_set.failing_since_unix_ms = updated_key_set.failing_since_unix_ms or draft.now_unix_ms
+        if draft.now_unix_ms >= updated_key_set.failing_since_unix_ms + STALE_MS_MAX:
+            updated_key_set.keys = ""
+    if stored_key_set is None:
         if key in wanted_key_sets(draft.store):
-            draft.create(updated)
+            draft.create(updated_key_set)
         return
-    if updated != stored:
-        draft.update(updated)
+    if updated_key_set != stored_key_set:
+        draft.update(updated_key_set)
 
 
 def plan_unused(draft: Draft) -> None:
     """Deletes the key sets that no route uses."""
-    needed = wanted_key_sets(draft.store)
+    used_keys = wanted_key_sets(draft.store)
     for key_set in [
-        key_set for key_set in draft.store.table(KeySet) if (key_set.meta.tenant, key_set.meta.name) not in needed
+        key_set for key_set in draft.store.table(KeySet) if (key_set.meta.tenant, key_set.meta.name) not in used_keys
     ][:CHANGES_MAX]:
         draft.delete(key_set)

@@ -24,9 +24,9 @@ from spec.tenants import domain_owners
 def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
     """Returns the visible routes. Their TLS settings may come from a hidden route with the same host name."""
     views = []
-    visible = _table(store)
-    table = visible if store is unfiltered(store) else _table(unfiltered(store))
-    for host, entries in visible.items():
+    visible_table = _table(store)
+    table = visible_table if store is unfiltered(store) else _table(unfiltered(store))
+    for host, entries in visible_table.items():
         certificate_name = certified_as(table, host)
         http_tls = tls_of(table.get(certificate_name, ()))
         certificate = unfiltered(store).table(http.Certificate).unique("name", certificate_name or host)
@@ -61,24 +61,24 @@ def list_routes(store: Store, names: RouteNames) -> list[http.RouteView]:
 def is_served_by_others(store: Store, host: str) -> bool:
     """Returns whether a visible wildcard or catch-all route seems to serve the name, but a hidden one really does."""
     names = names_covering(host)
-    visible = _table(store)
-    apparent_match = next((name for name in names if name in visible), "")
+    visible_table = _table(store)
+    apparent_match = next((name for name in names if name in visible_table), "")
     if not apparent_match:
         return False
     table = _table(unfiltered(store))
-    withheld = withheld_names(table, domain_owners(unfiltered(store).table(objects.Tenant)))
-    return apparent_match != next(name for name in names if name in table or name in withheld)
+    reserved_names = withheld_names(table, domain_owners(unfiltered(store).table(objects.Tenant)))
+    return apparent_match != next(name for name in names if name in table or name in reserved_names)
 
 
 def _table(store: Store) -> dict[str, list[RouteEntry]]:
-    routed = (
+    routed_frontends = (
         frontend_of(store, service)
         for service in store.table(objects.Service)
         if as_published(service).spec.http.routes
     )
     clusters = store.table(objects.Cluster) if store is unfiltered(store) else ()  # the web page belongs to no tenant
     return route_table(
-        [*filter(None, routed), *(frontend for cluster in clusters for frontend in page_frontends(cluster))]
+        [*filter(None, routed_frontends), *(frontend for cluster in clusters for frontend in page_frontends(cluster))]
     )
 
 

@@ -1,7 +1,8 @@
 """Derives the desired state of a host's proxy from the host's view of the cluster.
 
 The view is the host's copy of the cluster's state. A "crossing" is a call of a local task that may go to another
-region. A fault boundary catches and records the planning error of one object, so that the others are still planned.
+region, and an "offer" is a service that other regions may call. A fault boundary catches and records the planning
+error of one object, so that the others are still planned.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from proto.objects_pb2 import Task
 from proto.process.fault_boundary import RoundFaultBoundary
 from spec.tenants import domain_owners
 
-COUNTERS_MAX = 3  # hosts that count requests for cluster-wide rate limits; each is a fallback
+COUNTERS_MAX = 3  # hosts that count requests for cluster-wide rate limits; each is the fallback of the one before
 
 
 class ProxyView:
@@ -138,14 +139,14 @@ class ProxyView:
                 for member_id in members
                 for pair in ((local_id, member_id), (member_id, local_id))
             }
-            allowed = frozenset(
+            allowed_pairs = frozenset(
                 (caller, target)
                 for caller, target in pairs
                 if self._call_boundary.run(
                     target, self._reachability.allows, members[caller], members[target], mesh_port(members[target])
                 )
             )
-            self._allowed_cache = (cache_key, allowed)
+            self._allowed_cache = (cache_key, allowed_pairs)
             self._call_boundary.end_round()
         elif not local_ids:
             self._call_boundary.reset()

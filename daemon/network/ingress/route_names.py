@@ -24,7 +24,7 @@ class RouteNames:
         """Takes the tenant that the call is scoped to, whose prefix is then removed from names."""
         self._prefix = f"{tenant}/" if tenant not in ("", DEFAULT_TENANT) else ""
         self._apps = None if store is unfiltered(store) else {_name_of(app) for app in store.table(objects.App)}
-        # The log may have lines of an earlier tenant of this name.
+        # Older lines of the access log are hidden, since they may belong to an earlier tenant with the same name.
         self._since_unix_ms = (isolated_tenant(store, tenant) or objects.Tenant()).meta.created_unix_ms
 
     def shown(self, name: str) -> str:

@@ -1,6 +1,7 @@
-"""Builds the proxy configuration that a sample host would get for services before they are deployed. Pure.
+"""Builds the proxy configuration of an imaginary host, so that services can be validated before a deploy. Pure.
 
-The host runs a task of each service, serves routes, has every certificate, and has a peer region.
+The host runs a task of each service, serves routes, has every certificate, and has a peer region. An `Offer` lets that
+region call a service, and a `Crossing` is a local call that may fail over to that region.
 """
 
 from __future__ import annotations
@@ -67,7 +68,7 @@ def sample_proxy(services: Sequence[Frontend], contents: Mapping[str, bytes]) ->
         host for service in services for route in service.http.routes if route.tls.issuer for host in hosts_of(route)
     }
     peer = PeerRegion(name="peer", cluster_id="peer", ca_pem=certificate)
-    exported = [(service, port) for service in services for port in service.export.ports]
+    exported_service_ports = [(service, port) for service in services for port in service.export.ports]
 
     def secret(name: SecretName) -> bytes | None:
         return contents.get(name.id) if name.kind == ProxySecret.KIND_FILE else certificate.encode() + key
@@ -85,10 +86,10 @@ def sample_proxy(services: Sequence[Frontend], contents: Mapping[str, bytes]) ->
         members={member_id: [addresses[member_id]] for member_id in members},
         # All callers of a service are planned alike, so two callers per service are enough, instead of all pairs.
         allowed_calls=frozenset(pair for member in members for pair in ((member, member), (members[0], member))),
-        offers=[Offer(service, port, peer, [Selector(service.tenant)]) for service, port in exported],
+        offers=[Offer(service, port, peer, [Selector(service.tenant)]) for service, port in exported_service_ports],
         crossings=[
             Crossing(service, (addresses[service.service_id],), service.vip, port, service)
-            for service, port in exported
+            for service, port in exported_service_ports
             if service.export.failover and port != mesh_port(service)
         ],
     )

@@ -1,6 +1,7 @@
-"""Fetches the keys and files that this host's proxy needs from voters, and keeps them in memory across restarts.
+"""Fetches the keys and files that this host's proxy needs from voters, and caches them in memory.
 
-An "identity" is a service's mesh certificate with its key.
+The cache is also written to a RAM-backed folder, so that it survives a restart of the daemon. An "identity" is a
+service's mesh certificate with its key.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class ProxySecretCache:
         self._path = settings.folder / "held"
         self._sources = sources
         self._cached: dict[tuple[int, str], ProxySecret] = {}
-        self._unsaved = False
+        self._has_unsaved_changes = False
         try:
             data = self._path.read_bytes()
         except FileNotFoundError:
@@ -54,8 +55,8 @@ class ProxySecretCache:
     def get(self, name: SecretName) -> bytes | None:
         """Returns a secret and marks it as needed. After a renewal, returns the old one until the new one arrives."""
         self.needed.add(name)
-        cached = self._cached.get(name[:2])
-        return cached.content if cached is not None else None
+        cached_secret = self._cached.get(name[:2])
+        return cached_secret.content if cached_secret is not None else None
 
     def lacks(self, service_id: str) -> bool:
         """Returns whether the identity of a service is needed but not cached."""
@@ -90,13 +91,13 @@ class ProxySecretCache:
     def forget_unneeded(self) -> None:
         for key in self._cached.keys() - {name[:2] for name in self.needed}:
             del self._cached[key]
-            self._unsaved = True
+            self._has_unsaved_changes = True
 
     def save(self) -> None:
         """Writes the secrets to the proxy's folder, which must already be mounted in memory."""
-        if self._unsaved:
+        if self._has_unsaved_changes:
             durable.write(self._path, self._serialised(), 0o600)
-            self._unsaved = False
+            self._has_unsaved_changes = False
             self._has_disk_copy = None
 
     def save_copy(self) -> None:
@@ -117,17 +118,17 @@ class ProxySecretCache:
             if secret.kind == ProxySecret.KIND_IDENTITY and not self._is_from_signer(secret):
                 continue  # the voter's state is out of date; the cached identity may still work
             self._cached[secret.kind, secret.id] = secret
-            self._unsaved = True
+            self._has_unsaved_changes = True
 
     def _is_from_signer(self, identity: ProxySecret) -> bool:
         return not self.signer_pem or _is_issued_by(identity.content, self.signer_pem)
 
     def _is_current(self, name: SecretName) -> bool:
-        cached = self._cached.get(name[:2])
-        if cached is not None and name.kind == ProxySecret.KIND_IDENTITY:  # its version is the time of issue
-            is_recent = clock.unix_s() < int(cached.version) / 1000 + IDENTITY_RENEWED_AFTER_S
-            return is_recent and self._is_from_signer(cached)
-        return cached is not None and cached.version == name.version
+        cached_secret = self._cached.get(name[:2])
+        if cached_secret is not None and name.kind == ProxySecret.KIND_IDENTITY:  # its version is the time of issue
+            is_recent = clock.unix_s() < int(cached_secret.version) / 1000 + IDENTITY_RENEWED_AFTER_S
+            return is_recent and self._is_from_signer(cached_secret)
+        return cached_secret is not None and cached_secret.version == name.version
 
 
 @functools.lru_cache(IDENTITIES_KEPT_MAX)

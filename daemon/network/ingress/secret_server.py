@@ -60,7 +60,10 @@ def secret_sources(
 def read_secrets(
     store: Store, identity: Identity, node_id: str, request: ReadProxySecretsRequest, now_unix_ms: int
 ) -> ReadProxySecretsReply:
-    """Returns the requested secrets, except those the host may not have or this voter lacks so far. Raises Refused."""
+    """Returns the requested secrets, except those that the host may not read or that this voter has not received yet.
+
+    Raises Refused.
+    """
     node = store.get(objects.Node, node_id)
     if node is None:
         raise Refused("who asks is not a host of this cluster", Kind.DENIED)
@@ -68,10 +71,10 @@ def read_secrets(
     file_ids = {file.file_id for http in http_specs for file in proxy_files(http)}
     host_names = {host for http in http_specs for route in http.routes for host in route.hosts}
     spiffe_ids = _identities(store, identity.cluster_id, node_id)
-    exported = store.table(objects.Service).where(has_export) if serves_ingress(node) else []
-    if http_specs or exported:
+    exported_services = store.table(objects.Service).where(has_export) if serves_ingress(node) else []
+    if http_specs or exported_services:
         spiffe_ids[INGRESS] = spiffe_id(identity.cluster_id, None)
-    for service in exported:
+    for service in exported_services:
         if http_specs and service.spec.export.failover:
             spiffe_ids[ROUTES_OF + service.meta.id] = _spiffe_id(identity.cluster_id, service) + ROUTES_SUFFIX
     reply = ReadProxySecretsReply()

@@ -71,17 +71,17 @@ class Traffic:
             self._samples.append((clock.monotonic_s(), await trio.to_thread.run_sync(read_counts, envoy)))
         else:
             return
-        failing = sorted(
+        failing_routes = sorted(
             {
                 (flow.service, flow.route)
                 for flow in self._recent()
                 if flow.errors_per_second >= max(FAILING_SHARE * flow.requests_per_second, FAILING_PER_SECOND_MIN)
             }
         )
-        if failing != self.failing:
-            self.failing = failing
-            message = failing_text(["/".join(flow) for flow in failing])
-            conditions = [NodeCondition(kind=FAILING_ROUTES, message=message)] if failing else []
+        if failing_routes != self.failing:
+            self.failing = failing_routes
+            message = failing_text(["/".join(flow) for flow in failing_routes])
+            conditions = [NodeCondition(kind=FAILING_ROUTES, message=message)] if failing_routes else []
             self._reports.conditions(FAILING_ROUTES, conditions)
 
     def _report_memory(self, used_bytes: int) -> None:
@@ -109,10 +109,10 @@ class Traffic:
     def _recent(self) -> Iterator[RouteTraffic]:
         if len(self._samples) < 2:
             return
-        (started_s, first) = self._samples[0]
-        (ended_s, last) = self._samples[-1]
-        for flow, counts in last.items():
-            delta = counts.since(first.get(flow, Counts()))
+        (started_s, first_counts) = self._samples[0]
+        (ended_s, last_counts) = self._samples[-1]
+        for flow, counts in last_counts.items():
+            delta = counts.since(first_counts.get(flow, Counts()))
             if requests := sum(delta.by_class.values()):
                 yield RouteTraffic(
                     service=flow[0],

@@ -1,6 +1,6 @@
 """Rejects apps that hosts could not apply, before they are stored.
 
-It runs the planners and has Envoy check the result.
+It generates the firewall and proxy configuration that the app would get, and has Envoy validate the latter.
 """
 
 from __future__ import annotations
@@ -51,8 +51,8 @@ logger = logging.getLogger(__name__)
 AT_ONCE_MAX = 2
 TENANT_BYTES_MAX = 8 << 20  # the limit for an isolated tenant's routes, with their pages and other files
 Contents = Mapping[tuple[int, str], bytes]  # by kind and name
-_validators = trio.CapacityLimiter(AT_ONCE_MAX)
-_checker = trio.CapacityLimiter(1)  # this work competes with the event loop for the GIL
+_validation_limiter = trio.CapacityLimiter(AT_ONCE_MAX)
+_app_check_limiter = trio.CapacityLimiter(1)  # this work competes with the event loop for the GIL
 _accepted = AcceptedRoutes()
 _tenant_locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()  # by isolated tenant
 
@@ -73,7 +73,7 @@ async def check_if_routed(app: control.AppSpec) -> bool:
     Checking thousands of routes takes a second.
     """
     if has_routes := any(spec.http.routes for spec in app.services.values()):
-        await trio.to_thread.run_sync(check_app, app, limiter=_checker)
+        await trio.to_thread.run_sync(check_app, app, limiter=_app_check_limiter)
     return has_routes
 
 
@@ -88,8 +88,8 @@ async def validate_app(context: VoterContext, app: control.AppSpec, only: Collec
         return None
     if not await check_if_routed(app):
         check_app(app)
-    if any(spec.HasField("policy") for spec in specs):  # it may have thousands of peers
-        await trio.to_thread.run_sync(check_network, app, limiter=_validators)
+    if any(spec.HasField("policy") for spec in specs):  # use a thread: a policy may name thousands of peers
+        await trio.to_thread.run_sync(check_network, app, limiter=_validation_limiter)
     elif any(map(has_rules, specs)):
         check_network(app)
     if not serves_http:
@@ -97,12 +97,12 @@ async def validate_app(context: VoterContext, app: control.AppSpec, only: Collec
     new_contents: Contents = {(file.kind, file.name): file.content for file in app.files}
     tenant = app.tenant or DEFAULT_TENANT
     services = dict(app.services)
-    if chosen := with_dependencies(services, only):
-        stored = context.store.table(objects.Service).by("app", (tenant, app.name))
+    if chosen_names := with_dependencies(services, only):
+        stored_services = context.store.table(objects.Service).by("app", (tenant, app.name))
         services |= {
             service.meta.name: service.spec
-            for service in stored
-            if not (is_leaving(service) or service.meta.name in chosen)
+            for service in stored_services
+            if not (is_leaving(service) or service.meta.name in chosen_names)
         }
     certificates, contents = await _validate(context, tenant, app.name, services, new_contents)
     return certificate_warnings(context.store, certificates, contents.get, clock.unix_ms())
@@ -122,12 +122,12 @@ async def validate_version(context: VoterContext, file: objects.TaskFile, conten
             service.meta.name: service.spec for service in table.by("app", (tenant, app)) if not is_leaving(service)
         }
         certificates, contents = await _validate(context, tenant, app, specs, {key: content})
-        changed = (
+        changed_certificates = (
             tls
             for tls in certificates
             if key in ((tls_file.kind, tls_file.name) for tls_file in (tls.certificate, tls.key))
         )
-        warnings += certificate_warnings(context.store, changed, contents.get, clock.unix_ms())
+        warnings += certificate_warnings(context.store, changed_certificates, contents.get, clock.unix_ms())
     return list(dict.fromkeys(warnings))
 
 
@@ -144,25 +144,29 @@ async def _validate(
         ):
             check_size(context.store, tenant, app, http_by_service, new_contents)
     services = sample_services(tenant, app, specs)
-    deployed = context.store.table(objects.Service).by("app", (tenant, app))
+    deployed_services = context.store.table(objects.Service).by("app", (tenant, app))
     files = [file for service in services for file in proxy_files(service.http)]
     deployed_files = (
-        {(file.kind, file.name) for service in deployed for file in all_files(service.spec)} if files else set()
+        {(file.kind, file.name) for service in deployed_services for file in all_files(service.spec)}
+        if files
+        else set()
     )
     for file in files:
         key = file.kind, file.name
-        usable = key in deployed_files or newest_of(context.store, tenant, *key)  # the deploy refuses other files
+        # The deploy refuses a file that the app does not use yet and that the caller cannot see.
+        is_usable = key in deployed_files or newest_of(context.store, tenant, *key)
         if key in new_contents:
             contents[file.file_id] = new_contents[key]
-        elif usable and (stored := newest_of(unfiltered(context.store), tenant, *key)):  # the caller may not read it
-            contents[file.file_id] = content_of(stored, identity.cluster_id, identity.cluster_key)
+        # The store is read unfiltered, since the caller may lack the right to read the file.
+        elif is_usable and (stored_file := newest_of(unfiltered(context.store), tenant, *key)):
+            contents[file.file_id] = content_of(stored_file, identity.cluster_id, identity.cluster_key)
     check_auth(context.store, tenant, app, http_by_service, lambda file: contents.get(file.file_id))
     user_certificates = [
         deepcopy(route.tls) for service in services for route in service.http.routes if route.tls.certificate.name
     ]
     try:
         problem = await trio.to_thread.run_sync(
-            first_problem, services, contents, proxy_settings(context.config), limiter=_validators
+            first_problem, services, contents, proxy_settings(context.config), limiter=_validation_limiter
         )
     except (OSError, subprocess.SubprocessError) as error:
         raise Refused(f"the routes cannot be checked, since Envoy does not run: {error}", Kind.NOT_POSSIBLE) from error

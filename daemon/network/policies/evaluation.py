@@ -53,11 +53,11 @@ def answer_test(store: Store, request: control.TestPolicyRequest) -> control.Tes
 def evaluate(store: Store, connection: Connection) -> Verdict:
     """Returns the verdict of all policies, networks and trusted ranges, without naming what `store` hides."""
     networks = {key: network_value(network) for key, network in networks_of(store).items()}
-    trusted = [cidr for cluster in store.table(objects.Cluster) for cidr in cluster.network.trusted_cidrs]
+    trusted_cidrs = [cidr for cluster in store.table(objects.Cluster) for cidr in cluster.network.trusted_cidrs]
     values = (policy_value(policy) for policy in unfiltered(store).table(objects.Policy))
-    visible = store.table(objects.Policy)
-    policies = (policy if policy.policy_id in visible else replace(policy, name=_HIDDEN) for policy in values)
-    return PolicyEvaluator(Policies(policies, isolated_tenants(store)), networks, trusted).verdict(connection)
+    visible_policies = store.table(objects.Policy)
+    policies = (policy if policy.policy_id in visible_policies else replace(policy, name=_HIDDEN) for policy in values)
+    return PolicyEvaluator(Policies(policies, isolated_tenants(store)), networks, trusted_cidrs).verdict(connection)
 
 
 def networks_of(store: Store) -> dict[str, objects.Network]:
@@ -82,8 +82,8 @@ def _by_published_port(connection: Connection, must_be_published: bool) -> Conne
     service = connection.target.service
     if service is None or not (must_be_published or connection.source.kind == OUTSIDE):
         return connection
-    published = [port for port in service.ports if port.published and port.protocol == connection.protocol]
-    match = next((port for port in published if connection.port in (port.target, port.published)), None)
+    published_ports = [port for port in service.ports if port.published and port.protocol == connection.protocol]
+    match = next((port for port in published_ports if connection.port in (port.target, port.published)), None)
     if match is not None:
         return replace(connection, port=match.target, published=True)
     if must_be_published:

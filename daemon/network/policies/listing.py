@@ -1,4 +1,4 @@
-"""Lists policies with the services that they select and the hosts' counters. Pure."""
+"""Lists network policies with the services that they select and the hosts' packet counters. Pure."""
 
 from __future__ import annotations
 
@@ -46,9 +46,9 @@ def add_counts(store: Store, views: Iterable[control.PolicyView], replies: Itera
             if denial.policy_id in by_id:
                 by_id[denial.policy_id].denials.append(denial)
     for view in by_id.values():
-        latest = sorted(view.denials, key=lambda denial: denial.unix_ms)[-DENIALS_MAX:]
+        latest_denials = sorted(view.denials, key=lambda denial: denial.unix_ms)[-DENIALS_MAX:]
         del view.denials[:]
-        for denial in latest:
+        for denial in latest_denials:
             for end in ("source", "target"):
                 address = getattr(denial, end)
                 ipv4 = ipv4_of(prefix, address) if ":" in address else address
@@ -68,9 +68,9 @@ def _policy_views(store: Store) -> Iterator[control.PolicyView]:
         if frontend is not None
     ]
     for policy in store.table(objects.Policy):
-        selects = policy_value(policy).selects
-        selected = sorted(name for name, service in frontends if matches(selects, service))
-        yield control.PolicyView(policy=policy, selected=selected)
+        selector = policy_value(policy).selects
+        selected_names = sorted(name for name, service in frontends if matches(selector, service))
+        yield control.PolicyView(policy=policy, selected=selected_names)
 
 
 def _service_policy_views(store: Store) -> Iterator[control.PolicyView]:

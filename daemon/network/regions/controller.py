@@ -56,7 +56,7 @@ class _Peer:
     failing_since_s: float | None = None
     report_taken_s: float = -math.inf  # when a report from one of its calls was last stored
     problem_written_s: float = -math.inf
-    peer_known_sha256: bytes = b""  # the digest of the version of our report that it has
+    peer_known_sha256: bytes = b""  # the digest of the last of our reports that the peer has stored
     samples_ms: deque[float] = field(default_factory=lambda: deque(maxlen=SAMPLES_MAX))  # round-trip times
     cached_report: tuple[int, RegionReport] | None = None  # (store revision, our report for this peer)
 
@@ -89,7 +89,7 @@ class RegionController:
         is_due = trio.current_time() >= peer.report_taken_s + REPORT_INTERVAL_S_MIN
         if is_new_report and is_due and region.state != Region.STATE_REFUSING:
             peer.report_taken_s = trio.current_time()
-            region = await self._update(region, lambda newest, _now: pairing.with_report(newest, request))
+            region = await self._update(region, lambda stored_region, _now: pairing.with_report(stored_region, request))
         report, digest = self._report(region, peer)
         return ExchangeReportsReply(
             report=report if digest != request.known_sha256 else None,
@@ -168,26 +168,28 @@ class RegionController:
             after_answer(region, reply, peer.samples_ms, 0)  # raises for an invalid report, which counts as no answer
         except Refused as failure:
             peer.failing_since_s = started_s if peer.failing_since_s is None else peer.failing_since_s
-            return await self._note_failure(region, peer, failure, trio.current_time() - peer.failing_since_s)
+            return await self._record_failure(region, peer, failure, trio.current_time() - peer.failing_since_s)
         peer.heard_s = trio.current_time()
         peer.failing_since_s = None
         peer.peer_known_sha256 = reply.known_sha256
 
-        def record_answer(newest: Region, now_unix_ms: int) -> Region:
-            after = after_answer(newest, reply, peer.samples_ms, now_unix_ms)
+        def record_answer(stored_region: Region, now_unix_ms: int) -> Region:
+            after = after_answer(stored_region, reply, peer.samples_ms, now_unix_ms)
             if tickets.HasField("offered"):
                 self._seal(after, RegionTickets(ticket=tickets.ticket, key_pem=tickets.key_pem))
             return after
 
         return await self._update(region, record_answer)
 
-    async def _note_failure(self, region: Region, peer: _Peer, failure: Refused, failing_s: float) -> Region:
+    async def _record_failure(self, region: Region, peer: _Peer, failure: Refused, failing_s: float) -> Region:
         after = after_failure(region, failure, failing_s, 0)
         is_recent = trio.current_time() < peer.problem_written_s + PROBLEM_INTERVAL_S_MIN
         if after == region or (after.state == region.state and is_recent):
             return region
         peer.problem_written_s = trio.current_time()
-        return await self._update(region, lambda newest, now: after_failure(newest, failure, failing_s, now))
+        return await self._update(
+            region, lambda stored_region, now: after_failure(stored_region, failure, failing_s, now)
+        )
 
     async def _ask(self, region: Region, tickets: RegionTickets, peer: _Peer) -> ExchangeReportsReply:
         if (link := self.links.current(region)) is not None:
@@ -212,7 +214,7 @@ class RegionController:
                 reply: ExchangeReportsReply = await call(pending_call)
         except grpc.aio.AioRpcError as error:
             failure = failure_of(error)
-            # For an invalid argument, any voter would say the same.
+            # Keep the link after INVALID_ARGUMENT, since every other voter would return the same error.
             if error.code() is not grpc.StatusCode.INVALID_ARGUMENT:
                 self.links.give_up(link)
             raise Refused(failure.message, Kind.DENIED) if failure.code == NOT_PAIRED else failure from error

@@ -56,7 +56,7 @@ async def crossing_regions(links: Links, call: Call, request: Any) -> AsyncItera
 async def _admit_from_peer(call: Call, account: Account) -> None:
     store = call.member.store
     name = call.method.descriptor.name
-    refuse_in_rehearsal(store, "calls of other regions")
+    refuse_in_rehearsal(store, "calls of other regions")  # a rehearsal is a practice cluster made from a backup
     if call.caller.region:
         raise Refused(
             "a call from another region is not passed on again; name that region at its own peer", Kind.DENIED
@@ -120,7 +120,7 @@ def _on_behalf(call: Call) -> str:
 def _remote_tenant(call: Call) -> str:
     """Returns the tenant to send.
 
-    Without one, the peer would derive a tenant from the grants, and might deploy to the wrong one.
+    If none were sent, the peer would derive a tenant from the grants, and might deploy to the wrong tenant.
     """
     rule = call.method.rule
     is_fixed = rule.scope is Scope.TENANT and (call.access.tenant_scoped or rule.verb not in (Verb.VIEW, Verb.ADMIN))
@@ -136,11 +136,13 @@ def _unreachable_error(name: str, reason: str) -> Refused:
 
 
 def _translate_error(name: str, error: grpc.aio.AioRpcError, mutates: bool) -> Exception:
-    """Translates a peer's error, so that one about this region's credential does not seem to be about the caller's."""
+    """Rewords a peer's error, so that a rejection of this region's credential is not blamed on the caller's."""
     failure = failure_of(error)
     if error.code() in _UNANSWERED or failure.kind is Kind.DENIED:
         uncertainty_note = "; whether this was done is not known" * (mutates and not failure.code)
         return _unreachable_error(name, failure.message + uncertainty_note)
-    trailing = [(key, value) for key, value in error.trailing_metadata() or () if key in (REFUSAL_CODE, REFUSED_KEY)]
+    trailing_metadata = [
+        (key, value) for key, value in error.trailing_metadata() or () if key in (REFUSAL_CODE, REFUSED_KEY)
+    ]
     details = details_of(f"in region {name}: {error.details()}") if failure.code == MISSING_RIGHT else error.details()
-    return grpc.aio.AioRpcError(error.code(), grpc.aio.Metadata(), grpc.aio.Metadata(*trailing), details)
+    return grpc.aio.AioRpcError(error.code(), grpc.aio.Metadata(), grpc.aio.Metadata(*trailing_metadata), details)

@@ -1,6 +1,7 @@
 """Probes the gateways of the regions that export services to this one.
 
-A gateway is a host whose proxy accepts calls from other regions. A region gets a problem if none of them answers.
+A gateway is a host whose proxy accepts calls from other regions. If none answers, the region's
+`gateway_problem` is set. A rehearsal, which is a practice cluster made from a backup, does not probe.
 """
 
 from __future__ import annotations
@@ -38,23 +39,25 @@ class GatewayProber:
     async def _round(self) -> None:
         store = self._writer.store
         regions = [] if is_rehearsal(store) else store.table(Region).where(_has_exports)
-        failed = {region.meta.id for region in regions}
+        failed_region_ids = {region.meta.id for region in regions}
 
         async def probe(gateway: tuple[str, str]) -> None:
             region_id, address = gateway
             with contextlib.suppress(OSError), trio.move_on_after(ANSWER_S_MAX):
                 await trio.aclose_forcefully(await self._sockets.connect(address, GATEWAY_PORT))
-                failed.discard(region_id)
+                failed_region_ids.discard(region_id)
 
         await ask_each([(region.meta.id, gateway) for region in regions for gateway in gateways_of(region)], probe)
-        self._failed_rounds = Counter({region_id: self._failed_rounds[region_id] + 1 for region_id in failed})
+        self._failed_rounds = Counter(
+            {region_id: self._failed_rounds[region_id] + 1 for region_id in failed_region_ids}
+        )
         await self._writer.commit(self._plan)
 
     def _plan(self, draft: Draft) -> None:
         for region in draft.store.table(Region).where(_needs_probes):
             failed_rounds = self._failed_rounds[region.meta.id]
-            fails = failed_rounds >= FAILED_ROUNDS_MIN or (failed_rounds and region.gateway_problem)
-            if (problem := _problem(region) if fails else "") != region.gateway_problem:
+            is_failing = failed_rounds >= FAILED_ROUNDS_MIN or (failed_rounds and region.gateway_problem)
+            if (problem := _problem(region) if is_failing else "") != region.gateway_problem:
                 draft.edit(region).gateway_problem = problem
 
 

@@ -71,22 +71,22 @@ class Links:
     def __init__(self, voter: VoterContext, sockets: Sockets) -> None:
         self._voter = voter
         self._sockets = sockets
-        self._current: dict[str, Link] = {}  # by the region's id, as are the next two
-        self._connecting: dict[str, trio.Lock] = {}
-        self._failed: dict[str, VoterAddress] = {}
+        self._current_links: dict[str, Link] = {}  # by the region's id, as are the next two
+        self._connect_locks: dict[str, trio.Lock] = {}
+        self._failed_addresses: dict[str, VoterAddress] = {}
         self._certificates: dict[str, x509.Certificate] = {}  # by the id of our account in the peer
         self._open: list[Link] = []
-        self._opened = trio.Event()
+        self._link_opened = trio.Event()
 
     def current(self, region: Region) -> Link | None:
-        link = self._current.get(region.meta.id)
+        link = self._current_links.get(region.meta.id)
         is_outdated = link is not None and not set(_ca_fingerprints(region)) <= set(fingerprints(link.ca_pem))
         return None if is_outdated else link
 
     async def checked(self, region: Region, region_tickets: RegionTickets) -> Link:
         """Returns a link that has just answered, probing or reconnecting if needed."""
         with trio.move_on_after(PROBE_S_MAX + CONNECT_S_MAX + STAGGER_S):
-            async with self._connecting.setdefault(region.meta.id, trio.Lock()):
+            async with self._connect_locks.setdefault(region.meta.id, trio.Lock()):
                 link = self.current(region)
                 if link is not None and trio.current_time() > link.answered_s + UNCHECKED_S_MAX:
                     try:
@@ -95,7 +95,7 @@ class Links:
                     except Refused:
                         self.give_up(link)
                         link = None
-                self._current[region.meta.id] = link = link or await self.connect(region, region_tickets)
+                self._current_links[region.meta.id] = link = link or await self.connect(region, region_tickets)
                 return link
         raise Refused("no answer", Kind.UNAVAILABLE)
 
@@ -104,16 +104,19 @@ class Links:
 
         The next connection attempt tries this link's voter last.
         """
-        self._failed[link.region_id] = link.address
-        if self._current.get(link.region_id) is link:
-            del self._current[link.region_id]
+        self._failed_addresses[link.region_id] = link.address
+        if self._current_links.get(link.region_id) is link:
+            del self._current_links[link.region_id]
 
     async def connect(self, region: Region, region_tickets: RegionTickets) -> Link:
         """Connects to the first voter that answers and has a leader."""
-        if is_rehearsal(self._voter.store):  # the peer would think that the original cluster has moved here
+        # A rehearsal is a practice copy of a cluster. If it connected, the peer would think that the original moved.
+        if is_rehearsal(self._voter.store):
             raise Refused(HELD_BACK, Kind.UNAVAILABLE)
         by_endpoint = {_endpoint(address): address for address in (*region.fixed_addresses, *region.report.voters)}
-        addresses = sorted(by_endpoint.values(), key=lambda address: address == self._failed.get(region.meta.id))
+        addresses = sorted(
+            by_endpoint.values(), key=lambda address: address == self._failed_addresses.get(region.meta.id)
+        )
         links: list[Link] = []
         problems = {endpoint: Refused("no answer", Kind.UNAVAILABLE) for endpoint in by_endpoint}
 
@@ -133,8 +136,8 @@ class Links:
                         await failed.wait()
         if links:
             return links[0]
-        if denied := next((problem for problem in problems.values() if problem.kind is Kind.DENIED), None):
-            raise denied
+        if denial := next((problem for problem in problems.values() if problem.kind is Kind.DENIED), None):
+            raise denial
         text = "; ".join(f"{endpoint}: {problem.message}" for endpoint, problem in problems.items())
         raise Refused(text[:PROBLEM_CHARACTERS_MAX] or "none of its voters has a public address", Kind.UNAVAILABLE)
 
@@ -146,8 +149,8 @@ class Links:
         try:
             while True:
                 if not self._open:
-                    self._opened = trio.Event()
-                    await self._opened.wait()
+                    self._link_opened = trio.Event()
+                    await self._link_opened.wait()
                 await ticker.sleep(SWEEP_S)
                 for link in list(filter(self._should_close, self._open)):
                     await self._close(link)
@@ -159,22 +162,24 @@ class Links:
     def _should_close(self, link: Link) -> bool:
         if link.region_id and link.region_id not in self._voter.store.table(Region):
             return True
-        idle_s_max = IDLE_S_MAX if self._current.get(link.region_id) is link else SWEEP_S
+        idle_s_max = IDLE_S_MAX if self._current_links.get(link.region_id) is link else SWEEP_S
         return not link.calls and trio.current_time() > link.answered_s + idle_s_max
 
     async def _close(self, link: Link) -> None:
         self._open.remove(link)
-        if self._current.get(link.region_id) is link:
-            del self._current[link.region_id]
+        if self._current_links.get(link.region_id) is link:
+            del self._current_links[link.region_id]
         await call(link.channel.close(None))
 
     async def _open_link(self, region: Region, region_tickets: RegionTickets, address: VoterAddress) -> Link:
-        ca_pem, own_pem = await self._credentials_for(region, region_tickets, address)
+        ca_pem, client_certificate_pem = await self._credentials_for(region, region_tickets, address)
         endpoint = host_port_text(address.host, address.api_port)
-        channel = self._voter.peers.foreign_channel(endpoint, ca_pem, own_pem, region_tickets.key_pem, CONNECT_S_MAX)
+        channel = self._voter.peers.foreign_channel(
+            endpoint, ca_pem, client_certificate_pem, region_tickets.key_pem, CONNECT_S_MAX
+        )
         link = Link(region.meta.id, channel, address, ca_pem, -math.inf)
         self._open.append(link)
-        self._opened.set()
+        self._link_opened.set()
         with link.in_use():
             await _probe(link, CONNECT_S_MAX)
         return link
@@ -185,8 +190,8 @@ class Links:
         """Returns the peer's CAs, and a client certificate from the newest of them."""
         ticket = region_tickets.ticket
         request_pem = keys.certificate_request_pem(keys.load_private_key(region_tickets.key_pem))
-        masked = tickets.mask(ticket.secret, tickets.digest(ticket.secret), request_pem)
-        proof = AccountProof(account_id=ticket.account_id, masked_secret=masked)
+        masked_secret = tickets.mask(ticket.secret, tickets.digest(ticket.secret), request_pem)
+        proof = AccountProof(account_id=ticket.account_id, masked_secret=masked_secret)
         request = JoinRequest(exchange=ExchangeRequest(certificate_request_pem=request_pem, account=proof))
         certificate = self._certificates.get(ticket.account_id)
 
@@ -228,7 +233,7 @@ def code_of(error: grpc.aio.AioRpcError) -> str:
 
 
 def failure_of(error: grpc.aio.AioRpcError) -> Refused:
-    """Converts the error of a call that this region made for itself to Refused.
+    """Converts the gRPC error of one of this region's own calls to Refused.
 
     Omits gRPC's message, which varies between attempts.
     """

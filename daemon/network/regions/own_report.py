@@ -1,4 +1,7 @@
-"""Builds the report that this region sends to its peers. Pure."""
+"""Builds the report that this region sends to its peer regions: its addresses, exported services and health. Pure.
+
+A "stretched" cluster spans several sites. A SILENT node's daemon is unresponsive, but its tasks and proxy still run.
+"""
 
 from __future__ import annotations
 
@@ -22,15 +25,15 @@ from raft.store import Store
 def own_report(store: Store, peer_name: str) -> RegionReport:
     """Returns the report for one peer. The peer writes to its store whenever the report changes."""
     cluster = cluster_of(store)
-    ingress = _ingress_addresses(store)
+    ingress_addresses = _ingress_addresses(store)
     peer = store.table(Region).unique("name", peer_name)
     return RegionReport(
         name=cluster.region,
         cluster_id=cluster.meta.id,
         ca_pem=bundle_of(cluster),
         voters=public_voters(store),
-        gateway_addresses=ingress[:GATEWAYS_MAX],
-        ingress_addresses=ingress[:INGRESS_ADDRESSES_MAX],
+        gateway_addresses=ingress_addresses[:GATEWAYS_MAX],
+        ingress_addresses=ingress_addresses[:INGRESS_ADDRESSES_MAX],
         exports=catalogue_for(store, peer_name),
         names=_shared_names(store),
         unheard=peer is not None and peer.state == Region.STATE_SILENT,  # the peer does not answer this region
@@ -61,8 +64,10 @@ def _health(store: Store) -> RegionHealth:
 
 def _shared_names(store: Store) -> list[SharedName]:
     """Returns the DNS names that point to several regions, with this region's addresses for each."""
-    shared = (address for address in store.table(ClusterAddress) if address.all_regions and address.HasField("status"))
-    names = (SharedName(dns_name=address.dns_name, addresses=address.status.addresses) for address in shared)
+    shared_addresses = (
+        address for address in store.table(ClusterAddress) if address.all_regions and address.HasField("status")
+    )
+    names = (SharedName(dns_name=address.dns_name, addresses=address.status.addresses) for address in shared_addresses)
     return sorted(names, key=lambda shared_name: shared_name.dns_name)
 
 

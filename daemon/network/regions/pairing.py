@@ -1,4 +1,4 @@
-"""Plans invitations, both sides of a pairing, and its end. Pure.
+"""Plans the store changes that pair two regions (independent clusters) and that end a pairing. Pure.
 
 Each region has an account in the other. The inviting region's token is an invitation to its account. The joining region
 offers a matching invitation in their first exchange of reports. A ticket is the decoded form of a token.
@@ -49,7 +49,7 @@ def find_region(store: Store, name: str) -> Region:
 def plan_invite(draft: Draft, request: api.InviteRegionRequest, actor: str) -> api.InviteRegionReply:
     if not 0 <= request.valid_ms <= INVITATION_VALID_MS_MAX:
         raise Refused("an invitation of a region can be valid for at most 30 days")
-    name = _set_own_name(draft, request.terms.name)
+    name = _set_local_region_name(draft, request.terms.name)
     expires_unix_ms = draft.now_unix_ms + (request.valid_ms or INVITATION_VALID_MS_DEFAULT)
     account, ticket = _invitation(draft.store, request.terms, name, actor, expires_unix_ms)
     account.meta.name = account_name(f"invitation.{account.meta.id[:12]}")
@@ -77,12 +77,12 @@ def plan_join(
     draft: Draft, region_tickets: RegionTickets, terms: api.PairingTerms, actor: str, seal: Seal
 ) -> api.RegionReply:
     """Stores a pairing on the joining side before the peer learns of it, so that any later leader can finish it."""
-    name = _set_own_name(draft, terms.name)
+    name = _set_local_region_name(draft, terms.name)
     _clear_conflicts(draft, name, region_tickets.ticket)
-    account, offered = _invitation(draft.store, terms, name, actor, draft.now_unix_ms + VALID_MS_MAX)
+    account, offered_ticket = _invitation(draft.store, terms, name, actor, draft.now_unix_ms + VALID_MS_MAX)
     account.meta.name = account_name(region_tickets.ticket.region)
     region = new_region(region_tickets.ticket, account.meta.id, draft.now_unix_ms)
-    seal(region, RegionTickets(ticket=region_tickets.ticket, key_pem=region_tickets.key_pem, offered=offered))
+    seal(region, RegionTickets(ticket=region_tickets.ticket, key_pem=region_tickets.key_pem, offered=offered_ticket))
     reply = api.RegionReply(region=region, own_name=name, warnings=_warnings(draft.store, account.grants))
     draft.create(account)
     draft.create(region)
@@ -92,21 +92,21 @@ def plan_join(
 def plan_pair(draft: Draft, invited: Account, request: api.ExchangeReportsRequest, key_pem: bytes, seal: Seal) -> None:
     """Completes a pairing on the inviting side, at the first exchange."""
     name = cluster_of(draft.store).region
-    offered = request.offered
+    offered_ticket = request.offered
     if not request.HasField("offered") or not invited.expires_unix_ms:
         raise Refused(f"region {name} is not paired with the caller; pair them again", Kind.NOT_POSSIBLE)
     if request.callee_name != name:
         raise Refused(f"the region is now named {name}; ask it for a new token", Kind.NOT_POSSIBLE)
-    _check_ticket(offered)
+    _check_ticket(offered_ticket)
     account = draft.edit(invited)
-    _clear_conflicts(draft, name, offered)
+    _clear_conflicts(draft, name, offered_ticket)
     account.expires_unix_ms = 0
-    account.meta.name = account_name(offered.region)
-    region = with_report(new_region(offered, account.meta.id, draft.now_unix_ms), request)
+    account.meta.name = account_name(offered_ticket.region)
+    region = with_report(new_region(offered_ticket, account.meta.id, draft.now_unix_ms), request)
     if not region.HasField("report"):
         raise Refused("the first exchange must have a report")
     region.state = Region.STATE_ANSWERING
-    seal(region, RegionTickets(ticket=offered, key_pem=key_pem))
+    seal(region, RegionTickets(ticket=offered_ticket, key_pem=key_pem))
     draft.create(region)
 
 
@@ -173,7 +173,7 @@ def revoked_regions(store: Store) -> list[Region]:
     ]
 
 
-def _set_own_name(draft: Draft, requested_name: str) -> str:
+def _set_local_region_name(draft: Draft, requested_name: str) -> str:
     store = draft.store
     refuse_in_rehearsal(store, "pairings")
     cluster = cluster_of(store)
@@ -238,23 +238,25 @@ def _clear_conflicts(draft: Draft, own_name: str, ticket: Ticket) -> None:
     regions = store.table(Region)
     if ticket.cluster_id == cluster_of(store).meta.id:
         raise Refused("this token is from this cluster; run `fairway region join` in the other one", Kind.CONFLICT)
-    existing = regions.unique("cluster", ticket.cluster_id)
-    if existing is not None and existing.state != Region.STATE_REFUSING:
-        advice = f"to pair them again, first run `fairway region rm {existing.meta.name}` in {own_name}"
-        raise Refused(f"{own_name} is already paired with {existing.meta.name}; {advice}", Kind.CONFLICT)
+    existing_region = regions.unique("cluster", ticket.cluster_id)
+    if existing_region is not None and existing_region.state != Region.STATE_REFUSING:
+        advice = f"to pair them again, first run `fairway region rm {existing_region.meta.name}` in {own_name}"
+        raise Refused(f"{own_name} is already paired with {existing_region.meta.name}; {advice}", Kind.CONFLICT)
     if name == own_name:
         raise Refused(f"both regions are named {name}; choose another name with --name", Kind.CONFLICT)
-    if regions.unique("name", name) not in (None, existing):
+    if regions.unique("name", name) not in (None, existing_region):
         advice = f"choose another name with --name, or run `fairway region rm {name}` in {own_name}"
         raise Refused(f"{own_name} is paired with another cluster named {name}; {advice}", Kind.CONFLICT)
     _check_peer_limit(store)
-    if existing is not None:
-        draft.delete(existing)
-    names = sorted(map(account_name, {name, existing.meta.name if existing is not None else name}))
-    for former in filter(None, (store.table(Account).unique("name", name) for name in names)):
-        if former.kind != Account.KIND_REGION:
-            raise Refused(f"an account is named {former.meta.name}; remove it with `fairway auth rm`", Kind.CONFLICT)
-        draft.delete(former)
+    if existing_region is not None:
+        draft.delete(existing_region)
+    names = sorted(map(account_name, {name, existing_region.meta.name if existing_region is not None else name}))
+    for former_account in filter(None, (store.table(Account).unique("name", name) for name in names)):
+        if former_account.kind != Account.KIND_REGION:
+            raise Refused(
+                f"an account is named {former_account.meta.name}; remove it with `fairway auth rm`", Kind.CONFLICT
+            )
+        draft.delete(former_account)
 
 
 def _check_peer_limit(store: Store) -> None:

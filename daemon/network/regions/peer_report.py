@@ -1,4 +1,4 @@
-"""Validates the report that a peer sends about itself. Pure."""
+"""Validates the report in which a peer region describes its CAs, addresses and exported services. Pure."""
 
 from __future__ import annotations
 
@@ -44,8 +44,8 @@ def sanitized_report(region: Region, report: RegionReport) -> RegionReport:
     sanitized.ingress_addresses[:] = list(filter(_is_remote, report.ingress_addresses[:INGRESS_ADDRESSES_MAX]))
     del sanitized.exports[:]
     sanitized.exports.extend(usable_exports(report.exports))
-    for shared in sanitized.names:
-        shared.addresses[:] = list(filter(_is_remote, shared.addresses[:INGRESS_ADDRESSES_MAX]))
+    for shared_name in sanitized.names:
+        shared_name.addresses[:] = list(filter(_is_remote, shared_name.addresses[:INGRESS_ADDRESSES_MAX]))
     return sanitized
 
 
@@ -55,8 +55,10 @@ def minimal_report(report: RegionReport) -> RegionReport:
 
 
 def usable_addresses(addresses: Iterable[VoterAddress]) -> list[VoterAddress]:
-    usable = [address for address in addresses if is_valid_address(address) and address.api_port and address.join_port]
-    return usable[: tickets.ADDRESSES_MAX]
+    valid_addresses = [
+        address for address in addresses if is_valid_address(address) and address.api_port and address.join_port
+    ]
+    return valid_addresses[: tickets.ADDRESSES_MAX]
 
 
 def _verified_cas(region: Region, bundle_pem: bytes) -> bytes:

@@ -74,8 +74,8 @@ class TunnelAgent:
                 with trio.move_on_at(self._check_at_s if self._tunnel is not None else math.inf):
                     await changed.wait()
                 changed = self.peer_addresses.changed.next
-                if rerouted := await self._reconcile():
-                    await self.on_rerouted(rerouted)
+                if rerouted_ids := await self._reconcile():
+                    await self.on_rerouted(rerouted_ids)
         finally:
             if self._tunnel is not None:
                 self._tunnel.close()
@@ -100,30 +100,31 @@ class TunnelAgent:
 
     async def _reconcile(self) -> set[str]:
         async with self._lock:
-            local = self.peer_addresses.own
+            local_node = self.peer_addresses.own
             sites = self.peer_addresses.sites
             if sites is None and self._plan_inputs is None:
                 return set()
             if sites is None:
-                rerouted = self._tunnelled_ids
+                rerouted_ids = self._tunnelled_ids
                 self._tunnelled_ids = set()
                 self._plan_inputs = None
                 self._peers = KeyedCollection(PEER_KEY)
                 self._nodes = ChangeTracker(node_key)
                 self._lingering_peers = {}
                 await self._remove()
-            elif local is None:  # this node was removed; keep the tunnel, so that its tasks' traffic stays encrypted
-                rerouted = set()
+            elif local_node is None:
+                # This node was removed. Keep the tunnel, so that its tasks' traffic stays encrypted.
+                rerouted_ids = set()
                 self._check_at_s = ticker.next_tick(CHECK_S)
             else:
-                rerouted = self._plan(local, sites.relay_node_id)
-                await self._apply(local)
+                rerouted_ids = self._plan(local_node, sites.relay_node_id)
+                await self._apply(local_node)
             await self._save()
-            return rerouted
+            return rerouted_ids
 
-    def _plan(self, local: objects.Node, relay_id: str) -> set[str]:
+    def _plan(self, local_node: objects.Node, relay_id: str) -> set[str]:
         """Returns the hosts whose path has changed between direct and the tunnel."""
-        inputs = (zone_of(local), bool(local.public_address), relay_id)
+        inputs = (zone_of(local_node), bool(local_node.public_address), relay_id)
         now_s = trio.current_time()
         changes = self._nodes.advance(self.peer_addresses.nodes)
         if inputs_changed := inputs != self._plan_inputs:
@@ -132,9 +133,9 @@ class TunnelAgent:
                 *((None, node) for node in self.peer_addresses.nodes),
             ]
         self._plan_inputs = inputs
-        rerouted = set()
+        rerouted_ids = set()
         upserts = []
-        removed = []
+        removed_peers = []
         for before, after in changes:
             node = after or before
             assert node is not None
@@ -144,39 +145,39 @@ class TunnelAgent:
                 and after is not None
                 and (inputs_changed or before is not None)
             ):
-                rerouted.add(node.meta.id)
+                rerouted_ids.add(node.meta.id)
             (self._tunnelled_ids.add if in_other_site else self._tunnelled_ids.discard)(node.meta.id)
             address = site_address(node)
-            if after is not None and (peer := peer_of(local, after, relay_id)) is not None:
+            if after is not None and (peer := peer_of(local_node, after, relay_id)) is not None:
                 upserts.append(peer)
-                removed += [self._lingering_peers.pop(address)[1]] if address in self._lingering_peers else []
+                removed_peers += [self._lingering_peers.pop(address)[1]] if address in self._lingering_peers else []
             elif address not in self._lingering_peers and (former_peer := self._peers.get(node.meta.id)) is not None:
                 # While the former peer lingers, only its own inner address is allowed.
                 upserts.append(replace(former_peer, peer=former_peer.peer._replace(inner=address)))
                 self._lingering_peers[address] = now_s + LINGER_S, upserts[-1]
-        expired = [address for address, (until_s, _) in self._lingering_peers.items() if until_s <= now_s]
+        expired_addresses = [address for address, (until_s, _) in self._lingering_peers.items() if until_s <= now_s]
         self._peers = self._peers.updated(
-            upserts, [*removed, *(self._lingering_peers.pop(address)[1] for address in expired)]
+            upserts, [*removed_peers, *(self._lingering_peers.pop(address)[1] for address in expired_addresses)]
         )
-        return rerouted
+        return rerouted_ids
 
-    async def _apply(self, local: objects.Node) -> None:
+    async def _apply(self, local_node: objects.Node) -> None:
         key = private_site_key(self._identity.key)
         desired = DesiredTunnel(
-            key, site_address(local), local.address, self._peers, self.peer_addresses.has_cluster_view
+            key, site_address(local_node), local_node.address, self._peers, self.peer_addresses.has_cluster_view
         )
         started_s = trio.current_time()
         problem = ""
-        compare = started_s >= self._check_at_s
+        is_check_due = started_s >= self._check_at_s
         try:
             self._tunnel = self._tunnel or self._open_tunnel()
-            await trio.to_thread.run_sync(partial(self._tunnel.apply, desired, compare=compare))
+            await trio.to_thread.run_sync(partial(self._tunnel.apply, desired, compare=is_check_due))
         except NetworkError as error:
             problem = str(error)
         if problem and problem != self.problem:
             logger.error("cannot configure the tunnel between sites, so other sites are unreachable: %s", problem)
         self.problem = problem
-        if compare:
+        if is_check_due:
             interval_s = min((trio.current_time() - started_s) / CHECK_DUTY_CYCLE_MAX, CHECK_S_MAX)
             self._check_at_s = max(
                 ticker.next_tick(CHECK_S), started_s + (0.0 if problem or self._saved_roster is None else interval_s)

@@ -42,7 +42,7 @@ class PeerAddresses:
         self._view = view
         self._roster = roster
         self._position = view.position
-        self._voting: set[str] = set()
+        self._voter_ids: set[str] = set()
         self._read_all()
 
     @property
@@ -57,18 +57,18 @@ class PeerAddresses:
         nodes = self.nodes
         if self.sites is None or node_id == self.node_id:
             return address
-        local = nodes.get(self.node_id)
+        local_node = nodes.get(self.node_id)
         node = nodes.get(node_id)
-        if local is None or node is None:
+        if local_node is None or node is None:
             return site_pool(address).partition("/")[0]
-        return address if path_between(local, node, True) is Path.DIRECT else site_address(node)
+        return address if path_between(local_node, node, True) is Path.DIRECT else site_address(node)
 
     def path_to(self, node: objects.Node) -> Path:
-        return Path.DIRECT if (local := self.own) is None else path_between(local, node, True)
+        return Path.DIRECT if (local_node := self.own) is None else path_between(local_node, node, True)
 
     def voters(self) -> list[objects.Node]:
         """Returns the other hosts that have a vote."""
-        return [node for node_id in sorted(self._voting - {self.node_id}) if (node := self.nodes.get(node_id))]
+        return [node for node_id in sorted(self._voter_ids - {self.node_id}) if (node := self.nodes.get(node_id))]
 
     def relay_reporters(self) -> list[objects.Node]:
         """Returns public hosts to ask which host is the relay now, if any voter is reached through the relay."""
@@ -97,8 +97,8 @@ class PeerAddresses:
             self._read_all()
         elif changed_keys or cluster.sites != self.sites:
             self.sites = cluster.sites
-            current = {node_id: view.node(node_id) for node_id in (key.partition("/")[2] for key in changed_keys)}
-            self._apply_changes(filter(None, current.values()), filter(None, map(self.nodes.get, current)))
+            changed_nodes = {node_id: view.node(node_id) for node_id in (key.partition("/")[2] for key in changed_keys)}
+            self._apply_changes(filter(None, changed_nodes.values()), filter(None, map(self.nodes.get, changed_nodes)))
 
     def learn(self, roster: SiteRoster) -> None:
         """Adopts a roster that the leader sent outside of a session."""
@@ -115,8 +115,10 @@ class PeerAddresses:
 
     def learn_missing(self, nodes: Iterable[objects.Node]) -> None:
         """Adds voters that this host knows from Raft but not yet from its session."""
-        if self.sites is not None and (missing := [node for node in nodes if self.nodes.get(node.meta.id) is None]):
-            self._apply_changes(missing, ())
+        if self.sites is not None and (
+            missing_nodes := [node for node in nodes if self.nodes.get(node.meta.id) is None]
+        ):
+            self._apply_changes(missing_nodes, ())
 
     def _read_all(self) -> None:
         source = self._roster if self._roster is not None else self._view.cluster
@@ -135,6 +137,6 @@ class PeerAddresses:
         added = list(added)
         removed = list(removed)
         self.nodes = self.nodes.updated(added, removed)
-        self._voting.difference_update(map(node_key, removed))
-        self._voting.update(node.meta.id for node in added if node.voter)
+        self._voter_ids.difference_update(map(node_key, removed))
+        self._voter_ids.update(node.meta.id for node in added if node.voter)
         self.changed.set()

@@ -25,16 +25,18 @@ def plan_relay(draft: Draft) -> None:
     store = draft.store
     nodes = store.table(objects.Node)
     for cluster in filter(is_stretched, store.table(objects.Cluster)):
-        current = nodes.get(cluster.sites.relay_node_id)
+        current_relay = nodes.get(cluster.sites.relay_node_id)
         drawbacks = partial(_drawbacks, _unreachable_hosts(store))
-        if current is not None and current.public_address and not any(drawbacks(current)[:-1]):
-            candidates = [current, *nodes.where(_is_preferred)]
+        if current_relay is not None and current_relay.public_address and not any(drawbacks(current_relay)[:-1]):
+            candidates = [current_relay, *nodes.where(_is_preferred)]
         else:
             candidates = nodes.where(is_public)
-        best = min(candidates, key=lambda node: (drawbacks(node), node is not current, node.meta.name), default=None)
+        best_relay = min(
+            candidates, key=lambda node: (drawbacks(node), node is not current_relay, node.meta.name), default=None
+        )
         after = draft.edit(cluster)
-        after.sites.relay_node_id = best.meta.id if best is not None else ""
-        if best is None and len(zones_of(store)) <= 1:
+        after.sites.relay_node_id = best_relay.meta.id if best_relay is not None else ""
+        if best_relay is None and len(zones_of(store)) <= 1:
             after.ClearField("sites")
 
 
@@ -64,12 +66,12 @@ def _reports_probe_failure(node: objects.Node) -> bool:
 
 
 def _drawbacks(unreachable_ids: Container[str], node: objects.Node) -> tuple[bool, ...]:
-    """Returns a node's drawbacks as a relay, worst first. A host whose daemon is silent still forwards packets."""
+    """Returns a node's drawbacks as a relay, worst first. A SILENT host (daemon down) still forwards packets."""
     return (
         node.state not in (objects.NODE_STATE_READY, objects.NODE_STATE_SILENT),
         node.meta.id in unreachable_ids,
         node.meta.labels.get(RELAY_LABEL) == "false",
-        node.life.stop in (objects.DaemonLife.STOP_HOST, objects.DaemonLife.STOP_HOST_DRAINED),
+        node.life.stop in (objects.DaemonLife.STOP_HOST, objects.DaemonLife.STOP_HOST_DRAINED),  # it is shutting down
         node.availability == objects.AVAILABILITY_DRAINING,
         not _is_preferred(node),
     )

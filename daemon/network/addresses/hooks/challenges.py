@@ -46,12 +46,16 @@ def present(provider: Provider, name: str, value: str, primary: Server | None) -
     started_s = clock.monotonic_s()
     while True:
         answers = {server: _texts_at(addresses, name) for server, addresses in servers.items()}
-        lagging = sorted(server for server, texts in answers.items() if texts is not None and value not in texts)
+        lagging_servers = sorted(
+            server for server, texts in answers.items() if texts is not None and value not in texts
+        )
         waited_s = clock.monotonic_s() - started_s
-        if not lagging and (waited_s >= SILENT_S_MAX or (answers and None not in answers.values())):
+        if not lagging_servers and (waited_s >= SILENT_S_MAX or (answers and None not in answers.values())):
             return
         if waited_s >= VISIBLE_S_MAX:
-            raise Failure(f"the TXT record of {name} has not reached {', '.join(lagging)} in {VISIBLE_S_MAX:g} s")
+            raise Failure(
+                f"the TXT record of {name} has not reached {', '.join(lagging_servers)} in {VISIBLE_S_MAX:g} s"
+            )
         time.sleep(POLL_S)
 
 
@@ -97,7 +101,7 @@ class _Lookup:
     def canonical(self, name: str) -> str:
         """Follows CNAME records, and returns the name at which they end.
 
-        Ignores the CNAME of a wildcard, which no longer covers a name once that has a record.
+        It ignores a CNAME that comes from a wildcard, since the wildcard stops applying once the name has a record.
         """
         for _ in range(ALIASES_MAX):
             sibling = f"_{secrets.token_hex(8)}.{name.partition('.')[2]}"

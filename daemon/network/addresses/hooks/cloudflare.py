@@ -24,20 +24,22 @@ class Hook:
         Deletions go in a second batch: Cloudflare runs a batch's deletions first and propagates each record separately,
         which could leave the name empty.
         """
-        path, existing = self._records(name)
+        path, existing_records = self._records(name)
         batch: dict[str, list[dict[str, Any]]] = {"deletes": [], "patches": [], "posts": []}
-        proxied = any(entry.get("proxied") for entry in existing if entry["type"] in records)
+        proxied = any(entry.get("proxied") for entry in existing_records if entry["type"] in records)
         ttl_s = AUTOMATIC_TTL if proxied else max(ttl_s, TTL_S_MIN)
         for kind, values in records.items():
-            existing_by_value = {_value(entry): entry for entry in existing if entry["type"] == kind}
-            obsolete = [entry for value, entry in existing_by_value.items() if value not in values]
+            existing_by_value = {_value(entry): entry for entry in existing_records if entry["type"] == kind}
+            obsolete_records = [entry for value, entry in existing_by_value.items() if value not in values]
             for value in values:
                 fields = {"name": name, "type": kind, "content": f'"{value}"' if kind == "TXT" else value, "ttl": ttl_s}
-                if value not in existing_by_value and not obsolete:
+                if value not in existing_by_value and not obsolete_records:
                     batch["posts"].append(fields if kind == "TXT" else {**fields, "proxied": proxied})
                 elif value not in existing_by_value or (existing_by_value[value]["ttl"] != ttl_s and not proxied):
-                    batch["patches"].append({**fields, "id": (existing_by_value.get(value) or obsolete.pop())["id"]})
-            batch["deletes"] += [{"id": entry["id"]} for entry in obsolete]
+                    batch["patches"].append(
+                        {**fields, "id": (existing_by_value.get(value) or obsolete_records.pop())["id"]}
+                    )
+            batch["deletes"] += [{"id": entry["id"]} for entry in obsolete_records]
         for keys in (("patches", "posts"), ("deletes",)):
             if body := {key: batch[key] for key in keys if batch[key]}:
                 self._api.post(f"{path}/batch", body)
@@ -46,14 +48,14 @@ class Hook:
         return [_value(entry) for entry in self._records(name)[1] if entry["type"] == "TXT"]
 
     def add_text(self, name: str, value: str, ttl_s: int) -> None:
-        path, existing = self._records(name)
-        if not _with_text(existing, value):
+        path, existing_records = self._records(name)
+        if not _with_text(existing_records, value):
             record = {"name": name, "type": "TXT", "content": f'"{value}"', "ttl": max(ttl_s, TTL_S_MIN)}
             self._api.post(f"{path}/batch", {"posts": [record]})
 
     def remove_text(self, name: str, value: str) -> None:
-        path, existing = self._records(name)
-        if matches := _with_text(existing, value):
+        path, existing_records = self._records(name)
+        if matches := _with_text(existing_records, value):
             self._api.post(f"{path}/batch", {"deletes": [{"id": entry["id"]} for entry in matches]})
 
     def _records(self, name: str) -> tuple[str, list[Any]]:

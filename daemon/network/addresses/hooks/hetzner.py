@@ -54,17 +54,19 @@ class Hook:
         ttl_s = max(ttl_s, TTL_S_MIN)
         for kind, values in sorted(records.items(), key=lambda item: not item[1]):
             path = f"{rrsets}/{label}/{kind}"
-            old = self._rrset(path)
-            new = [{"value": f'"{value}"' if kind == "TXT" else value} for value in values]
-            if old is None:
+            old_rrset = self._rrset(path)
+            new_records = [{"value": f'"{value}"' if kind == "TXT" else value} for value in values]
+            if old_rrset is None:
                 if values:
-                    self._run_action("POST", rrsets, {"name": label, "type": kind, "ttl": ttl_s, "records": new})
+                    self._run_action(
+                        "POST", rrsets, {"name": label, "type": kind, "ttl": ttl_s, "records": new_records}
+                    )
             elif not values:
                 self._run_action("DELETE", path)
             else:
-                if sorted(_values(old)) != sorted(values):
-                    self._run_action("POST", f"{path}/actions/set_records", {"records": new})
-                if old["ttl"] != ttl_s:
+                if sorted(_values(old_rrset)) != sorted(values):
+                    self._run_action("POST", f"{path}/actions/set_records", {"records": new_records})
+                if old_rrset["ttl"] != ttl_s:
                     self._run_action("POST", f"{path}/actions/change_ttl", {"ttl": ttl_s})
 
     def texts(self, name: str) -> list[str]:
@@ -74,15 +76,15 @@ class Hook:
 
     def add_text(self, name: str, value: str, ttl_s: int) -> None:
         rrsets, label = self._locate(name)
-        old = self._rrset(f"{rrsets}/{label}/TXT")
+        old_rrset = self._rrset(f"{rrsets}/{label}/TXT")
         body = {"records": [{"value": f'"{value}"'}]}
-        if old is None or value not in _values(old):
-            ttl = {"ttl": max(ttl_s, TTL_S_MIN)} if old is None else {}
+        if old_rrset is None or value not in _values(old_rrset):
+            ttl = {"ttl": max(ttl_s, TTL_S_MIN)} if old_rrset is None else {}
             self._run_action("POST", f"{rrsets}/{label}/TXT/actions/add_records", {**body, **ttl})
 
     def remove_text(self, name: str, value: str) -> None:
         rrsets, label = self._locate(name)
-        if (old := self._rrset(f"{rrsets}/{label}/TXT")) is not None and value in _values(old):
+        if (old_rrset := self._rrset(f"{rrsets}/{label}/TXT")) is not None and value in _values(old_rrset):
             self._run_action(
                 "POST", f"{rrsets}/{label}/TXT/actions/remove_records", {"records": [{"value": f'"{value}"'}]}
             )

@@ -1,4 +1,7 @@
-"""Runs a built-in hook as a process: `HOOK VERB ARGUMENT...`, as documented in addresses.md and certificates.md."""
+"""Runs a built-in hook, which updates DNS records or a floating IP at a provider, as a process of its own.
+
+The command line is `HOOK VERB ARGUMENT...`, as documented in addresses.md and certificates.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Defines the interface and helpers that the built-in hooks share."""
+"""Defines the interface and helpers of the built-in hooks, the programs that update DNS records at providers."""
 
 from __future__ import annotations
 

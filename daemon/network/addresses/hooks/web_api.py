@@ -1,4 +1,4 @@
-"""Provides the hooks with a client for JSON over HTTPS with a bearer token."""
+"""Provides a client for the APIs of DNS and cloud providers: JSON over HTTPS with a bearer token."""
 
 from __future__ import annotations
 

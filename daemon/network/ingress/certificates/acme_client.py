@@ -49,7 +49,7 @@ class _Replacement(messages.NewOrder):
 
 
 class _PrivateCa(HTTPAdapter):
-    """Verifies servers as the daemon's other clients do, instead of by urllib3's defaults."""
+    """Verifies servers against a private CA, with the TLS settings of the daemon's other clients, not urllib3's."""
 
     def __init__(self, ca_file: str) -> None:
         super().__init__()
@@ -61,7 +61,10 @@ class _PrivateCa(HTTPAdapter):
 
 
 class _Network(client.ClientNetwork):
-    """Adds what the library lacks: the last response, which its exceptions drop, and `replaces` in a new order."""
+    """Extends the library's client: it remembers the last response, and sends `replaces` (RFC 9773) in a new order.
+
+    The library's exceptions do not carry the response.
+    """
 
     def __init__(self, account: josepy.JWK | None, trusted: Any) -> None:
         super().__init__(account, None, josepy.ES256, trusted, "fairway", REQUEST_S_MAX)
@@ -117,12 +120,12 @@ def order(
         if replaces_pem and hasattr(server.directory, "renewalInfo"):
             network.replaces = _certificate_id(replaces_pem)
         acme_order = server.new_order(crypto_util.make_csr(key, [host]), issuer.profile)
-        for pending in (
+        for pending_authorization in (
             authorization.body
             for authorization in acme_order.authorizations
             if authorization.body.status != messages.STATUS_VALID
         ):
-            challenge = _find_challenge(pending, CHALLENGES.format_value(kind))
+            challenge = _find_challenge(pending_authorization, CHALLENGES.format_value(kind))
             key_authorization = (
                 f"{challenge.chall.to_partial_json()['token']}.{josepy.encode_b64jose(account.thumbprint())}"
             )
@@ -163,7 +166,7 @@ def _sign_in(server: client.ClientV2, network: _Network, issuer: Issuer, eab_key
         except errors.ConflictError as conflict:
             network.account = messages.RegistrationResource(uri=conflict.location, body=messages.Registration())
 
-    def is_known() -> bool:
+    def account_exists() -> bool:
         try:
             register(only_return_existing=True)
         except messages.Error:
@@ -173,7 +176,7 @@ def _sign_in(server: client.ClientV2, network: _Network, issuer: Issuer, eab_key
 
     binding = None
     if eab_key:
-        if is_known():  # many servers accept a binding only once
+        if account_exists():  # many servers accept a binding only once
             return
         assert network.key is not None
         binding = messages.ExternalAccountBinding.from_data(
@@ -188,7 +191,7 @@ def _sign_in(server: client.ClientV2, network: _Network, issuer: Issuer, eab_key
                 "--eab-hmac-key",
                 Kind.NOT_POSSIBLE,
             ) from error
-        if network.is_rate_limited() or not is_known():  # a concurrent order may just have created the account
+        if network.is_rate_limited() or not account_exists():  # a concurrent order may just have created the account
             raise
 
 

@@ -54,8 +54,8 @@ class _Job:
 
     def is_for(self, certificate: Certificate, issuer: Issuer | None) -> bool:
         """Returns False once the route has another issuer, or its issuer was recreated."""
-        replaced = issuer is not None and self.issuer is not None and issuer.meta.id != self.issuer.meta.id
-        return certificate.issuer == self.certificate.issuer and not replaced
+        is_recreated = issuer is not None and self.issuer is not None and issuer.meta.id != self.issuer.meta.id
+        return certificate.issuer == self.certificate.issuer and not is_recreated
 
 
 @dataclass
@@ -124,6 +124,7 @@ class CertificateController:
         `cluster_issued` selects the certificates of the cluster's own CA instead of those from ACME servers.
         """
         if not cluster_issued and is_rehearsal(self._context.store):
+            # A rehearsal is a practice cluster made from a backup. It only records why it orders nothing.
             await self._context.leading().writer.commit(plan.plan_held)
             return
         jobs = _RunningJobs()
@@ -148,7 +149,7 @@ class CertificateController:
     def _start_due(self, cluster_issued: bool, jobs: _RunningJobs, nursery: trio.Nursery) -> None:
         store = self._context.store
         now = clock.unix_ms()
-        due = []
+        due_certificates = []
         issuers = {issuer.meta.name: issuer for issuer in store.table(Issuer)}
         key_epoch = cluster_of(store).route_key_epoch
         ca_id = route_ca_id(store)
@@ -162,7 +163,7 @@ class CertificateController:
                 if not order.is_for(certificate, issuer):
                     order.scope.cancel()
             elif plan.is_due(certificate, issuer, now, key_epoch, ca_id):
-                due.append(certificate)
+                due_certificates.append(certificate)
             elif (
                 not cluster_issued
                 and len(jobs.queries) < QUERIES_AT_ONCE_MAX
@@ -170,8 +171,8 @@ class CertificateController:
             ):
                 jobs.queries[key] = job = _Job(certificate, issuer)
                 nursery.start_soon(jobs.run, jobs.queries, job, self._query_renewal_info)
-        running = [order.certificate for order in jobs.orders.values()]
-        for certificate in self._scheduler.take(due, isolated_tenants(store), now, running):
+        running_certificates = [order.certificate for order in jobs.orders.values()]
+        for certificate in self._scheduler.take(due_certificates, isolated_tenants(store), now, running_certificates):
             jobs.orders[certificate.meta.id] = job = _Job(certificate, issuers.get(certificate.issuer))
             nursery.start_soon(jobs.run, jobs.orders, job, self._order)
 
@@ -186,18 +187,18 @@ class CertificateController:
         ca_id = route_ca_id(self._context.store) if certificate.issuer == CLUSTER_ISSUER else ""
         origin = plan.origin(certificate, issuer)
 
-        def record_issued(latest: Certificate) -> None:
-            plan.note_issued(latest, chain, origin, clock.unix_ms())
-            latest.sealed_key = key
-            latest.key_epoch = key_epoch
-            latest.route_ca_id = ca_id
-            seal_fields(identity, latest)
+        def record_issued(latest_certificate: Certificate) -> None:
+            plan.note_issued(latest_certificate, chain, origin, clock.unix_ms())
+            latest_certificate.sealed_key = key
+            latest_certificate.key_epoch = key_epoch
+            latest_certificate.route_ca_id = ca_id
+            seal_fields(identity, latest_certificate)
 
-        def record_failure(latest: Certificate) -> None:
-            if latest.issuer == certificate.issuer:
-                plan.note_failure(latest, problem, clock.unix_ms())
+        def record_failure(latest_certificate: Certificate) -> None:
+            if latest_certificate.issuer == certificate.issuer:
+                plan.note_failure(latest_certificate, problem, clock.unix_ms())
                 if wait_ms:
-                    plan.note_limit(latest, origin, clock.unix_ms() + wait_ms)
+                    plan.note_limit(latest_certificate, origin, clock.unix_ms() + wait_ms)
 
         def publish(kind: ChallengeKind.ValueType, key_authorization: str) -> None:
             trio.from_thread.check_cancelled()
@@ -232,9 +233,9 @@ class CertificateController:
         problem = ""
         wait_ms = 0
 
-        def record_info(latest: Certificate) -> None:
-            if latest.meta.version == certificate.meta.version:  # otherwise an order changed it meanwhile
-                plan.record_renewal_info(latest, renew_ms, problem, now)
+        def record_info(latest_certificate: Certificate) -> None:
+            if latest_certificate.meta.version == certificate.meta.version:  # otherwise an order changed it meanwhile
+                plan.record_renewal_info(latest_certificate, renew_ms, problem, now)
 
         def query() -> tuple[int | None, int]:
             from daemon.network.ingress.certificates import acme_client
@@ -261,19 +262,19 @@ class CertificateController:
         return await trio.to_thread.run_sync(work, abandon_on_cancel=True, limiter=self._threads)
 
     async def _account_key(self, issuer: Issuer) -> bytes:
-        def give_key(latest: Issuer) -> None:
-            if not latest.sealed_account_key:
-                latest.sealed_account_key = private_key_pem(new_private_key())
-                seal_fields(self._context.identity, latest)
+        def ensure_account_key(latest_issuer: Issuer) -> None:
+            if not latest_issuer.sealed_account_key:
+                latest_issuer.sealed_account_key = private_key_pem(new_private_key())
+                seal_fields(self._context.identity, latest_issuer)
 
-        await self._update(issuer, give_key)
+        await self._update(issuer, ensure_account_key)
         stored = _require_issuer(self._context.store.get(Issuer, issuer.meta.id), issuer.meta.name)
         return unseal_field(self._context.identity, stored, "sealed_account_key")
 
     async def _publish(self, certificate: Certificate, kind: ChallengeKind.ValueType, key_authorization: str) -> None:
-        def set_challenge(latest: Certificate) -> None:
-            latest.challenge = kind
-            latest.key_authorization = key_authorization
+        def set_challenge(latest_certificate: Certificate) -> None:
+            latest_certificate.challenge = kind
+            latest_certificate.key_authorization = key_authorization
 
         revision = await self._update(certificate, set_challenge)
         with trio.move_on_after(PUBLISH_S_MAX):

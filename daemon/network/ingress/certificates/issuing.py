@@ -16,7 +16,7 @@ from daemon.node.identity.certificates import CertificateAuthority, certificate_
 from daemon.node.identity.keys import new_private_key, private_key_pem
 from proto.process import clock
 
-IDENTITY_LIFETIME_DAYS = 7  # how long the mesh keeps working without any daemon
+IDENTITY_LIFETIME_DAYS = 7  # the lifetime of a mesh certificate, and so how long the mesh works if all daemons are down
 SERVER_LIFETIME_DAYS = 90
 _ACME_IDENTIFIER = x509.ObjectIdentifier("1.3.6.1.5.5.7.1.31")
 

@@ -48,32 +48,32 @@ class OrderScheduler:
         last. `isolated` names the tenants to which the hourly limit applies.
         """
         self._ordered_unix_ms = {
-            key: recent
+            key: recent_times
             for key, times in self._ordered_unix_ms.items()
-            if (recent := [unix_ms for unix_ms in times if 0 <= now_unix_ms - unix_ms < HOUR_MS])
+            if (recent_times := [unix_ms for unix_ms in times if 0 <= now_unix_ms - unix_ms < HOUR_MS])
         }
-        lanes = Counter(map(_lane, running))
-        tenants = Counter(certificate.meta.tenant for certificate in running)
+        count_by_lane = Counter(map(_lane, running))
+        count_by_tenant = Counter(certificate.meta.tenant for certificate in running)
         queues: dict[str, list[Certificate]] = {}
         for certificate in sorted(
             due, key=lambda certificate: (not certificate.chain_pem, certificate.failures, certificate.renew_unix_ms)
         ):
             queues.setdefault(certificate.meta.tenant, []).append(certificate)
-        selected: list[Certificate] = []
-        tenant_queues = (queues[tenant] for tenant in sorted(queues, key=tenants.__getitem__))
+        selected_certificates: list[Certificate] = []
+        tenant_queues = (queues[tenant] for tenant in sorted(queues, key=count_by_tenant.__getitem__))
         for certificate in filter(None, chain.from_iterable(zip_longest(*tenant_queues))):
-            if (count := len(running) + len(selected)) >= AT_ONCE_MAX:
+            if (count := len(running) + len(selected_certificates)) >= AT_ONCE_MAX:
                 break
-            if lanes[_lane(certificate)] >= (IN_LANE_MAX if count < SHARED_MAX else 1):
+            if count_by_lane[_lane(certificate)] >= (IN_LANE_MAX if count < SHARED_MAX else 1):
                 continue
             if certificate.meta.tenant in isolated and certificate.issuer != CLUSTER_ISSUER:
                 times = self._ordered_unix_ms.setdefault((certificate.meta.tenant, certificate.issuer), [])
                 if len(times) >= ORDERS_PER_HOUR_MAX:
                     continue
                 times.append(now_unix_ms)
-            lanes[_lane(certificate)] += 1
-            selected.append(certificate)
-        return selected
+            count_by_lane[_lane(certificate)] += 1
+            selected_certificates.append(certificate)
+        return selected_certificates
 
 
 def _lane(certificate: Certificate) -> tuple[str, str, bool]:

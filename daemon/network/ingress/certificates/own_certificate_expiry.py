@@ -13,7 +13,7 @@ from raft.store import Store
 from spec.formatting import utc_text
 from spec.http.certificates import bundle_in, is_in_order
 
-# Warn this long before expiry, but not before only the fraction LIFETIME_LEFT_WARN of the lifetime is left.
+# Warn when the time until expiry is less than both LEFT_MS_WARN and the fraction LIFETIME_LEFT_WARN of the lifetime.
 LEFT_MS_WARN = 14 * 86_400_000
 LIFETIME_LEFT_WARN = 0.2
 CLOCK_SKEW_MS_MAX = 300_000
@@ -54,7 +54,8 @@ def is_valid(certificate: OwnCertificate, now_unix_ms: int) -> bool:
 def certificate_warnings(store: Store, used: Iterable[RouteTls], content_of: ContentOf, now_unix_ms: int) -> list[str]:
     """Returns warnings about the certificates of a deploy or of a new secret version.
 
-    The content of their files must already have been validated. Raises Refused.
+    The content of their files must already have been validated. Raises Refused if a chain is out of order and some host
+    is too old to accept that, or if a strict cluster (one with tighter security defaults) gets an invalid certificate.
     """
     warnings = []
     for tls in {tuple(file_ids(route_tls)): route_tls for route_tls in used}.values():

@@ -1,6 +1,7 @@
 """Decides which certificates the routes need, and when each is ordered. Pure.
 
-A certificate's `own` field describes one that the user supplies in a secret, instead of getting it from an issuer.
+The `own` field describes a certificate that the user supplies in a secret, instead of getting it from an issuer. A
+rehearsal is a practice cluster made from a backup; it must not order ACME certificates.
 """
 
 from __future__ import annotations
@@ -55,20 +56,20 @@ def plan_certificates(draft: Draft, content_of: ContentOf = lambda _: None) -> N
 
     An unused ACME certificate is kept without its issuer until it expires, since CAs limit repeated orders.
     """
-    wanted = _tls_of_hosts(draft.store)
+    tls_by_host = _tls_of_hosts(draft.store)
 
     def meta(name: str, tenant: str = DEFAULT_TENANT) -> objects.Meta:
         return objects.Meta(id=draft.new_id(), name=name, tenant=tenant, format=1)
 
-    issuers = {tls.issuer for tls, _ in wanted.values()}
+    issuers = {tls.issuer for tls, _ in tls_by_host.values()}
     if LETS_ENCRYPT in issuers and draft.store.table(Issuer).unique("name", LETS_ENCRYPT) is None:
         draft.create(Issuer(meta=meta(LETS_ENCRYPT), directory=LETS_ENCRYPT_DIRECTORY))
-    stored = {certificate.meta.name: certificate for certificate in draft.store.table(Certificate)}
-    for host in sorted(wanted.keys() | stored.keys()):
+    stored_by_host = {certificate.meta.name: certificate for certificate in draft.store.table(Certificate)}
+    for host in sorted(tls_by_host.keys() | stored_by_host.keys()):
         if draft.change_count >= CHANGES_MAX:
             break
-        tls, tenant = wanted.get(host) or (RouteTls(), "")
-        before = stored.get(host)
+        tls, tenant = tls_by_host.get(host) or (RouteTls(), "")
+        before = stored_by_host.get(host)
         user_certificate = OwnCertificate()
         if tls.certificate.name:
             user_certificate = inspect_certificate(
@@ -82,7 +83,7 @@ def plan_certificates(draft: Draft, content_of: ContentOf = lambda _: None) -> N
                     own=user_certificate if user_certificate.secret else None,
                 )
             )
-        elif host not in wanted and not _is_worth_keeping(before, draft.now_unix_ms):
+        elif host not in tls_by_host and not _is_worth_keeping(before, draft.now_unix_ms):
             draft.delete(before)
         elif tls.issuer != before.issuer or tenant not in ("", before.meta.tenant) or user_certificate != before.own:
             after = draft.edit(before)
@@ -126,16 +127,16 @@ def plan_retry(draft: Draft, request: RetryCertificateRequest) -> None:
 def plan_held(draft: Draft) -> None:
     """Records during a rehearsal why the ACME certificates that are due are not ordered."""
     for before in draft.store.table(Certificate):
-        due = before.issuer not in ("", CLUSTER_ISSUER) and before.renew_unix_ms <= draft.now_unix_ms
-        if due and before.problem != HELD_BACK and draft.change_count < CHANGES_MAX:
+        is_order_due = before.issuer not in ("", CLUSTER_ISSUER) and before.renew_unix_ms <= draft.now_unix_ms
+        if is_order_due and before.problem != HELD_BACK and draft.change_count < CHANGES_MAX:
             after = draft.edit(before)
             after.problem = HELD_BACK
 
 
 def limited_until(certificate: Certificate, issuer: Issuer | None, now_unix_ms: int) -> int:
     """Returns when the rate limit ends, or 0. It is the server's limit, so it survives recreating the issuer."""
-    applies = issuer is not None and issuer.directory == certificate.limited_by
-    return certificate.limited_until_unix_ms if applies and certificate.limited_until_unix_ms > now_unix_ms else 0
+    limit_applies = issuer is not None and issuer.directory == certificate.limited_by
+    return certificate.limited_until_unix_ms if limit_applies and certificate.limited_until_unix_ms > now_unix_ms else 0
 
 
 def plan_ended_faults(draft: Draft) -> None:
@@ -192,8 +193,8 @@ def note_issued(certificate: Certificate, chain_pem: bytes, issued_by: str, now_
 
 
 def note_failure(certificate: Certificate, problem: str, now_unix_ms: int) -> None:
-    urgent = certificate.not_after_unix_ms > now_unix_ms or certificate.issuer == CLUSTER_ISSUER
-    pause_ms_max = RETRY_MS_MAX if urgent else RETRY_WITHOUT_CERTIFICATE_MS_MAX
+    is_urgent = certificate.not_after_unix_ms > now_unix_ms or certificate.issuer == CLUSTER_ISSUER
+    pause_ms_max = RETRY_MS_MAX if is_urgent else RETRY_WITHOUT_CERTIFICATE_MS_MAX
     certificate.renew_unix_ms = now_unix_ms + min(RETRY_MS_MIN * 3 ** min(certificate.failures, 8), pause_ms_max)
     certificate.failures += 1
     _lift_limit(certificate)
@@ -223,8 +224,8 @@ def record_renewal_info(certificate: Certificate, renew_unix_ms: int | None, pro
 
 
 def _reset_renewal(certificate: Certificate) -> None:
-    short = certificate.not_after_unix_ms - certificate.not_before_unix_ms < SHORT_LIFETIME_MS_MAX
-    certificate.renew_unix_ms = lifetime_unix_ms(certificate, 1 / 2 if short else 2 / 3)
+    is_short_lived = certificate.not_after_unix_ms - certificate.not_before_unix_ms < SHORT_LIFETIME_MS_MAX
+    certificate.renew_unix_ms = lifetime_unix_ms(certificate, 1 / 2 if is_short_lived else 2 / 3)
     certificate.failures = 0
     certificate.problem = certificate.key_authorization = ""
 

@@ -1,4 +1,4 @@
-"""Manages the CA for `tls: cluster` routes.
+"""Manages the CA that signs the certificates of routes with `tls: cluster`. Its `sealed_` fields are stored encrypted.
 
 Browsers trust it, so it must be separate from the cluster's CA, which signs for hosts and operators.
 """
@@ -43,10 +43,12 @@ def open_route_ca(store: Store, identity: Identity, host: str) -> CertificateAut
 
 def describe(store: Store) -> RouteCaReply:
     stored = route_authority(store)
-    current = _to_route_ca(stored.certificate_pem or cluster_of(store).ca_certificate_pem.decode(), stored.domains)
-    current.is_cluster_ca = not stored.certificate_pem
-    prepared = _to_route_ca(stored.next_certificate_pem, stored.next_domains) if stored.next_certificate_pem else None
-    return RouteCaReply(current=current, next=prepared)
+    current_ca = _to_route_ca(stored.certificate_pem or cluster_of(store).ca_certificate_pem.decode(), stored.domains)
+    current_ca.is_cluster_ca = not stored.certificate_pem
+    prepared_ca = (
+        _to_route_ca(stored.next_certificate_pem, stored.next_domains) if stored.next_certificate_pem else None
+    )
+    return RouteCaReply(current=current_ca, next=prepared_ca)
 
 
 def first_route_ca(identity: Identity, now_unix_ms: int, new_id: Callable[[], str]) -> RouteAuthority:
@@ -110,8 +112,8 @@ def _parse_domains(domains: Sequence[str]) -> list[str]:
 
 def _check_domains(store: Store, domains: Sequence[str]) -> None:
     hosts = (host for host, (issuer, _) in wanted_certificates(store).items() if issuer == CLUSTER_ISSUER)
-    if outside := sorted(host for host in hosts if not permits(domains, host)):
-        names = ", ".join(outside[:5]) + ", ..." * (len(outside) > 5)
+    if unpermitted_hosts := sorted(host for host in hosts if not permits(domains, host)):
+        names = ", ".join(unpermitted_hosts[:5]) + ", ..." * (len(unpermitted_hosts) > 5)
         raise Refused(f"routes use `tls: cluster` outside these domains: {names}", Kind.CONFLICT)
 
 

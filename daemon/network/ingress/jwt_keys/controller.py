@@ -42,7 +42,7 @@ RETRY_S_MIN = 2.0
 RETRY_S_MAX = 60.0
 ANSWER_BYTES_MAX = 512 << 10
 ANSWER_S_MAX = 5.0
-_validating = trio.CapacityLimiter(1)
+_validation_limiter = trio.CapacityLimiter(1)
 
 
 @dataclass(frozen=True)
@@ -56,7 +56,7 @@ class KeySetController:
         self._context = context
         # Keyed by key set, CA file and refresh interval, so that changing the CA or the interval causes a fetch at
         # once.
-        self._next: dict[tuple[plan.Key, str, int], _NextFetch] = {}
+        self._next_fetches: dict[tuple[plan.Key, str, int], _NextFetch] = {}
 
     def loop(self) -> Loop:
         return Loop("JWT keys", 60, self._round, wakes=changes_to("services"), share_max=0.05)
@@ -64,20 +64,22 @@ class KeySetController:
     async def _round(self) -> float | None:
         store = self._context.store
         now_s = trio.current_time()
-        wanted = {(key, auth.ca.file_id, auth.refresh_ms): auth for key, auth in plan.wanted_key_sets(store).items()}
-        self._next = {key: self._next.get(key, _NextFetch()) for key in wanted}
+        auth_by_source = {
+            (key, auth.ca.file_id, auth.refresh_ms): auth for key, auth in plan.wanted_key_sets(store).items()
+        }
+        self._next_fetches = {key: self._next_fetches.get(key, _NextFetch()) for key in auth_by_source}
         if len(store.table(KeySet)):
             await self._context.leading().writer.commit(plan.plan_unused)
         started_by_tenant: Counter[str] = Counter()
         async with trio.open_nursery() as nursery:
-            for source in sorted(wanted, key=lambda key: self._next[key].at_s):
+            for source in sorted(auth_by_source, key=lambda key: self._next_fetches[key].at_s):
                 tenant = source[0][0]
-                if self._next[source].at_s <= now_s and started_by_tenant[tenant] < TENANT_AT_ONCE_MAX:
+                if self._next_fetches[source].at_s <= now_s and started_by_tenant[tenant] < TENANT_AT_ONCE_MAX:
                     started_by_tenant[tenant] += 1
-                    nursery.start_soon(self._refresh, source, wanted[source])
+                    nursery.start_soon(self._refresh, source, auth_by_source[source])
                 if started_by_tenant.total() == AT_ONCE_MAX:
                     break
-        return min((max(fetch.at_s - trio.current_time(), 0) for fetch in self._next.values()), default=None)
+        return min((max(fetch.at_s - trio.current_time(), 0) for fetch in self._next_fetches.values()), default=None)
 
     async def _refresh(self, source: tuple[plan.Key, str, int], auth: JwtAuth) -> None:
         context = self._context
@@ -96,25 +98,25 @@ class KeySetController:
         try:
             # An HTTP proxy would bypass the check of the addresses that an isolated tenant may contact.
             use_proxy = isolated_tenant(context.store, key[0]) is None
-            fetched = await fetch_keys(auth.url, self._ca_pem(auth), check, use_proxy)
-            if fetched not in ("", before.keys):
+            fetched_keys = await fetch_keys(auth.url, self._ca_pem(auth), check, use_proxy)
+            if fetched_keys not in ("", before.keys):
                 await trio.to_thread.run_sync(
-                    check_with_envoy, fetched, proxy_settings(context.config), limiter=_validating
+                    check_with_envoy, fetched_keys, proxy_settings(context.config), limiter=_validation_limiter
                 )
-            keys = fetched
-            problem = "" if fetched else "the server has no public key that the proxy can use"
+            keys = fetched_keys
+            problem = "" if fetched_keys else "the server has no public key that the proxy can use"
         except Refused as refusal:
             problem = refusal.message
         except Exception as error:  # one failure must not cancel the other routes' fetches
             problem = describe(error)
             logger.exception("JWT keys from %s cannot be fetched", urlsplit(auth.url).hostname)
         interval_s = (auth.refresh_ms or REFRESH_MS) / 1000
-        failures = self._next[source].failures
+        failures = self._next_fetches[source].failures
         wait_s = min(interval_s, delay_after(failures + 1, RETRY_S_MIN, RETRY_S_MAX)) if problem else interval_s
         await context.leading().writer.commit(
             lambda draft: plan.plan_fetched(draft, key, keys, problem, not internal_addresses)
         )
-        self._next[source] = _NextFetch(trio.current_time() + wait_s, failures + 1 if problem else 0)
+        self._next_fetches[source] = _NextFetch(trio.current_time() + wait_s, failures + 1 if problem else 0)
         if problem != before.problem:
             logger.warning("JWT keys from %s: %s", urlsplit(auth.url).hostname, problem or "they are fetched again")
 
@@ -132,9 +134,9 @@ class KeySetController:
 def guard(store: Store, tenant: str, url: str, address: str, *, served_before: bool = False) -> str:
     """Returns why keys may not be fetched from the address, or "".
 
-    The rules are the same as for webhooks. `served_before` means that the URL has already served keys from inside the
-    cluster. It then stays allowed, even if the rules become stricter through an upgrade or because a non-admin may now
-    deploy in the tenant. Raises OSError.
+    The rules are the same as for webhooks, and are stricter for a tenant in which non-admins may deploy (`Strictness`).
+    `served_before` means that the URL has already served keys from inside the cluster. It then stays allowed, even if
+    the stricter rules begin to apply, through an upgrade or a new grant. Raises OSError.
     """
     if isolated_tenant(store, tenant) is not None:
         return address_guards.tenant_refusal(store, address) and plan.CLOSED_TO_TENANTS.format(address)
@@ -162,12 +164,12 @@ async def fetch_keys(url: str, ca_pem: str, address_guard: Guard, use_proxy: boo
     if response.problem:
         raise Refused(response.problem)
     try:
-        return await trio.to_thread.run_sync(_usable, response.body.decode(errors="replace"))
+        return await trio.to_thread.run_sync(_usable_keys, response.body.decode(errors="replace"))
     except ValueError as error:
         raise Refused(f"the answer of {urlsplit(url).hostname} is of no use: {error}") from None
 
 
-def _usable(text: str) -> str:
+def _usable_keys(text: str) -> str:
     from daemon.network.ingress.jwt_keys import public_keys  # slow to load
 
     return public_keys.usable_keys(text)

@@ -1,4 +1,4 @@
-"""Selects the keys of a key server that the proxy can use. Pure; imported when first needed."""
+"""Selects the keys of a JSON Web Key Set with which the proxy can verify JWTs. Pure; imported when first needed."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _ALGORITHMS = {  # by curve
     "P-521": ("ES512",),
     "Ed25519": ("EdDSA",),
 }
-_PUBLIC = {"RSA": ("n", "e"), "EC": ("crv", "x", "y"), "OKP": ("crv", "x")}
+_PUBLIC_FIELDS = {"RSA": ("n", "e"), "EC": ("crv", "x", "y"), "OKP": ("crv", "x")}
 _BASE64URL = str.maketrans("+/", "-_", "=")
 
 
@@ -39,13 +39,17 @@ def usable_keys(text: str) -> str:
     encoded_keys = set()
     for signing_key in signing_keys({"keys": [_in_base64url(entry) for entry in document["keys"][:KEYS_MAX]]}):
         fields = signing_key.as_dict(private=False)
-        key = {name: fields[name] for name in ("kty", "kid", "alg", *_PUBLIC[signing_key.key_type]) if name in fields}
-        allowed = _ALGORITHMS.get(str(key["crv"]) if "crv" in key else None, ())
+        key = {
+            name: fields[name]
+            for name in ("kty", "kid", "alg", *_PUBLIC_FIELDS[signing_key.key_type])
+            if name in fields
+        }
+        allowed_algorithms = _ALGORITHMS.get(str(key["crv"]) if "crv" in key else None, ())
         if isinstance(signing_key, RSAKey):
             numbers = signing_key.public_key.public_numbers()
             if numbers.e not in (3, 65_537) or not RSA_BITS_MIN <= numbers.n.bit_length() <= RSA_BITS_MAX:
                 continue
-        if allowed and key.get("alg", allowed[0]) in allowed:
+        if allowed_algorithms and key.get("alg", allowed_algorithms[0]) in allowed_algorithms:
             encoded_keys.add(json.dumps(key, separators=(",", ":")))
     if len(keys := f'{{"keys":[{",".join(sorted(encoded_keys))}]}}') > KEY_SET_BYTES_MAX:
         raise ValueError(f"its keys take more than {KEY_SET_BYTES_MAX >> 10} KiB")
