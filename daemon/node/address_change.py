@@ -21,7 +21,7 @@ from proto.process.grpc_trio import call
 
 logger = logging.getLogger(__name__)
 
-POLL_INTERVAL_S = 1.0  # the poll interval just after a change, when a further change may have gone unnoticed
+POLL_INTERVAL_S = 1.0  # used just after a change, since the event for a further change may have been missed
 POLL_INTERVAL_S_MIN = 0.1  # the pause after an event, so that a burst of events causes few polls
 NOTIFY_TIMEOUT_S = 1.0
 PARALLEL_NOTIFIES_MAX = 32
@@ -41,12 +41,14 @@ async def follow_own_address(
     while True:
         with trio.move_on_at(ticker.next_tick(period_s)) as timeout:
             await wait_for_event()
-        current = address()
-        period_s = ticker.IDLE_INTERVAL_S if timeout.cancelled_caught and current == last_address else POLL_INTERVAL_S
-        if current != last_address:
-            logger.warning("this host has the address %s now, before it had %s", current, last_address)
-            last_address = current
-            await moved(current)
+        current_address = address()
+        period_s = (
+            ticker.IDLE_INTERVAL_S if timeout.cancelled_caught and current_address == last_address else POLL_INTERVAL_S
+        )
+        if current_address != last_address:
+            logger.warning("this host has the address %s now, before it had %s", current_address, last_address)
+            last_address = current_address
+            await moved(current_address)
         if not timeout.cancelled_caught:
             await trio.sleep(POLL_INTERVAL_S_MIN)
 

@@ -1,4 +1,4 @@
-"""Provides a clock that advances only while this process runs, for timing out silent hosts."""
+"""Provides a clock that advances only while this process runs, for timing out unresponsive hosts."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ logger = logging.getLogger(__name__)
 TICK_S = 1.0
 GAP_TICKS_MAX = 1.2  # a longer gap between two readings means that this process was stalled
 SLEPT_TICKS = 0.5  # such a gap advances the clock by only this many ticks
-LATE_S_MIN = 0.25  # a tick counts as late from this delay
+LATE_S_MIN = 0.25  # a tick is late if it is delayed by at least this much
 LATE_TICKS_MIN = 2  # after this many late ticks in a row, the process is behind
 PUNCTUAL_TICKS_MIN = 2  # after this many punctual ticks in a row, it has caught up
 
@@ -22,10 +22,10 @@ PUNCTUAL_TICKS_MIN = 2  # after this many punctual ticks in a row, it has caught
 class ProcessClock:
     """Counts seconds from an arbitrary start, leaving out the time in which this process is stalled.
 
-    A leader that gets no CPU hears no heartbeats. If that time counted as silence, it would declare all hosts down at
-    once and replace their tasks. The same holds for a process that runs but is `behind` with its work: the clock then
-    pauses, for at most `pause_left_s` seconds. Each second in which the process is not behind adds one second to that
-    allowance, up to `pause_s_max`.
+    A leader that gets no CPU receives no heartbeats. If that time counted towards the hosts' timeouts, it would declare
+    all hosts down at once and replace their tasks. The same is true of a process that runs but is `behind` with its
+    work: the clock then pauses, for at most `pause_left_s` seconds. Each second in which the process is not behind adds
+    one second to that allowance, up to `pause_s_max`.
     """
 
     def __init__(

@@ -134,7 +134,7 @@ async def _open_response(request: Request, target: httpx.URL) -> AsyncIterator[h
     for address in addresses_to_try:
         is_last = address == addresses_to_try[-1]
         async with httpx.AsyncClient(verify=verify, trust_env=request.use_proxy and not address) as client:
-            prepared = client.build_request(
+            http_request = client.build_request(
                 request.method,
                 target.copy_with(host=address) if address else target,
                 content=request.body,
@@ -143,9 +143,9 @@ async def _open_response(request: Request, target: httpx.URL) -> AsyncIterator[h
                 extensions={"sni_hostname": target.host} if address else {},
             )
             try:
-                response = await client.send(prepared, stream=True)
+                response = await client.send(http_request, stream=True)
             except (httpx.ConnectError, httpx.ConnectTimeout) as error:
-                # The proxy would meet the same certificate.
+                # After a TLS failure, do not fall back to the proxy: the server would present the same certificate.
                 if is_last or (not addresses_to_try[-1] and tls_failure(error)):
                     raise
                 continue
@@ -159,11 +159,11 @@ async def _read(request: Request, response: httpx.Response, host: str) -> Respon
 
     body = bytearray()
     complete = False
-    with trio.move_on_after(request.response_s_max) as reading, contextlib.suppress(OSError, httpx.HTTPError):
+    with trio.move_on_after(request.response_s_max) as read_scope, contextlib.suppress(OSError, httpx.HTTPError):
         async for chunk in response.aiter_raw():
             body += chunk
             if len(body) > request.response_bytes_max:
-                reading.cancel()  # unlike `break`, this ends all of httpx's nested generators
+                read_scope.cancel()  # unlike `break`, this ends all of httpx's nested generators
         complete = len(body) <= request.response_bytes_max
     status = response.status_code
     problem = ""

@@ -34,8 +34,7 @@ def has_voter_role(node: objects.Node) -> bool:
 async def sync_raft_peers(member: Member) -> None:
     """Keeps Raft's peers equal to the stored voters until cancelled.
 
-    A host that changed its address is dialled at the
-    new one.
+    A host that changed its address is dialled at the new one.
     """
     known_to_raft: dict[str, Peer] = {}
     async with member.store.watch() as changes:
@@ -60,8 +59,8 @@ def adopt_session_peers(member: Member, view: HostView, adopted: set[str]) -> No
         adopted.clear()
         return
     for node in filter(has_voter_role, view.nodes):
-        stored = stored_peers.get(node.meta.id)
-        if node.address and stored != peer_of(node) and (view.complete or stored is None):
+        stored_peer = stored_peers.get(node.meta.id)
+        if node.address and stored_peer != peer_of(node) and (view.complete or stored_peer is None):
             member.update_peer_address(peer_of(node))
             adopted.add(node.meta.id)
 

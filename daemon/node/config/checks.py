@@ -88,10 +88,10 @@ def _all_absolute(paths: tuple[str, ...]) -> str | None:
 def _dns_upstreams(addresses: tuple[str, ...]) -> str | None:
     if len(addresses) > 8:
         return f"{len(addresses)} servers are given; at most 8 are asked"
-    # As in resolv.conf, a link-local server needs its zone. The zone is allowed here because only this host's own
-    # sockets use the address.
-    plain = (address.partition("%")[0] if ":" in address else address for address in addresses)
-    return next((error for error in map(unicast_address_error, plain) if error is not None), None)
+    # As in resolv.conf, a link-local server needs its IPv6 zone id (%eth0). That is allowed here because only this
+    # host's own sockets use the address.
+    bare_addresses = (address.partition("%")[0] if ":" in address else address for address in addresses)
+    return next((error for error in map(unicast_address_error, bare_addresses) if error is not None), None)
 
 
 def _address_ranges(ranges: tuple[str, ...]) -> str | None:
@@ -106,11 +106,11 @@ def _address_ranges(ranges: tuple[str, ...]) -> str | None:
 
 
 def _device_names(names: tuple[str, ...]) -> str | None:
-    invalid = next((name for name in names if not is_kind(name) and split_name(name) is None), None)
+    invalid_entry = next((name for name in names if not is_kind(name) and split_name(name) is None), None)
     return (
         None
-        if invalid is None
-        else f"{invalid!r} is neither a kind of device (vendor.com/class) nor one (vendor.com/class=name)"
+        if invalid_entry is None
+        else f"{invalid_entry!r} is neither a kind of device (vendor.com/class) nor one (vendor.com/class=name)"
     )
 
 
@@ -124,8 +124,8 @@ def parse_labels(texts: tuple[str, ...]) -> dict[str, str]:
 
 
 def _self_assigned_labels(texts: tuple[str, ...]) -> str | None:
-    invalid = next((text for text in texts if "=" not in text), None)
-    return own_labels_error(parse_labels(texts)) if invalid is None else f"{invalid!r} is not NAME=VALUE"
+    invalid_entry = next((text for text in texts if "=" not in text), None)
+    return own_labels_error(parse_labels(texts)) if invalid_entry is None else f"{invalid_entry!r} is not NAME=VALUE"
 
 
 def _pools(pools: tuple[Any, ...]) -> str | None:
@@ -172,5 +172,5 @@ cgroup_parent = _pattern(
     r"(?:/[A-Za-z0-9_][A-Za-z0-9_.-]*)+",
     "a cgroup path: it begins with '/' and has plain names, as in /fairway",
 )
-# An interface's name has at most 15 bytes, and those after the prefix are needed to identify the task.
+# An interface's name has at most 15 bytes. The prefix must leave enough of them to identify the task.
 interface_prefix = _pattern(r"[a-z][a-z0-9]{0,3}", "1 to 4 lower-case letters and digits, a letter first")

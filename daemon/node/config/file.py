@@ -73,10 +73,10 @@ class _Reader:
         hints = typing.get_type_hints(kind)
         fields = {field.name: field for field in dataclasses.fields(kind)}
         values: dict[str, Any] = {}
-        for key, raw in content.items():
+        for key, raw_value in content.items():
             if key not in fields:
                 self._fail_unknown(table, key, f"{key!r} in [{table}]", fields)
-            value = self._convert_value(table, key, hints[key], raw)
+            value = self._convert_value(table, key, hints[key], raw_value)
             error = fields[key].metadata[CHECK](value)
             if error is not None:
                 self._fail(table, key, f"{key} in [{table}]: {error}")
@@ -86,22 +86,22 @@ class _Reader:
                 self._fail(table, "", f"{key} is missing in [[{table}]]")
         return kind(**values)
 
-    def _convert_value(self, table: str, key: str, kind: Any, raw: Any) -> Any:
-        if kind is int and isinstance(raw, int) and not isinstance(raw, bool):
-            return raw
-        if (kind is str and isinstance(raw, str)) or (kind is bool and isinstance(raw, bool)):
-            return raw
-        if kind is Path and isinstance(raw, str):
-            return Path(raw)
+    def _convert_value(self, table: str, key: str, kind: Any, raw_value: Any) -> Any:
+        if kind is int and isinstance(raw_value, int) and not isinstance(raw_value, bool):
+            return raw_value
+        if (kind is str and isinstance(raw_value, str)) or (kind is bool and isinstance(raw_value, bool)):
+            return raw_value
+        if kind is Path and isinstance(raw_value, str):
+            return Path(raw_value)
         is_list = typing.get_origin(kind) is tuple
         if is_list and (entry := typing.get_args(kind)[0]) is not str:
-            if not isinstance(raw, list) or not all(isinstance(item, dict) for item in raw):
+            if not isinstance(raw_value, list) or not all(isinstance(item, dict) for item in raw_value):
                 self._fail(table, key, f"{key} in [{table}] must be tables: begin each with [[{table}.{key}]]")
-            return tuple(self._table(f"{table}.{key}", entry, item) for item in raw)
-        if is_list and isinstance(raw, list) and all(isinstance(item, str) for item in raw):
-            return tuple(raw)
+            return tuple(self._table(f"{table}.{key}", entry, item) for item in raw_value)
+        if is_list and isinstance(raw_value, list) and all(isinstance(item, str) for item in raw_value):
+            return tuple(raw_value)
         expected = 'a list of texts, as in ["one", "two"]' if is_list else _TYPE_NAMES[kind]
-        self._fail(table, key, f"{key} in [{table}] must be {expected}, not {raw!r}")
+        self._fail(table, key, f"{key} in [{table}] must be {expected}, not {raw_value!r}")
         raise AssertionError("not reached")
 
     def _check_consistency(self, config: Config) -> None:
@@ -119,7 +119,8 @@ class _Reader:
         if not all(names) or len(set(names)) < len(names):
             self._fail("timing.zones", "", "each [[timing.zones]] needs the name of another zone")
         for zone in timing.zones:
-            if zone.host_down_ms < timing.host_down_ms:  # hosts give up floating addresses after the general timeout
+            # Hosts release their floating addresses after the general timeout, so a zone's must not be shorter.
+            if zone.host_down_ms < timing.host_down_ms:
                 self._fail("timing.zones", "", f"host_down_ms of zone {zone.name} must be at least that in [timing]")
         if timing.raft_election_ms_min < 4 * timing.raft_heartbeat_ms:
             self._fail("timing", "raft_election_ms_min", "raft_election_ms_min must be at least 4 raft_heartbeat_ms")
@@ -159,21 +160,21 @@ class _Reader:
 
         A simple scan is enough: the result only decorates messages about a document that has been parsed already.
         """
-        current = ""
-        header = None
+        current_table = ""
+        header_line_number = None
         for number, line in enumerate(self._lines, 1):
             heading = re.match(r"\s*\[+\s*([^\]\s]+)\s*\]+", line)
             if heading:
-                current = heading[1].strip("\"'")
-                if current == (table or key):
-                    header = header or number
+                current_table = heading[1].strip("\"'")
+                if current_table == (table or key):
+                    header_line_number = header_line_number or number
                 continue
             assignment = re.match(r"\s*([A-Za-z0-9_.\-\"']+)\s*=", line)
             if assignment is None:
                 continue
             name = assignment[1].replace('"', "").replace("'", "")
-            dotted = f"{current}.{name}" if current else name
-            is_subkey = header is None and not table and dotted.startswith(f"{key}.")
-            if is_subkey or dotted == (f"{table}.{key}" if table else key):
+            dotted_key = f"{current_table}.{name}" if current_table else name
+            is_subkey = header_line_number is None and not table and dotted_key.startswith(f"{key}.")
+            if is_subkey or dotted_key == (f"{table}.{key}" if table else key):
                 return number
-        return header
+        return header_line_number

@@ -1,4 +1,7 @@
-"""Writes the settings of sections.py into the manual and the sample file; `--check` only compares."""
+"""Generates the manual's tables of settings and the sample fairwayd.toml from sections.py.
+
+With `--check`, it only verifies that they are up to date.
+"""
 
 from __future__ import annotations
 

@@ -28,8 +28,9 @@ FAILING_ROUTES = "failing routes"
 POOL_FULL = "pool full"
 POOL_FAILING = "pool failing"
 CSI_DRIVER = "CSI driver"
-REBOOT_NEEDED = "reboot needed"  # daemon/node/host/updates.py
-SECURITY_UPDATES = "security updates"  # likewise
+# These two are detected in daemon/node/host/updates.py.
+REBOOT_NEEDED = "reboot needed"
+SECURITY_UPDATES = "security updates"
 
 # Conditions that block new tasks, each with a description and a remedy.
 BLOCKING = {
@@ -63,7 +64,7 @@ DISK_FRACTION_ENDS = 0.07
 PIDS_FRACTION = 0.90  # the share of process ids in use
 PIDS_FRACTION_ENDS = 0.80
 STEADY_FRACTION = 0.25  # with more than this share of memory, disks and processes free, polls can be rare
-CONTAINERD_SILENT_S = 10.0  # longer than a restart of containerd takes
+CONTAINERD_SILENT_S = 10.0  # how long containerd may be unresponsive; longer than its restart takes
 CLOCK_SKEW_MS = 5_000
 CLOCK_SKEW_ENDS_MS = 3_000
 
@@ -151,8 +152,8 @@ def pool_conditions(pools: Sequence[Pool], csi_problems: Sequence[str]) -> list[
 
 def clock_condition(ahead_ms: float, uncertain_ms: float, is_active: bool) -> list[NodeCondition]:
     """Returns the skew condition, if any, of a clock that is `ahead_ms` ± `uncertain_ms` ahead of the leader's."""
-    least_ms = abs(ahead_ms) - uncertain_ms
-    if least_ms < (CLOCK_SKEW_ENDS_MS if is_active else CLOCK_SKEW_MS):
+    skew_ms_min = abs(ahead_ms) - uncertain_ms
+    if skew_ms_min < (CLOCK_SKEW_ENDS_MS if is_active else CLOCK_SKEW_MS):
         return []
     direction = "ahead of" if ahead_ms > 0 else "behind"
     return [NodeCondition(kind=CLOCK, message=f"the clock is seconds or more {direction} the leader's")]

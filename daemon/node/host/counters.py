@@ -55,14 +55,14 @@ def read_host(config: Config) -> HostCounters:
     """Reads the host's counters. Blocks."""
     stat = kernel_text("/proc/stat")
     ticks = stat.partition("\n")[0].split()[1:]
-    per_s = os.sysconf("SC_CLK_TCK")
+    ticks_per_s = os.sysconf("SC_CLK_TCK")
     memory = kernel_text("/proc/meminfo")
     total, available, swap, swap_free = (
         1024 * _number_after(memory, f"{name}:") for name in ("MemTotal", "MemAvailable", "SwapTotal", "SwapFree")
     )
     return HostCounters(
         cores=stat.count("\ncpu"),
-        cpu_s={mode: int(count) / per_s for mode, count in zip(CPU_MODES, ticks, strict=False)},
+        cpu_s={mode: int(count) / ticks_per_s for mode, count in zip(CPU_MODES, ticks, strict=False)},
         memory_bytes=total,
         memory_available_bytes=available,
         swap_bytes=swap,
@@ -79,7 +79,7 @@ def read_host(config: Config) -> HostCounters:
 def uplinks(text: str, own_prefix: str) -> Iterator[tuple[str, Traffic]]:
     """Yields the traffic of each interface, except loopback and those of containers.
 
-    Container interfaces come and go, and their external traffic is also counted on another interface.
+    Container interfaces are short-lived, and their external traffic is also counted on another interface.
     """
     container_prefixes = (own_prefix, "veth", "docker", "br-", "cali", "cni")
     return (

@@ -30,14 +30,14 @@ class DiskCalls:
         if key in self._hung_calls and self._hung_calls[key].locked():
             return None
         self._hung_calls.pop(key, None)
-        running = threading.Lock()
+        call_lock = threading.Lock()
 
         def run() -> T | None:
-            with running, contextlib.suppress(OSError):
+            with call_lock, contextlib.suppress(OSError):
                 return call()
             return None
 
         with trio.move_on_after(ANSWER_S_MAX):
             return await trio.to_thread.run_sync(run, abandon_on_cancel=True, limiter=self._threads)
-        self._hung_calls[key] = running
+        self._hung_calls[key] = call_lock
         return None

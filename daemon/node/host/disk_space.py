@@ -33,8 +33,8 @@ class ImageSpace:
                 status = self._statvfs(folder)
             except OSError:
                 continue
-            used, total = used_and_total_bytes(status)
-            if 100 * (used + UNPACKED_TIMES * size_bytes) > percent * total:
+            used_bytes, total_bytes = used_and_total_bytes(status)
+            if 100 * (used_bytes + UNPACKED_TIMES * size_bytes) > percent * total_bytes:
                 return False
         return True
 
@@ -46,8 +46,8 @@ def is_full(status: os.statvfs_result) -> bool:
 
 def used_and_total_bytes(status: os.statvfs_result) -> tuple[int, int]:
     """Returns used and total bytes as df(1) counts them: the total is used plus free for unprivileged users."""
-    used = (status.f_blocks - status.f_bfree) * status.f_frsize
-    return used, used + status.f_bavail * status.f_frsize
+    used_bytes = (status.f_blocks - status.f_bfree) * status.f_frsize
+    return used_bytes, used_bytes + status.f_bavail * status.f_frsize
 
 
 CONDITION = "disk use"  # the condition that a host reports while its disk usage stays above `high_percent`

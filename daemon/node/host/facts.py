@@ -31,7 +31,8 @@ UPSTREAMS_ASKED_MAX = 3
 PROXY_ERROR_CHARACTERS_MAX = 300
 _TIMEX_BYTES = 256
 _TIME_ERROR = 5  # what adjtimex(2) returns for an unsynchronised clock
-_FULL = frozenset({errno.ENOSPC, errno.EDQUOT})  # a full disk is reported as low disk space, not as a write error
+# A full disk is reported as low disk space, not as a write error.
+_DISK_FULL_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 
 def disk_folders(config: Config) -> list[tuple[Path, str]]:
@@ -66,9 +67,9 @@ def disks(folders: Sequence[tuple[Path, str]]) -> list[Disk]:
 def containerd_error(config: Config) -> str:
     """Returns why containerd's socket accepts no connection, or "". Used before the daemon has connected to it."""
     try:
-        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as unix:
-            unix.settimeout(CONTAINERD_SECONDS_MAX)
-            unix.connect(str(config.containerd.socket))
+        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
+            connection.settimeout(CONTAINERD_SECONDS_MAX)
+            connection.connect(str(config.containerd.socket))
     except OSError as error:
         return f"{config.containerd.socket}: {error.strerror or error}"
     return ""
@@ -155,16 +156,16 @@ def process_memory_bytes() -> int:
 
 async def silent_upstreams(servers: Sequence[str]) -> list[str]:
     """Returns the upstream name servers that do not answer a query in time."""
-    silent: list[str] = []
+    unresponsive_servers: list[str] = []
 
     async def ask(server: str) -> None:
         if not await path_attempts.answers(server, UPSTREAM_SECONDS_MAX):
-            silent.append(server)
+            unresponsive_servers.append(server)
 
     async with trio.open_nursery() as nursery:
         for server in servers[:UPSTREAMS_ASKED_MAX]:
             nursery.start_soon(ask, server)
-    return sorted(silent)
+    return sorted(unresponsive_servers)
 
 
 def pressure() -> Readings:
@@ -186,7 +187,7 @@ def write_error(folder: Path) -> str:
             file.flush()
             os.fsync(file.fileno())
     except OSError as error:
-        return "" if error.errno in _FULL else error.strerror or str(error)
+        return "" if error.errno in _DISK_FULL_ERRORS else error.strerror or str(error)
     return ""
 
 

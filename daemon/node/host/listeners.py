@@ -18,7 +18,7 @@ class HostListeners:
     """Caches the owners of sockets, since finding them requires a scan of all processes."""
 
     def __init__(self, cgroup_parent: str) -> None:
-        self._group = f"{cgroup_parent.rstrip('/')}/"
+        self._cgroup_prefix = f"{cgroup_parent.rstrip('/')}/"
         self._owners: dict[int, Owner] = {}
 
     def scan(self) -> frozenset[Listener]:
@@ -54,6 +54,6 @@ class HostListeners:
         """Returns the container id in proc_pid_cgroup(5) lines (NUMBER:CONTROLLERS:PATH), or ""."""
         for line in cgroups.splitlines():
             path = line.split(":", 2)[-1]
-            if self._group in path:
-                return path.split(self._group, 1)[1].split("/")[0]
+            if self._cgroup_prefix in path:
+                return path.split(self._cgroup_prefix, 1)[1].split("/")[0]
         return ""

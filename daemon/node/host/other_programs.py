@@ -73,13 +73,13 @@ def find_other_programs(config: Config, pools: Collection[str]) -> OtherPrograms
         metrics_port_taken = ()
         inputs = []
     checked_pools = pools or (HOST_POOL, VIP_POOL)
-    unloadable, loadable = saved_firewalls(table_name(config.network.interface_prefix))
+    unloadable_files, loadable_files = saved_firewalls(table_name(config.network.interface_prefix))
     return OtherPrograms(
         ports_taken,
         tuple(f"{network_text(network)} in {pool}" for network, pool in cut_off(checked_pools, networks)),
         tuple(f"{network_text(network)} around {pool}" for network, pool in partly_hidden(checked_pools, networks)),
-        tuple(unloadable),
-        () if pools else tuple(loadable),
+        tuple(unloadable_files),
+        () if pools else tuple(loadable_files),
         tuple(locked_firewalls),
         programs,
         owner,
@@ -91,8 +91,8 @@ def find_other_programs(config: Config, pools: Collection[str]) -> OtherPrograms
 def udp_port_owner(config: Config, port: int) -> str:
     """Returns the program on the port, THE_KERNEL for a tunnel, or "" if it is free. Raises KernelError."""
     listeners = [listener for listener in listening("udp") if listener.port == port]
-    described = HostListeners(config.containerd.cgroup_parent).describe(listeners)
-    return next((listener.program or THE_KERNEL for listener in described), "")
+    described_listeners = HostListeners(config.containerd.cgroup_parent).describe(listeners)
+    return next((listener.program or THE_KERNEL for listener in described_listeners), "")
 
 
 def own_ports(config: Config) -> set[tuple[str, int]]:
@@ -113,19 +113,21 @@ def _taken_ports(config: Config, ports: Collection[tuple[str, int]]) -> tuple[st
         for listener in listening("tcp") | listening("udp")
         if (listener.protocol, listener.port) in ports and listener.inode not in own_inodes
     ]
-    described = HostListeners(config.containerd.cgroup_parent).describe(listeners)
-    return tuple(f"{listener.port}/{listener.protocol} ({listener.program or THE_KERNEL})" for listener in described)
+    described_listeners = HostListeners(config.containerd.cgroup_parent).describe(listeners)
+    return tuple(
+        f"{listener.port}/{listener.protocol} ({listener.program or THE_KERNEL})" for listener in described_listeners
+    )
 
 
 def saved_firewalls(table: str, folder: Path = _ETC) -> tuple[list[str], list[str]]:
     """Returns the nftables boot files that hold a dump of `table`: (those that nft cannot load, the others)."""
-    unloadable: list[str] = []
-    loadable: list[str] = []
+    unloadable_files: list[str] = []
+    loadable_files: list[str] = []
     for path in sorted(path for pattern in SAVED_FIREWALLS for path in folder.glob(pattern)):
         try:
             text = path.read_text(errors="replace")
         except OSError:
             continue
         if f"table inet {table} " in text:
-            (unloadable if _UNLOADABLE in text else loadable).append(str(path))
-    return unloadable, loadable
+            (unloadable_files if _UNLOADABLE in text else loadable_files).append(str(path))
+    return unloadable_files, loadable_files

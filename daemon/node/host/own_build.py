@@ -1,6 +1,6 @@
-"""Tells which build of Fairway this process runs, and whether its installation is complete.
+"""Reports which build of Fairway this process runs, and whether its installation is complete.
 
-A build's "digest" is a hash of its installed files, which tells apart two builds with the same version.
+A build's "digest" is a hash of its installed files, which distinguishes two builds with the same version.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pathlib import Path
 from proto.formats.builds import BuildId, digest_of_record
 from proto.formats.packages import BUILD_IN_PACKAGE
 
-FETCHED_PACKAGE = "upgrade.deb"  # in the state folder, while a maintenance run upgrades this host
+FETCHED_PACKAGE = "upgrade.deb"  # this file is in the state folder while a rolling upgrade is upgrading this host
 
 
 @functools.cache
@@ -28,7 +28,7 @@ def own_build() -> BuildId:
 
 
 def dpkg_has_another_build(root: Path = Path("/")) -> bool:
-    """Returns whether the files of the Debian package are those of another build than this process runs."""
+    """Returns whether the installed Debian package contains a different build from the one that this process runs."""
     try:
         return bool(json.loads((root / BUILD_IN_PACKAGE / "build.json").read_text())["name"] != Path(sys.prefix).name)
     except (OSError, ValueError, LookupError):
@@ -37,5 +37,5 @@ def dpkg_has_another_build(root: Path = Path("/")) -> bool:
 
 def installed_digest(state_folder: Path, root: Path) -> str:
     """Returns the digest of the host's build, or "" if an upgrade was left unfinished, so that it is repeated."""
-    unfinished = dpkg_has_another_build(root) and not (state_folder / FETCHED_PACKAGE).exists()
-    return "" if unfinished else own_build().digest
+    is_upgrade_unfinished = dpkg_has_another_build(root) and not (state_folder / FETCHED_PACKAGE).exists()
+    return "" if is_upgrade_unfinished else own_build().digest

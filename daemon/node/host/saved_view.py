@@ -4,8 +4,8 @@ A host's "view" is its copy of the part of the cluster's state that the leader s
 health checks and the network working; losing it matters only until the leader is reached. A small view is written as a
 snapshot. A large one also gets a journal of later changes, which makes saving cheap, and a new snapshot once the
 journal is as large as the snapshot. Older builds read only the snapshot. The environment variables of tasks are sealed
-(encrypted) under a key of this host, once the cluster's feature level rules out a downgrade to a build that cannot
-decrypt them.
+(encrypted) under a key of this host. That begins once the cluster's feature level, which rises when all hosts are
+upgraded, rules out a downgrade to a build that cannot decrypt them.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class SavedView:
         self._snapshot = folder / SNAPSHOT_FILE
         self._journal = folder / JOURNAL_FILE
         self._checksum = 0  # of the snapshot
-        self._journal_free_bytes = 0  # left in the journal; with none left, the next save writes a snapshot
+        self._journal_free_bytes = 0  # when no space is left in the journal, the next save writes a snapshot
         self._unsaved: list[bytes] = []
 
     def note(self, state: HostState) -> None:
@@ -59,7 +59,7 @@ class SavedView:
 
     async def save(self, view: HostView) -> None:
         """Writes the queued changes or a new snapshot. Calls must not overlap. Raises OSError."""
-        # The status of local tasks is in no update from the leader, so it is saved explicitly.
+        # The leader's updates do not include the status of local tasks, so it is saved explicitly.
         self.note(HostState(revision=view.revision, put=(item for _, item in view.items_of("task"))))
         changes = self._unsaved
         self._unsaved = []
@@ -69,17 +69,17 @@ class SavedView:
         try:
             if self._journal_free_bytes > 0:
                 await trio.to_thread.run_sync(
-                    self._append, [self._sealed(HostState.FromString(change)) for change in changes]
+                    self._append, [self._serialize(HostState.FromString(change)) for change in changes]
                 )
             else:
-                snapshot = self._sealed(view.to_state())
+                snapshot = self._serialize(view.to_state())
                 self._journal_free_bytes = len(snapshot) if len(snapshot) > SMALL_BYTES_MAX else 0
                 await trio.to_thread.run_sync(self._replace, snapshot)
         except BaseException:
             self._journal_free_bytes = 0
             raise
 
-    def _sealed(self, state: HostState) -> bytes:
+    def _serialize(self, state: HostState) -> bytes:
         if self._should_seal:
             self._cipher.seal(state, "")
         return state.SerializeToString()

@@ -13,7 +13,7 @@ from proto.host_pb2 import HostItem, HostState
 
 COMMON_PARTS = tuple(str(number) for number in range(256))
 OWN = ""  # the part with this host's own items. It has no digest, since each session begins with all of it
-# The host's tasks, the logs to keep, the images for their replacements ("ahead"), and its volumes and copies.
+# The host's tasks, the logs to retain, the images to pull ahead of a rollout, and its volumes and volume replicas.
 OWN_KINDS = frozenset({"task", "log", "ahead", "volume", "copy"})
 
 
@@ -34,7 +34,7 @@ def endpoints_part(service_id: str) -> str:
 
 def follow_digests(digests: dict[str, int], state: HostState) -> None:
     """Updates `digests` with the digest that the leader last sent for each part."""
-    if state.complete and not state.resumed:  # it replaces all parts, not only those that differ
+    if state.complete and not state.resumed:  # this state replaces all parts, not only those that differ
         digests.clear()
     for part, digest in state.digests.items():
         if digest:

@@ -103,8 +103,8 @@ class System:
 
     async def missing_features(self, containerd_version: str) -> list[str]:
         """Returns the missing features that prevent the host from running any task."""
-        missing = await trio.to_thread.run_sync(network_features.check)
-        return missing + await runtime_features.check(containerd_version)
+        missing_network_features = await trio.to_thread.run_sync(network_features.check)
+        return missing_network_features + await runtime_features.check(containerd_version)
 
     def containers_lack(self) -> tuple[str, ...]:
         """Returns the missing features that only some containers need."""
@@ -119,7 +119,7 @@ class System:
         await wait_addresses_changed(self._prefix, known)
 
     async def shuts_down(self) -> bool:
-        """Returns whether the tasks must stop with the daemon."""
+        """Returns whether the host is shutting down or Fairway is being uninstalled, so that tasks must stop too."""
         return is_being_uninstalled() or await is_shutting_down()
 
     # Ports.

@@ -13,8 +13,8 @@ from spec.formatting import names_text
 
 APT_S_MAX = 60.0
 _ROOT = Path("/")
-_REPLACED = re.compile(rb" (/(?:usr/)?lib\S*\.so[.\d]*)(?:\.dpkg-new|;[0-9a-f]+)? \(deleted\)$", re.MULTILINE)
-_SECURITY = re.compile(r"^([^\s/]+)/\S*-security", re.MULTILINE | re.IGNORECASE)
+_REPLACED_LIBRARY = re.compile(rb" (/(?:usr/)?lib\S*\.so[.\d]*)(?:\.dpkg-new|;[0-9a-f]+)? \(deleted\)$", re.MULTILINE)
+_SECURITY_PACKAGE = re.compile(r"^([^\s/]+)/\S*-security", re.MULTILINE | re.IGNORECASE)
 # The flavour of a kernel follows its version: "cloud-amd64" of 6.1.0-28-cloud-amd64 and of 6.12.38+deb13-cloud-amd64.
 _FLAVOUR = re.compile(r"-([a-z].*)")
 
@@ -42,13 +42,15 @@ class RebootNeeds:
 
 
 def reboot_needs(running_kernel: str, root: Path = _ROOT) -> RebootNeeds:
-    installed = [path.name.partition("-")[2] for path in (root / "boot").glob("vmlinu[xz]-*")]
-    same_flavour = [release for release in installed if _FLAVOUR.findall(release) == _FLAVOUR.findall(running_kernel)]
-    newest = max([running_kernel, *same_flavour], key=_version_numbers)
+    installed_kernels = [path.name.partition("-")[2] for path in (root / "boot").glob("vmlinu[xz]-*")]
+    same_flavour = [
+        release for release in installed_kernels if _FLAVOUR.findall(release) == _FLAVOUR.findall(running_kernel)
+    ]
+    newest_kernel = max([running_kernel, *same_flavour], key=_version_numbers)
     libraries = {name for process in (root / "proc").glob("[0-9]*") for name in replaced_libraries(process, root)}
     return RebootNeeds(
         running_kernel,
-        newer_kernel=newest if newest != running_kernel else "",
+        newer_kernel=newest_kernel if newest_kernel != running_kernel else "",
         libraries=tuple(sorted(libraries)),
         requested=(root / "run/reboot-required").exists(),
     )
@@ -63,7 +65,7 @@ def replaced_libraries(process: Path, root: Path = _ROOT) -> list[str]:
     with contextlib.suppress(OSError):  # the process has ended
         if (process / "root").samefile(root):  # skips containers, whose libraries come from their images
             maps = (process / "maps").read_bytes()
-            paths = _REPLACED.findall(maps) if b"(deleted)" in maps else []
+            paths = _REPLACED_LIBRARY.findall(maps) if b"(deleted)" in maps else []
             return [path.rpartition(b"/")[2].decode(errors="replace") for path in paths]
     return []
 
@@ -86,7 +88,7 @@ def security_updates() -> list[str]:
 
 def security_packages(listing: str) -> list[str]:
     """Returns the packages in the output of `apt list` that come from a security archive, except Fairway."""
-    return sorted(set(_SECURITY.findall(listing)) - {"fairway"})
+    return sorted(set(_SECURITY_PACKAGE.findall(listing)) - {"fairway"})
 
 
 def security_source_files() -> list[str]:

@@ -32,7 +32,7 @@ class HostView:
         self.complete = False  # a leader's complete state was seen since this daemon started
         self.names_logs = False  # that state lists all task logs to keep, which an older leader's state does not
         self.digests: dict[str, int] = {}  # digests of the state's parts, to send when reconnecting (state_parts.py)
-        # Called with a task before a change, and its new status.
+        # Each is called with a task and its new status, before that status is recorded.
         self.status_watchers: list[Callable[[Task, TaskStatus], None]] = []
         self.position = 0  # counts all changes, as a cursor for `changed_since`
         self._changed_keys: deque[str] = deque(maxlen=CHANGED_KEYS_MAX)  # changed keys, the latest last
@@ -60,8 +60,8 @@ class HostView:
         for kind in changed_kinds:
             self._versions[kind] = self.version(kind) + 1
         self.revision = max(state.revision, self.revision) if not state.complete else state.revision
-        self._note_withdrawn(None if state.complete else changed_keys)
-        self._note_changed(None if state.complete else changed_keys)
+        self._record_withdrawals(None if state.complete else changed_keys)
+        self._record_changed_keys(None if state.complete else changed_keys)
         return changed_kinds | {"endpoint"} if self._derive_endpoints() else changed_kinds
 
     @property
@@ -78,12 +78,12 @@ class HostView:
         return self._derive_endpoints()
 
     def _derive_endpoints(self) -> bool:
-        if changed := self._endpoints.derive({f"endpoint/{task.meta.id}" for task in self.tasks}):
+        if changed_keys := self._endpoints.derive({f"endpoint/{task.meta.id}" for task in self.tasks}):
             self._versions["endpoint"] = self.version("endpoint") + 1
-            self._note_changed(changed)
-        return bool(changed)
+            self._record_changed_keys(changed_keys)
+        return bool(changed_keys)
 
-    def _note_changed(self, changed_keys: set[str] | None) -> None:
+    def _record_changed_keys(self, changed_keys: set[str] | None) -> None:
         if changed_keys is None:
             self.position += 1
             self._changed_keys.clear()
@@ -95,37 +95,37 @@ class HostView:
         """Returns the keys of `kind` that were put or removed since `position`, or None if any may have been."""
         if self.position - position > len(self._changed_keys):
             return None
-        latest = islice(reversed(self._changed_keys), self.position - position)
+        latest_keys = islice(reversed(self._changed_keys), self.position - position)
         prefix = f"{kind}/"
-        return list(dict.fromkeys(key for key in latest if key.startswith(prefix)))
+        return list(dict.fromkeys(key for key in latest_keys if key.startswith(prefix)))
 
     def _drop_replaced(self, state: HostState) -> set[str]:
         """Drops the items that a complete state replaces, and returns their kinds."""
-        replaced = {OWN, *state.digests}
+        replaced_parts = {OWN, *state.digests}
         changed_kinds = set()
         for kind, items in self._items.items():
-            dropped = [key for key, item in items.items() if not state.resumed or part_of(item) in replaced]
-            for key in dropped:
+            dropped_keys = [key for key, item in items.items() if not state.resumed or part_of(item) in replaced_parts]
+            for key in dropped_keys:
                 self._remove(key)
-            if dropped or (kind in self._versions and not state.resumed):
+            if dropped_keys or (kind in self._versions and not state.resumed):
                 changed_kinds.add(kind)
         return changed_kinds
 
-    def _note_withdrawn(self, changed_keys: set[str] | None) -> None:
+    def _record_withdrawals(self, changed_keys: set[str] | None) -> None:
         """Records the revision at which each local task's endpoint was withdrawn.
 
-        `changed_keys` has the keys in the update, or is None for all. The latest revision counts, because what arrives
-        here as one update may have reached another host as two, the first of which made the endpoint ready.
+        `changed_keys` has the keys in the update, or is None for all. Each change to a withdrawn endpoint moves its
+        revision forward: another host may have received this update as two, the first of which made the endpoint ready.
         """
-        tasks = {task.meta.id for task in self.tasks}
-        for task_id in tasks:
+        task_ids = {task.meta.id for task in self.tasks}
+        for task_id in task_ids:
             key = f"endpoint/{task_id}"
             item = self._endpoints.received.get(key)
             if item is not None and item.endpoint.ready:
                 self._withdrawn_at.pop(task_id, None)
             elif changed_keys is None or key in changed_keys or task_id not in self._withdrawn_at:
                 self._withdrawn_at[task_id] = self.revision
-        for task_id in self._withdrawn_at.keys() - tasks:
+        for task_id in self._withdrawn_at.keys() - task_ids:
             del self._withdrawn_at[task_id]
 
     def note_status(self, task_id: str, status: TaskStatus) -> None:
@@ -223,7 +223,7 @@ class HostView:
 
     @property
     def copies(self) -> list[Volume]:
-        """Returns the volumes of other hosts that this one has a copy of."""
+        """Returns the volumes of other hosts of which this host stores a replica."""
         return [item.volume for item in self._items_of_kind("copy")]
 
     @property
@@ -258,9 +258,11 @@ class HostView:
 
     def to_state(self) -> HostState:
         """Returns the view as one complete state, with the endpoints as the leader sent them."""
-        put = (self._endpoints.received.get(key, item) for items in self._items.values() for key, item in items.items())
+        saved_items = (
+            self._endpoints.received.get(key, item) for items in self._items.values() for key, item in items.items()
+        )
         return HostState(
-            complete=True, revision=self.revision, put=put, names_logs=self.names_logs, digests=self.digests
+            complete=True, revision=self.revision, put=saved_items, names_logs=self.names_logs, digests=self.digests
         )
 
     def restore(self, *states: HostState) -> None:

@@ -46,15 +46,17 @@ def known_vulnerabilities(program: str, version_text: str) -> list[Finding]:
     if match is None:
         return []
     version = (int(match[1]), int(match[2]), int(match[3]))
-    unfixed = [
+    open_vulnerabilities = [
         vulnerability
         for vulnerability in _VULNERABILITIES
         if vulnerability.program == program and not _is_fixed(vulnerability, version, version_text)
     ]
-    if not unfixed:
+    if not open_vulnerabilities:
         return []
-    effects = "; ".join(f"it {vulnerability.effect} ({vulnerability.cve_ids})" for vulnerability in unfixed)
-    fixed_versions = ", ".join(".".join(map(str, version)) for version in unfixed[0].fixed)
+    effects = "; ".join(
+        f"it {vulnerability.effect} ({vulnerability.cve_ids})" for vulnerability in open_vulnerabilities
+    )
+    fixed_versions = ", ".join(".".join(map(str, version)) for version in open_vulnerabilities[0].fixed)
     project = {"runc": "opencontainers/runc", "containerd": "containerd/containerd"}[program]
     path_hint = " as /usr/local/sbin/runc" if program == "runc" else ""  # that folder comes first in containerd's PATH
     return [

@@ -18,10 +18,10 @@ VIP_POOL = "10.120.0.0/16"
 # use although the host has no route to them.
 _SECOND_OCTETS = (112, 176, 192, 208, 160, 144, 128, 80, 64, 48, 32, 16, 224, 0, 96, 240)
 CANDIDATES = (
-    *((IPv4Network(f"10.{second}.0.0/13"), IPv4Network(f"10.{second + 8}.0.0/16")) for second in _SECOND_OCTETS),
+    *((IPv4Network(f"10.{octet}.0.0/13"), IPv4Network(f"10.{octet + 8}.0.0/16")) for octet in _SECOND_OCTETS),
     (IPv4Network("172.24.0.0/13"), IPv4Network("172.16.0.0/16")),
     (IPv4Network("172.16.0.0/13"), IPv4Network("172.31.0.0/16")),
-    *((IPv4Network(f"100.{second}.0.0/13"), IPv4Network(f"100.{second + 8}.0.0/16")) for second in (96, 112, 80, 64)),
+    *((IPv4Network(f"100.{octet}.0.0/13"), IPv4Network(f"100.{octet + 8}.0.0/16")) for octet in (96, 112, 80, 64)),
 )
 
 
@@ -39,13 +39,13 @@ def free_pools(host_pool: str, vip_pool: str, routes: Collection[RoutedNetwork],
 
     A candidate is free if it overlaps neither a route of the host nor its address. Raises Refused if none is.
     """
-    taken = [IPv4Network(network.cidr) for network in routes]
+    used_networks = [IPv4Network(network.cidr) for network in routes]
     if ":" not in address:
-        taken.append(IPv4Network(address))
-    taken += [IPv4Network(pool) for pool in (host_pool, vip_pool) if pool]
+        used_networks.append(IPv4Network(address))
+    used_networks += [IPv4Network(pool) for pool in (host_pool, vip_pool) if pool]
     for host, vip in CANDIDATES:
         new_pools = ([] if host_pool else [host]) + ([] if vip_pool else [vip])
-        if not any(pool.overlaps(other) for pool in new_pools for other in taken):
+        if not any(pool.overlaps(other) for pool in new_pools for other in used_networks):
             return host_pool or str(host), vip_pool or str(vip)
     raise Refused(
         "this host has routes to all private networks that Fairway would take for tasks and services: name two that "

@@ -1,4 +1,4 @@
-"""Issues the cluster's certificates for its CA, nodes and clients, and reads the identity in a peer's.
+"""Issues the cluster's certificates for its CA, nodes and clients, and reads the identity in a certificate.
 
 They are X.509 v3 (RFC 5280) with EC P-256. The identity is a URI in the subject alternative name:
 `fairway://CLUSTER/node/ID`, `fairway://CLUSTER/operator/NAME` or `fairway://CLUSTER/account/ID`. A node's id is also
@@ -239,9 +239,9 @@ def check_issued_by(leaf: x509.Certificate, ca: x509.Certificate, now_unix_ms: i
 
 def validity_unix_ms(certificate: x509.Certificate) -> tuple[int, int]:
     """Returns the start and end of the certificate's validity."""
-    begins = certificate.not_valid_before_utc
-    ends = certificate.not_valid_after_utc
-    return round(begins.timestamp() * 1000), round(ends.timestamp() * 1000)
+    not_before = certificate.not_valid_before_utc
+    not_after = certificate.not_valid_after_utc
+    return round(not_before.timestamp() * 1000), round(not_after.timestamp() * 1000)
 
 
 def load_certificate(pem: bytes) -> x509.Certificate:

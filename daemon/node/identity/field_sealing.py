@@ -19,17 +19,17 @@ from raft.schema import kind_of_message, meta_of
 def seal_fields(identity: Identity, stored: Message) -> None:
     """Seals the plaintext secret fields in place. Raises Refused on a host without the cluster key."""
     for name in kind_of_message(type(stored)).secret:
-        if plain := getattr(stored, name):
+        if plaintext := getattr(stored, name):
             context = field_context(identity.cluster_id, stored, name)
-            setattr(stored, name, seal(required_key(identity.cluster_key), plain, context))
+            setattr(stored, name, seal(required_key(identity.cluster_key), plaintext, context))
 
 
 def unseal_field(identity: Identity, stored: Any, name: str) -> bytes:
     """Returns the plaintext of a sealed field, which may be empty. Raises Refused if this host cannot decrypt it."""
-    sealed = getattr(stored, name)
+    ciphertext = getattr(stored, name)
     context = field_context(identity.cluster_id, stored, name)
     try:
-        return unseal(required_key(identity.cluster_key), sealed, context) if sealed else b""
+        return unseal(required_key(identity.cluster_key), ciphertext, context) if ciphertext else b""
     except SealBroken as error:
         raise Refused(f"{name} of {stored.meta.name} cannot be opened: {error}", Kind.NOT_POSSIBLE) from error
 

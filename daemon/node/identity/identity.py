@@ -56,7 +56,7 @@ class Membership:
     cluster_name: str
     node_id: str
     node_name: str
-    voter: bool  # Raft runs here; the log decides whether the host has a vote
+    voter: bool  # whether Raft runs here; the Raft log decides whether the host currently has a vote
     address: str  # the host's own network address at the time it joined
     nodes: tuple[KnownNode, ...] = ()
 
@@ -173,13 +173,13 @@ class Identity:
     def renew(self, certificate_pem: bytes, now_unix_ms: int) -> None:
         """Swaps in a new certificate for the same key; the next TLS handshake uses it.
 
-        Raises ValueError (the old one stays): another key, CA, cluster or node, or not valid now.
-        Raises OSError where it cannot be written.
+        Raises ValueError, and keeps the old certificate, if the new one has another key, CA, cluster or node, or is not
+        valid now. Raises OSError if it cannot be written.
         """
         certificate = certificates.load_certificate(certificate_pem)
         certificates.check_issued_by(certificate, self.issuer_of(certificate) or self.ca_certificate, now_unix_ms)
         self._require_own_certificate(certificate)
-        # The key never changes, so that one rename is the whole swap.
+        # The key never changes, so renaming this one file swaps the certificate atomically.
         durable.write(self.certificate_path, certificate_pem, 0o644)
         self.certificate = certificate
         self.generation += 1
@@ -206,29 +206,29 @@ class Identity:
     def change_role(self, cluster_key: bytes | None) -> None:
         """Makes this the identity of a voter with the prepared key, or with None that of a worker. Raises OSError.
 
-        One rename is the whole change, so a crash leaves either the old role or the new one.
+        The change is one atomic rename, so a crash leaves either the old role or the new one.
         """
-        changed = replace(self.membership, voter=cluster_key is not None)
-        self._write_membership(changed)
-        self.membership = changed
+        new_membership = replace(self.membership, voter=cluster_key is not None)
+        self._write_membership(new_membership)
+        self.membership = new_membership
         self.cluster_key = cluster_key
         self.write_spare()
 
     def remember(self, nodes: Sequence[KnownNode], node_name: str | None = None) -> None:
         """Saves the addresses of up to KNOWN_NODES_MAX voters, and the host's name. Raises OSError."""
-        current = self.membership
-        changed = Membership(
-            current.cluster_id,
-            current.cluster_name,
-            current.node_id,
-            current.node_name if node_name is None else node_name,
-            current.voter,
-            current.address,
+        old_membership = self.membership
+        new_membership = Membership(
+            old_membership.cluster_id,
+            old_membership.cluster_name,
+            old_membership.node_id,
+            old_membership.node_name if node_name is None else node_name,
+            old_membership.voter,
+            old_membership.address,
             tuple(nodes[:KNOWN_NODES_MAX]),
         )
-        if changed != current:
-            self._write_membership(changed)
-            self.membership = changed
+        if new_membership != old_membership:
+            self._write_membership(new_membership)
+            self.membership = new_membership
             self.write_spare()
 
     def forget(self) -> None:

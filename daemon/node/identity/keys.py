@@ -50,9 +50,9 @@ def requested_key(request_pem: bytes) -> PublicKey:
     try:
         request = x509.load_pem_x509_csr(request_pem)
         key = require_p256(request.public_key())
-        valid = request.is_signature_valid
+        is_signature_valid = request.is_signature_valid
     except (UnsupportedAlgorithm, TypeError, x509.InvalidVersion) as error:
         raise ValueError(f"the certificate request cannot be used: {error}") from error
-    if not valid:
+    if not is_signature_valid:
         raise ValueError("the certificate request is not signed by the key that it names")
     return key

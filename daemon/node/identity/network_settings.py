@@ -60,8 +60,8 @@ def complete(
         wireguard_port=requested.wireguard_port,
         ipv6_prefix=_ipv6_prefix(requested.ipv6_prefix or unique_local_prefix(cluster_id)),
     )
-    trusted = [_parse_trusted_source(text) for text in requested.trusted_cidrs[: _TRUSTED_MAX + 1]]
-    settings.trusted_cidrs.extend(str(network) for network in trusted)
+    trusted_networks = [_parse_trusted_source(text) for text in requested.trusted_cidrs[: _TRUSTED_MAX + 1]]
+    settings.trusted_cidrs.extend(str(network) for network in trusted_networks)
     _check_numbers(settings, host_pool)
     pools = [("host pool", host_pool), ("VIP pool", vip_pool), ("the pool of WireGuard's devices", Network(INNER_POOL))]
     for (name, network), (other_name, other) in combinations(pools, 2):
@@ -78,7 +78,7 @@ def unique_local_prefix(cluster_id: str) -> str:
 
 
 def check_outside_pools(settings: objects.NetworkSettings, address: str) -> None:
-    """Raises Refused where a host's own `address` lies in the addresses of tasks or services."""
+    """Raises Refused if a host's own `address` lies in the addresses of tasks or services."""
     pools = (("host pool", settings.host_pool), ("VIP pool", settings.vip_pool), ("IPv6 prefix", settings.ipv6_prefix))
     for name, pool in pools:
         if pool and ipaddress.ip_address(address) in ipaddress.ip_network(pool):
@@ -89,7 +89,7 @@ def check_outside_pools(settings: objects.NetworkSettings, address: str) -> None
 
 
 def check_routes(pools: Collection[str], routes: Collection[RoutedNetwork], action: str) -> None:
-    """Raises Refused where a pool would cut a host off from a network that it reaches."""
+    """Raises Refused if a pool would cut a host off from a network that it reaches."""
     for network, pool in cut_off(pools, routes):
         raise Refused(
             f"cannot {action}: this host reaches {network_text(network)}, which lies in the pool {pool} and would be "
@@ -119,8 +119,8 @@ def _check_numbers(settings: objects.NetworkSettings, host_pool: Network) -> Non
 
 def read_pool(name: str, text: str) -> Network:
     network = _cidr(name, text)
-    unusable = network.is_loopback or network.is_multicast or network.is_link_local or network.is_unspecified
-    if unusable or network.prefixlen > 28 or network.prefixlen < 4:
+    is_unusable = network.is_loopback or network.is_multicast or network.is_link_local or network.is_unspecified
+    if is_unusable or network.prefixlen > 28 or network.prefixlen < 4:
         raise Refused(f"{name} {text} cannot be used: choose a private network of /4 to /28, as {HOST_POOL}")
     return network
 

@@ -23,7 +23,8 @@ from raft.store import Store
 logger = logging.getLogger(__name__)
 
 _DAY_MS = 86_400_000
-_DAYS_LEFT = NODE_LIFETIME_DAYS // 5  # less than the third of the lifetime at which renewal begins
+# How long a backdated certificate stays valid. Renewal is due at once, since less than a third of its life is left.
+_REMAINING_DAYS = NODE_LIFETIME_DAYS // 5
 
 
 def is_out_of_date(identity: Identity, now_unix_ms: int) -> bool:
@@ -34,7 +35,7 @@ def is_out_of_date(identity: Identity, now_unix_ms: int) -> bool:
 
 def backdated(now_unix_ms: int) -> int:
     """Returns the signing time that makes a certificate due for renewal at once."""
-    return now_unix_ms - (NODE_LIFETIME_DAYS - _DAYS_LEFT) * _DAY_MS
+    return now_unix_ms - (NODE_LIFETIME_DAYS - _REMAINING_DAYS) * _DAY_MS
 
 
 def sign_own(identity: Identity, store: Store, now_unix_ms: int) -> bytes:

@@ -19,10 +19,10 @@ def opened_password(identity: Identity, registry: objects.Registry) -> str:
     """Decrypts a registry's password. Raises Refused on a host without the cluster key, or with a wrong one."""
     name = registry.meta.name
     try:
-        plain = unseal(_key(identity), registry.sealed_password, registry_context(identity.cluster_id, registry))
+        plaintext = unseal(_key(identity), registry.sealed_password, registry_context(identity.cluster_id, registry))
     except SealBroken as error:
         raise Refused(f"the password for registry {name} cannot be opened: {error}", Kind.NOT_POSSIBLE) from error
-    return plain.decode(errors="surrogateescape")
+    return plaintext.decode(errors="surrogateescape")
 
 
 def registry_context(cluster_id: str, registry: objects.Registry) -> str:

@@ -32,7 +32,7 @@ _LEVELS = {
 
 @dataclass
 class Renewal:
-    """Runs the renewal loop of one host. `problem` is shown by `fairway status`, and is empty when all is well.
+    """Runs the renewal loop of one host. `problem` is shown by `fairway status`, and is empty if there is none.
 
     `ask` calls a leader, `now_unix_ms` is the wall clock, and `random` returns numbers from 0 to 1.
     """
@@ -61,8 +61,8 @@ class Renewal:
                 continue
             failures += 1
             self._report(error, start_unix_ms, expiry_unix_ms)
-            left_ms = expiry_unix_ms - self.now_unix_ms()
-            await trio.sleep(retry_wait_ms(failures, left_ms, self.random()) / 1000)
+            remaining_ms = expiry_unix_ms - self.now_unix_ms()
+            await trio.sleep(retry_wait_ms(failures, remaining_ms, self.random()) / 1000)
 
     async def renew(self) -> Exception | None:
         """Makes one attempt, and returns its error or None."""
@@ -87,8 +87,12 @@ class Renewal:
 
     def _report(self, error: Exception, start_unix_ms: int, expiry_unix_ms: int) -> None:
         now = self.now_unix_ms()
-        hours = (expiry_unix_ms - now) / 3_600_000
-        expiry_text = f"expires in {hours:.0f} hours" if hours > 0 else f"expired {-hours:.0f} hours ago"
+        remaining_hours = (expiry_unix_ms - now) / 3_600_000
+        expiry_text = (
+            f"expires in {remaining_hours:.0f} hours"
+            if remaining_hours > 0
+            else f"expired {-remaining_hours:.0f} hours ago"
+        )
         reason = str(error) or type(error).__name__
         level = urgency(start_unix_ms, expiry_unix_ms, now)
         message = f"the certificate of this host {expiry_text} and could not be renewed: {reason}"

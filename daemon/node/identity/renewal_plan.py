@@ -33,7 +33,8 @@ def renewal_due_unix_ms(begins_unix_ms: int, expires_unix_ms: int, jitter: float
 def retry_wait_ms(failures: int, left_ms: int, jitter: float) -> int:
     """Returns the delay after `failures` consecutive failures, which doubles from RETRY_MS_MIN to RETRY_MS_MAX.
 
-    It is capped at a tenth of `left_ms`, and `jitter` (0 to 1) takes off up to half, but never below RETRY_MS_MIN.
+    It is capped at a tenth of `left_ms`, the time until expiry. `jitter` (0 to 1) shortens it by up to half, but never
+    below RETRY_MS_MIN.
     """
     wait_ms = min(delay_after(failures, RETRY_MS_MIN, RETRY_MS_MAX), max(RETRY_MS_MIN, left_ms // 10))
     return max(RETRY_MS_MIN, round(wait_ms * (1 - jitter / 2)))
@@ -41,19 +42,19 @@ def retry_wait_ms(failures: int, left_ms: int, jitter: float) -> int:
 
 def urgency(begins_unix_ms: int, expires_unix_ms: int, now_unix_ms: int) -> Urgency:
     """Returns the severity of a failed renewal, by how soon the certificate expires."""
-    left_ms = expires_unix_ms - now_unix_ms
+    remaining_ms = expires_unix_ms - now_unix_ms
     lifetime_ms = max(1, expires_unix_ms - begins_unix_ms)
-    if left_ms <= 0:
+    if remaining_ms <= 0:
         return Urgency.EXPIRED
-    if left_ms < lifetime_ms * ALARM_LEFT_FRACTION:
+    if remaining_ms < lifetime_ms * ALARM_LEFT_FRACTION:
         return Urgency.ALARM
-    return Urgency.WARN if left_ms < lifetime_ms * WARN_LEFT_FRACTION else Urgency.CALM
+    return Urgency.WARN if remaining_ms < lifetime_ms * WARN_LEFT_FRACTION else Urgency.CALM
 
 
 def has_api_name(cluster: objects.Cluster, role: objects.NodeRole.ValueType) -> bool:
     """Returns whether the node's certificate gets the DNS name by which clients verify the API.
 
     With that name, a worker that takes over a voter's address can pose as the cluster. Workers keep it only where
-    health checks may rely on it: in a cluster that is not strict, until the CA is first replaced.
+    health checks may rely on it: in a cluster without the `strict` security defaults, until the CA is first replaced.
     """
     return role == objects.NODE_ROLE_VOTER or not (cluster.strict or len(cluster.authorities) > 1)

@@ -28,20 +28,20 @@ logger = logging.getLogger(__name__)
 
 def load_repaired(folder: Path) -> Identity | None:
     """Loads the identity, repairing it if needed, and ensures that it has a spare. Raises IdentityBroken."""
-    copies = spare.read(folder)
-    differing = [name for name, content in copies.items() if _content(folder / name) != content]
+    spare_files = spare.read(folder)
+    differing_names = [name for name, content in spare_files.items() if _content(folder / name) != content]
     is_same_identity = any(
-        name in copies and name not in differing for name in (KEY_FILE, CERTIFICATE_FILE, CLUSTER_FILE)
+        name in spare_files and name not in differing_names for name in (KEY_FILE, CERTIFICATE_FILE, CLUSTER_FILE)
     )
-    if differing and is_same_identity and not _files_are_valid(folder, differing):
+    if differing_names and is_same_identity and not _files_are_valid(folder, differing_names):
         try:
             backup_folder = keep_copy(folder)
-            for name in differing:
-                durable.write(folder / name, copies[name], FILE_MODES[name])
+            for name in differing_names:
+                durable.write(folder / name, spare_files[name], FILE_MODES[name])
         except OSError as error:
             raise IdentityBroken(f"the identity in {folder} is damaged, and cannot be repaired: {error}") from error
         logger.warning(
-            "damaged or missing, and put back from the spare: %s; see %s", ", ".join(differing), backup_folder
+            "damaged or missing, and put back from the spare: %s; see %s", ", ".join(differing_names), backup_folder
         )
     identity = Identity.load(folder)
     if identity is None:
@@ -62,7 +62,7 @@ def keep_copy(folder: Path) -> Path:
     return backup_folder
 
 
-def _files_are_valid(folder: Path, differing: list[str]) -> bool:
+def _files_are_valid(folder: Path, differing_names: list[str]) -> bool:
     try:
         identity = Identity.load(folder)
     except IdentityBroken:
@@ -71,7 +71,7 @@ def _files_are_valid(folder: Path, differing: list[str]) -> bool:
         return False
     # The cluster key (which encrypts the store's secrets) cannot be validated, so a differing one counts as damaged
     # unless the certificate has changed too. If the spare's key is out of date, the store has the newer one.
-    return CLUSTER_KEY_FILE not in differing or CERTIFICATE_FILE in differing
+    return CLUSTER_KEY_FILE not in differing_names or CERTIFICATE_FILE in differing_names
 
 
 def _has_complete_keys(identity: Identity) -> bool:

@@ -65,17 +65,17 @@ class NodeTls:
         """Returns gRPC server credentials for mutual TLS. Each handshake uses our newest certificate."""
         served_generation = self._identity.generation  # rises when the certificate or the CAs change
 
-        def newest() -> grpc.ServerCertificateConfiguration:
+        def newest_configuration() -> grpc.ServerCertificateConfiguration:
             # Called by gRPC's core in a thread of its own, before each handshake.
             nonlocal served_generation
             if self._identity.generation == served_generation:
-                # None says "as before"; grpc's type stubs do not know that.
+                # None makes gRPC keep its current configuration, although its type stubs do not allow None.
                 return cast(grpc.ServerCertificateConfiguration, None)
             served_generation = self._identity.generation
             return self._certificate_configuration()
 
         return grpc.dynamic_ssl_server_credentials(
-            self._certificate_configuration(), newest, require_client_authentication=True
+            self._certificate_configuration(), newest_configuration, require_client_authentication=True
         )
 
     def channel_credentials(self) -> grpc.ChannelCredentials:

@@ -92,8 +92,8 @@ def check(token: objects.JoinToken | None, secret: bytes, now_unix_ms: int, node
     Only a caller with the secret learns that a token has expired or was revoked. The hashes are compared in constant
     time, even for an unknown token.
     """
-    stored = token.secret_sha256 if token is not None else bytes(32)
-    matches = hmac.compare_digest(hashlib.sha256(secret).digest(), stored)
+    stored_sha256 = token.secret_sha256 if token is not None else bytes(32)
+    matches = hmac.compare_digest(hashlib.sha256(secret).digest(), stored_sha256)
     if token is None or not matches:
         return (
             "the join token is not known to this cluster: it was removed or mistyped; "

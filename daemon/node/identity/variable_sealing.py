@@ -29,8 +29,8 @@ CACHED_BYTES_MAX = 4 << 20  # the total size of the cached plaintext values
 UNREADABLE = "(encrypted)"
 _CONTEXT = "fairway/environment"
 _FIELD = "sealed_environment"
-# Replaces a sealed value that is a template over the service's labels, so that the leader still gives those labels to
-# its tasks.
+# A value may be a template that reads the service's labels. When it is sealed, this placeholder takes its place, so
+# that the leader still sees that the tasks need those labels.
 _READS_LABELS = f"{{{{{LABELS}}}}}"
 
 
@@ -39,7 +39,7 @@ class VariableCipher:
 
     def __init__(self, key: bytes = b"") -> None:
         self._key = key
-        self._opened: dict[tuple[bytes, str], Sequence[str]] = {}
+        self._plaintext_cache: dict[tuple[bytes, str], Sequence[str]] = {}
         self._cached_bytes = 0
 
     @property
@@ -56,14 +56,14 @@ class VariableCipher:
                 if holder.environment and not holder.sealed_environment:
                     variables = holder.environment
                     names = sorted(variables)
-                    plain = StringList(values=[variables[name] for name in names]).SerializeToString()
+                    plaintext = StringList(values=[variables[name] for name in names]).SerializeToString()
                     holder.sealed_environment = seal(
-                        self._key, plain, _context_of(names), self._nonce(owner, names, plain)
+                        self._key, plaintext, _context_of(names), self._nonce(owner, names, plaintext)
                     )
                     variables.update({name: _READS_LABELS if LABELS in variables[name] else "" for name in names})
 
     def open(self, message: Message) -> None:
-        """Opens in place. Values that no key opens stay sealed."""
+        """Decrypts the values in place. Those that no key can decrypt stay sealed."""
         for holder in holders_in(message):
             names = sorted(holder.environment) if holder.sealed_environment else []
             if names and (values := self._values(holder.sealed_environment, _context_of(names))) is not None:
@@ -86,23 +86,23 @@ class VariableCipher:
     def _nonce_key(self) -> bytes:
         return hmac.digest(keys_in(self._key)[0], f"{_CONTEXT}/nonce".encode(), "sha256")
 
-    def _nonce(self, owner: str, names: Sequence[str], plain: bytes) -> bytes:
+    def _nonce(self, owner: str, names: Sequence[str], plaintext: bytes) -> bytes:
         """Derives the nonce from the content, as SIV does (RFC 5297): only equal contents share one."""
         heading = StringList(values=[owner, *names]).SerializeToString()
-        return hmac.digest(self._nonce_key, b"%d:%b%b" % (len(heading), heading, plain), "sha256")[:NONCE_BYTES]
+        return hmac.digest(self._nonce_key, b"%d:%b%b" % (len(heading), heading, plaintext), "sha256")[:NONCE_BYTES]
 
     def _values(self, sealed: bytes, context: str) -> Sequence[str] | None:
-        if (sealed, context) not in self._opened:
+        if (sealed, context) not in self._plaintext_cache:
             try:
                 values = tuple(StringList.FromString(unseal(self._key, sealed, context)).values)
             except SealBroken:
                 return None
             if self._cached_bytes > CACHED_BYTES_MAX:
-                self._opened = {}
+                self._plaintext_cache = {}
                 self._cached_bytes = 0
-            self._opened[sealed, context] = values
+            self._plaintext_cache[sealed, context] = values
             self._cached_bytes += len(sealed)
-        return self._opened[sealed, context]
+        return self._plaintext_cache[sealed, context]
 
 
 NO_CIPHER = VariableCipher()
@@ -151,9 +151,9 @@ def _paths_to_variables(descriptor: Descriptor) -> tuple[bool, tuple[tuple[str, 
     )
 
 
-def _leads_to_holder(descriptor: Descriptor, seen: set[Descriptor]) -> bool:
-    seen.add(descriptor)
+def _leads_to_holder(descriptor: Descriptor, visited_types: set[Descriptor]) -> bool:
+    visited_types.add(descriptor)
     child_types = (field.message_type for field in descriptor.fields if field.message_type is not None)
     return _FIELD in descriptor.fields_by_name or any(
-        _leads_to_holder(child_type, seen) for child_type in child_types if child_type not in seen
+        _leads_to_holder(child_type, visited_types) for child_type in child_types if child_type not in visited_types
     )

@@ -25,7 +25,7 @@ class NoFrame(FrameError):
 
 
 async def send_frame(stream: trio.abc.SendStream, message: Message) -> None:
-    """Sends one message. Raises trio.BrokenResourceError where the peer is gone."""
+    """Sends one message. Raises trio.BrokenResourceError if the peer has disconnected."""
     data = message.SerializeToString()
     await stream.send_all(len(data).to_bytes(_LENGTH_BYTES) + data)
 
@@ -46,11 +46,11 @@ async def receive_frame(stream: trio.abc.ReceiveStream, kind: type[M], size_byte
 async def _receive_exactly(
     stream: trio.abc.ReceiveStream, size_bytes: int, error_if_empty: type[FrameError] = FrameError
 ) -> bytes:
-    received = bytearray()
-    while len(received) < size_bytes:
-        data = await stream.receive_some(min(_RECEIVE_BYTES, size_bytes - len(received)))
+    buffer = bytearray()
+    while len(buffer) < size_bytes:
+        data = await stream.receive_some(min(_RECEIVE_BYTES, size_bytes - len(buffer)))
         if not data:
-            kind = FrameError if received else error_if_empty
-            raise kind(f"the connection ended after {len(received)} of {size_bytes} bytes")
-        received += data
-    return bytes(received)
+            kind = FrameError if buffer else error_if_empty
+            raise kind(f"the connection ended after {len(buffer)} of {size_bytes} bytes")
+        buffer += data
+    return bytes(buffer)

@@ -6,7 +6,7 @@ import ctypes
 
 import trio
 
-FIRST_S = 3.0  # after startup, whose imports and first plans free the most memory
+FIRST_S = 3.0  # the first trim comes soon after startup, which leaves the most freed memory
 EVERY_S = 60.0
 ARENAS_MAX = 2
 _M_ARENA_MAX = -8  # malloc.h

@@ -1,7 +1,7 @@
 """Feeds systemd's watchdog (WatchdogSec=) while the event loop, consensus and the watched loops make progress.
 
-Only hangs count, since a restart can fix them. An iteration that fails because containerd or the leader is down has
-still ended in time.
+Only a hang stops the feeding, since a restart can fix that. An iteration that fails because containerd or the leader
+is down still counts as progress.
 """
 
 from __future__ import annotations
@@ -44,10 +44,12 @@ async def feed(consensus_stalled_s: Callable[[], float]) -> None:
     faulthandler.enable()  # systemd's SIGABRT then leaves the stack of every thread in the journal
     while True:
         ages_s = [(name, trio.current_time() - began_s) for name, began_s in _iterations.values()]
-        stuck = [name for name, age_s in (*ages_s, ("consensus", consensus_stalled_s())) if age_s > ITERATION_S_MAX]
-        if stuck:
+        stuck_loops = [
+            name for name, age_s in (*ages_s, ("consensus", consensus_stalled_s())) if age_s > ITERATION_S_MAX
+        ]
+        if stuck_loops:
             logger.critical(
-                "stuck for more than %g s: %s; systemd restarts fairwayd", ITERATION_S_MAX, ", ".join(stuck)
+                "stuck for more than %g s: %s; systemd restarts fairwayd", ITERATION_S_MAX, ", ".join(stuck_loops)
             )
         else:
             notify("WATCHDOG=1")

@@ -148,8 +148,8 @@ class Gate(grpc.aio.ServerInterceptor):
         path: str = handler_call_details.method  # type: ignore[assignment, attr-defined, unused-ignore]
         kind = f"{_STREAM[handler.request_streaming]}_{_STREAM[handler.response_streaming]}"
         factory: Callable[..., Any] = getattr(grpc, f"{kind}_rpc_method_handler")
-        guarded = self._with_access_check(path, getattr(handler, kind))
-        return factory(guarded, handler.request_deserializer, handler.response_serializer)
+        checked_handler = self._with_access_check(path, getattr(handler, kind))
+        return factory(checked_handler, handler.request_deserializer, handler.response_serializer)
 
     def _with_access_check(self, path: str, serve: Callable[..., Any]) -> Callable[..., Any]:
         async def answer(request: Any, context: Any) -> Any:

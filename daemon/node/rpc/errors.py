@@ -1,4 +1,4 @@
-"""Converts refusals to gRPC statuses, and the statuses of other hosts to refusals."""
+"""Converts refusals (`Refused` exceptions) to gRPC statuses, and the statuses of other hosts to refusals."""
 
 from __future__ import annotations
 
@@ -45,16 +45,16 @@ def details_of(message: str) -> str:
 
 async def abort(context: grpc.aio.ServicerContext[Any, Any], refused: Refused) -> NoReturn:
     """Ends a call with a refusal."""
-    trailing: tuple[tuple[str, str], ...] = ((REFUSAL_CODE, refused.code or refused.kind.value),)
+    trailing_metadata: tuple[tuple[str, str], ...] = ((REFUSAL_CODE, refused.code or refused.kind.value),)
     if refused.path and len(path := json.dumps(refused.path)) <= PATH_BYTES_MAX:
-        trailing += ((REFUSED_KEY, path),)
-    await context.abort(STATUS[refused.kind], details_of(refused.message), trailing)
+        trailing_metadata += ((REFUSED_KEY, path),)
+    await context.abort(STATUS[refused.kind], details_of(refused.message), trailing_metadata)
 
 
 async def abort_as(context: grpc.aio.ServicerContext[Any, Any], answer: grpc.aio.AioRpcError) -> NoReturn:
     """Ends a call with the status of the forwarded call `answer`."""
-    trailing = tuple(answer.trailing_metadata() or ()) or ((REFUSAL_CODE, Kind.UNAVAILABLE.value),)
-    await context.abort(answer.code(), details_of(answer.details() or ""), trailing)
+    trailing_metadata = tuple(answer.trailing_metadata() or ()) or ((REFUSAL_CODE, Kind.UNAVAILABLE.value),)
+    await context.abort(answer.code(), details_of(answer.details() or ""), trailing_metadata)
 
 
 def _encoded_bytes(message: str) -> int:

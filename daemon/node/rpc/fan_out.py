@@ -1,4 +1,4 @@
-"""Asks several hosts at once."""
+"""Runs calls to many hosts in parallel, with a limit on their concurrency."""
 
 from __future__ import annotations
 

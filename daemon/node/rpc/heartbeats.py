@@ -1,9 +1,9 @@
 """Encodes the heartbeats of an idle session as datagrams, which cost a fraction of a gRPC message. Does no I/O.
 
 A "session" is a host's gRPC stream to the leader, on which the host sends reports and receives instructions. A
-heartbeat datagram says how far the host has got with each. The leader compares that with its own counts, so datagrams
-never hide a stuck stream. The heartbeat and the leader's answer are both signed with a per-session key that the leader
-sends on the stream.
+heartbeat datagram carries the host's count of each. The leader compares them with its own counts, so datagrams never
+hide a stuck stream. The heartbeat and the leader's answer are both signed with a per-session key that the leader sends
+on the stream.
 
 In signatures, b"pulse" is the label of a heartbeat.
 """
@@ -39,7 +39,7 @@ class Answer(NamedTuple):
 
 
 STUCK = Answer(0, 0, 0)  # asks the host to open a new session; hosts before 0.18.0 ignore it
-# From a leader without a majority: it acknowledges nothing, but shows that datagrams get through.
+# The answer of a leader without a majority. It acknowledges nothing, but shows that datagrams get through.
 NO_MAJORITY = Answer(0, 0, 1)
 
 

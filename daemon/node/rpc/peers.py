@@ -53,7 +53,7 @@ OPTIONS: list[tuple[str, int | str]] = [
     # Despite its name, this option limits one connection attempt, including the handshakes of TLS and HTTP/2.
     (_CONNECT_OPTION, CONNECT_MS_MAX),
     ("grpc.max_reconnect_backoff_ms", RECONNECT_BACK_OFF_MS_MAX),
-    # Hosts of a cluster talk to each other directly, whatever the environment says.
+    # Hosts of a cluster connect to each other directly, even if the environment names an HTTP proxy.
     ("grpc.enable_http_proxy", 0),
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.service_config", json.dumps({"methodConfig": [_RETRY_CONFIG]})),
@@ -76,7 +76,7 @@ class Peers:
     """Caches channels by node id, and replaces one when the host's address or our certificate changes."""
 
     def __init__(self, credentials: Callable[[], grpc.ChannelCredentials]) -> None:
-        self.generation = 0  # rises when channels must be made again
+        self.generation = 0  # is incremented whenever all channels must be reopened
         # Maps a host's private address, which the methods take, to the address to dial.
         self.address_of: AddressOf = as_given
         self._credentials = credentials

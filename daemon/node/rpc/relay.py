@@ -22,10 +22,10 @@ def host_method(name: str) -> Method:
 
 def with_first(first: Any, receive: Receive) -> Receive:
     """Returns a Receive that returns `first` and then the messages of `receive`."""
-    waiting = [first]
+    pending_messages = [first]
 
     async def receive_next() -> Any:
-        return waiting.pop() if waiting else await receive()
+        return pending_messages.pop() if pending_messages else await receive()
 
     return receive_next
 
@@ -41,12 +41,14 @@ async def relay(
     client_streaming = method.descriptor.client_streaming
     server_streaming = method.descriptor.server_streaming
     try:
-        make = getattr(channel, f"{_STREAM[client_streaming]}_{_STREAM[server_streaming]}")(
+        start_call = getattr(channel, f"{_STREAM[client_streaming]}_{_STREAM[server_streaming]}")(
             method.path,
             request_serializer=lambda message: message.SerializeToString(),
             response_deserializer=method.reply_class.FromString,
         )
-        call_object: Any = with_server_status(make(**options)) if client_streaming else make(request, **options)
+        call_object: Any = (
+            with_server_status(start_call(**options)) if client_streaming else start_call(request, **options)
+        )
     except grpc.aio.UsageError as error:  # the channel to a host is closed when that host is removed
         raise Refused(GONE, Kind.UNAVAILABLE) from error
     reply = None

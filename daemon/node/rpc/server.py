@@ -42,7 +42,7 @@ OPTIONS: list[tuple[str, int]] = [
 async def unix_server(
     path: Path, gate: Gate, handlers: Sequence[grpc.GenericRpcHandler], names: Sequence[str]
 ) -> AsyncIterator[None]:
-    """Serves on a Unix socket that only its owner can open. Raises Refused where it cannot be made."""
+    """Serves on a Unix socket that only its owner can open. Raises Refused if it cannot be created."""
     await trio.to_thread.run_sync(_prepare_socket_path, path)
     server = await _server(gate, handlers, names)
     old_umask = os.umask(0o177)
@@ -73,7 +73,7 @@ async def port_server(
     handlers: Sequence[grpc.GenericRpcHandler],
     names: Sequence[str],
 ) -> AsyncIterator[None]:
-    """Serves on a TCP port by mutual TLS. Raises Refused where the port is taken."""
+    """Serves on a TCP port by mutual TLS. Raises Refused if the port is taken."""
     server = await _server(gate, handlers, names)
     listen_address = host_port_text(address, port)
     try:

@@ -1,4 +1,4 @@
-"""Serves the methods of a protobuf service by trio functions.
+"""Serves the methods of a gRPC service with trio functions. A `Portal` carries each call from asyncio into trio.
 
 A service class has one method per rpc, named in snake case:
 
@@ -7,7 +7,7 @@ A service class has one method per rpc, named in snake case:
     stream -> unary   async def load_image(self, receive, caller) -> reply
     stream -> stream  async def exec(self, receive, caller, send) -> None
 
-`receive()` gives the next message or None at the end; `send(message)` waits until gRPC took it. A raised
+`receive()` returns the next message, or None at the end; `send(message)` waits until gRPC has accepted it. A raised
 `Refused` becomes its status; anything else is logged and becomes INTERNAL without details.
 """
 
@@ -44,7 +44,8 @@ LOCAL = control_pb2.DESCRIPTOR.services_by_name["Local"]
 CONTROL = control_pb2.DESCRIPTOR.services_by_name["Control"]
 HOST = host_pb2.DESCRIPTOR.services_by_name["Host"]
 
-# gRPC refuses further messages and the status while a cancelled write is under way, and the caller would wait for ever.
+# A cancelled write gets this long to finish. While it is in flight, gRPC refuses further messages and the final status,
+# so the caller would wait forever.
 WRITE_GRACE_S = 1.0
 STEP_DOWN_S_MAX = 3.0  # how long a deposed leader may refuse calls before it knows that it no longer leads
 STEP_DOWN_POLL_S = 0.05
@@ -151,11 +152,11 @@ def _handler(
         except (grpc.aio.AbortError, grpc.aio.UsageError):
             raise
         except Exception as error:
-            answer = _reportable_error(error)
-            if isinstance(answer, Refused):
-                await abort(context, answer)
-            if isinstance(answer, grpc.aio.AioRpcError):  # another host's answer to a forwarded call
-                await abort_as(context, answer)
+            reported_error = _reportable_error(error)
+            if isinstance(reported_error, Refused):
+                await abort(context, reported_error)
+            if isinstance(reported_error, grpc.aio.AioRpcError):  # another host's answer to a forwarded call
+                await abort_as(context, reported_error)
             logger.exception("%s failed", method.path)
             await context.abort(grpc.StatusCode.INTERNAL, f"{method.path} failed; fairwayd's log on this host says why")
 
@@ -204,8 +205,8 @@ async def _run(
         arguments.append(send)
     if redirect is None:
         return await function(*arguments)
-    until_s = math.inf
-    repeatable = method.is_repeatable(request)
+    retry_deadline_s = math.inf
+    is_repeatable = method.is_repeatable(request)
     while True:  # retries, because a leader that was stalled may learn only during this call that another one leads
         with track_effects() as effects:
             try:
@@ -217,7 +218,7 @@ async def _run(
                     arguments[0] = copy.deepcopy(request)  # the method may change it
                 return await function(*arguments)
             except NotLeading:
-                until_s = min(until_s, trio.current_time() + STEP_DOWN_S_MAX)
-                if trio.current_time() >= until_s or (effects.happened and not repeatable):
+                retry_deadline_s = min(retry_deadline_s, trio.current_time() + STEP_DOWN_S_MAX)
+                if trio.current_time() >= retry_deadline_s or (effects.happened and not is_repeatable):
                     raise
         await trio.sleep(STEP_DOWN_POLL_S)
