@@ -3,7 +3,7 @@
 A host that has moved announces its address to every address that it knows, whichever host is there now. The receiving
 host announces its own address in return, and lists the voters' addresses. Only an announcement, which mutual TLS
 authenticates, proves where a host is. Any other address is merely a candidate to try. If no host has moved, nothing is
-sent.
+sent. The `Leader` tuple holds the id and API address of any host here, not only of the leader.
 """
 
 from __future__ import annotations
@@ -136,9 +136,9 @@ class AddressSearch:
                 voter.member.update_peer_address(Peer(node_id, address[0], node.raft_port))
 
     def _record_local_addresses(self) -> None:
-        stored = self._voter.store.get(objects.Node, self._node_id) if self._voter is not None else None
+        stored_node = self._voter.store.get(objects.Node, self._node_id) if self._voter is not None else None
         self._local_addresses.update(
-            node.address for node in (stored, self._view.node(self._node_id)) if node is not None
+            node.address for node in (stored_node, self._view.node(self._node_id)) if node is not None
         )
         self._local_addresses.add(self._local_address()[0])
 
@@ -188,7 +188,7 @@ class AddressSearch:
         if not addresses:
             return []
         local_address = self._local_address()
-        answered = []
+        answering_addresses = []
         request = AnnounceRequest(
             own=ApiAddress(address=local_address[0], api_port=local_address[1]), is_answer=is_answer
         )
@@ -200,7 +200,7 @@ class AddressSearch:
             except grpc.aio.AioRpcError as error:
                 logger.debug("no host of this cluster answers at %s: %s", address[0], error.details())
                 return
-            answered.append(address)
+            answering_addresses.append(address)
             if not self._connected():
                 voter_addresses = ((voter.address, voter.api_port) for voter in reply.voters[:VOTERS_MAX])
                 known_addresses = {local_address, *((voter.address, voter.api_port) for voter in self._voters())}
@@ -209,7 +209,7 @@ class AddressSearch:
                 )
 
         await ask_each((address for address in dict.fromkeys(addresses) if address != local_address), announce_to_one)
-        return answered
+        return answering_addresses
 
 
 def _problem(address: Address) -> str:

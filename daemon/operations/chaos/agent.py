@@ -1,4 +1,4 @@
-"""Injects a fault into a task of this host."""
+"""Injects the fault of a chaos experiment into a task of this host: a network partition, CPU load or a full disk."""
 
 from __future__ import annotations
 

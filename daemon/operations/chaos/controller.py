@@ -1,4 +1,4 @@
-"""Runs an experiment on the leader: asks hosts to inject its faults, watches the service, and reports."""
+"""Runs a chaos experiment on the leader: asks hosts to inject its faults, watches the service, and reports."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class ControlChaos:
             raise Refused("another experiment runs on this service; wait for its end", Kind.NOT_POSSIBLE)
         tasks = choose(store, service, request, random.SystemRandom())
         if request.fault.kind in (TaskFault.KIND_CPU, TaskFault.KIND_DISK):
-            tasks = [call.require_entry(task) for task in tasks]
+            tasks = [call.require_entry(task) for task in tasks]  # needs the same permission as exec
         experiment_service_ids.add(service.meta.id)
         try:
             await call.audit(*tasks)
@@ -75,11 +75,11 @@ class _Experiment:
             nursery.cancel_scope.cancel()
         if not report.tasks:
             raise Refused(self._failure or report.message, Kind.NOT_POSSIBLE)
-        until_s = trio.current_time() + self._request.recovery_ms_max / 1000
+        recovery_deadline_s = trio.current_time() + self._request.recovery_ms_max / 1000
         while not report.outcome:
             if report.ready >= report.ready_before:
                 report.outcome = ChaosReport.OUTCOME_PASSED
-            elif trio.current_time() >= until_s:
+            elif trio.current_time() >= recovery_deadline_s:
                 report.outcome = ChaosReport.OUTCOME_NOT_RECOVERED
                 report.message = f"fewer tasks are ready than before; see `fairway ps {report.service}`"
             else:
@@ -90,12 +90,12 @@ class _Experiment:
         report = self._report
         await self._send(report)
         await trio.sleep(POLL_INTERVAL_S)
-        self._count()
+        self._update_report()
         if reason := self._failure or self._abort_reason():
             report.outcome = ChaosReport.OUTCOME_ABORTED
             report.message = reason
 
-    def _count(self) -> None:
+    def _update_report(self) -> None:
         report = self._report
         elapsed_ms = round((trio.current_time() - self._began_s) * 1000)
         if report.ready < report.ready_before:
@@ -124,17 +124,21 @@ class _Experiment:
             self._report.tasks.add(id=task_id, name=task.meta.name, node=node)
             if fault.kind in (TaskFault.KIND_KILL, TaskFault.KIND_PARTITION):
                 self._not_serving_ids.add(task_id)
-            self._count()
+            self._update_report()
 
         try:
             if fault.kind == TaskFault.KIND_KILL:
-                kill = SignalTasksRequest(task_id=task_id, signal="KILL")
-                await on_started(await context.forward_to(task.node_id, "SignalTask", kill, timeout=BEGIN_S_MAX))
+                kill_request = SignalTasksRequest(task_id=task_id, signal="KILL")
+                await on_started(
+                    await context.forward_to(task.node_id, "SignalTask", kill_request, timeout=BEGIN_S_MAX)
+                )
                 await trio.sleep(duration_s)
             else:
-                isolated = isolated_tenant(context.store, task.meta.tenant) is not None
-                hold = HoldFaultRequest(task_id=task_id, fault=fault, isolated=isolated)
-                await context.forward_to(task.node_id, "HoldFault", hold, on_started, timeout=BEGIN_S_MAX + duration_s)
+                is_tenant_isolated = isolated_tenant(context.store, task.meta.tenant) is not None
+                hold_request = HoldFaultRequest(task_id=task_id, fault=fault, isolated=is_tenant_isolated)
+                await context.forward_to(
+                    task.node_id, "HoldFault", hold_request, on_started, timeout=BEGIN_S_MAX + duration_s
+                )
                 self._not_serving_ids.discard(task_id)
         except Refused as error:
             self._failure = f"{task.meta.name} on {node}: {error}"

@@ -1,4 +1,4 @@
-"""Ties a fault to the lifetime of a helper process, so that no fault ever has to be undone.
+"""Ties a chaos experiment's fault to the lifetime of a helper process, so that no fault ever has to be undone.
 
 The process holds the descriptor of a firewall table or an unlinked file, or has busy children. It exits when its
 input closes, as when the daemon dies. timeout(1) kills it at the deadline, in case the daemon hangs.

@@ -41,18 +41,20 @@ def choose(store: Store, service: objects.Service, request: RunChaosRequest, rng
         raise Refused(f"an experiment hits 1 to {TASKS_MAX} tasks")
     if not 0 <= request.recovery_ms_max <= DURATION_MS_MAX:
         raise Refused(f"the wait for recovery lasts at most {duration_text(DURATION_MS_MAX)}")
-    ready = [task for task in store.table(objects.Task).by("service", service.meta.id) if serving(task)]
-    if len(ready) < request.task_count:
-        raise Refused(f"too few tasks are ready: {len(ready)}, and --tasks is {request.task_count}", Kind.NOT_POSSIBLE)
-    chosen = rng.sample(ready, request.task_count)
+    ready_tasks = [task for task in store.table(objects.Task).by("service", service.meta.id) if serving(task)]
+    if len(ready_tasks) < request.task_count:
+        raise Refused(
+            f"too few tasks are ready: {len(ready_tasks)}, and --tasks is {request.task_count}", Kind.NOT_POSSIBLE
+        )
+    chosen_tasks = rng.sample(ready_tasks, request.task_count)
     problem = _why_unsuitable(store, service, request.fault) or over_budget(
-        store, service, {task.meta.id for task in chosen}
+        store, service, {task.meta.id for task in chosen_tasks}
     )
     if isolated_tenant(store, service.meta.tenant) is not None:
-        problem = problem or _why_unbounded(chosen, request.fault)
+        problem = problem or _why_unbounded(chosen_tasks, request.fault)
     if problem:
         raise Refused(problem, Kind.NOT_POSSIBLE)
-    return chosen
+    return chosen_tasks
 
 
 def _why_unsuitable(store: Store, service: objects.Service, fault: TaskFault) -> str:
@@ -60,9 +62,9 @@ def _why_unsuitable(store: Store, service: objects.Service, fault: TaskFault) ->
         return "experiments are for services that keep running, not for jobs"
     if fault.kind == TaskFault.KIND_PARTITION and service.spec.container.host_network:
         return "it shares its host's network, which would be cut off too"
-    others = store.table(objects.Service).by("app", (service.meta.tenant, service.app))
+    app_services = store.table(objects.Service).by("app", (service.meta.tenant, service.app))
     shares_namespaces = is_companion(service.spec) or any(
-        owner_name(other.spec) == service.meta.name for other in others
+        owner_name(other.spec) == service.meta.name for other in app_services
     )
     if shares_namespaces and fault.kind != TaskFault.KIND_CPU:
         return "it shares namespaces with another service, which could be hit too; only `chaos cpu` is possible"
@@ -98,7 +100,7 @@ def budget_status_without(store: Store, service: objects.Service, task_ids: Coll
 def over_budget(store: Store, service: objects.Service, task_ids: Collection[str]) -> str:
     """Returns why the service cannot spare these tasks, or "" if it can."""
     status = budget_status_without(store, service, task_ids)
-    if status.room >= 0:
+    if status.room >= 0:  # `room` is the number of further tasks that may be unavailable
         return ""
     return (
         f"the disruption budget is {budget_text(service.spec.disruption_budget)}: {status.required} of {status.wanted} "
@@ -110,11 +112,11 @@ def fill_bytes(fault: TaskFault, used_bytes: int, total_bytes: int, shared_perce
     """Returns the bytes to allocate. `shared_percent_max` limits how full a shared disk gets; None if not shared."""
     if shared_percent_max is None:
         return min(fault.size_bytes or total_bytes, total_bytes - used_bytes)
-    room_bytes = max(total_bytes * shared_percent_max // 100 - used_bytes, 0)
-    if not 0 < fault.size_bytes <= room_bytes:
+    allowed_bytes = max(total_bytes * shared_percent_max // 100 - used_bytes, 0)
+    if not 0 < fault.size_bytes <= allowed_bytes:
         raise Refused(
             f"{fault.path} is on a disk that others use too, which may be filled to {shared_percent_max} %: give a "
-            f"--size of at most {bytes_text(room_bytes)}, or mount a tmpfs there",
+            f"--size of at most {bytes_text(allowed_bytes)}, or mount a tmpfs there",
             Kind.NOT_POSSIBLE,
         )
     return fault.size_bytes

@@ -1,1 +1,1 @@
-"""Lets a host enter a cluster: implements both ends of the join port."""
+"""Lets a host join a cluster: implements the client and server of the join port, where hosts present their tokens."""

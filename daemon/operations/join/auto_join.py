@@ -133,10 +133,10 @@ def read_token(path: Path) -> str:
 
 def _summary(problems: list[Refused]) -> str:
     """Joins the problems into one message, in a stable order: refusals come before unreachable addresses."""
-    ordered = sorted(problems, key=lambda problem: (problem.kind is Kind.UNAVAILABLE, problem.message))
-    texts = list(dict.fromkeys(problem.message for problem in ordered))
-    omitted = [f"and {len(texts) - PROBLEMS_SHOWN_MAX} more"] if len(texts) > PROBLEMS_SHOWN_MAX else []
-    return "; ".join([*texts[:PROBLEMS_SHOWN_MAX], *omitted])
+    sorted_problems = sorted(problems, key=lambda problem: (problem.kind is Kind.UNAVAILABLE, problem.message))
+    texts = list(dict.fromkeys(problem.message for problem in sorted_problems))
+    omitted_note = [f"and {len(texts) - PROBLEMS_SHOWN_MAX} more"] if len(texts) > PROBLEMS_SHOWN_MAX else []
+    return "; ".join([*texts[:PROBLEMS_SHOWN_MAX], *omitted_note])
 
 
 async def announce(discovery: Discovery, node_id: str, local_address: Callable[[], str], port: int) -> None:

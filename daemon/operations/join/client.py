@@ -1,4 +1,8 @@
-"""Joins a cluster. The token identifies the CA to trust before anything is sent."""
+"""Joins this host to a cluster through a voter's join port. The token names the CA to trust before anything is sent.
+
+The port first sends a "greeting" with the cluster's CAs. The "roster" in its reply lists the hosts through which a host
+in another site reaches the leader.
+"""
 
 from __future__ import annotations
 
@@ -49,13 +53,13 @@ async def join_cluster(
     message.token_secret = token.secret
     message.certificate_request_pem = certificate_request_pem(key)
     message.site_key = public_site_key(key)
-    until_s = trio.current_time() + ELECTION_WAIT_S_MAX
+    deadline_s = trio.current_time() + ELECTION_WAIT_S_MAX
     while True:
         try:
             reply, greeting = await request_join_port(host, port, [token.ca_sha256], message, now_unix_ms, sockets)
             break
         except NoLeaderYet:
-            if trio.current_time() >= until_s:
+            if trio.current_time() >= deadline_s:
                 raise
         await trio.sleep(ELECTION_PAUSE_S)
     try:
@@ -89,14 +93,14 @@ async def renew_by_join_port(
     The host presents no certificate; its key signs the request. `default_port` is for voters whose join port an earlier
     version did not record. Raises the last Refused.
     """
-    trusted = fingerprints(identity.ca_pem)
+    trusted_fingerprints = fingerprints(identity.ca_pem)
     problem = Refused("this host knows no voter of its cluster", Kind.UNAVAILABLE)
     for node in identity.membership.nodes:
         message = host_pb2.JoinRequest(certificate_request_pem=request.request_pem, name=identity.membership.node_name)
         address = address_of(node.node_id, node.address)
         try:
             reply, _ = await request_join_port(
-                address, node.join_port or default_port, trusted, message, now_unix_ms, sockets
+                address, node.join_port or default_port, trusted_fingerprints, message, now_unix_ms, sockets
             )
         except Refused as refused:
             problem = refused
@@ -109,10 +113,10 @@ async def fetch_ca_fingerprints(
     address: str, default_port: int, token: str, now_unix_ms: int, sockets: Sockets
 ) -> list[bytes]:
     """Returns the fingerprints of all CAs that the token's cluster has had. Sends nothing. Raises Refused."""
-    trusted = [tokens.parse(token).ca_sha256]
+    trusted_fingerprints = [tokens.parse(token).ca_sha256]
     request = host_pb2.JoinRequest()
     _, greeting = await request_join_port(
-        *parse_host_port(address, default_port), trusted, request, now_unix_ms, sockets, lambda _: False
+        *parse_host_port(address, default_port), trusted_fingerprints, request, now_unix_ms, sockets, lambda _: False
     )
     return all_fingerprints(greeting)
 

@@ -37,8 +37,8 @@ class Finder:
         Entries are resolved concurrently, so one that hangs delays no other. The endpoints in `fallbacks` are tried, in
         that order, only if no other answers.
         """
-        answering: list[str] = []
-        seen: set[str] = set()
+        answering_endpoints: list[str] = []
+        resolved_endpoints: set[str] = set()
 
         async def try_endpoint(endpoint: str, failed: trio.Event) -> None:
             try:
@@ -47,7 +47,7 @@ class Finder:
                 self.problems.append(refused)
                 failed.set()
             else:
-                answering.append(endpoint)
+                answering_endpoints.append(endpoint)
                 search.cancel()
 
         async def try_endpoints(endpoints: Sequence[str]) -> None:
@@ -59,16 +59,16 @@ class Finder:
                         await failed.wait()
 
         async def try_entry(entry: str) -> None:
-            endpoints = [endpoint for endpoint in await self._endpoints(entry) if endpoint not in seen]
-            seen.update(endpoints)
+            endpoints = [endpoint for endpoint in await self._endpoints(entry) if endpoint not in resolved_endpoints]
+            resolved_endpoints.update(endpoints)
             await try_endpoints([endpoint for endpoint in endpoints if endpoint not in fallbacks])
 
         with trio.CancelScope() as search:
             async with trio.open_nursery() as entries:
                 for entry in self._config.join.addresses:
                     entries.start_soon(try_entry, entry)
-            await try_endpoints([endpoint for endpoint in fallbacks if endpoint in seen])
-        return answering[0] if answering else None
+            await try_endpoints([endpoint for endpoint in fallbacks if endpoint in resolved_endpoints])
+        return answering_endpoints[0] if answering_endpoints else None
 
     async def _endpoints(self, entry: str) -> list[str]:
         """Returns an entry's endpoints in random order, so that many hosts spread over the voters."""
@@ -79,12 +79,12 @@ class Finder:
             else:
                 names = await self._run_program(entry) if entry.startswith(PROGRAM_PREFIX) else [entry]
                 for text in _sample(names):
-                    endpoints.update(await self._resolved(*split_host_port(text, self._config.join.port)))
+                    endpoints.update(await self._resolve(*split_host_port(text, self._config.join.port)))
         if limit.cancelled_caught:
             self._add_problem(f"{_display_name(entry)} gave no answer within {LOOK_UP_S_MAX:g} s")
         return _sample([host_port_text(*endpoint) for endpoint in sorted(endpoints)])
 
-    async def _resolved(self, host: str, port: int) -> list[tuple[str, int]]:
+    async def _resolve(self, host: str, port: int) -> list[tuple[str, int]]:
         if address_error(host) is None:
             return [(host, port)]
         try:

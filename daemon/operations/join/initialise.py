@@ -1,4 +1,4 @@
-"""Creates a cluster: its CA, keys, first node, operator, tokens and first transaction."""
+"""Creates a cluster: its CA, keys, first node, first admin ("operator"), join tokens and first transaction."""
 
 from __future__ import annotations
 
@@ -82,12 +82,12 @@ def initialise(
         ca_certificate_pem=authority.certificate_pem(),
         ca_private_key_sealed=sealed_ca_key(authority, cluster_id, cluster_key),
         feature_level=FEATURE_LEVEL,
-        confined=True,
+        confined=True,  # tasks get Fairway's AppArmor profile by default
         variables_encrypted=FEATURE_LEVEL >= RELEASES_LEVEL,
         strict=request.strict,
         permissions=all_limits(FOUNDER, now_unix_ms) if request.strict else (),
     )
-    if encrypts_for(cluster, address):
+    if encrypts_for(cluster, address):  # a public address turns on encryption between hosts
         cluster.network.encryption = objects.ENCRYPTION_WIREGUARD
     cluster.encryption.CopyFrom(state_at_start(cluster.network, now_unix_ms))
     certificate = load_certificate(authority.sign_node(key.public_key(), cluster_id, now_unix_ms))
@@ -195,13 +195,13 @@ def _store_of(cluster: objects.Cluster, now_unix_ms: int) -> Store:
 
 
 def first_address(config: Config, requested: str, sockets: Sockets, suggested: str = "") -> str:
-    """Returns the address for a cluster's first host, which no other host has seen yet. Raises Refused."""
+    """Returns the address of a cluster's first host, which has no peer that could confirm it. Raises Refused."""
     address = requested or config.host.advertise_address
     if not address:
         # `suggested` is the address at which the client reached this host. An IPv6 one is ignored, since it would make
         # the cluster unusable for hosts without IPv6.
-        usable = ":" not in suggested and not unicast_address_error(suggested) and not is_loopback(suggested)
-        return suggested if usable and sockets.is_own_address(suggested) else own_address(sockets)
+        is_usable = ":" not in suggested and not unicast_address_error(suggested) and not is_loopback(suggested)
+        return suggested if is_usable and sockets.is_own_address(suggested) else own_address(sockets)
     problem = unicast_address_error(address)
     if problem is not None:
         raise Refused(f"cannot initialise: {problem}")

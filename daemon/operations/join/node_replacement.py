@@ -34,15 +34,19 @@ def predecessor(store: Store, token: objects.JoinToken, node_id: str) -> objects
     """Returns the node that the host `node_id` replaces, or None if it joins as itself. Raises Refused."""
     if token.replaces_node_id in ("", node_id) or node_id in token.used_by:
         return None
-    old = store.get(objects.Node, token.replaces_node_id)
-    if old is None:
+    old_node = store.get(objects.Node, token.replaces_node_id)
+    if old_node is None:
         raise Refused("the host that this token replaces is no longer in the cluster", Kind.NOT_POSSIBLE)
-    if (existing := store.get(objects.Node, node_id)) is not None:
-        raise Refused(f"this host is {existing.meta.name}, and the token is for {old.meta.name}", Kind.CONFLICT)
-    if old.state == objects.NODE_STATE_READY:  # it takes some seconds to notice that a daemon is gone
-        message = f"{old.meta.name} is up, so no other host can take its place; if it has just gone down, try again"
+    if (existing_node := store.get(objects.Node, node_id)) is not None:
+        raise Refused(
+            f"this host is {existing_node.meta.name}, and the token is for {old_node.meta.name}", Kind.CONFLICT
+        )
+    if old_node.state == objects.NODE_STATE_READY:  # it takes some seconds to notice that a daemon is gone
+        message = (
+            f"{old_node.meta.name} is up, so no other host can take its place; if it has just gone down, try again"
+        )
         raise Refused(message, Kind.UNAVAILABLE)
-    return old
+    return old_node
 
 
 def transfer_node(draft: Draft, cluster: objects.Cluster, old: objects.Node, node: objects.Node) -> objects.Cluster:
@@ -67,10 +71,10 @@ def transfer_node(draft: Draft, cluster: objects.Cluster, old: objects.Node, nod
     for volume in store.table(objects.Volume):
         # The new host may be another machine, so a CSI volume is first detached, as from a removed host.
         if volume.storage.driver != CSI and (volume.node_id == old_id or copy_on(volume, old_id)):
-            after = draft.edit(volume)
-            if after.node_id == old_id:
-                after.node_id = node_id
-            if (copy := copy_on(after, old_id)) is not None:
+            updated_volume = draft.edit(volume)
+            if updated_volume.node_id == old_id:
+                updated_volume.node_id = node_id
+            if (copy := copy_on(updated_volume, old_id)) is not None:
                 copy.node_id = node_id
     for image in (deepcopy(image) for image in store.table(objects.Image) if old_id in image.node_ids):
         image.node_ids.remove(old_id)  # the new host will report which images it has

@@ -77,15 +77,15 @@ def plan_join(
     version_problem = why_too_old(store, request.name, description.feature_level, description.fairway_version)
     if version_problem:
         raise Refused(f"host {request.name!r} cannot join: {version_problem}, then join again", Kind.NOT_POSSIBLE)
-    replaced = predecessor(store, token, node_id)
-    existing = replaced or store.get(objects.Node, node_id)
+    replaced_node = predecessor(store, token, node_id)
+    existing_node = replaced_node or store.get(objects.Node, node_id)
     requested_name = request.name
-    if token.replaces_node_id and existing is not None:
+    if token.replaces_node_id and existing_node is not None:
         request = deepcopy(request)
-        request.name = existing.meta.name
-    _check_free(store, request, (existing.meta.id if existing is not None else node_id))
+        request.name = existing_node.meta.name
+    _check_free(store, request, (existing_node.meta.id if existing_node is not None else node_id))
     certificate_pem, expires_unix_ms = sign(key)
-    if existing is None:
+    if existing_node is None:
         node = objects.Node(
             meta=objects.Meta(id=node_id, tenant="default", format=1),
             availability=objects.AVAILABILITY_ACTIVE,
@@ -95,48 +95,55 @@ def plan_join(
             network=_lease_network(draft, leases, node_id, tunnel_mac),
         )
     else:
-        node = deepcopy(existing)
-        if replaced is None and existing.state == objects.NODE_STATE_READY and existing.address != request.address:
+        node = deepcopy(existing_node)
+        if (
+            replaced_node is None
+            and existing_node.state == objects.NODE_STATE_READY
+            and existing_node.address != request.address
+        ):
             raise Refused(
-                f"{existing.meta.name} is up at {existing.address} with this host's key; "
+                f"{existing_node.meta.name} is up at {existing_node.address} with this host's key; "
                 "if this is a copy, run `fairway leave`",
                 Kind.CONFLICT,
             )
         # Only the leader's membership logic may take a vote away, not a token.
-        if existing.voter and token.role != objects.NODE_ROLE_VOTER:
+        if existing_node.voter and token.role != objects.NODE_ROLE_VOTER:
             raise Refused(
-                f"{existing.meta.name} votes in this cluster; a worker's token cannot change that. "
+                f"{existing_node.meta.name} votes in this cluster; a worker's token cannot change that. "
                 "Use a voter's token, or remove the host first with `fairway host rm`",
                 Kind.CONFLICT,
             )
     _describe(node, request, token, expires_unix_ms)
     _set_site(store, node, request, source_address)
     new_cluster = rules.with_node(store, cluster, node)
-    if existing is None:
+    if existing_node is None:
         rules.check_reachable(store, new_cluster, node, source_address)
-    if replaced is not None:  # until now the node had the old id, so that the checks saw no name or address clash
+    if replaced_node is not None:  # until now the node had the old id, so the checks saw no name or address clash
         node.meta.id = node_id
         node.meta.version = 0
         node.public_key_sha256 = public_key_sha256(key)
-        node.network.CopyFrom(host_network(replaced.network.block, replaced.network.ordinal, tunnel_mac(node_id)))
+        node.network.CopyFrom(
+            host_network(replaced_node.network.block, replaced_node.network.ordinal, tunnel_mac(node_id))
+        )
         node.state_since_unix_ms = draft.now_unix_ms
-        new_cluster = transfer_node(draft, new_cluster, replaced, node)
-    if existing is None:
+        new_cluster = transfer_node(draft, new_cluster, replaced_node, node)
+    if existing_node is None:
         _check_encryption_started(store, new_cluster, node)
-    if existing is None and len(store.table(objects.Node)) > 1:
+    if existing_node is None and len(store.table(objects.Node)) > 1:
         _check_not_in_the_clear(store, new_cluster, node)
-    elif existing is None and encrypts_for(cluster, node.address):
+    elif existing_node is None and encrypts_for(cluster, node.address):
         new_cluster = deepcopy(new_cluster)
         new_cluster.network.encryption = objects.ENCRYPTION_WIREGUARD
     if new_cluster != cluster:
         draft.update(new_cluster)
     node.public_key = public_key_der(key) if node.role == objects.NODE_ROLE_VOTER else b""
-    # A former member that replays the Raft log may go back to an older cluster key; this gives it the current one.
+    # A former member that replays the Raft log may revert to an older cluster key (which encrypts the store's secrets).
+    # So the current key is stored here, encrypted with the node's public key.
     node.wrapped_cluster_key = wrap(cluster_key, node) if node.public_key and cluster.rotation.number else b""
-    new_worker = existing is None and node.role != objects.NODE_ROLE_VOTER
+    new_worker = existing_node is None and node.role != objects.NODE_ROLE_VOTER
     if serves_no_routes := cluster.strict and new_worker and INGRESS_LABEL not in node.meta.labels:
         node.meta.labels[INGRESS_LABEL] = "false"
-    if existing is None or replaced is not None:
+    if existing_node is None or replaced_node is not None:
         draft.create(node)
     else:
         draft.update(node)
@@ -147,10 +154,10 @@ def plan_join(
         del used_token.used_by[: -tokens.USED_BY_HOSTS_MAX]
     reply = _reply(store, cluster, node, certificate_pem, cluster_key)
     reply.roster.CopyFrom(stored_roster(store, node, new_cluster))
-    if replaced is not None:
+    if replaced_node is not None:
         for node_list in (reply.nodes, reply.roster.nodes):
-            for stale in [other for other in node_list if other.meta.id == token.replaces_node_id]:
-                node_list.remove(stale)
+            for stale_node in [other for other in node_list if other.meta.id == token.replaces_node_id]:
+                node_list.remove(stale_node)
     if node.meta.name != requested_name:
         reply.warnings.append(
             f"this host is called {node.meta.name}, like the host that it replaces, and not {requested_name}"
@@ -172,8 +179,8 @@ def plan_join(
 def _check_not_in_the_clear(store: Store, cluster: objects.Cluster, node: objects.Node) -> None:
     """Raises Refused if a host with a public address would join an unencrypted cluster.
 
-    Encryption is not turned on automatically once hosts talk to each other: WireGuard's ports may be closed between
-    them.
+    Once the cluster has several hosts, encryption is not turned on automatically, because WireGuard's ports may be
+    closed between them.
     """
     if encrypts_for(cluster, address := exposed_address(store, cluster, node)):
         raise Refused(
@@ -211,8 +218,8 @@ def _pools(cluster: objects.Cluster) -> tuple[str, str]:
 
 def host_network(block: str, ordinal: int, mac: str) -> objects.NodeNetwork:
     """Returns a node's overlay settings; it takes the first host address of its block."""
-    first = ipaddress.ip_network(block).network_address + 1
-    return objects.NodeNetwork(block=block, tunnel_address=str(first), tunnel_mac=mac, ordinal=ordinal)
+    first_address = ipaddress.ip_network(block).network_address + 1
+    return objects.NodeNetwork(block=block, tunnel_address=str(first_address), tunnel_mac=mac, ordinal=ordinal)
 
 
 def _lease_network(
@@ -273,10 +280,10 @@ def _check_free(store: Store, request: host_pb2.JoinRequest, node_id: str) -> No
         )
 
 
-def _free_name(store: Store, taken: str) -> str:
+def _free_name(store: Store, taken_name: str) -> str:
     """Returns a valid name that no node has: `taken` with a number."""
     suffixes = (f"-{number}" for number in itertools.count(2))
-    names = (taken[: NAME_CHARACTERS_MAX - len(suffix)] + suffix for suffix in suffixes)
+    names = (taken_name[: NAME_CHARACTERS_MAX - len(suffix)] + suffix for suffix in suffixes)
     return next(name for name in names if store.table(objects.Node).unique("name", name) is None)
 
 
@@ -330,9 +337,9 @@ def _reply(
     store: Store, cluster: objects.Cluster, node: objects.Node, certificate_pem: bytes, cluster_key: bytes
 ) -> host_pb2.JoinReply:
     voter = node.role == objects.NODE_ROLE_VOTER
-    others = (other for other in store.table(objects.Node).where(has_voter_role) if other.meta.id != node.meta.id)
+    other_voters = (other for other in store.table(objects.Node).where(has_voter_role) if other.meta.id != node.meta.id)
     # Hosts that have a vote come first, since they are the most likely to be reachable.
-    voters = sorted(others, key=lambda other: (not other.voter, other.meta.id))
+    voters = sorted(other_voters, key=lambda other: (not other.voter, other.meta.id))
     return host_pb2.JoinReply(
         node_id=node.meta.id,
         certificate_pem=certificate_pem,

@@ -101,8 +101,8 @@ class Registration:
         """Signs a new certificate. It is useless without the node's key, which signed the request."""
         _require_member(draft.store, node_id)
         pem = request.certificate_request_pem
-        renewed = sign_renewal(draft, self._identity.cluster_key, node_id, pem)
-        return host_pb2.JoinReply(node_id=node_id, certificate_pem=renewed.certificate_pem)
+        renewal_reply = sign_renewal(draft, self._identity.cluster_key, node_id, pem)
+        return host_pb2.JoinReply(node_id=node_id, certificate_pem=renewal_reply.certificate_pem)
 
     def _plan(
         self, draft: Draft, request: host_pb2.JoinRequest, key: PublicKey, source_address: str

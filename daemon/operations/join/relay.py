@@ -56,7 +56,7 @@ class Incoming(trio.abc.HalfCloseableStream):
 
 
 async def relay(client: Incoming, upstream: trio.SocketStream, bytes_max: int, ms_max: int) -> None:
-    """Copies both ways until both have ended, one failed, `bytes_max` went one way, or `ms_max` are over."""
+    """Copies data in both directions until both end, one fails or exceeds `bytes_max`, or `ms_max` has passed."""
     with trio.move_on_after(ms_max / 1000) as scope:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_copy, client, upstream, bytes_max, nursery.cancel_scope)

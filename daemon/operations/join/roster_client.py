@@ -53,10 +53,10 @@ class RosterClient:
         self._sockets = sockets
         self._stored_voters = stored_voters
         self._connected = connected
-        self._removed = removed
+        self._on_removed = removed
         self._operator_endpoints: list[tuple[str, int]] = []  # (address, join port) pairs that an operator gave
         self._operator_endpoints_until_s = 0.0
-        self._answered: set[str] = set()
+        self._answering_addresses: set[str] = set()
 
     async def run(self) -> None:
         """Asks for the roster whenever the host has no session, until cancelled."""
@@ -93,27 +93,27 @@ class RosterClient:
         ports = {node.join_port for node in self._peer_addresses.voters()} or {port}
         self._operator_endpoints = list(itertools.product(addresses, sorted(ports)))
         self._operator_endpoints_until_s = trio.current_time() + TRY_S_MAX
-        self._answered = set()
+        self._answering_addresses = set()
         with trio.move_on_after(0 if self._connected() else CALL_S_MAX):
             async with trio.open_nursery() as nursery:
                 for endpoint in self._operator_endpoints:
                     nursery.start_soon(self._ask, *endpoint, (), trio.CancelScope())
-        return self._answered
+        return self._answering_addresses
 
     async def _ask(self, address: str, port: int, node_ids: Collection[str], all_requests: trio.CancelScope) -> None:
         identity = self._identity
         request = JoinRequest(certificate_request_pem=certificate_request_pem(identity.key), roster_only=True)
         try:
-            trusted = fingerprints(identity.ca_pem)
+            trusted_fingerprints = fingerprints(identity.ca_pem)
             reply, _ = await request_join_port(
-                address, port, trusted, request, clock.unix_ms(), self._sockets, node_ids=node_ids
+                address, port, trusted_fingerprints, request, clock.unix_ms(), self._sockets, node_ids=node_ids
             )
         except Refused as refused:
             if is_removal(refused):
-                self._removed()
+                self._on_removed()
             logger.debug("%s gave no roster: %s", address, refused.message)
             return
-        self._answered.add(address)
+        self._answering_addresses.add(address)
         if reply.HasField("roster") and not self._connected():
             self._peer_addresses.learn(reply.roster)
             all_requests.cancel()

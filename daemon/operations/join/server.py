@@ -45,7 +45,7 @@ class LeaderEndpoint:
     node_id: str
     address: str
     join_port: int
-    reads_origins: bool = False  # whether it understands JoinOrigin; an older build would take it for broken TLS
+    reads_origins: bool = False  # whether it understands JoinOrigin; an older build would see it as invalid TLS
 
 
 class JoinServer:
@@ -96,7 +96,7 @@ class JoinServer:
     ) -> None:
         """Serves until cancelled; reports the port once it listens (port 0: any free one).
 
-        Raises Refused (NOT_POSSIBLE) where the port cannot be opened.
+        Raises Refused (NOT_POSSIBLE) if the port cannot be opened.
         """
         listener = await _listen(self._sockets, listen_address, port)
         async with trio.open_nursery() as nursery, listener:
@@ -167,7 +167,7 @@ class JoinServer:
             await self._answer(stream, address, "")
         elif was_relayed or (leader.address == address and self._connections.count(address) > RELAYED_TO_SENDER_MAX):
             # A client may run on the leader's host, but this many connections from there mean that two voters each
-            # take the other for the leader.
+            # believe that the other is the leader.
             await self._answer(stream, address, "the cluster is just choosing its leader; try again in some seconds")
         else:
             try:

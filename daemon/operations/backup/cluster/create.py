@@ -1,4 +1,8 @@
-"""Streams a backup of this host's store: the header, the sealed cluster key, and the data in chunks."""
+"""Streams a backup of this host's store: the header, the encrypted cluster key, and the data in chunks.
+
+The cluster key encrypts the secrets in the store. Project files, which services mount from beside their Compose file,
+are included too.
+"""
 
 from __future__ import annotations
 

@@ -31,9 +31,9 @@ PIECE_BYTES = 256 << 10
 
 def referenced_project_files(store: Store) -> dict[str, str]:
     """Returns digest -> name for all project files that services, their earlier revisions and tasks mount."""
-    used = {digest for _, digest in images_in_use(store)}
+    used_digests = {digest for _, digest in images_in_use(store)}
     images = (image for image in store.table(objects.Image) if is_project_files(image.meta.name))
-    return {image.manifest_digest: image.meta.name for image in images if image.manifest_digest in used}
+    return {image.manifest_digest: image.meta.name for image in images if image.manifest_digest in used_digests}
 
 
 class FileArchives:

@@ -43,15 +43,15 @@ class Survivor:
         `last_index` is the last log index in the plan that the operator confirmed. Raises Refused if the log has grown
         since then. Also raises MemberFault and OSError.
         """
-        stored = read_member(self.folder)
-        if last_index not in (0, stored.last_index):
+        member = read_member(self.folder)
+        if last_index not in (0, member.last_index):
             raise Refused(
-                f"not recovered: this host's log has grown from entry {last_index} to {stored.last_index} since the "
+                f"not recovered: this host's log has grown from entry {last_index} to {member.last_index} since the "
                 "plan was shown; look at `fairway raft recover --plan` again",
                 Kind.CONFLICT,
             )
         keep_copy(self.folder, self.kept)
-        start_new_log(self.folder, self.me, stored.store, stored.last_index, stored.term, self.now_unix_ms)
+        start_new_log(self.folder, self.me, member.store, member.last_index, member.term, self.now_unix_ms)
         logger.warning("this member goes on as the only voter; the state as it was is in %s", self.kept)
 
 
@@ -69,20 +69,20 @@ async def plan_recovery(context: VoterContext, view: HostView) -> control.Disast
     """Reads this member's state and queries the other voters. Raises Refused if it must not become the only voter."""
     status = context.member.status()
     try:
-        stored = await trio.to_thread.run_sync(read_member, context.config.host.state_folder / "raft")
+        stored_member = await trio.to_thread.run_sync(read_member, context.config.host.state_folder / "raft")
     except MemberFault as error:
         advice = with_advice(str(error), state_advice(status, context.identity, view))
         raise Refused(f"cannot recover: {advice}", Kind.NOT_POSSIBLE) from error
-    answers = await _ask_all(context, stored)
+    answers = await _query_other_voters(context, stored_member)
     local_id = context.identity.node_id
     leader_silence_ms = int((clock.monotonic_s() - status.last_leader_heard) * 1000) if status.last_leader_heard else -1
-    if status.damaged and [peer.node_id for peer in stored.membership] == [local_id]:
-        return _sole_voter_plan(stored, status.error)
+    if status.damaged and [peer.node_id for peer in stored_member.membership] == [local_id]:
+        return _sole_voter_plan(stored_member, status.error)
     # A voter that has lost its Raft log and started an empty one is up, but does not count towards a majority.
     answers = {node_id: answer for node_id, answer in answers.items() if not _has_new_log(node_id, answer)}
-    plan = recover_plan(stored, local_id, answers, leader_silence_ms)
-    names = {node.meta.id: node.meta.name for node in stored.store.table(objects.Node)}
-    require_best_survivor(stored, answers, names)
+    plan = recover_plan(stored_member, local_id, answers, leader_silence_ms)
+    names = {node.meta.id: node.meta.name for node in stored_member.store.table(objects.Node)}
+    require_best_survivor(stored_member, answers, names)
     return plan
 
 
@@ -90,18 +90,18 @@ def _has_new_log(node_id: str, answer: host.RaftMember) -> bool:
     return answer.role == "learner" and (not answer.voters or node_id in answer.voters)
 
 
-def _sole_voter_plan(stored: StoredMember, damage: str) -> control.DisasterPlan:
+def _sole_voter_plan(stored_member: StoredMember, damage: str) -> control.DisasterPlan:
     """Returns the plan for a cluster's only voter whose disk has lost the last writes to the Raft log."""
     return control.DisasterPlan(
-        revision=stored.store.revision,
-        last_index=stored.last_index,
-        kept=[f"This host's state up to revision {stored.store.revision}, and the data of all volumes."],
+        revision=stored_member.store.revision,
+        last_index=stored_member.last_index,
+        kept=[f"This host's state up to revision {stored_member.store.revision}, and the data of all volumes."],
         lost=[f"All later changes ({damage}). A backup may be newer: `fairway backup verify` shows its revision."],
         next=["Deploy again what was changed since. `fairway doctor` names data of volumes that the state lacks."],
     )
 
 
-async def _ask_all(context: VoterContext, stored: StoredMember) -> dict[str, host.RaftMember]:
+async def _query_other_voters(context: VoterContext, stored_member: StoredMember) -> dict[str, host.RaftMember]:
     answers: dict[str, host.RaftMember] = {}
 
     async def ask(node: objects.Node) -> None:
@@ -114,8 +114,8 @@ async def _ask_all(context: VoterContext, stored: StoredMember) -> dict[str, hos
             logger.info("%s does not answer: %s", node.meta.name, error.details())
 
     async with trio.open_nursery() as nursery:
-        for peer in stored.membership:
-            node = stored.store.get(objects.Node, peer.node_id)
+        for peer in stored_member.membership:
+            node = stored_member.store.get(objects.Node, peer.node_id)
             if node is not None and peer.node_id != context.identity.node_id:
                 nursery.start_soon(ask, node)
     return answers

@@ -1,4 +1,9 @@
-"""Describes what a restore or recovery keeps and loses, before anything is changed. Pure."""
+"""Describes what a restore or recovery keeps and loses, before anything is changed. Pure.
+
+A restore rebuilds a cluster from a backup. A recovery makes a surviving voter the only one. A rehearsal is a practice
+restore while the original cluster still runs. The trash holds removed volume data for a while. A volume is "listed" if
+`fairway volume ls` shows it, "named" if it is also not anonymous, and "guarded" if it must never restart empty.
+"""
 
 from __future__ import annotations
 
@@ -45,13 +50,13 @@ def restore_plan(
     replaced_names = sorted(other.meta.name for other in replaced)
     other_names = sorted(other.meta.name for other in store.table(objects.Node))
     plan = control.DisasterPlan(revision=header.revision, dropped_nodes=replaced_names, rehearsal=rehearsal)
-    created = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(header.created_unix_ms / 1000))
+    created_at = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(header.created_unix_ms / 1000))
     plan.kept.append(
-        f"The cluster {header.cluster_name} as it was at {created}: revision {header.revision}, {_contents(store)}."
+        f"The cluster {header.cluster_name} as it was at {created_at}: revision {header.revision}, {_contents(store)}."
     )
     plan.kept.append("Its certificate authority: certificates of its hosts and operators stay valid.")
     plan.kept.append(f"{node.meta.name} ({node.address}) is its only voter.")
-    plan.lost.append(f"Everything that was changed after {created}.")
+    plan.lost.append(f"Everything that was changed after {created_at}.")
     plan.next.extend(_ACCESS_STEPS)
     if replaced_names:
         plan.lost.append(f"{_names(replaced_names)}: this host takes its name or address and stands in its place.")
@@ -107,35 +112,35 @@ def as_restored(volume: objects.Volume, now_unix_ms: int, node_id: str) -> objec
     The volume is marked so that the hosts search their disks for its data, which may have moved or changed since the
     backup.
     """
-    after = deepcopy(volume)
-    after.ClearField("restore")  # repeating that restore would discard all data written since
-    after.ClearField("refill")
+    restored_volume = deepcopy(volume)
+    restored_volume.ClearField("restore")  # repeating that restore would discard all data written since
+    restored_volume.ClearField("refill")
     if volume.removing and volume.HasField("trash") and not in_trash(volume):
-        after.trash.cause = Trashed.CAUSE_UNUSED
+        restored_volume.trash.cause = Trashed.CAUSE_UNUSED
     # The entry may have been taken out of the trash and used since the backup, so it no longer expires.
     if in_trash(volume) and not volume.removing:
-        after.kept_until_unix_ms = NEVER_UNIX_MS
+        restored_volume.kept_until_unix_ms = NEVER_UNIX_MS
         if not is_listed(volume):
-            after.trash.cause = Trashed.CAUSE_UNUSED
-            after.trash.ClearField("size_bytes")
+            restored_volume.trash.cause = Trashed.CAUSE_UNUSED
+            restored_volume.trash.ClearField("size_bytes")
     if not is_named(volume):
-        after.node_id = node_id
-        if volume.anonymous.blank:
-            after.anonymous.blank = False
+        restored_volume.node_id = node_id
+        if volume.anonymous.blank:  # `blank` means never written to, which may have changed since the backup
+            restored_volume.anonymous.blank = False
     if driver_of(volume.storage) in (LOCAL, IMAGE) and not volume.removing and _is_searched(volume):
-        after.node_id = node_id
-        after.problem = ""
-        after.unchanged = False
-        after.search.CopyFrom(VolumeSearch(since_unix_ms=now_unix_ms, restored=True))
+        restored_volume.node_id = node_id
+        restored_volume.problem = ""
+        restored_volume.unchanged = False
+        restored_volume.search.CopyFrom(VolumeSearch(since_unix_ms=now_unix_ms, restored=True))
         if not volume.conversion.copied:
-            after.ClearField("conversion")
-    return after
+            restored_volume.ClearField("conversion")
+    return restored_volume
 
 
 def _is_searched(volume: objects.Volume) -> bool:
     """Returns whether the hosts must search their disks for the volume's data.
 
-    They need not for a trash entry that its host has not opened yet, because no search would find it.
+    A trash entry that its host has not opened yet is skipped, because no search would find it.
     """
     if in_trash(volume):
         return not volume.HasField("claim") or volume.claim.state == Claim.STATE_ACTIVE
@@ -149,22 +154,23 @@ def with_new_series(subject: Subject, from_target: bool, new_id: Callable[[], st
     still exist, as when the restore is only a test. After a restore from a backup target, volumes are `guarded`: none
     starts empty unless an operator asks for that.
     """
-    after = deepcopy(subject)
+    restored_subject = deepcopy(subject)
     if from_target or policy_of(subject) is not None or status_of(subject).ByteSize():
-        status = status_of(after)
+        status = status_of(restored_subject)
         status.series = new_id()
         status.guarded = status.guarded or from_target
         status.due_unix_ms = 0
         status.owed_since_unix_ms = 0
         status.retention_due = False
         # `ahead` notes a backup that is newer than the present data. By restoring, the operator has chosen this state.
-        if isinstance(after, BackupTarget):
+        if isinstance(restored_subject, BackupTarget):
             status.ClearField("ahead")
-        if status.run.drill_of:  # a drill is cancelled instead, since ending it removes its scratch volume
+        # A drill (a test restore) is cancelled, not cleared, so that its normal end removes its scratch volume.
+        if status.run.drill_of:
             status.run.cancelled = True
         else:
             status.ClearField("run")
-    return after
+    return restored_subject
 
 
 def recover_plan(
@@ -172,9 +178,9 @@ def recover_plan(
 ) -> control.DisasterPlan:
     """Describes a recovery.
 
-    `answers` are from the reachable voters. `leader_silence_ms` is the time since a leader was last heard, or -1 for
-    never. Raises Refused (NOT_POSSIBLE) if a majority of voters is up, or this host is no voter or already the only
-    one.
+    `answers` are from the reachable voters. `leader_silence_ms` is the time since the last contact with a leader, or -1
+    for never. Raises Refused (NOT_POSSIBLE) if a majority of voters is up, or this host is no voter or already the
+    only one.
     """
     voters = {peer.node_id for peer in stored.membership}
     nodes = {node.meta.id: node for node in stored.store.table(objects.Node)}
@@ -194,16 +200,16 @@ def recover_plan(
             "are kept, since the lost voters may have acknowledged them."
         )
     plan.kept.append("The certificate authority, all certificates, all hosts, and all running containers.")
-    since = (
+    since_text = (
         f"since a leader was heard {leader_silence_ms / 1000:.0f} s ago"
         if leader_silence_ms >= 0
         else "that this host never got"
     )
-    plan.lost.append(f"What the lost voters committed {since} without this host; this host cannot tell how much.")
+    plan.lost.append(f"What the lost voters committed {since_text} without this host; this host cannot tell how much.")
     plan.lost.append(f"The votes of {_names(lost_voters)}.")
-    down = sorted(names[node_id] for node_id in voters - {local_id} if node_id not in answers)
+    down_names = sorted(names[node_id] for node_id in voters - {local_id} if node_id not in answers)
     _add_tasks(plan, stored.store, {node_id for node_id in voters - {local_id} if node_id not in answers}, names)
-    _add_volumes(plan, stored.store, down)
+    _add_volumes(plan, stored.store, down_names)
     plan.lost.append(
         "If the lost voters are still running behind a broken network: everything that they commit until they "
         "reach this host again. Make sure that they are off."
@@ -256,22 +262,22 @@ def require_best_survivor(
 
 
 def _contents(store: Store) -> str:
-    running = sum(not ended(task) for task in store.table(objects.Task))
+    running_count = sum(not ended(task) for task in store.table(objects.Task))
     counts = (
         (len(store.table(objects.Node)), "host"),
         (len(store.table(objects.App)), "app"),
         (len(store.table(objects.Service)), "service"),
-        (running, "task"),
+        (running_count, "task"),
         (len(store.table(objects.Volume).where(is_listed)), "volume"),
     )
     return ", ".join(f"{count} {noun}{'' if count == 1 else 's'}" for count, noun in counts)
 
 
 def _add_tasks(plan: control.DisasterPlan, store: Store, down_ids: set[str], names: Mapping[str, str]) -> None:
-    lost = [task for task in store.table(objects.Task) if task.node_id in down_ids and not ended(task)]
-    if lost:
-        host_names = _names(sorted({names[task.node_id] for task in lost}))
-        plan.lost.append(f"{len(lost)} tasks on {host_names}: they are started again on hosts that are up.")
+    lost_tasks = [task for task in store.table(objects.Task) if task.node_id in down_ids and not ended(task)]
+    if lost_tasks:
+        host_names = _names(sorted({names[task.node_id] for task in lost_tasks}))
+        plan.lost.append(f"{len(lost_tasks)} tasks on {host_names}: they are started again on hosts that are up.")
 
 
 def _add_volumes(plan: control.DisasterPlan, store: Store, node_names: Iterable[str]) -> None:

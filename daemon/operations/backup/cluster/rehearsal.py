@@ -1,7 +1,8 @@
 """Plans the changes to a restored cluster when a rehearsal begins or ends. Pure.
 
-Each loop that acts outside the cluster checks `is_rehearsal`. This module changes only the stored objects
-that come from the backup.
+A rehearsal is a practice cluster, restored from a backup while the original still runs, so it must not affect anything
+outside itself. Each loop that would do so checks `is_rehearsal`. This module changes only the stored objects that come
+from the backup.
 """
 
 from __future__ import annotations
@@ -25,13 +26,13 @@ HISTORIES_MAX = 64
 def begin_history(draft: Draft, rehearsal: bool) -> None:
     """Starts a new history on every restore, and makes the cluster a rehearsal if asked to.
 
-    A history is an id that tells this cluster's backups from those of the original and of other restores. A restore
-    that is no rehearsal keeps the cluster's feature level, so that hosts with older builds can rejoin.
+    A history is an id that distinguishes this cluster's backups from those of the original and of other restores. A
+    real restore leaves the feature level (the minimum version of hosts) unchanged, so that older hosts can rejoin.
     """
     cluster = draft.edit(cluster_of(draft.store))
     cluster.histories[:] = [*cluster.histories, draft.new_id()][-HISTORIES_MAX:]
     if rehearsal:
-        # Keeps out older builds, which do not know rehearsals and would act outside the cluster.
+        # Raising the level locks out older builds, which do not know rehearsals and would act outside the cluster.
         cluster.feature_level = max(cluster.feature_level, RECOVERY_LEVEL)
         _stop_runs(draft)
         _end_claims(draft)

@@ -1,4 +1,8 @@
-"""Builds a cluster from a backup, with this host as its only voter. Nothing is on disk before `write`."""
+"""Builds a cluster from a backup, with this host as its only voter. Nothing is on disk before `write`.
+
+A rehearsal is a practice restore while the original cluster still runs. A "stretched" cluster spans several sites. The
+cluster key encrypts the secrets in the store, and is itself "sealed" (encrypted) in the backup.
+"""
 
 from __future__ import annotations
 
@@ -122,17 +126,17 @@ def prepare_restore(
     _inherit_site(store, node, request.public_address or config.host.public_address, request.rehearsal)
     volume_node_ids = {volume.meta.id: volume.node_id for volume in store.table(objects.Volume)}
     # The stored backup targets from which this state is being restored.
-    sources = [target.meta.id for target in store.table(BackupTarget) if series_of(target) == origin.series]
+    source_target_ids = [target.meta.id for target in store.table(BackupTarget) if series_of(target) == origin.series]
     _resume_backups(store, request.HasField("source"), now_unix_ms)
-    replaced = _replace_nodes(store, node, now_unix_ms)
+    replaced_nodes = _replace_nodes(store, node, now_unix_ms)
     _rewrap_cluster_key(store, cluster_key, now_unix_ms)
     _mark_tasks_unready(store, now_unix_ms)
     for volume in list(store.table(objects.Volume)):
-        inherited = any(other.meta.id == volume_node_ids[volume.meta.id] for other in replaced)
-        restored_volume = as_restored(volume, now_unix_ms, node.meta.id if inherited else volume.node_id)
+        is_inherited = any(other.meta.id == volume_node_ids[volume.meta.id] for other in replaced_nodes)
+        restored_volume = as_restored(volume, now_unix_ms, node.meta.id if is_inherited else volume.node_id)
         _apply(store, TransactionBuilder().update(restored_volume), now_unix_ms)
     plan = restore_plan(
-        store, header, node, replaced, request.HasField("source"), request.rehearsal, request.at_unix_ms
+        store, header, node, replaced_nodes, request.HasField("source"), request.rehearsal, request.at_unix_ms
     )
     # In a rehearsal, the other nodes belong to the original cluster, and the leader must not connect to them.
     if request.rehearsal:
@@ -145,9 +149,10 @@ def prepare_restore(
         _apply(store, TransactionBuilder().update(rules.with_node(store, cluster_of(store), node)), now_unix_ms)
     membership = Membership(cluster.meta.id, cluster.meta.name, node.meta.id, name, True, address)
     identity = Identity(config.identity_folder, membership, key, certificate, bundle_of(cluster), cluster_key)
-    for target in [deepcopy(target) for target in store.table(BackupTarget) if target.meta.id in sources]:
-        hosts = origin.hosts or host_access(identity, target)
-        set_access(identity, target, request.source, hosts)  # the stored keys may be revoked
+    for target in [deepcopy(target) for target in store.table(BackupTarget) if target.meta.id in source_target_ids]:
+        host_credentials = origin.hosts or host_access(identity, target)
+        # The credentials in the backup may have been revoked, so those given for the restore replace them.
+        set_access(identity, target, request.source, host_credentials)
         _apply(store, TransactionBuilder().update(target), now_unix_ms)
     reply = _reply(open_newest_authority(cluster, cluster_key), cluster, now_unix_ms)
     reply.node_id = node.meta.id
@@ -176,19 +181,19 @@ def _inherit_site(store: Store, node: objects.Node, public_address: str, rehears
 def _replace_nodes(store: Store, node: objects.Node, now_unix_ms: int) -> list[objects.Node]:
     """Removes and returns the nodes that this host replaces: those with its name, address or key."""
     at_address = rules.same_address(store, node, node.address)
-    replaced = [
+    replaced_nodes = [
         other
         for other in store.table(objects.Node)
         if other.meta.name == node.meta.name or other in at_address or other.meta.id == node.meta.id
     ]
-    if replaced:  # keep the host's number (ordinal), after which global services' volumes are named
-        node.network.ordinal = min(replaced, key=lambda other: other.meta.name != node.meta.name).network.ordinal
-    _remove_nodes(store, replaced, now_unix_ms)
+    if replaced_nodes:  # keep the host's number (ordinal), after which global services' volumes are named
+        node.network.ordinal = min(replaced_nodes, key=lambda other: other.meta.name != node.meta.name).network.ordinal
+    _remove_nodes(store, replaced_nodes, now_unix_ms)
     for other in list(store.table(objects.Node)):  # at first, only this host has a vote
-        changed = deepcopy(other)
-        changed.voter = False
-        _apply(store, TransactionBuilder().update(changed), now_unix_ms)
-    return replaced
+        updated_node = deepcopy(other)
+        updated_node.voter = False
+        _apply(store, TransactionBuilder().update(updated_node), now_unix_ms)
+    return replaced_nodes
 
 
 def _remove_nodes(store: Store, nodes: list[objects.Node], now_unix_ms: int) -> None:
@@ -212,10 +217,10 @@ def _rewrap_cluster_key(store: Store, cluster_key: bytes, now_unix_ms: int) -> N
 def _mark_tasks_unready(store: Store, now_unix_ms: int) -> None:
     """Marks the tasks that were ready in the backup as not ready, until their hosts report again."""
     for task in [task for task in store.table(objects.Task) if task.status.ready]:
-        changed = deepcopy(task)
-        changed.status.ready = False
-        changed.status.message = "its host has not reported since the restore"
-        _apply(store, TransactionBuilder().update(changed), now_unix_ms)
+        updated_task = deepcopy(task)
+        updated_task.status.ready = False
+        updated_task.status.message = "its host has not reported since the restore"
+        _apply(store, TransactionBuilder().update(updated_task), now_unix_ms)
 
 
 def _add_node(store: Store, node: objects.Node, tunnel_mac: Callable[[str], str], now_unix_ms: int) -> None:

@@ -63,7 +63,7 @@ class ScheduledBackups:
         return self.problem
 
     async def run(self) -> None:
-        """Makes backups until cancelled; returns at once where none are wanted."""
+        """Makes backups until cancelled; returns at once if none are configured."""
         if not self._config.folder:
             return
         while True:
@@ -81,7 +81,8 @@ class ScheduledBackups:
         """Writes a backup if one is due, removes old ones, and returns the seconds until the next poll."""
         if not self._member.status().quorum:
             return 1.0
-        if not is_real(self._member.store):  # a rehearsal must not write to the original cluster's folder
+        # A rehearsal is a practice copy of a cluster, and must not write to the original cluster's folder.
+        if not is_real(self._member.store):
             return RETRY_S if is_rehearsal(self._member.store) else 1.0
         name = self._identity.membership.cluster_name
         file_names = await trio.to_thread.run_sync(self._list_backups)
@@ -108,9 +109,9 @@ class ScheduledBackups:
         key = await trio.to_thread.run_sync(sealing_key, passphrase, seal)
         now_unix_ms = self._now_unix_ms()
         path = self._folder / file_name(cluster_name, now_unix_ms, self._member.store.revision)
-        unfinished = path.with_name(f".{path.name}.unfinished")
+        temporary_path = path.with_name(f".{path.name}.unfinished")
         try:
-            with await trio.to_thread.run_sync(_create_file, unfinished) as file:
+            with await trio.to_thread.run_sync(_create_file, temporary_path) as file:
                 envelope = Envelope(file, seal, key) if self._config.encrypt else None
                 async with contextlib.aclosing(
                     backup_pieces(self._member, self._identity, self._archives, seal, key, now_unix_ms)
@@ -120,9 +121,9 @@ class ScheduledBackups:
                 if envelope is not None:
                     await trio.to_thread.run_sync(envelope.finish)
                 await trio.to_thread.run_sync(file.flush)
-            await trio.to_thread.run_sync(durable.replace, unfinished, path)
+            await trio.to_thread.run_sync(durable.replace, temporary_path, path)
         except BaseException:
-            unfinished.unlink(missing_ok=True)
+            temporary_path.unlink(missing_ok=True)
             raise
         logger.info("wrote the backup %s (%d bytes)", path, path.stat().st_size)
 

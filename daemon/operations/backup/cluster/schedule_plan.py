@@ -36,11 +36,11 @@ def plan_schedule(names: Iterable[str], cluster_name: str, now_unix_ms: int, eve
     those from the future are neither counted nor removed.
     """
     backups = _past_backups(names, cluster_name, now_unix_ms, every_ms)
-    remove = tuple(name for _, name in backups[: max(len(backups) - keep, 0)])
+    expired_names = tuple(name for _, name in backups[: max(len(backups) - keep, 0)])
     if not backups:
-        return Step(True, 0, remove)
+        return Step(True, 0, expired_names)
     age_ms = max(now_unix_ms - backups[-1][0], 0)
-    return Step(age_ms >= every_ms, max(every_ms - age_ms, 0), remove)
+    return Step(age_ms >= every_ms, max(every_ms - age_ms, 0), expired_names)
 
 
 def newest_unix_ms(names: Iterable[str], cluster_name: str, now_unix_ms: int, every_ms: int) -> int:
@@ -50,11 +50,11 @@ def newest_unix_ms(names: Iterable[str], cluster_name: str, now_unix_ms: int, ev
 
 def _past_backups(names: Iterable[str], cluster_name: str, now_unix_ms: int, every_ms: int) -> list[tuple[int, str]]:
     """Returns the time and name of each backup of this cluster that is not from the future, oldest first."""
-    backups = sorted((unix_ms, name) for name in names if (unix_ms := _made_unix_ms(name, cluster_name)) is not None)
+    backups = sorted((unix_ms, name) for name in names if (unix_ms := _created_unix_ms(name, cluster_name)) is not None)
     return [entry for entry in backups if entry[0] <= now_unix_ms + min(SKEW_MS_MAX, every_ms)]
 
 
-def _made_unix_ms(name: str, cluster_name: str) -> int | None:
+def _created_unix_ms(name: str, cluster_name: str) -> int | None:
     match = _NAME.fullmatch(name)
     if match is None or match["cluster"] != cluster_name:
         return None

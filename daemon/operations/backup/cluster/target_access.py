@@ -1,4 +1,4 @@
-"""Reads and sets the sealed passwords and keys of a backup target.
+"""Reads and sets the credentials of a backup target (a restic repository), which are stored encrypted ("sealed").
 
 A target has two passwords: the operator's, which also decrypts backups of the cluster's state, and one for the hosts,
 which opens only the repository.

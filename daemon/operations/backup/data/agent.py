@@ -74,21 +74,22 @@ class BackupAgent:
 
     def __post_init__(self) -> None:
         self._runs: dict[str, _Run] = {}
-        self._new, self._waiting = trio.open_memory_channel[_Run](math.inf)  # at most one for each volume
-        self._backups = ConcurrencyLimit()
-        self._restores = ConcurrencyLimit()
+        # The queue needs no limit, since each volume has at most one run.
+        self._queue_sender, self._queue_receiver = trio.open_memory_channel[_Run](math.inf)
+        self._backup_limit = ConcurrencyLimit()
+        self._restore_limit = ConcurrencyLimit()
 
     async def run_backup_job(self, job: BackupJob, _caller: Caller) -> messages.BackupJobState:
         if job.ended_task_id:
             return messages.BackupJobState(log_line=await self.hooks.cause_in_log(job.ended_task_id))
         if (run := self._runs.get(job.run.id)) is None:
-            # This host accepted the run earlier, but has no record of it.
+            # If `node_id` is set, this host accepted the run earlier, and has since lost it in a restart.
             if job.run.node_id:
                 return messages.BackupJobState(result=BackupResult(error=INTERRUPTED))
             for old_id in [key for key, run in self._runs.items() if run.ended.is_set()][:-RESULTS_MAX]:
                 del self._runs[old_id]
             run = self._runs[job.run.id] = _Run(job)
-            self._new.send_nowait(run)
+            self._queue_sender.send_nowait(run)
         if job.run.cancelled:
             run.scope.cancel()
         with trio.move_on_after(ANSWER_S if job.run.node_id else 0):
@@ -105,7 +106,7 @@ class BackupAgent:
         return messages.CheckBackupTargetReply()
 
     def changed(self) -> None:
-        """Cancels the runs that the new view rules out.
+        """Cancels the runs that must not continue, after the view has changed.
 
         A backup must not delay the move of a volume, since the volume's tasks are stopped for the move.
         """
@@ -122,7 +123,7 @@ class BackupAgent:
         """Executes queued runs until cancelled."""
         async with trio.open_nursery() as nursery:
             await self.hooks.begin(nursery, self.settled)
-            async for run in self._waiting:
+            async for run in self._queue_receiver:
                 nursery.start_soon(self._execute, run)
 
     async def _execute(self, run: _Run) -> None:
@@ -134,7 +135,9 @@ class BackupAgent:
             volume = await self._volume(job)
             run.is_in_view = True
             is_restore = job.run.HasField("restore")
-            async with (self._restores if is_restore else self._backups).taken(volume.meta.tenant, job.run.target):
+            async with (self._restore_limit if is_restore else self._backup_limit).taken(
+                volume.meta.tenant, job.run.target
+            ):
                 enter_phase(run.progress, "connecting to the target")
                 await _check_reachable(repository, job.access)  # before any command pauses a task
                 context = BackupContext(deepcopy(job), run.progress, volume, repository, self.running)

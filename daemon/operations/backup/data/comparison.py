@@ -2,7 +2,7 @@
 
 Each backup carries a stamp, a number that the cluster raises and stores beforehand. A backup with a higher stamp than
 the stored one shows that the cluster has lost changes (daemon/state/backup_age.py). A subject is what is backed up: a
-volume, or a target, which stands for the cluster's state.
+volume, or a target, which stands for the cluster's state. A rehearsal, a practice copy of a cluster, compares nothing.
 """
 
 from __future__ import annotations
@@ -48,11 +48,11 @@ class TargetComparison:
         self._listings = WeakValueDictionary[str, _Listing]()
 
     def begin_term(self, nursery: trio.Nursery) -> None:
-        """Compares all targets, so that the operator need not wait for the next backup to hear of lost data."""
+        """Compares all targets, so that lost data is reported without waiting for the next backup."""
         store = self._voter.store
         if feature_level_of(store) >= TRASH_LEVEL and not is_rehearsal(store):
             for target in store.table(BackupTarget):
-                nursery.start_soon(self._keep_trying, target.meta.name)
+                nursery.start_soon(self._compare_with_retries, target.meta.name)
 
     async def before_backup(self, subject: Subject) -> None:
         """Compares the target of the subject's backup, and then stamps that backup. Raises Refused."""
@@ -61,7 +61,7 @@ class TargetComparison:
             await self._compare(run.target)
             await self._commit(lambda draft: plan_stamp(draft, subject))
 
-    async def _keep_trying(self, name: str) -> None:
+    async def _compare_with_retries(self, name: str) -> None:
         for _ in range(TRIES_MAX):
             with contextlib.suppress(Refused):
                 await self._compare(name)

@@ -1,7 +1,9 @@
 """Starts scheduled backups on the leader, and follows every run to its end.
 
 A run is one backup or restore. Its subject is a volume, or a backup target, which stands for the cluster's state. Runs
-are stored, so the next leader continues them. Hosts get the secrets of a target only with a run.
+are stored, so the next leader continues them. Hosts get the secrets of a target only with a run, and `run.node_id` is
+set once a host has accepted it. A dump is a backup made by a command such as pg_dump, and `run.load` means that a task
+reads one back in. A drill is a test restore. A `postponed` result does not count as a failure.
 """
 
 from __future__ import annotations
@@ -74,7 +76,7 @@ class BackupController:
         return self._progress.get(run_id)
 
     async def _commit(self, plan: Callable[[Draft], None]) -> int | None:
-        """Commits the plan and returns the Unix time in ms at which it wants to run again, if any."""
+        """Commits the plan and returns the Unix time in ms at which it should run again, if any."""
 
         def run_plan(draft: Draft) -> int | None:
             draft.boundary = self._boundary
@@ -96,13 +98,13 @@ class BackupController:
         async with trio.open_nursery() as nursery:
             self._comparison.begin_term(nursery)
             while True:
-                woken = self._wake.next
+                wake_event = self._wake.next
                 self.target_maintenance.start_due(nursery)
                 for subject in running_subjects(self._voter.store):
                     if (run_id := status_of(subject).run.id) not in self._progress:
                         self._progress[run_id] = BackupProgress(phase="starting")
                         nursery.start_soon(self._follow, subject.meta.id, run_id)
-                await woken.wait()
+                await wake_event.wait()
 
     def _subject(self, subject_id: str, run_id: str) -> Subject:
         subject = find_subject(self._voter.store, subject_id)
@@ -139,7 +141,7 @@ class BackupController:
                 result = await self._write_state(subject, progress)
             else:
                 await self._check_quota(subject, progress)
-                result = await self._ask_host(subject_id, run_id, progress)
+                result = await self._run_on_host(subject_id, run_id, progress)
             if not (result.error or run.HasField("restore")) and feature_level_of(self._voter.store) >= RECOVERY_LEVEL:
                 progress.phase = "checking the repository"
                 await self.target_maintenance.check_backup(run.target, result)
@@ -183,7 +185,7 @@ class BackupController:
         write = partial(self._state.write, repository, access.password, labels, target, progress)
         return await retry_while_locked(repository, progress, write)
 
-    async def _ask_host(self, volume_id: str, run_id: str, progress: BackupProgress) -> BackupResult:
+    async def _run_on_host(self, volume_id: str, run_id: str, progress: BackupProgress) -> BackupResult:
         voter = self._voter
         last_answer_s = trio.current_time()
         while True:
@@ -220,7 +222,7 @@ class BackupController:
                 if state.HasField("result") or state.progress.short_of_space:
                     ended_task = None  # the host has a result or will retry with more space, so it decides
                 if ended_task is None and not state.HasField("result"):
-                    await self._answer_host(volume, node.meta.id, state.progress)
+                    await self._handle_host_progress(volume, node.meta.id, state.progress)
             except (Refused, grpc.aio.AioRpcError):
                 if trio.current_time() > last_answer_s + SILENCE_S_MAX:
                     raise Refused(f"its host {node.meta.name} does not answer") from None
@@ -236,7 +238,7 @@ class BackupController:
                     state.result.error = f"on {node.meta.name}: {state.result.error}"
                 return state.result
 
-    async def _answer_host(self, volume: Volume, node_id: str, progress: BackupProgress) -> None:
+    async def _handle_host_progress(self, volume: Volume, node_id: str, progress: BackupProgress) -> None:
         """Records that the host has accepted the run, and restarts tasks or grows the volume on the host's request."""
         volume_id = volume.meta.id
         run = volume.backup_status.run

@@ -1,7 +1,8 @@
 """Makes one backup of a volume of this host: its files, its dump, or both. Raises StorageFailure and OSError.
 
 A dump is the output of a service's `dump` hook, such as pg_dump. `labels` describes the backup, and becomes its restic
-tags. If `labels.link` is set, the volume's other files are backed up beside the dump.
+tags. If `labels.link` is set, the volume's other files are backed up beside the dump. A volume's "users" are the
+running tasks that mount it. A recipe is a built-in set of hooks for a well-known server.
 """
 
 from __future__ import annotations
@@ -51,9 +52,9 @@ class BackupMaker:
 
     async def back_up(self, context: BackupContext) -> BackupResult:
         problems: list[str] = []
-        dumps = any(hook.HasField("dump") for hook in context.job.hooks.values())
+        has_dump_hook = any(hook.HasField("dump") for hook in context.job.hooks.values())
         try:
-            result = await (self._dump if dumps else self._copy)(context, problems)
+            result = await (self._dump if has_dump_hook else self._copy)(context, problems)
         except StorageFailure as error:
             if not problems:
                 raise
@@ -113,9 +114,9 @@ class BackupMaker:
                 users = (
                     user for user in context.users() if user.status.ready or user.status.health == HEALTH_UNHEALTHY
                 )
-                started = {user.task.meta.id for user in users}
+                started_task_ids = {user.task.meta.id for user in users}
                 for task_id, hooks in context.task_hooks():
-                    if task_id in started and hooks.HasField("dump"):
+                    if task_id in started_task_ids and hooks.HasField("dump"):
                         await self.hooks.check(task_id, hooks, drill=False)
                         return
                 await trio.sleep(POLL_S)
@@ -127,10 +128,10 @@ class BackupMaker:
             if _has_snapshots(context.volume):
                 path = await stack.enter_async_context(self._snapshot(context.volume))
             dumped_patterns = await trio.to_thread.run_sync(server_patterns, path, recipe)
-            files = await _store(context, path, labels, dumped_patterns, result.bytes)
-        tags.join(result.snapshot, files.snapshot)
-        result.error = files.error
-        result.added_bytes += files.added_bytes
+            files_result = await _store(context, path, labels, dumped_patterns, result.bytes)
+        tags.join(result.snapshot, files_result.snapshot)
+        result.error = files_result.error
+        result.added_bytes += files_result.added_bytes
         result.files = result.snapshot.files
         result.bytes = result.snapshot.bytes
 
@@ -157,7 +158,7 @@ class BackupMaker:
     async def _files(self, volume: Volume) -> AsyncIterator[Path]:
         async with self.serving.files(volume.meta.id) as path:
             await trio.to_thread.run_sync(checked_folder, path)
-            await trio.to_thread.run_sync(population.finish, path)
+            await trio.to_thread.run_sync(population.finish, path)  # completes the initial copy from the task's image
             yield path
 
     @contextlib.asynccontextmanager
@@ -172,7 +173,7 @@ class BackupMaker:
         try:
             async with hosted_volume.lock:
                 await hosted_volume.driver.delete_snapshot(snapshot)
-                await hosted_volume.driver.mark(SNAPSHOT_ID)
+                await hosted_volume.driver.mark(SNAPSHOT_ID)  # takes the snapshot
             yield hosted_volume.driver.data_at(SNAPSHOT_ID)
         finally:
             hosted_volume.pinned.discard(SNAPSHOT_ID)

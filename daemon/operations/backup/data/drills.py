@@ -1,7 +1,8 @@
 """Plans drills, which test a backup by restoring it. Pure.
 
 A drill restores into a scratch volume. It is "staged" if it also starts an isolated one-off copy of the service on the
-restored data. A recipe is a built-in set of backup hooks for a well-known server, such as PostgreSQL.
+restored data. A recipe is a built-in set of backup hooks for a well-known server, such as PostgreSQL. A dump is a
+backup made by a command such as pg_dump. `backup_status.good` is a volume's last successful backup.
 """
 
 from __future__ import annotations
@@ -84,7 +85,7 @@ def plan_schedules(draft: Draft) -> None:
         free_slots == DRILLS_MAX
         and (awaiting_volume := next(iter(volumes.where(_awaits_first_drill)), None)) is not None
     ):
-        # If there is no room for the drill now, the next backup sets this flag again.
+        # If the host lacks the capacity for the drill now, the next backup sets this flag again.
         draft.edit(awaiting_volume).backup_status.first_drill_due = False
         draft.isolate(awaiting_volume.meta.id, _plan_first_drill, draft, awaiting_volume)
         return
@@ -97,14 +98,14 @@ def plan_schedules(draft: Draft) -> None:
 
 
 def _plan_first_drill(draft: Draft, volume: Volume) -> None:
-    """Starts a drill that nobody has asked for, so it must neither crowd out an app nor raise a false alert."""
+    """Starts the automatic first drill, unless it could take resources from an app or raise a false alert."""
     service = _service_of(draft, volume)
     if service is None or volume.removing or not needs_first_drill(draft.store, volume):
         return
-    if (recipe := RECIPES.get(service.spec.backup.recipe)) is not None and _has_room(draft, volume, service):
-        starts_alone = bool(recipe.ready) and not has_primary_probe(service.spec)
+    if (recipe := RECIPES.get(service.spec.backup.recipe)) is not None and _has_capacity(draft, volume, service):
+        can_start_alone = bool(recipe.ready) and not has_primary_probe(service.spec)
         with contextlib.suppress(Refused):
-            _admit_drill(draft, volume, with_service=starts_alone)
+            _admit_drill(draft, volume, with_service=can_start_alone)
 
 
 def _admit_drill(draft: Draft, volume: Volume, with_service: bool = True) -> None:
@@ -116,7 +117,7 @@ def _admit_drill(draft: Draft, volume: Volume, with_service: bool = True) -> Non
     admit(draft, cause, partial(plan_drill, volume=volume, with_service=with_service))
 
 
-def _has_room(draft: Draft, volume: Volume, service: Service) -> bool:
+def _has_capacity(draft: Draft, volume: Volume, service: Service) -> bool:
     store = draft.store
     snapshot = volume.backup_status.good.snapshot
     node = store.get(Node, volume.node_id) or Node()
@@ -175,12 +176,12 @@ def plan_drill(draft: Draft, volume: Volume, with_service: bool = True) -> Backu
         raise Refused(f"volume {name} has no host", Kind.NOT_POSSIBLE)
     find_target(store, snapshot.target, tenant_of(volume))
     service = _service_of(draft, volume) if with_service else None
-    loads = with_service and snapshot.kind == DUMP
-    if loads and not any(hooks.HasField("load") for _, hooks in hooks_of(store, volume)):
+    loads_dump = with_service and snapshot.kind == DUMP
+    if loads_dump and not any(hooks.HasField("load") for _, hooks in hooks_of(store, volume)):
         raise Refused(f"the backup is a dump, and no service of volume {name} can load it", Kind.NOT_POSSIBLE)
     run = BackupRun(id=draft.new_id(), target=snapshot.target, started_unix_ms=draft.now_unix_ms, restore=snapshot)
     run.drill_of = volume.meta.id
-    run.load = loads
+    run.load = loads_dump
     run.staged = service is not None
     meta = Meta(id=draft.new_id(), name=f"drill-{run.id[-_NAME_CHARACTERS:].lower()}", tenant=volume.meta.tenant)
     meta.created_unix_ms = draft.now_unix_ms
@@ -194,8 +195,8 @@ def plan_drill(draft: Draft, volume: Volume, with_service: bool = True) -> Backu
     bind(draft, scratch, node)
     draft.create(scratch)
     if service is not None:
-        copy = draft.create(one_off_service(service, draft.new_id()))
-        copy.spec.CopyFrom(_isolated_spec(store, service, volume, meta.name))
+        drill_service = draft.create(one_off_service(service, draft.new_id()))
+        drill_service.spec.CopyFrom(_isolated_spec(store, service, volume, meta.name))
     return run
 
 
@@ -218,17 +219,17 @@ def _service_of(draft: Draft, volume: Volume) -> Service | None:
 
 def _isolated_spec(store: Store, service: Service, volume: Volume, scratch_name: str) -> ServiceSpec:
     """Returns the spec without network, devices or reservations, with other volumes empty and host paths read-only."""
-    original = spec_for(service, volume)
+    original_spec = spec_for(service, volume)
     targets = {mount.target for mount in mounts_of(store, service, volume)}
-    spec = one_off_spec(ServiceSpec(resources=original.resources))
+    spec = one_off_spec(ServiceSpec(resources=original_spec.resources))
     for name in ("cpu_reserved_millis", "memory_reserved_bytes", "devices"):
         spec.resources.ClearField(name)
-    spec.container.CopyFrom(original.container)
+    spec.container.CopyFrom(original_spec.container)
     for name in (*_HOST_ACCESS_FIELDS, "network_shared", "post_start", "pre_stop"):
         spec.container.ClearField(name)  # type: ignore[arg-type]
     unprivileged_capabilities = (
         capability
-        for capability in original.container.cap_add
+        for capability in original_spec.container.cap_add
         if not required_access(ContainerSpec(cap_add=[capability]))
     )
     spec.container.cap_add[:] = unprivileged_capabilities

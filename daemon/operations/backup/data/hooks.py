@@ -48,7 +48,7 @@ class Hooks:
     def __init__(self, runtime: Runtime, folder: Path) -> None:
         self._runtime = runtime
         self._folder = folder
-        self._busy: dict[str, trio.Event] = {}  # by task id
+        self._busy_tasks: dict[str, trio.Event] = {}  # by task id
 
     @contextlib.asynccontextmanager
     async def around(self, tasks: Sequence[TaskHooks], problems: list[str]) -> AsyncIterator[None]:
@@ -63,11 +63,11 @@ class Hooks:
     async def _around_one(self, task_id: str, hooks: BackupHooks, problems: list[str]) -> AsyncIterator[None]:
         """Runs one task's hooks around the block.
 
-        Backups of the task's volumes take turns, or the `after` hook of one would undo the `before` hook of another.
+        Backups of the task's volumes run one at a time, or one's `after` hook would undo another's `before` hook.
         """
-        while task_id in self._busy:
-            await self._busy[task_id].wait()
-        done = self._busy[task_id] = trio.Event()
+        while task_id in self._busy_tasks:
+            await self._busy_tasks[task_id].wait()
+        after_hook_done = self._busy_tasks[task_id] = trio.Event()
 
         async def finish() -> None:
             """Runs `after`, even if the run is cancelled. If the daemon stops, the next daemon runs it."""
@@ -75,7 +75,7 @@ class Hooks:
                 if hooks.HasField("after") and (problem := await self._run_after_hook(task_id, hooks.after)):
                     problems.append(problem)
             finally:
-                self._busy.pop(task_id).set()
+                self._busy_tasks.pop(task_id).set()
 
         try:
             if hooks.HasField("after"):
@@ -89,7 +89,7 @@ class Hooks:
         finally:
             self._nursery.start_soon(finish)
             with trio.CancelScope(shield=True):
-                await done.wait()
+                await after_hook_done.wait()
 
     async def _run_after_hook(self, task_id: str, hook: Hook) -> str:
         problem = ""
@@ -118,10 +118,10 @@ class Hooks:
         with trio.move_on_after(seconds_max):
             await self._run(name, task_id, hook)
             return
-        raise StorageFailure(f"the {name} command has not ended within {_time(seconds_max)}{advice}")
+        raise StorageFailure(f"the {name} command has not ended within {_format_duration(seconds_max)}{advice}")
 
     async def check(self, task_id: str, hooks: BackupHooks, drill: bool) -> None:
-        """Runs the check hooks in a task that has started on restored data."""
+        """Runs `ready`, and in a drill (a test restore) also `check`, in a task that has started on restored data."""
         if hooks.HasField("ready"):
             await self._run_with_timeout(CHECK_S_MAX, "recipe's check", task_id, hooks.ready)
         if drill and hooks.HasField("check"):
@@ -138,20 +138,20 @@ class Hooks:
 
     async def dump(self, task_id: str, hooks: BackupHooks, write: Write) -> None:
         """Streams the dump command's output to `write`. Time spent in `write` does not count against the timeout."""
-        silence_s = hooks.timeout_ms / 1000 or DUMP_SILENCE_S_MAX
+        idle_s_max = hooks.timeout_ms / 1000 or DUMP_SILENCE_S_MAX
 
         async def timed_write(data: bytes) -> None:
-            silence.deadline = math.inf
+            idle_timeout.deadline = math.inf
             await write(data)
-            silence.deadline = trio.current_time() + silence_s
+            idle_timeout.deadline = trio.current_time() + idle_s_max
 
-        with trio.move_on_after(silence_s) as silence:
+        with trio.move_on_after(idle_s_max) as idle_timeout:
             await self._run("dump", task_id, hooks.dump, timed_write)
             return
-        raise StorageFailure(f"the dump command has printed nothing for {_time(silence_s)}{_TIMEOUT_HINT}")
+        raise StorageFailure(f"the dump command has printed nothing for {_format_duration(idle_s_max)}{_TIMEOUT_HINT}")
 
     async def load(self, task_id: str, hooks: BackupHooks, feed: Feed) -> list[str]:
-        """Streams `feed` to the load command, and returns a recipe's notes for the operator.
+        """Streams `feed` to the load command. If that is a recipe's, returns its output as notes for the operator.
 
         Time spent waiting for `feed` does not count against the timeout.
         """
@@ -163,17 +163,19 @@ class Hooks:
 
         async def timed_feed(write: Write) -> None:
             async def timed_write(data: bytes) -> None:
-                stall.deadline = trio.current_time() + stall_s
+                stall_timeout.deadline = trio.current_time() + stall_s
                 await write(data)
-                stall.deadline = math.inf
+                stall_timeout.deadline = math.inf
 
             await feed(timed_write)
-            stall.deadline = trio.current_time() + stall_s
+            stall_timeout.deadline = trio.current_time() + stall_s
 
-        with trio.CancelScope() as stall:
+        with trio.CancelScope() as stall_timeout:
             await self._run("load", task_id, hooks.load, collect_notes if hooks.recipe else None, timed_feed)
             return ["".join(filter(str.isprintable, line)) for line in notes.decode(errors="replace").splitlines()]
-        raise StorageFailure(f"the load command has neither read nor ended for {_time(stall_s)}{_TIMEOUT_HINT}")
+        raise StorageFailure(
+            f"the load command has neither read nor ended for {_format_duration(stall_s)}{_TIMEOUT_HINT}"
+        )
 
     async def _run(
         self, name: str, task_id: str, hook: Hook, write: Write | None = None, feed: Feed | None = None
@@ -184,17 +186,17 @@ class Hooks:
         """
         output = b""
         is_input_complete = feed is None
-        sending = False
+        is_write_pending = False
         exit_code = None
         failure: Exception | None = None
 
         async def send(data: bytes) -> None:
-            nonlocal sending
+            nonlocal is_write_pending
             if exit_code is not None:
                 raise BrokenPipeError
-            sending = True
+            is_write_pending = True
             await session.send_stdin(data)
-            sending = False
+            is_write_pending = False
 
         async def write_input(feed: Feed, scope: trio.CancelScope) -> None:
             nonlocal is_input_complete, failure
@@ -229,7 +231,7 @@ class Hooks:
             except Exception as error:  # re-raised below: the nursery would wrap it in an ExceptionGroup
                 failure = error
             # After a clean exit with no write pending, `feed` may finish, which shows whether all input was read.
-            if exit_code != 0 or sending:
+            if exit_code != 0 or is_write_pending:
                 nursery.cancel_scope.cancel()
         if failure is not None:
             raise failure
@@ -241,7 +243,7 @@ class Hooks:
             raise StorageFailure(f"the {name} command ended before it had read the whole backup")
 
 
-def _time(seconds: float) -> str:
+def _format_duration(seconds: float) -> str:
     return duration_text(round(seconds) * 1000)
 
 

@@ -1,7 +1,8 @@
 """Builds the job that the leader sends to a host for a backup or restore. Pure; raises Refused.
 
 It also plans the task restarts that the job needs. A recipe is a built-in set of backup hooks for a well-known server.
-A staged restore starts the service on the restored data before that replaces the old data.
+A staged restore starts the service on the restored data before that replaces the old data. A volume's "users" are the
+services that mount it. The `_LEVEL` constants are feature levels, which a cluster reaches once all hosts are upgraded.
 """
 
 from __future__ import annotations
@@ -45,7 +46,11 @@ def _mounts_in(store: Store, service: Service, spec: ServiceSpec, volume: Volume
     mounted_volumes = (
         (mount, volume_of(store, service.meta.tenant, service.app, spec, mount.source)) for mount in named_mounts(spec)
     )
-    return [mount for mount, mounted in mounted_volumes if mounted is not None and mounted.meta.id == volume.meta.id]
+    return [
+        mount
+        for mount, mounted_volume in mounted_volumes
+        if mounted_volume is not None and mounted_volume.meta.id == volume.meta.id
+    ]
 
 
 def hooks_of(store: Store, volume: Volume) -> Iterator[tuple[Service, BackupHooks]]:
@@ -54,9 +59,9 @@ def hooks_of(store: Store, volume: Volume) -> Iterator[tuple[Service, BackupHook
     for service, _ in users_of(Draft(store, 0, str), volume):
         name = service.spec.backup.volume
         mounts = mounts_of(store, service, volume)
-        matching = [mount for mount in mounts if not name or mount.source in (name, f"{name}.{slot}")]
-        if service.spec.HasField("backup") and matching:
-            mount = min(matching, key=lambda mount: len(mount.subpath))
+        matching_mounts = [mount for mount in mounts if not name or mount.source in (name, f"{name}.{slot}")]
+        if service.spec.HasField("backup") and matching_mounts:
+            mount = min(matching_mounts, key=lambda mount: len(mount.subpath))
             hooks = with_commands(service.spec.backup, service.spec.container, mount.target)
             # The recipe's exclusions apply only within the mounted subpath, since the dump covers nothing outside it.
             for index in range(len(service.spec.backup.exclude), len(hooks.exclude)):
@@ -69,13 +74,13 @@ def hooks_of(store: Store, volume: Volume) -> Iterator[tuple[Service, BackupHook
 def _copies_at_rest(store: Store, service: Service, volume: Volume) -> bool:
     """Returns whether to copy a stopped service's files instead of dumping.
 
-    The service may have been stopped because its files are damaged. So a scheduled backup copies them only if the last
-    good backup, which an operator first had to request, was such a copy too.
+    The service may have been stopped because its files are damaged. So an operator must request the first such copy,
+    and a scheduled backup copies the files only if the last successful backup was a copy too.
     """
     status = volume.backup_status
     is_requested = not status.run.scheduled or status.good.snapshot.kind == STOPPED
-    stopped = is_scaled_away(store, service, volume) and not is_being_released(store, volume)
-    return is_requested and stopped and not status.run.HasField("restore")
+    is_stopped = is_scaled_away(store, service, volume) and not is_being_released(store, volume)
+    return is_requested and is_stopped and not status.run.HasField("restore")
 
 
 def labels_of(store: Store, subject: Subject) -> BackupSnapshot:
@@ -86,7 +91,7 @@ def labels_of(store: Store, subject: Subject) -> BackupSnapshot:
     labels.history = history_of(cluster)
     labels.manual = not status.run.scheduled
     labels.stamp_unix_ms = status.stamp_unix_ms
-    # `ahead` is a backup that is newer than the present data, which means that the data has gone back in time.
+    # `ahead` is a backup that is newer than the present data, which means that the data was reverted to an older state.
     labels.behind = status.HasField("ahead")
     return labels
 
@@ -135,7 +140,7 @@ def _tasks_of(draft: Draft, volume: Volume) -> list[Task]:
 
 
 def restart_users(draft: Draft, volume: Volume, reason: str) -> None:
-    """Restarts the volume's tasks, even those that are out of restarts or in backoff: bad data may have caused that."""
+    """Restarts the volume's tasks, even those in backoff or past their restart limit, perhaps due to bad data."""
     for task in _tasks_of(draft, volume):
         if alive(task) or not is_job(spec_of(task)):
             stop_and_replace(draft, task, reason)

@@ -73,9 +73,9 @@ def has_old_keys(target: BackupTarget) -> bool:
 
 async def remove_old_keys(repository: Repository, target: BackupTarget) -> None:
     """Removes the old keys. `repository` must be opened with the operator's password. Raises ResticFailure, OSError."""
-    in_use = {await repository.key_id(), target.host_key_id}
+    used_key_ids = {await repository.key_id(), target.host_key_id}
     await repository.unlock()
-    for key_id in sorted({*target.old_key_ids}.intersection(await repository.key_ids()) - in_use):
+    for key_id in sorted({*target.old_key_ids}.intersection(await repository.key_ids()) - used_key_ids):
         await repository.remove_key(key_id)
 
 

@@ -2,7 +2,8 @@
 
 A run is one backup or restore. Its subject is a volume, or a backup target, which stands for the cluster's state. A
 backup is "owed" from its scheduled time until one succeeds. `status.good` is the last successful backup. `status.ahead`
-is a backup that is newer than the present data, which means that the data has gone back in time.
+is a backup that is newer than the present data, which means that the data was reverted to an older state. A volume that
+is `awaited` or `loading` is empty until a restore ends. A drill is a test restore, and a rehearsal a practice cluster.
 """
 
 from __future__ import annotations
@@ -103,7 +104,7 @@ def _begin(draft: Draft, subject: Subject, target: str, scheduled: bool = False)
 def plan_schedules(draft: Draft) -> None:
     """Starts the backups that are due. One backup makes up for any number of missed times."""
     store = draft.store
-    runs = Counter(map(_tenant_and_target, running_subjects(store)))
+    run_counts = Counter(map(_tenant_and_target, running_subjects(store)))
     subjects: list[Subject] = [*store.table(Volume).where(is_scheduled), *store.table(BackupTarget).where(is_scheduled)]
     for subject in sorted(subjects, key=lambda subject: status_of(subject).due_unix_ms):
         if draft.full:
@@ -111,16 +112,18 @@ def plan_schedules(draft: Draft) -> None:
         if (due_unix_ms := status_of(subject).due_unix_ms) > draft.now_unix_ms:
             draft.wake_at(due_unix_ms)
             break
-        has_room = runs[_tenant_and_target(subject)] < RUNS_OF_SHARE_MAX and runs.total() < RUNS_MAX
-        if draft.isolate(subject.meta.id, _plan_schedule, draft, subject, has_room):
-            runs[_tenant_and_target(subject)] += 1
+        is_below_run_limit = (
+            run_counts[_tenant_and_target(subject)] < RUNS_OF_SHARE_MAX and run_counts.total() < RUNS_MAX
+        )
+        if draft.isolate(subject.meta.id, _plan_schedule, draft, subject, is_below_run_limit):
+            run_counts[_tenant_and_target(subject)] += 1
 
 
 def _tenant_and_target(subject: Subject) -> tuple[str, str]:
     return subject.meta.tenant, status_of(subject).run.target or (policy_of(subject) or BackupPolicy()).target
 
 
-def _plan_schedule(draft: Draft, subject: Subject, has_room: bool) -> bool:
+def _plan_schedule(draft: Draft, subject: Subject, is_below_run_limit: bool) -> bool:
     """Plans a subject that is due, or whose next time is not computed yet. Returns whether a run begins."""
     status = status_of(subject)
     policy = policy_of(subject)
@@ -138,7 +141,7 @@ def _plan_schedule(draft: Draft, subject: Subject, has_room: bool) -> bool:
     if not status.owed_since_unix_ms:
         status_of(draft.edit(subject)).owed_since_unix_ms = status.due_unix_ms
     if (
-        not has_room
+        not is_below_run_limit
         or dump_source is None
         or is_running(subject)
         or (isinstance(subject, Volume) and why_not_now(subject))
@@ -191,7 +194,7 @@ def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -
     if policy is not None and policy.target != run.target:
         return  # a backup to another target does not affect the schedule
     next_due_unix_ms = _next_due_unix_ms(subject, draft.now_unix_ms)
-    if result.postponed:
+    if result.postponed:  # the run was cancelled or the volume is moving, which is not a failure
         status.due_unix_ms = next_due_unix_ms if run.cancelled else status.due_unix_ms
     elif result.error:
         status.failure = result.error
@@ -236,7 +239,7 @@ def _end_restore(draft: Draft, volume: Volume, run: BackupRun) -> None:
 
 
 def _compare_size(volume: Volume, run: BackupRun) -> None:
-    """Marks a new backup as `shrunk` if it is much smaller than the last one that was not.
+    """Marks a new backup as `shrunk` if it is much smaller than the last full-sized one.
 
     Changes both arguments in place.
     """
@@ -269,8 +272,8 @@ def with_slots(store: Store, template: Volume) -> Iterator[Volume]:
     """Yields the volume itself, or its per-task volumes if it is only their template."""
     app_volumes = store.table(Volume).by("app", (template.meta.tenant, template.app))
     slots = [volume for volume in volume_and_slots(template, app_volumes) if volume.meta.id != template.meta.id]
-    unused = not template.node_id and not template.backup_status.awaited
-    yield from sorted(slots, key=full_name) if slots and unused else [template]
+    is_template_unused = not template.node_id and not template.backup_status.awaited
+    yield from sorted(slots, key=full_name) if slots and is_template_unused else [template]
 
 
 def plan_backup(draft: Draft, request: BackUpVolumeRequest) -> StartedBackups:
@@ -305,9 +308,11 @@ def plan_backup(draft: Draft, request: BackUpVolumeRequest) -> StartedBackups:
             draft.edit(volume).backup_status.run.accept_size = True
         if request.accept_older and not request.cancel:
             _accept_older(draft, volume)
-        started = reply.runs.add(subject_id=volume.meta.id, name=name, run=run)
+        started_run = reply.runs.add(subject_id=volume.meta.id, name=name, run=run)
         if run.node_id and not request.cancel:
-            started.warnings.append(f"a backup of volume {name} was under way already, and may lack the latest changes")
+            started_run.warnings.append(
+                f"a backup of volume {name} was under way already, and may lack the latest changes"
+            )
     if not reply.runs:
         raise Refused("; ".join(reply.problems), Kind.NOT_POSSIBLE)
     return reply

@@ -1,7 +1,7 @@
-"""Decides which volume of a service with a primary gets the dump. Pure.
+"""Decides which volume of a replicated database, a service with one primary task, is dumped for a backup. Pure.
 
 All tasks of such a service have the same data, so only the primary dumps it. The dump is recorded as a backup of the
-primary's volume. The other tasks are standbys.
+primary's volume. The other tasks are standbys. Each task has its own volume, named STEM.SLOT.
 """
 
 from __future__ import annotations
@@ -39,8 +39,8 @@ def dumped_volume(store: Store, volume: Volume) -> Volume | None:
 
 def without_standbys(store: Store, volumes: Sequence[Volume]) -> list[Volume]:
     """Returns those of the per-slot `volumes` that are backed up themselves. Raises Refused if none is."""
-    if backed_up := [volume for volume in volumes if dumped_volume(store, volume) == volume]:
-        return backed_up
+    if backed_up_volumes := [volume for volume in volumes if dumped_volume(store, volume) == volume]:
+        return backed_up_volumes
     primary_volume = dumped_volume(store, volumes[0])
     advice = f"back up volume {full_name(primary_volume)}" if primary_volume is not None else "there is none"
     raise Refused(f"only the primary dumps the data of volume {full_name(volumes[0])}; {advice}", Kind.NOT_POSSIBLE)
@@ -64,8 +64,8 @@ def transfer_due_dump(draft: Draft, standby: Volume, primary: Volume) -> None:
     owed_since_unix_ms = standby.backup_status.owed_since_unix_ms
     status = primary.backup_status
     if owed_since_unix_ms > max(status.good.snapshot.unix_ms, status.run.started_unix_ms):
-        edited = draft.edit(primary).backup_status
-        edited.due_unix_ms = min(edited.due_unix_ms, draft.now_unix_ms)
+        primary_status = draft.edit(primary).backup_status
+        primary_status.due_unix_ms = min(primary_status.due_unix_ms, draft.now_unix_ms)
         draft.wake_at(draft.now_unix_ms)
 
 
@@ -73,11 +73,11 @@ def check_newest(store: Store, volume: Volume, chosen: BackupSnapshot) -> None:
     """Raises Refused if a later primary has made a newer dump than the one that a restore would take by default."""
     if chosen.kind != DUMP or _replicating_service(store, volume) is None:
         return
-    newest = max(_slot_volumes(store, volume), key=lambda other: other.backup_status.good.snapshot.unix_ms)
-    if newest.meta.id != volume.meta.id and newest.backup_status.good.snapshot.unix_ms > chosen.unix_ms:
+    newest_volume = max(_slot_volumes(store, volume), key=lambda other: other.backup_status.good.snapshot.unix_ms)
+    if newest_volume.meta.id != volume.meta.id and newest_volume.backup_status.good.snapshot.unix_ms > chosen.unix_ms:
         raise Refused(
             f"the last dump of volume {full_name(volume)} is of {utc_text(chosen.unix_ms)}, and a later primary has "
-            f"made a newer one: restore volume {full_name(newest)}, or choose this one with --backup",
+            f"made a newer one: restore volume {full_name(newest_volume)}, or choose this one with --backup",
             Kind.NOT_POSSIBLE,
         )
 
@@ -85,8 +85,8 @@ def check_newest(store: Store, volume: Volume, chosen: BackupSnapshot) -> None:
 def _replicating_service(store: Store, volume: Volume) -> Service | None:
     if not slot_stem(volume.meta.name):
         return None
-    dumping = (service for service, hooks in hooks_of(store, volume) if hooks.HasField("dump"))
-    return next((service for service in dumping if has_primary_probe(service.spec)), None)
+    dumping_services = (service for service, hooks in hooks_of(store, volume) if hooks.HasField("dump"))
+    return next((service for service in dumping_services if has_primary_probe(service.spec)), None)
 
 
 def _slot_volumes(store: Store, volume: Volume) -> list[Volume]:

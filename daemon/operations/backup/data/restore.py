@@ -1,11 +1,12 @@
 """Restores one backup into a volume of this host. Raises StorageFailure, Refused and OSError.
 
 A staged restore builds the new data beside the old ones, and lets the service's own tasks start on them while they get
-no traffic: once to load the dump, and once more to show that the result works. Only then do the two folders change
-places, under the running task. The leader replaces the tasks whenever the host asks for it, and after any failure.
+no traffic: once to load the dump, and once more to show that the result works. Only then are the two folders swapped,
+while the task keeps running. The leader replaces the tasks whenever the host asks for it, and after any failure.
 
 The `gate` gives those tasks the new folder, as described by a Stage, and keeps them from becoming ready: `gate.held`
-has the tasks that would otherwise be ready. A recipe is a built-in set of backup hooks for a well-known server.
+has the tasks that would otherwise be ready. A recipe is a built-in set of backup hooks for a well-known server. A drill
+is a test restore. `room` provides the disk space, and the replaced data go to the trash, which retains them a while.
 """
 
 from __future__ import annotations
@@ -65,8 +66,8 @@ class Restorer:
         except (Refused, ResticFailure) as error:
             if not any(isinstance(cause, ResticFailure) for cause in (error, error.__cause__)):
                 raise
-            verify = f"`fairway backup verify --from {context.job.run.target}`"
-            raise StorageFailure(f"{error}; run {verify}, which repairs what it can, and try again") from error
+            verify_command = f"`fairway backup verify --from {context.job.run.target}`"
+            raise StorageFailure(f"{error}; run {verify_command}, which repairs what it can, and try again") from error
 
     async def _restore(self, context: BackupContext) -> BackupResult:
         run = context.job.run
@@ -98,15 +99,15 @@ class Restorer:
 
         target.path = run.path
         try:
-            filled = await self.imports.fill(target, unpack)
+            import_result = await self.imports.fill(target, unpack)
         except Refused as error:
             if run.restore.kind != DUMP or not isinstance(error.__cause__, NotFound):
                 raise
             advice = "for a database, restore the whole volume, or get the dump as a file with --as NAME and no --path"
             raise NotFound(f"{error} beside its dump; {advice}") from None
-        result = BackupResult(trash_id=filled.trash_id)
-        if filled.left_count:
-            skipped_files = plural(filled.left_count, "existing file")
+        result = BackupResult(trash_id=import_result.trash_id)
+        if import_result.left_count:
+            skipped_files = plural(import_result.left_count, "existing file")
             result.warnings.append(f"only missing files came back; use --replace to overwrite the {skipped_files} too")
         return result
 
@@ -115,17 +116,17 @@ class Restorer:
         result = BackupResult()
         await self._check_data_inside(context, path)
         new_folder = await _unpack(context, path, context.excluded() if run.load else [])
-        loads = run.load and not await _unpack_file_dump(context, new_folder)
+        needs_load = run.load and not await _unpack_file_dump(context, new_folder)
         is_postgres = any(hook.recipe == "postgres" for hook in context.job.hooks.values())
         settings = (
-            await trio.to_thread.run_sync(postgres_settings.hold_back, new_folder, is_postgres) if loads else None
+            await trio.to_thread.run_sync(postgres_settings.hold_back, new_folder, is_postgres) if needs_load else None
         )
         await trio.to_thread.run_sync(server_folders.make_subpaths, new_folder, context.job.subpaths)
         async with self._stage(context) as stage:
             await self._stop(context, stage)
             if settings is not None:
                 task_id, hooks = await self._start(context, stage, new_folder)
-                await self._check_data_inside(context, path)  # again, for a service that had no task before
+                await self._check_data_inside(context, path)  # check again, as the service may have had no task before
                 self.gate.end_checks(task_id)
                 result = await self._load(context, (task_id, hooks))
                 await self._stop(context, stage)
@@ -173,7 +174,7 @@ class Restorer:
             yield stage
         except Exception:
             with contextlib.suppress(StorageFailure):
-                await self._stop(context, stage)  # or the service would write to the folder during its removal
+                await self._stop(context, stage)  # otherwise it would write to the folder during its removal
             raise
         finally:
             del self.gate.stages[volume_id]
@@ -220,9 +221,9 @@ class Restorer:
             while True:
                 if has_failed():
                     raise StorageFailure("its service has ended on the restored data")
-                ready = {user.task.meta.id for user in context.users() if user.status.ready} | self.gate.held
+                ready_task_ids = {user.task.meta.id for user in context.users() if user.status.ready} | self.gate.held
                 for task_id, hooks in context.task_hooks():
-                    if task_id in ready and is_candidate(task_id) and _takes_part(context.job.run, hooks):
+                    if task_id in ready_task_ids and is_candidate(task_id) and _takes_part(context.job.run, hooks):
                         return task_id, hooks
                 await trio.sleep(POLL_S)
         detail = next((f" ({user.status.message})" for user in context.users() if user.status.message), "")
@@ -249,8 +250,8 @@ def _takes_part(run: BackupRun, hooks: BackupHooks) -> bool:
 
 def _is_checked(context: BackupContext, task_id: str, hooks: BackupHooks) -> bool:
     """Returns whether a health check, a probe or a command has shown that the task works."""
-    asks_server = hooks.recipe in RECIPES and bool(RECIPES[hooks.recipe].ready)
-    has_command = asks_server or (bool(context.job.run.drill_of) and hooks.HasField("check"))
+    has_recipe_check = hooks.recipe in RECIPES and bool(RECIPES[hooks.recipe].ready)
+    has_command = has_recipe_check or (bool(context.job.run.drill_of) and hooks.HasField("check"))
     return has_command or any(
         user.status.health == HEALTH_HEALTHY for user in context.users() if user.task.meta.id == task_id
     )

@@ -1,10 +1,12 @@
 """Chooses the snapshot, the destination volume and the host for a restore. Pure; raises Refused.
 
 Here a snapshot is a backup in a restic repository. It is `foreign` if it is from another history, that is, from another
-cluster or another restore of this one. It is `behind` if it was made after the data had gone back in time. A series is
-the set of backups that one volume has made. A staged restore starts the service on the restored data before that
-replaces the old data. A recipe is a built-in set of backup hooks for a well-known server. A volume has `search` set
-while the hosts look for its data on their disks.
+cluster or another restore of this one. It is `behind` if it was made after the data were reverted to an older state. A
+series is the set of backups that one volume has made. A recipe is a built-in set of backup hooks for a well-known
+server. A staged restore starts the service on the restored data before that replaces the old data.
+
+A volume has `search` set while the hosts look for its data on their disks. An empty volume is `awaited` while its tasks
+wait for a restore, and `loading` while they run, but are not ready until they have loaded a database dump.
 """
 
 from __future__ import annotations
@@ -62,7 +64,7 @@ class RestoreChoice:
     skipped_count: int = 0  # newer backups that are damaged
     earlier: BackupSnapshot | None = None  # the last backup of an earlier volume of this name, which the user may want
     lost: BackupSnapshot | None = None  # a newer backup that the cluster made but the repository does not list
-    behind: BackupSnapshot | None = None  # the last newer backup that was made after the data went back in time
+    behind: BackupSnapshot | None = None  # the last of the newer backups that were skipped for being `behind`
 
 
 def choose(
@@ -93,8 +95,8 @@ def choose(
         candidates = [backup for backup in candidates if backup.history == candidates[-1].history]
         status = volume.backup_status
         for series in (status.ahead.series or series_of(volume), status.good.snapshot.series):
-            if in_series := [backup for backup in candidates if backup.series == series]:
-                return in_series[-1]
+            if series_backups := [backup for backup in candidates if backup.series == series]:
+                return series_backups[-1]
     if not candidates and (foreign := [snapshot for snapshot in snapshots if snapshot.foreign]) and not request.cluster:
         raise Refused(f"volume {name} has such backups only in another history; {choices(foreign)}", Kind.NOT_FOUND)
     if not candidates:
@@ -123,7 +125,7 @@ def restore_choice(
     damaged_count = sum(
         snapshot.damaged for snapshot in snapshots if snapshot.unix_ms > chosen.unix_ms and not snapshot.foreign
     )
-    earlier = [
+    earlier_snapshots = [
         snapshot for snapshot in snapshots if snapshot.earlier_volume and not (snapshot.incomplete or snapshot.damaged)
     ]
     last_good = volume.backup_status.good.snapshot
@@ -135,14 +137,19 @@ def restore_choice(
         and last_good.unix_ms > chosen.unix_ms
         and not any(snapshot.id.startswith(last_good.id) for snapshot in snapshots)
     )
-    last_earlier = earlier[-1] if earlier and not chosen.earlier_volume else None
-    behind = [
+    last_earlier = earlier_snapshots[-1] if earlier_snapshots and not chosen.earlier_volume else None
+    behind_snapshots = [
         snapshot
         for snapshot in snapshots
         if snapshot.behind and snapshot.unix_ms > chosen.unix_ms and not request.at_unix_ms
     ]
     return RestoreChoice(
-        volume, chosen, damaged_count, last_earlier, last_good if is_lost else None, behind[-1] if behind else None
+        volume,
+        chosen,
+        damaged_count,
+        last_earlier,
+        last_good if is_lost else None,
+        behind_snapshots[-1] if behind_snapshots else None,
     )
 
 
@@ -168,8 +175,10 @@ def waiting_volumes(store: Store) -> list[Volume]:
 def is_undecided(volume: Volume, nodes: Mapping[str, Node]) -> bool:
     """Returns whether it is still unknown if the data is lost. Right after `cluster restore`, no host is ready yet."""
     ready_node_ids = [node_id for node_id, node in nodes.items() if node.state == NODE_STATE_READY]
-    unanswered = volume.HasField("search") and any(node_id not in volume.search.finds for node_id in ready_node_ids)
-    return not ready_node_ids or unanswered or is_orphaned(volume, nodes)
+    has_pending_hosts = volume.HasField("search") and any(
+        node_id not in volume.search.finds for node_id in ready_node_ids
+    )
+    return not ready_node_ids or has_pending_hosts or is_orphaned(volume, nodes)
 
 
 def plan_restore(draft: Draft, choice: RestoreChoice, request: RestoreVolumeRequest) -> StartedBackups.Started:
@@ -224,8 +233,8 @@ def _check_loader(draft: Draft, volume: Volume) -> None:
     A service that is scaled to 0 is accepted, since it may still be started.
     """
     for service, hooks in hooks_of(draft.store, volume):
-        runs = service.spec.replicas and not service.stopped and not is_global(service.spec)
-        if hooks.HasField("load") and runs and is_scaled_away(draft.store, service, volume):
+        is_scaled_up = service.spec.replicas and not service.stopped and not is_global(service.spec)
+        if hooks.HasField("load") and is_scaled_up and is_scaled_away(draft.store, service, volume):
             message = f"volume {full_name(volume)} has no task that could load its dump"
             raise Refused(f"{message}; run {_scale_advice(service, volume)} first", Kind.NOT_POSSIBLE)
 
@@ -255,10 +264,10 @@ def _destination(draft: Draft, source: Volume, other_name: str) -> Volume:
 
 def _waits_for_service(store: Store, volume: Volume) -> bool:
     """Returns whether a scheduled dump is waiting for a service, which may need a restore in order to start."""
-    dumping = [service for service, hooks in hooks_of(store, volume) if hooks.HasField("dump")]
-    tasks = (task for service in dumping for task in store.table(Task).by("service", service.meta.id))
+    dumping_services = [service for service, hooks in hooks_of(store, volume) if hooks.HasField("dump")]
+    tasks = (task for service in dumping_services for task in store.table(Task).by("service", service.meta.id))
     is_up = any(serving(task) and uses(task, volume) for task in tasks)
-    return volume.backup_status.run.scheduled and bool(dumping) and not is_up
+    return volume.backup_status.run.scheduled and bool(dumping_services) and not is_up
 
 
 def _check_restorable(volume: Volume, replace: bool, nodes: Mapping[str, Node]) -> None:
@@ -308,32 +317,34 @@ def _begin(
     run.replace = request.replace
     run.path = _checked_path(draft, snapshot, request)
     load_hooks = [hooks for _, hooks in hooks_of(draft.store, volume) if hooks.HasField("load")]
-    loads = run.load = snapshot.kind == DUMP and bool(load_hooks) and not run.path
-    run.staged = loads and _is_staged(draft, snapshot, request, is_empty, any(hooks.recipe for hooks in load_hooks))
-    if loads:
+    loads_dump = run.load = snapshot.kind == DUMP and bool(load_hooks) and not run.path
+    run.staged = loads_dump and _is_staged(
+        draft, snapshot, request, is_empty, any(hooks.recipe for hooks in load_hooks)
+    )
+    if loads_dump:
         _check_loader(draft, volume)
         check_alone(draft.store, volume)
     if run.staged:
         _check_not_hidden(draft, volume)
-    if request.in_place and not loads:
+    if request.in_place and not loads_dump:
         raise Refused("--in-place is for a dump that a service loads")
-    if not run.path and snapshot.kind == DUMP and not loads and not (request.name and not users):
+    if not run.path and snapshot.kind == DUMP and not loads_dump and not (request.name and not users):
         raise Refused(
             f"the backup is a dump, and no service of volume {name} has x-fairway.backup.load. Deploy one, or get the "
             "dump as a file in a new volume with --as NAME",
             Kind.NOT_POSSIBLE,
         )
-    if loads and not is_empty and not request.replace:
+    if loads_dump and not is_empty and not request.replace:
         raise Refused(f"volume {name} already contains data; use --replace to overwrite it", Kind.NOT_POSSIBLE)
-    if not (loads or was_searched_for or run.path):
+    if not (loads_dump or was_searched_for or run.path):
         check_unused(volume, draft.store.table(Task).by("node", volume.node_id))
     requested_node = find_node(draft.store, request.node) if request.node else None
     if requested_node is not None and volume.node_id not in ("", requested_node.meta.id):
         raise Refused(f"volume {name} is on another host already", Kind.NOT_POSSIBLE)
-    if not volume.node_id and (requested_node is not None or not loads):
+    if not volume.node_id and (requested_node is not None or not loads_dump):
         bind(draft, volume, requested_node or _host_for(draft, volume, nodes))
-    status.awaited = is_empty and not (loads or run.path)
-    status.loading = is_empty and loads
+    status.awaited = is_empty and not (loads_dump or run.path)
+    status.loading = is_empty and loads_dump
     status.run.CopyFrom(run)
     if holder_of(draft, volume) is None:
         clear_holder(volume)
@@ -346,10 +357,10 @@ def _check_slot_has_host(draft: Draft, volume: Volume, nodes: Mapping[str, Node]
     users = [service for service, _ in users_of(draft, volume)]
     hosts = {node.network.ordinal: node.meta.name for node in nodes.values()}
     if users and all(is_global(user.spec) for user in users) and slot.isdecimal() and int(slot) not in hosts:
-        others = names_text([f"{stem}.{number} on {hosts[number]}" for number in sorted(hosts)], "volumes", 10)
+        choices_text = names_text([f"{stem}.{number} on {hosts[number]}" for number in sorted(hosts)], "volumes", 10)
         raise Refused(
             f"volume {name} is of a global service, and its host was removed. Restore it into the volume of another "
-            f"host ({others}) with `fairway volume restore {name} --as {stem}.NUMBER --replace`, then remove it",
+            f"host ({choices_text}) with `fairway volume restore {name} --as {stem}.NUMBER --replace`, then remove it",
             Kind.NOT_POSSIBLE,
         )
 
@@ -382,7 +393,7 @@ def _is_staged(
 
 
 def _host_for(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Node:
-    """Returns a host for the volume: the one with its tasks' other volumes, or else a fitting one with the fewest."""
+    """Returns the host of the other volumes of the volume's tasks, or else the eligible host with fewest volumes."""
     users = [*users_of(draft, volume)]
     for _, other_volumes in users:
         for other in other_volumes:
@@ -395,13 +406,13 @@ def _host_for(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Node:
             f"no host can take volume {full_name(volume)}: {reasons}. Name one with --host", Kind.NOT_POSSIBLE
         )
     counts = dict.fromkeys(nodes, 0)
-    for placed in draft.volumes():
-        counts[placed.node_id] = counts.get(placed.node_id, 0) + 1
+    for placed_volume in draft.volumes():
+        counts[placed_volume.node_id] = counts.get(placed_volume.node_id, 0) + 1
     return nodes[min(eligible_ids, key=lambda node_id: (counts[node_id], nodes[node_id].meta.name))]
 
 
 def _refusals(draft: Draft, volume: Volume, nodes: Mapping[str, Node]) -> Iterator[tuple[str, str]]:
-    """Yields the id of each node that cannot take the volume, with the reason."""
+    """Yields the id of each node that cannot take the volume, with the reason as a singular phrase (`verb_one`)."""
     slot = volume.meta.name.rpartition(".")[2]
     for service, _ in users_of(draft, volume):
         task = Task(app=service.app, service=service.meta.name, service_id=service.meta.id, spec=service.spec)

@@ -1,4 +1,4 @@
-"""Removes the snapshots that are no longer to be kept. Only the leader does, so hosts never prune at once.
+"""Removes the snapshots that retention policies have expired. Only the leader does this, so prunes never overlap.
 
 Here a snapshot is a backup in a restic repository. A subject is what is backed up: a volume, or a target, which stands
 for the cluster's state. A series is the set of snapshots that one subject has made.
@@ -81,19 +81,23 @@ async def forget(
 def _cleanup(subject: Subject, cluster_snapshots: Sequence[BackupSnapshot], now_unix_ms: int) -> Cleanup:
     """Selects the expired snapshots.
 
-    It selects none while the last good backup is missing or has shrunk, or if the data has gone back in time.
+    It selects none while the last good backup is missing or has shrunk, or if the data was reverted to an older state.
     """
     status = status_of(subject)
     policy = policy_of(subject)
     series = [backup for backup in cluster_snapshots if backup.series == series_of(subject)]
     annotate(series, status)
     series = [backup for backup in series if not backup.incomplete]
-    newest = [backup for backup in series if status.good.files and backup.id.startswith(status.good.snapshot.id)]
+    last_good_backups = [
+        backup for backup in series if status.good.files and backup.id.startswith(status.good.snapshot.id)
+    ]
     is_behind = status.HasField("ahead") or forgotten_backups(subject, series)
-    if policy is None or not newest or is_behind or status.HasField("before_shrinking"):
+    if policy is None or not last_good_backups or is_behind or status.HasField("before_shrinking"):
         return Cleanup(subject, series, [])
     return Cleanup(
-        subject, series, [backup for backup in expired_backups(series, policy, now_unix_ms) if backup not in newest]
+        subject,
+        series,
+        [backup for backup in expired_backups(series, policy, now_unix_ms) if backup not in last_good_backups],
     )
 
 
@@ -103,12 +107,12 @@ def _unused_images(remaining: Sequence[BackupSnapshot]) -> list[str]:
     Images that are newer than every such backup are left out, since one that is being written may need them.
     """
     states = [backup for backup in remaining if backup.kind == STATE]
-    used = {digest for state in states for digest in state.images}
+    used_digests = {digest for state in states for digest in state.images}
     newest_state_unix_ms = max((state.unix_ms for state in states), default=0)
     return [
         backup.id
         for backup in remaining
-        if backup.kind == IMAGE and backup.unix_ms < newest_state_unix_ms and used.isdisjoint(backup.images)
+        if backup.kind == IMAGE and backup.unix_ms < newest_state_unix_ms and used_digests.isdisjoint(backup.images)
     ]
 
 
@@ -150,13 +154,15 @@ def chosen_for_removal(
         if len(matches) != 1 or len(id_prefix) < ID_CHARACTERS:
             raise Refused(f"there is no backup {id_prefix[:64]!r} of it at that target", Kind.NOT_FOUND)
         chosen_ids.update(matches)
-    removed = [snapshot for snapshot in snapshots if snapshot.id in chosen_ids]
-    others = (snapshot for snapshot in snapshots if snapshot.id not in chosen_ids and snapshot.kind != IMAGE)
+    removed_snapshots = [snapshot for snapshot in snapshots if snapshot.id in chosen_ids]
+    other_snapshots = (snapshot for snapshot in snapshots if snapshot.id not in chosen_ids and snapshot.kind != IMAGE)
     volumes_with_backups = {
-        other.volume for other in others if not (other.incomplete or other.shrunk or other.damaged or other.foreign)
+        other.volume
+        for other in other_snapshots
+        if not (other.incomplete or other.shrunk or other.damaged or other.foreign)
     }
     last_good_id = status_of(subject).good.snapshot.id
-    for backup in removed if subject.meta.id else ():
+    for backup in removed_snapshots if subject.meta.id else ():
         if not (backup.incomplete or backup.foreign) and (
             backup.volume not in volumes_with_backups or (last_good_id and backup.id.startswith(last_good_id))
         ):
@@ -164,14 +170,14 @@ def chosen_for_removal(
                 f"backup {backup.id[:ID_CHARACTERS]} is the last good one; it can be removed once there is a newer one"
             )
             raise Refused(message, Kind.NOT_POSSIBLE)
-    return removed
+    return removed_snapshots
 
 
 def mark_damaged(snapshots: Sequence[BackupSnapshot], target: BackupTarget) -> None:
     """Marks, in place, the snapshots that the last verification found damaged."""
-    damaged = {*target.verification.damaged_ids}
+    damaged_ids = {*target.verification.damaged_ids}
     for snapshot in snapshots:
-        snapshot.damaged = snapshot.id[:ID_CHARACTERS] in damaged
+        snapshot.damaged = snapshot.id[:ID_CHARACTERS] in damaged_ids
 
 
 def plan_outcome(draft: Draft, target_id: str, pruned: bool, problem: str) -> None:

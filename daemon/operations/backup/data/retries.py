@@ -43,13 +43,13 @@ def enter_phase(progress: BackupProgress, phase: str) -> Progress:
 
 
 async def retry_while_locked(repository: Repository, progress: BackupProgress, attempt: Attempt) -> BackupResult:
-    until_s = trio.current_time() + LOCK_S_MAX
+    deadline_s = trio.current_time() + LOCK_S_MAX
     backoff = Backoff(PAUSE_S_MIN, PAUSE_S_MAX)
     while True:
         try:
             return await attempt()
         except ResticFailure as error:
-            if not error.locked or trio.current_time() > until_s:
+            if not error.locked or trio.current_time() > deadline_s:
                 raise
         enter_phase(progress, "waits for a lock of the repository; one that a crash has left expires in 30 minutes")
         await trio.sleep(backoff.delay)

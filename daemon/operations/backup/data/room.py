@@ -1,6 +1,7 @@
-"""Makes room for a restore on the host of its volume, and tries again with more if that was not enough.
+"""Provides the disk space ("room") for a restore, and retries the restore with more if that was not enough.
 
-A staged restore starts the service on the restored data, beside the old data. A load feeds a dump to the service.
+It grows the volume, or evicts entries of the trash, which holds data that were removed or replaced. A staged restore
+starts the service on the restored data, beside the old data. A load feeds a database dump to the service.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from storage.trees import is_empty
 
 POLL_S = 0.1
 GROW_S_MAX = 1800.0  # ext4 is checked before it grows offline
-OFFLINE_TRIES_MAX = 30  # attempts to grow offline; a transfer to a copy may still have the volume open
+OFFLINE_TRIES_MAX = 30  # attempts to grow offline; replication to another host may still have the volume open
 OFFLINE_PAUSE_S = 2.0
 RETRIES_MAX = 2
 # Space counts as short below the smaller of these two limits. A database deletes the file that did not fit, so the disk
@@ -48,7 +49,7 @@ Stop = Callable[[], Awaitable[None]]
 async def used_bytes(meter: DiskMeter, folder: Path) -> int:
     """Measures the space that a folder takes."""
 
-    def blocking() -> int:
+    def measure() -> int:
         with contextlib.closing(meter.scan_folder(folder)) as scan:
             while True:
                 try:
@@ -56,7 +57,7 @@ async def used_bytes(meter: DiskMeter, folder: Path) -> int:
                 except StopIteration as end:
                     return int(end.value.bytes)
 
-    return await trio.to_thread.run_sync(blocking)
+    return await trio.to_thread.run_sync(measure)
 
 
 @dataclass(frozen=True)
@@ -66,7 +67,7 @@ class RoomMaker:
     meter: DiskMeter
 
     async def run(self, context: BackupContext, attempt: Attempt, stop: Stop) -> BackupResult:
-        """Runs a restore once it has room. `stop` stops the volume's tasks.
+        """Runs a restore once it has enough space. `stop` stops the volume's tasks.
 
         Raises StorageFailure, and whatever `attempt` and `stop` raise.
         """
@@ -74,7 +75,7 @@ class RoomMaker:
         retries = 0
         async with self.serving.files(context.volume.meta.id) as path:
             need = await self._estimate(context, path)
-        if obstacle := await self._provide(context, need, stop):
+        if obstacle := await self._provide_space(context, need, stop):
             raise StorageFailure(f"it needs {bytes_text(need.least_bytes)} beside the present data, but {obstacle}")
         while True:
             free_bytes = await self._free_bytes(context)
@@ -86,7 +87,7 @@ class RoomMaker:
                 obstacle = what_is_full(volume := self._volume(context))
                 if _may_grow(context) and retries < RETRIES_MAX:
                     need = need_after_failure(run.restore, volume.size_bytes, free_bytes)
-                    obstacle = await self._provide(context, need, stop)
+                    obstacle = await self._provide_space(context, need, stop)
                     retries += 1
                 elif not context.progress.short_of_space:
                     raise  # the error already names the remedy
@@ -105,7 +106,7 @@ class RoomMaker:
             return Need()
         return Need(0, min(run.restore.bytes, context.volume.size_bytes))  # sparse files seem larger than they are
 
-    async def _provide(self, context: BackupContext, need: Need, stop: Stop) -> str:
+    async def _provide_space(self, context: BackupContext, need: Need, stop: Stop) -> str:
         """Grows the volume if it has less free space than is wanted, or else evicts entries of the trash.
 
         Returns why the volume cannot get the minimum, or "" if it has that.
@@ -146,7 +147,7 @@ class RoomMaker:
         return problem
 
     async def _try_growth(self, context: BackupContext) -> str:
-        """Has this host try once more to give the volume its new size. Returns why that has failed, or ""."""
+        """Triggers another attempt to resize the volume on this host. Returns why that has failed, or ""."""
         size_bytes = self._volume(context).storage.size_bytes
         if (hosted_volume := self.host.roles.get(context.volume.meta.id)) is None:
             return "the volume has left this host"

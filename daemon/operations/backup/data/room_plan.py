@@ -1,4 +1,4 @@
-"""Estimates the room that a restore needs beside the old data, and grows the volume for it. Pure."""
+"""Estimates the disk space that a restore needs beside the old data, and grows the volume for it. Pure."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Need(NamedTuple):
 def need_of_dump(snapshot: BackupSnapshot, present_bytes: int = 0) -> Need:
     """Estimates the space for loading a dump.
 
-    `present_bytes` is the volume's current use, which stands in if the backup does not record the data's size on disk.
+    `present_bytes` is the volume's current use, which is used if the backup does not record the data's size on disk.
     """
     least_bytes = snapshot.disk_bytes or present_bytes
     if snapshot.bytes:

@@ -73,13 +73,15 @@ class StateWriter:
         """Backs up the images and the state. If no host has an image, the run fails, but the state is still stored."""
         labels = deepcopy(labels)
         time_zone = target.policy.time_zone
-        missing = []
+        missing_images = []
         snapshots = await repository.snapshots()
         mark_damaged(snapshots, target)
         intact_images = (snapshot for snapshot in snapshots if snapshot.kind == IMAGE and not snapshot.damaged)
         stored_digests = {backup.images[0] for backup in intact_images if backup.cluster_id == labels.cluster_id}
-        loaded = (image for image in self.voter.store.table(Image) if not image.pulled_unix_ms)
-        names = {image.manifest_digest: image.meta.name for image in loaded if not is_project_files(image.meta.name)}
+        loaded_images = (image for image in self.voter.store.table(Image) if not image.pulled_unix_ms)
+        names = {
+            image.manifest_digest: image.meta.name for image in loaded_images if not is_project_files(image.meta.name)
+        }
         for digest, name in sorted(names.items()):
             try:
                 if digest not in stored_digests:
@@ -93,14 +95,16 @@ class StateWriter:
                     )
                 labels.images.append(digest)
             except (TaskFailure, RuntimeFailure):
-                missing.append(name)
+                missing_images.append(name)
         labels.kind = STATE
         report_progress = enter_phase(progress, "copying the state")
         result = await repository.back_up_stream(
             STATE_FILE, partial(self._state, password), labels, time_zone, report_progress
         )
-        if missing:
-            result.error = f"no host has {names_text(missing, 'images')}; load or remove each. The rest is backed up"
+        if missing_images:
+            result.error = (
+                f"no host has {names_text(missing_images, 'images')}; load or remove each. The rest is backed up"
+            )
         return result
 
     async def _state(self, password: str, write: Write) -> None:
@@ -152,7 +156,7 @@ class StoredState:
         self.warnings: list[str] = []
 
     async def fetch(self, request: RestoreRequest, file: BinaryIO) -> bytes:
-        """Writes the backup to `file`, and returns its sealing key. Raises Refused, ResticFailure, OSError."""
+        """Writes the backup to `file`, and returns the key that decrypts it. Raises Refused, ResticFailure, OSError."""
         snapshots = await self._repository.snapshots()
         states = of_cluster(
             [snapshot for snapshot in snapshots if snapshot.kind == STATE and not snapshot.incomplete], request.cluster
@@ -173,20 +177,20 @@ class StoredState:
                 f"gone back in time. `--at {_format_time(states[-1].unix_ms)}` takes the last of them."
             )
             states = up_to_date_states
-        if unreadable := await self._repository.unreadable_snapshots():
-            self.warnings.append(f"Check that your latest changes are there: {describe_unreadable(unreadable)}.")
-        stored = {snapshot.images[0]: snapshot.id for snapshot in snapshots if snapshot.kind == IMAGE}
-        self._images = {digest: stored.get(digest, "") for digest in states[-1].images}
+        if unreadable_ids := await self._repository.unreadable_snapshots():
+            self.warnings.append(f"Check that your latest changes are there: {describe_unreadable(unreadable_ids)}.")
+        snapshot_ids_by_digest = {snapshot.images[0]: snapshot.id for snapshot in snapshots if snapshot.kind == IMAGE}
+        self._images = {digest: snapshot_ids_by_digest.get(digest, "") for digest in states[-1].images}
         host_access = await derived_access(self._open, request.source, await self._repository.identify())
         self.origin = Origin(states[-1].series, host_access if host_access.key_id else None)
-        with tempfile.TemporaryFile(dir=self._folder) as sealed:
+        with tempfile.TemporaryFile(dir=self._folder) as encrypted_file:
             try:
-                await self._repository.dump(states[-1].id, f"/{STATE_FILE}", partial(_write, sealed))
+                await self._repository.dump(states[-1].id, f"/{STATE_FILE}", partial(_write, encrypted_file))
             except ResticFailure as error:
                 hint = f"; `--at {_format_time(states[-2].unix_ms)}` takes the one before" if states[1:] else ""
                 raise Refused(f"the newest state cannot be read ({error}){hint}", Kind.NOT_POSSIBLE) from error
             password = request.earlier_password or request.source.password
-            return await trio.to_thread.run_sync(_decrypt, sealed, password, file)
+            return await trio.to_thread.run_sync(_decrypt, encrypted_file, password, file)
 
     async def load_images(self, images: ImageStore, on_loaded: Callable[[], None]) -> list[str]:
         """Loads the images after the cluster is restored. Returns the steps that are left for the operator."""
@@ -225,18 +229,18 @@ async def _write(file: IO[bytes], data: bytes) -> None:
     await trio.to_thread.run_sync(file.write, data)
 
 
-def _decrypt(sealed: BinaryIO, password: str, file: BinaryIO | None) -> bytes:
-    """Returns the sealing key. Without a file, only the first piece is read."""
-    sealed.seek(0)
+def _decrypt(encrypted_file: BinaryIO, password: str, file: BinaryIO | None) -> bytes:
+    """Decrypts a backup into `file`, and returns its key. Without a file, only the first piece is read."""
+    encrypted_file.seek(0)
     try:
-        if (seal := backup_envelope.read_seal(sealed)) is None:
+        if (seal := backup_envelope.read_seal(encrypted_file)) is None:
             raise BackupBroken("it is not encrypted")
         key = passphrase.sealing_key(password.encode(), seal)
-        plain = backup_envelope.decrypted(sealed, key)
+        decrypted_file = backup_envelope.decrypted(encrypted_file, key)
         if file is None:
-            plain.read(1)
+            decrypted_file.read(1)
         else:
-            shutil.copyfileobj(plain, file)
+            shutil.copyfileobj(decrypted_file, file)
     except (BackupBroken, passphrase.WrongPassphrase) as error:
         advice = "the state needs the password that the target had when it was made; give that with --passphrase-file"
         raise Refused(f"{advice} ({error})") from error

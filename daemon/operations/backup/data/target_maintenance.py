@@ -1,6 +1,7 @@
 """Maintains backup targets on the leader: verifies them, applies retention, frees space and removes old keys.
 
-A run is one backup or restore. Pack files are the files in which restic stores data.
+A run is one backup or restore. Pack files are the files in which restic stores data. A rehearsal, which is a practice
+copy of a cluster, does no maintenance.
 """
 
 from __future__ import annotations
@@ -52,8 +53,8 @@ class TargetMaintenance:
         self._commit = commit
         self._paused_until_s: dict[str, float] = {}  # clean-ups pause until then after one has failed
         self._packs: dict[str, set[str]] = {}  # the pack files at the time of the last successful check
-        self._checking = defaultdict[str, trio.Lock](trio.Lock)
-        self._written: set[str] = set()  # targets that were written to since their last verification began
+        self._check_locks = defaultdict[str, trio.Lock](trio.Lock)
+        self._written_targets: set[str] = set()  # targets that were written to since their last verification began
 
     def begin_term(self) -> None:
         """Drops cached state, since another leader may have changed the repositories."""
@@ -70,7 +71,7 @@ class TargetMaintenance:
 
     def start_due(self, nursery: trio.Nursery) -> None:
         store = self._voter.store
-        in_use = {status_of(subject).run.target for subject in running_subjects(store)}
+        busy_targets = {status_of(subject).run.target for subject in running_subjects(store)}
         if is_rehearsal(store):
             return
         for target in store.table(BackupTarget):
@@ -78,7 +79,7 @@ class TargetMaintenance:
                 continue
             if name in self._locks.suspected or verification_plan.is_due(target, clock.unix_ms()):
                 nursery.start_soon(self._run_job, self._verify_on_schedule, target, False)
-            elif name not in in_use and (cleanup := self._due_cleanup(target)) is not None:
+            elif name not in busy_targets and (cleanup := self._due_cleanup(target)) is not None:
                 nursery.start_soon(self._run_job, partial(self._clean_up, cleanup), target, True)
 
     def _due_cleanup(self, target: BackupTarget) -> _Job | None:
@@ -90,8 +91,8 @@ class TargetMaintenance:
             return None
         if passwords.has_old_keys(target):
             return self._remove_old_keys
-        due = retention.due_at(self._voter.store, target) or retention.wants_prune(target, clock.unix_ms())
-        return self._retain if due and not target.verification.damaged else None
+        is_cleanup_due = retention.due_at(self._voter.store, target) or retention.wants_prune(target, clock.unix_ms())
+        return self._apply_retention if is_cleanup_due and not target.verification.damaged else None
 
     async def _run_job(self, job: _Job, target: BackupTarget, exclusive: bool) -> None:
         with contextlib.suppress(Refused):  # the job stays due, and is tried again at the next poll
@@ -104,14 +105,14 @@ class TargetMaintenance:
     async def check_backup(self, name: str, result: BackupResult) -> None:
         """Checks the repository after a backup, which may rely on pack files whose loss restic does not notice.
 
-        Changes `result` in place. If known pack files are missing, `restic check` tells a loss from somebody else's
-        prune.
+        Changes `result` in place. If known pack files are missing, `restic check` shows whether data was lost or
+        somebody else has pruned the repository.
         """
         target = find_target(self._voter.store, name)
         repository = self._repository(target)
-        self._written.add(name)
+        self._written_targets.add(name)
         try:
-            async with self._checking[name]:
+            async with self._check_locks[name]:
                 known_packs = self._packs.get(name)
                 current_packs = await repository.packs()
                 if known_packs is None or not known_packs <= current_packs:
@@ -147,14 +148,22 @@ class TargetMaintenance:
 
         try:
             operator = operator_access(self._voter.identity, target)
-            hosts = self._repository(target)
+            host_repository = self._repository(target)
             await self._locks.backups_ended(name, WAIT_S_MAX)  # so that running backups are verified too
-            self._written.discard(name)
+            self._written_targets.discard(name)
             verifier = Verifier(
-                self._voter.store, target, self._open(operator), hosts, operator.password, stop_backups, send
+                self._voter.store,
+                target,
+                self._open(operator),
+                host_repository,
+                operator.password,
+                stop_backups,
+                send,
             )
             verification = await verifier.verify(all_data)
-            new_packs = self._packs.get(name, set()) if name in self._written and not verifier.repaired else set()
+            new_packs = (
+                self._packs.get(name, set()) if name in self._written_targets and not verifier.repaired else set()
+            )
             self._packs[name] = verifier.packs | new_packs
             took_ms = (clock.unix_ms() - started_unix_ms) * (send is None)
             await self._commit(
@@ -162,7 +171,7 @@ class TargetMaintenance:
             )
         finally:
             self._locks.suspected.discard(name)
-        if name in self._written:
+        if name in self._written_targets:
             await self._commit(lambda draft: verification_plan.plan_recheck(draft, find_target(draft.store, name)))
 
     async def change_password(self, name: str, password: str, commit: Commit) -> None:
@@ -171,8 +180,8 @@ class TargetMaintenance:
         async with self._locks.reserved(name, exclusive=True, wait_s_max=WAIT_S_MAX):
             target = find_target(self._voter.store, name)
             operator = operator_access(identity, target)
-            hosts = host_access(identity, target)
-            keys = await passwords.add_keys(self._open, operator, hosts, password)
+            host_credentials = host_access(identity, target)
+            keys = await passwords.add_keys(self._open, operator, host_credentials, password)
             await commit(lambda draft: passwords.plan_change(draft, identity, name, keys))
             self.note_changed(name, is_empty=False)
 
@@ -188,14 +197,16 @@ class TargetMaintenance:
             repository = self._repository(target)
             snapshots = await repository.snapshots()
             retention.mark_damaged(snapshots, target)
-            removed = choose(snapshots)
+            removed_snapshots = choose(snapshots)
             cluster_snapshots = [backup for backup in snapshots if backup.cluster_id == self._voter.identity.cluster_id]
-            await retention.forget(repository, cluster_snapshots, removed)
-            await self._commit(lambda draft: retention.plan_removed(draft, target.meta.id, subject_id, removed))
-            removed_ids = {backup.id[:ID_CHARACTERS] for backup in removed}
+            await retention.forget(repository, cluster_snapshots, removed_snapshots)
+            await self._commit(
+                lambda draft: retention.plan_removed(draft, target.meta.id, subject_id, removed_snapshots)
+            )
+            removed_ids = {backup.id[:ID_CHARACTERS] for backup in removed_snapshots}
             if {*target.verification.damaged_ids} <= removed_ids:  # restic cannot prune with damaged snapshots
                 await self._prune(target)
-        return removed
+        return removed_snapshots
 
     async def _clean_up(self, job: _Job, target: BackupTarget) -> None:
         if problem := await _problem_of(job, target):
@@ -206,7 +217,7 @@ class TargetMaintenance:
         await passwords.remove_old_keys(self._open(operator_access(self._voter.identity, target)), target)
         await self._commit(lambda draft: passwords.plan_keys_removed(draft, target))
 
-    async def _retain(self, target: BackupTarget) -> None:
+    async def _apply_retention(self, target: BackupTarget) -> None:
         store = self._voter.store
         cluster_id = self._voter.identity.cluster_id
         if subjects := retention.due_at(store, target):

@@ -83,33 +83,35 @@ async def prepare(
             raise ResticFailure(f"it can be neither opened ({open_error}) nor created ({error})") from None
         repository_id = await repository.identify()
         initialised = True
-    hosts = await derived_access(open_repository, access, repository_id, host_password)
-    if not hosts.key_id:
+    host_credentials = await derived_access(open_repository, access, repository_id, host_password)
+    if not host_credentials.key_id:
         try:
-            await repository.add_key(hosts.password)
+            await repository.add_key(host_credentials.password)
         except ResticFailure as error:
             advice = "a target must be writable, so copy a read-only repository first"
             raise ResticFailure(f"the key for hosts cannot be added ({error}); {advice}") from None
-        hosts.key_id = await open_repository(hosts).key_id()
-    return hosts, initialised
+        host_credentials.key_id = await open_repository(host_credentials).key_id()
+    return host_credentials, initialised
 
 
 async def derived_access(
     open_repository: OpenRepository, access: BackupAccess, repository_id: str, host_password: str = ""
 ) -> BackupAccess:
     """Derives the hosts' credentials from the operator's. `key_id` is empty if the repository lacks that key."""
-    hosts = deepcopy(access)
-    hosts.password = host_password or await trio.to_thread.run_sync(_host_password, access.password, repository_id)
-    hosts.key_id = ""
+    host_credentials = deepcopy(access)
+    host_credentials.password = host_password or await trio.to_thread.run_sync(
+        _host_password, access.password, repository_id
+    )
+    host_credentials.key_id = ""
     with contextlib.suppress(ResticFailure):
-        hosts.key_id = await open_repository(hosts).key_id()
-    return hosts
+        host_credentials.key_id = await open_repository(host_credentials).key_id()
+    return host_credentials
 
 
 def check_request(store: Store, request: SetBackupTargetRequest) -> BackupTarget | None:
     """Validates the request and returns the target that it replaces, if any. Raises Refused."""
-    require_level(store, SITES_LEVEL, "backup targets")
-    refuse_in_rehearsal(store, TARGET_WRITES)
+    require_level(store, SITES_LEVEL, "backup targets")  # all hosts must run a new enough version
+    refuse_in_rehearsal(store, TARGET_WRITES)  # a rehearsal is a practice copy of a cluster
     key_path = KeyPath(Diagnostics())
     NAME.check(request.name or "?", key_path)
     if key_path.findings.problems:
@@ -152,9 +154,9 @@ def plan_set(
                 draft.edit(volume).backup_status.due_unix_ms = draft.now_unix_ms
     elif before is not None:
         plan_recheck(draft, before)
-    for existing in draft.store.table(BackupTarget):
-        if existing.policy.cron:
-            draft.edit(existing).status.due_unix_ms = draft.now_unix_ms
+    for stored_target in draft.store.table(BackupTarget):
+        if stored_target.policy.cron:
+            draft.edit(stored_target).status.due_unix_ms = draft.now_unix_ms
     return target
 
 
@@ -174,10 +176,10 @@ def empty_warnings(store: Store, target: BackupTarget) -> list[str]:
 
 def same_repository_warnings(store: Store, target: BackupTarget) -> list[str]:
     return [
-        f"the target {existing.meta.name} has the same repository. When its password changes, give it to both: "
-        f"`fairway backup target create {existing.meta.name} --replace`"
-        for existing in store.table(BackupTarget)
-        if existing.meta.id != target.meta.id and existing.location.rstrip("/") == target.location.rstrip("/")
+        f"the target {stored_target.meta.name} has the same repository. When its password changes, give it to both: "
+        f"`fairway backup target create {stored_target.meta.name} --replace`"
+        for stored_target in store.table(BackupTarget)
+        if stored_target.meta.id != target.meta.id and stored_target.location.rstrip("/") == target.location.rstrip("/")
     ]
 
 
@@ -185,17 +187,17 @@ def tenant_access_warnings(store: Store, target: BackupTarget) -> list[str]:
     """Warns of the volumes that name the target although their tenants may not use it."""
     name = target.meta.name
     tenants = sorted({tenant_of(volume) for volume in store.table(Volume) if volume.backup.target == name})
-    cut_off = (tenant for tenant in tenants if not may_use(store, target, tenant))
-    return [warning for cut_off_tenant in cut_off for warning in stopped_backups(store, cut_off_tenant, name)]
+    denied_tenants = (tenant for tenant in tenants if not may_use(store, target, tenant))
+    return [warning for denied_tenant in denied_tenants for warning in stopped_backups(store, denied_tenant, name)]
 
 
 def plan_remove(draft: Draft, name: str) -> None:
     """Removes the target and leaves its repository as it is. Raises Refused."""
     target = find_target(draft.store, name)
-    users = [
+    dependent_volumes = [
         volume for volume in draft.store.table(Volume) if name in (volume.backup.target, status_of(volume).run.target)
     ]
-    if users:
-        names = names_text(sorted(map(name_in_cluster, users)), "volumes")
+    if dependent_volumes:
+        names = names_text(sorted(map(name_in_cluster, dependent_volumes)), "volumes")
         raise Refused(f"backup target {name} is used by {names}; change their files first", Kind.NOT_POSSIBLE)
     draft.delete(target)

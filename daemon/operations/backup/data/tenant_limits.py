@@ -94,9 +94,9 @@ def plan_abandoned(draft: Draft, volume_id: str, run_id: str, result: BackupResu
 
 
 def plan_freeing(draft: Draft, target_id: str, tenant: str) -> None:
-    """Makes a prune due at once if it would give the tenant room."""
+    """Makes a prune due at once if it would free some of the tenant's quota."""
     target = draft.store.get(BackupTarget, target_id)
     if target is not None and tenant in target.abandoned_bytes:
-        edited = draft.edit(target)
-        edited.unpruned = True
-        edited.pruned_unix_ms = 0
+        updated_target = draft.edit(target)
+        updated_target.unpruned = True
+        updated_target.pruned_unix_ms = 0

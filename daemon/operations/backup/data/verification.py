@@ -58,7 +58,7 @@ class Verifier:
         """
         volumes = [volume for volume in self.store.table(Volume) if volume.backup.target == self.target.meta.name]
         target = self.store.get(BackupTarget, self.target.meta.id) or self.target
-        snapshots = await self.hosts.snapshots()  # listed second, so it has every backup that the store names
+        snapshots = await self.hosts.snapshots()  # listed after reading the store, to include all that it names
         try:
             await self.operators.identify()
         except ResticFailure as error:
@@ -70,10 +70,12 @@ class Verifier:
         # A backup is foreign if another cluster, or another restore of this cluster, has made it.
         mark_foreign(backups, own_cluster(self.store))
         cluster_backups = [backup for backup in backups if not (backup.foreign or backup.incomplete)]
-        newest = {in_tenant(backup.volume, backup.tenant) or STATE_LABEL: backup for backup in cluster_backups}
-        if not newest:
+        newest_by_subject = {
+            in_tenant(backup.volume, backup.tenant) or STATE_LABEL: backup for backup in cluster_backups
+        }
+        if not newest_by_subject:
             await self._report("repository", "it has no backup of this cluster", failed=True)
-        for subject, snapshot in sorted(newest.items()):
+        for subject, snapshot in sorted(newest_by_subject.items()):
             await self._verify_snapshot(subject, snapshot)
         for volume in volumes:
             if not why_no_data(volume):
@@ -111,17 +113,17 @@ class Verifier:
         try:
             await self.stop_backups()
             await self.hosts.unlock()
-            corrupt = await self.hosts.repair(cause.ids)
+            corrupt_pack_ids = await self.hosts.repair(cause.ids)
         except ResticFailure as error:
             raise ResticFailure(f"its check has failed ({cause}), and it cannot be repaired now: {error}") from error
         self.packs = await self.hosts.packs()
         self.repaired = True
         snapshots = await self.hosts.snapshots()
-        unreadable = await self.hosts.unreadable_snapshots()
-        damaged = await _damaged_snapshots(
-            self.hosts, [snapshot for snapshot in snapshots if snapshot.id not in unreadable]
+        unreadable_ids = await self.hosts.unreadable_snapshots()
+        damaged_backups = await _damaged_snapshots(
+            self.hosts, [snapshot for snapshot in snapshots if snapshot.id not in unreadable_ids]
         )
-        if not (damaged or corrupt or unreadable):
+        if not (damaged_backups or corrupt_pack_ids or unreadable_ids):
             try:
                 await self.hosts.check("100%" if cause.ids else "")
             except ResticFailure as error:
@@ -130,28 +132,33 @@ class Verifier:
                 await self._report("repository", f"it was repaired, and no backup lacks data ({cause})")
                 return
         findings.damaged = True
-        findings.unrepaired = bool(corrupt or not (damaged or unreadable))
-        findings.damaged_ids.extend(backup.id[:ID_CHARACTERS] for backup in damaged[-DAMAGED_MAX:])
-        unusable_ids = {*unreadable, *(snapshot.id for snapshot in snapshots if snapshot.files_id in unreadable)}
+        findings.unrepaired = bool(corrupt_pack_ids or not (damaged_backups or unreadable_ids))
+        findings.damaged_ids.extend(backup.id[:ID_CHARACTERS] for backup in damaged_backups[-DAMAGED_MAX:])
+        unusable_ids = {
+            *unreadable_ids,
+            *(snapshot.id for snapshot in snapshots if snapshot.files_id in unreadable_ids),
+        }
         findings.damaged_ids.extend(snapshot_id[:ID_CHARACTERS] for snapshot_id in sorted(unusable_ids)[:DAMAGED_MAX])
         advice = f"repair it with restic, then run `fairway backup verify --from {name}`"
-        if corrupt:
-            files = ", ".join(f"data/{file_id[:2]}/{file_id}" for file_id in corrupt[:SHOWN_MAX])
+        if corrupt_pack_ids:
+            files = ", ".join(f"data/{file_id[:2]}/{file_id}" for file_id in corrupt_pack_ids[:SHOWN_MAX])
             advice = (
                 f"move {files} out of it, or upgrade restic to 0.17; then run `fairway backup verify --from {name}`"
             )
-        elif unreadable:
-            files = ", ".join(f"snapshots/{file_id}" for file_id in unreadable[:SHOWN_MAX])
+        elif unreadable_ids:
+            files = ", ".join(f"snapshots/{file_id}" for file_id in unreadable_ids[:SHOWN_MAX])
             advice = f"move {files} out of it, then run `fairway backup verify --from {name}`"
-        elif damaged:
+        elif damaged_backups:
             advice = "the next backups store the lost data again where the volumes still have them"
         await self._fail("repository", f"it is damaged ({cause}); {advice}")
-        for tenant, volume in sorted({(backup.tenant, backup.volume) for backup in damaged}):
+        for tenant, volume in sorted({(backup.tenant, backup.volume) for backup in damaged_backups}):
             volume_snapshots = [
                 snapshot for snapshot in snapshots if (snapshot.tenant, snapshot.volume) == (tenant, volume)
             ]
             ids = [
-                backup.id[:ID_CHARACTERS] for backup in damaged if (backup.tenant, backup.volume) == (tenant, volume)
+                backup.id[:ID_CHARACTERS]
+                for backup in damaged_backups
+                if (backup.tenant, backup.volume) == (tenant, volume)
             ]
             message = f"{plural(len(ids), 'backup')} cannot be restored whole; {self._advice(volume_snapshots, ids)}"
             await self._fail(in_tenant(volume, tenant) or STATE_LABEL, message)
@@ -163,17 +170,19 @@ class Verifier:
         backup, or if none can be made.
         """
         name = self.target.meta.name
-        newest = backups[-1]
-        tenant = f" --tenant {newest.tenant}" * (newest.tenant not in ("", "default"))
-        present = {
+        newest_backup = backups[-1]
+        tenant = f" --tenant {newest_backup.tenant}" * (newest_backup.tenant not in ("", "default"))
+        existing_volumes = {
             (tenant_of(volume), full_name(volume)) for volume in self.store.table(Volume) if not why_no_data(volume)
         }
-        is_whole = not newest.incomplete and newest.id[:ID_CHARACTERS] not in damaged_ids
+        is_intact = not newest_backup.incomplete and newest_backup.id[:ID_CHARACTERS] not in damaged_ids
         were_already_damaged = {*damaged_ids} <= {*self.target.verification.damaged_ids}
-        if (is_whole and were_already_damaged) or (newest.volume and (newest.tenant, newest.volume) not in present):
-            options = f" --volume {newest.volume}" * bool(newest.volume) + tenant
+        if (is_intact and were_already_damaged) or (
+            newest_backup.volume and (newest_backup.tenant, newest_backup.volume) not in existing_volumes
+        ):
+            options = f" --volume {newest_backup.volume}" * bool(newest_backup.volume) + tenant
             return f"to remove them, run `fairway backup rm --from {name}{options} {' '.join(damaged_ids[:SHOWN_MAX])}`"
-        command = f"volume backup {newest.volume}{tenant}" if newest.volume else "cluster backup"
+        command = f"volume backup {newest_backup.volume}{tenant}" if newest_backup.volume else "cluster backup"
         return f"run `fairway {command} --to {name}`, which may make them whole, and verify again"
 
     async def _verify_snapshot(self, subject: str, snapshot: BackupSnapshot) -> None:
@@ -197,16 +206,20 @@ class Verifier:
     async def _check_last_backup(self, subject: Subject, name: str, snapshots: Sequence[BackupSnapshot]) -> None:
         """Checks that the last good backup exists. Failing or shrunken backups raise alerts of their own."""
         status = status_of(subject)
-        good = status.good.snapshot
-        if isinstance(subject, Volume) and not good.id and status.restored.restore.volume == full_name(subject):
-            good = status.restored.restore  # the backup of an earlier volume of this name
-        if good.target != self.target.meta.name:
+        last_good_backup = status.good.snapshot
+        if (
+            isinstance(subject, Volume)
+            and not last_good_backup.id
+            and status.restored.restore.volume == full_name(subject)
+        ):
+            last_good_backup = status.restored.restore  # the backup of an earlier volume of this name
+        if last_good_backup.target != self.target.meta.name:
             if isinstance(subject, BackupTarget) or subject.backup.cron:
                 await self._report(name, "it has a schedule, and no backup yet", failed=True)
-        elif not any(snapshot.id.startswith(good.id) and not snapshot.incomplete for snapshot in snapshots):
-            await self._fail(name, f"its last backup, {good.id[:ID_CHARACTERS]}, is gone; back it up again")
+        elif not any(snapshot.id.startswith(last_good_backup.id) and not snapshot.incomplete for snapshot in snapshots):
+            await self._fail(name, f"its last backup, {last_good_backup.id[:ID_CHARACTERS]}, is gone; back it up again")
         elif isinstance(subject, Volume) and status.HasField("before_shrinking"):
-            await self._report(name, "; ".join(format_shrinking(subject, good)), failed=True)
+            await self._report(name, "; ".join(format_shrinking(subject, last_good_backup)), failed=True)
 
 
 async def _damaged_snapshots(repository: Repository, snapshots: Sequence[BackupSnapshot]) -> list[BackupSnapshot]:

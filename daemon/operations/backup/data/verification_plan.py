@@ -1,4 +1,7 @@
-"""Decides when a target is verified, and records the findings. Pure."""
+"""Decides when a backup target (a restic repository) is verified, and records the findings. Pure.
+
+A subject is what is backed up: a volume, or the target itself, which stands for the cluster's state.
+"""
 
 from __future__ import annotations
 
@@ -64,9 +67,9 @@ def plan_verified(draft: Draft, target_id: str, findings: BackupVerification, to
     newly_damaged_ids = tuple({*findings.damaged_ids} - {*previous.damaged_ids})
     subjects: list[Subject] = [stored, *draft.store.table(Volume)] if newly_damaged_ids else []
     for subject in subjects:
-        good = status_of(subject).good.snapshot
+        last_good_backup = status_of(subject).good.snapshot
         policy = policy_of(subject)
-        # The target stands for the cluster's state. That is backed up after any damage, which may affect its images.
-        lost = good.id.startswith(newly_damaged_ids) or subject is stored
-        if lost and policy is not None and policy.cron and policy.target == stored.meta.name:
+        # The cluster's state is backed up again after any damage, which may have affected its images.
+        needs_new_backup = last_good_backup.id.startswith(newly_damaged_ids) or subject is stored
+        if needs_new_backup and policy is not None and policy.cron and policy.target == stored.meta.name:
             status_of(draft.edit(subject)).due_unix_ms = draft.now_unix_ms

@@ -1,4 +1,4 @@
-"""Defines the context of a backup or restore on the host of its volume."""
+"""Bundles what a host needs to run one backup or restore of a volume: the job, the repository and the tasks."""
 
 from __future__ import annotations
 

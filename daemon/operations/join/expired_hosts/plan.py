@@ -17,8 +17,8 @@ def is_gone(node: objects.Node) -> bool:
     """Returns whether the host's removal timer is running. It is not while the cluster expects the host back."""
     # The cluster waits for hosts that failed together with many others (`held`), that are not back since the whole
     # cluster stopped, or that are in maintenance.
-    expected = node.held or node.awaited_until_unix_ms or is_temporarily_cordoned(node)
-    return bool(node.remove_after_ms) and node.state == objects.NODE_STATE_DOWN and not expected
+    is_expected_back = node.held or node.awaited_until_unix_ms or is_temporarily_cordoned(node)
+    return bool(node.remove_after_ms) and node.state == objects.NODE_STATE_DOWN and not is_expected_back
 
 
 def why_kept(store: Store, node: objects.Node) -> str:
@@ -33,7 +33,7 @@ def why_kept(store: Store, node: objects.Node) -> str:
         if (
             volume_node is None
             or volume_node.state != objects.NODE_STATE_READY
-            or volume.HasField("search")
+            or volume.HasField("search")  # the hosts are searching their disks for its data
             or volume.problem
         ):
             return "it may hold the last copy of a volume"
@@ -47,7 +47,7 @@ def plan_forget(draft: Draft, node_id: str) -> bool:
         return False
     try:
         plan_remove_node(draft, control.RemoveNodeRequest(node=node_id))
-    except Refused:  # what `host rm` does only with --force is left to an operator
+    except Refused:  # a removal that would need `host rm --force` is left to an operator
         draft.discard()
         return False
     return True
