@@ -1,4 +1,8 @@
-"""Makes a running cluster strict, and says what that changes. Pure."""
+"""Makes a running cluster strict, which tightens its security defaults, and reports what that changes. Pure.
+
+In the reply, `keeps` lists what continues to work, `stops` what stops working, `from_then_on` the new rules, and
+`still_open` the security gaps that remain.
+"""
 
 from __future__ import annotations
 

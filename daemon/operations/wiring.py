@@ -1,10 +1,9 @@
 """Declares the loops and handlers of membership, rotation, maintenance, chaos experiments and backups.
 
 Each public function yields the Features of one area. A Feature lists the loops and API handlers that the daemon runs.
-`parts` holds the daemon's shared components, of which `parts.places` knows this host's and the voters' addresses, and
-`parts.link` is the connection to the leader. `view_listeners` are called when the host's view of the cluster changes.
-If one of the `vital_loops` fails, so does the daemon. `exchanges` trade a credential for a certificate at the join
-port.
+`parts` holds the daemon's shared components: `parts.link` is the connection to the leader, and `parts.voter` is None on
+a worker. `view_listeners` are called when the host's view of the cluster changes. If one of the `vital_loops` fails, so
+does the daemon. `exchanges` trade a credential for a certificate at the join port.
 """
 
 from __future__ import annotations
@@ -59,18 +58,22 @@ def membership(parts: Parts) -> Iterator[Feature]:
     voter = parts.voter
     link = parts.link
 
-    async def moved(address: str) -> None:
+    async def on_address_change(address: str) -> None:
         if voter is not None:
             voter.member.moved(address)
         await parts.peers.close()
         link.connection.moved()
         parts.address_search.moved(address)
         if voter is not None and voter.leadership.current is not None:
-            others = [node for node in voter.store.table(objects.Node) if node.meta.id != parts.identity.node_id]
-            await notify_leader_moved(parts.peers, others, address, parts.config.api.port)
+            other_nodes = [node for node in voter.store.table(objects.Node) if node.meta.id != parts.identity.node_id]
+            await notify_leader_moved(parts.peers, other_nodes, address, parts.config.api.port)
 
     yield Feature(
-        vital_loops=[partial(follow_own_address, parts.voter_directory.own_address, parts.network.wait_touched, moved)],
+        vital_loops=[
+            partial(
+                follow_own_address, parts.voter_directory.own_address, parts.network.wait_touched, on_address_change
+            )
+        ],
         background_loops={
             "certificate renewal": parts.renewal.run,
             "address search": parts.address_search.run,
@@ -130,7 +133,8 @@ def joining_features(parts: Parts) -> Iterator[Feature]:
     if settings.announce:
 
         async def announce_unless_rehearsal() -> None:
-            # A rehearsal accepts the original cluster's join tokens, so it would attract hosts meant for the original.
+            # A rehearsal is a practice cluster restored from a backup. It accepts the original cluster's join tokens,
+            # so it would attract hosts meant for the original.
             while not is_real(voter.store):
                 await voter.store.changed(voter.store.revision)
             await announce(
@@ -178,7 +182,7 @@ def rotation(parts: Parts) -> Iterator[Feature]:
 
 def maintenance(parts: Parts) -> Iterator[Feature]:
     packages = PackageFetcher(parts.images, parts.runtime.images, parts.config.host.state_folder, parts.machine.system)
-    verified = VerifiedParts(
+    verified_parts = VerifiedParts(
         parts.identity.node_id,
         parts.machine.system,
         parts.runtime,
@@ -187,7 +191,7 @@ def maintenance(parts: Parts) -> Iterator[Feature]:
         parts.view,
         lambda: parts.link.connection.connected,
     )
-    agent = MaintenanceAgent(parts.machine.programs(), verified, parts.reports, packages)
+    agent = MaintenanceAgent(parts.machine.programs(), verified_parts, parts.reports, packages)
     yield Feature(
         vital_loops=[packages.run],
         background_loops={"pending updates": agent.run},
@@ -219,7 +223,7 @@ def data_backups(parts: Parts) -> Iterator[Feature]:
     hooks = Hooks(parts.runtime, parts.config.host.run_folder / "backup-hooks")
     meter = parts.machine.disk_meter(parts.runtime.cgroups)
     maker = BackupMaker(parts.host_volumes.host, parts.serving, hooks, meter)
-    room = RoomMaker(parts.host_volumes.host, parts.serving, meter)
+    room = RoomMaker(parts.host_volumes.host, parts.serving, meter)  # frees disk space for a restore
     restorer = Restorer(parts.view, parts.imports, hooks, parts.restore_gate, agent.may_have, room)
     backup_agent = BackupAgent(
         parts.host_volumes.host, hooks, maker, restorer, agent.running, agent.settled, repository

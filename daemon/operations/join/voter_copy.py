@@ -37,7 +37,7 @@ async def voter_copy_problem(config: Config, identity: Identity, sockets: Socket
         address = await trio.to_thread.run_sync(_last_address, config, identity)
         if sockets.is_own_address(address) or not await _has_key(peers, identity.node_id, address, config.api.port):
             return ""
-        with contextlib.suppress(OSError):  # the next start looks again
+        with contextlib.suppress(OSError):  # without the marker, the next start repeats the check
             await trio.to_thread.run_sync(durable.write, marker, address.encode(), 0o600)
     return (
         f"it is a copy of the voter {identity.membership.node_name}, which was running at {address}. To use it as a "

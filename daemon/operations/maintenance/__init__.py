@@ -1,1 +1,1 @@
-"""Performs rolling maintenance of hosts: the leader plans it, and hosts run its programs."""
+"""Performs rolling maintenance of hosts: the leader plans it, and each host runs the command, patch or reboot."""

@@ -46,7 +46,7 @@ class VerifiedParts:
     runtime: Runtime
     network: Network
     network_agent: NetworkAgent
-    view: HostView
+    view: HostView  # the host's copy of its part of the cluster's state
     connected: Callable[[], bool]  # whether it has a session with a leader
 
 
@@ -65,13 +65,13 @@ class MaintenanceAgent:
 
     async def run(self) -> None:
         """Keeps the host's reports of pending updates and of a needed reboot current, until cancelled."""
-        due_s = 0.0
+        next_reboot_check_s = 0.0
         while True:
             check_requested = self._check_requested.next
             try:
                 stamp = await self._packages_stamp()
-                if stamp != self._checked_stamp or trio.current_time() >= due_s:
-                    due_s = trio.current_time() + REBOOT_POLL_S
+                if stamp != self._checked_stamp or trio.current_time() >= next_reboot_check_s:
+                    next_reboot_check_s = trio.current_time() + REBOOT_POLL_S
                     await self._reboot_needs()
                     if stamp != self._checked_stamp or self._updates.error:
                         self._updates = await self._check_updates()
@@ -109,9 +109,9 @@ class MaintenanceAgent:
         return maintenance.ReadMaintenanceLogReply(data=data)
 
     async def verify(self) -> maintenance.VerifyHostReply:
-        """Returns the host's state.
+        """Returns the host's problems, whether it needs a reboot, and its pending security updates.
 
-        The pending updates are the last result of the `run` method, because apt may take longer than the leader waits.
+        The updates come from the last background check in `run`, because apt may take longer than the leader waits.
         """
         problems = await self._problems()
         needs = await self._reboot_needs()

@@ -1,6 +1,7 @@
 """Drives maintenance on the leader: polls the hosts that are in progress, plans, and commits.
 
-A run is one maintenance of a set of hosts. A window is a period in which a schedule may start or continue a run.
+A run is one maintenance of a set of hosts. A window is a period in which a schedule may start or continue a run. Each
+host goes through the steps in sequence.py, some of which run a program on it: a command, script, patch or reboot.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ BUSY_POLL_S = 0.2
 WAITING_POLL_S = 1.0
 IDLE_POLL_S = 60.0
 ANSWER_S_MAX = 10.0
-VOTER_SILENT_MS_MAX = 1_000
+VOTER_SILENT_MS_MAX = 1_000  # a voter whose last Raft message is older counts as unhealthy
 VOTER_LAG_ENTRIES_MAX = 100
 
 
@@ -53,7 +54,7 @@ def voter_health(status: RaftStatus) -> VoterHealth:
 
 
 class MaintenanceController:
-    """Advances runs and opens windows. It keeps nothing between rounds: all that a new leader needs is in the store."""
+    """Advances runs and opens windows. It is stateless: all that a new leader needs is in the store."""
 
     def __init__(self, context: VoterContext) -> None:
         self._context = context
@@ -72,7 +73,7 @@ class MaintenanceController:
         active_hosts = in_progress(runs)
         answers: dict[AnswerKey, steps.Answer] = {}
 
-        async def ask(run_and_host: tuple[Maintenance, MaintenanceHost]) -> None:
+        async def poll_host(run_and_host: tuple[Maintenance, MaintenanceHost]) -> None:
             try:
                 answers[answer_key(*run_and_host)] = await self._ask(*run_and_host)
             except Refused as refused:
@@ -81,16 +82,16 @@ class MaintenanceController:
                 details = error.details() if error.code() == grpc.StatusCode.FAILED_PRECONDITION else ""
                 answers[answer_key(*run_and_host)] = details or "it does not answer"
 
-        await ask_each(active_hosts, ask)
+        await ask_each(active_hosts, poll_host)
         await context.leading().writer.commit(
             lambda draft: plan_runs(draft, voter_health(context.member.status()), answers)
         )
-        is_urgent = any(
-            step_of(host) != CONFIRM for _, host in active_hosts
-        )  # no task is waiting during the step CONFIRM
+        # During the step CONFIRM the host is back in service, so no task waits for it and slower polling is enough.
+        is_urgent = any(step_of(host) != CONFIRM for _, host in active_hosts)
         return BUSY_POLL_S if is_urgent else WAITING_POLL_S
 
     async def _ask(self, run: Maintenance, host: MaintenanceHost) -> steps.Answer:
+        """Sends the host the request of its current step, and returns its answer."""
         context = self._context
         step = step_of(host)
         if hands_over(run.spec, host) and host.node_id == context.identity.node_id:

@@ -2,6 +2,10 @@
 
 Safety does not depend on the forecast: the drain itself respects disruption budgets, and stops no movable task before
 its replacement is ready.
+
+A task is `alive` if it should run and has not ended, and `serving` if it also runs and is ready. A budget's `room` is
+how many more ready tasks may stop. The budget of an isolated tenant (one made by `fairway tenant create`) delays a
+drain only for a limited time.
 """
 
 from __future__ import annotations
@@ -72,7 +76,7 @@ class Forecaster:
         """
         forecast = Forecast()
         fates = forecast.fates
-        stopped: dict[str, list[objects.Task]] = {}  # by service
+        stopped_tasks: dict[str, list[objects.Task]] = {}  # by service
         stays_cordoned = temporary and any(not cordon.temporary for cordon in cordons_of(node))
         for task in sorted(filter(alive, self._tasks.by("node", node.meta.id)), key=_owners_first):
             fate, reason = fates[task.meta.id] = self._fate(task, fates, temporary)
@@ -85,9 +89,9 @@ class Forecaster:
                 message = f"{name_in_cluster(task)} cannot move: {reason}; --allow-downtime stops it"
                 forecast.obstacles.append(Obstacle(message))
             else:
-                stopped.setdefault(task.service_id, []).append(task)
-        self._scheduler.undo(0)
-        for service_id, tasks in stopped.items():
+                stopped_tasks.setdefault(task.service_id, []).append(task)
+        self._scheduler.undo(0)  # drops the trial placements that `_place` has made
+        for service_id, tasks in stopped_tasks.items():
             service = self._store.get(objects.Service, service_id)
             if service is None or service.removing or service.stopped:
                 continue
@@ -95,14 +99,14 @@ class Forecaster:
                 temporary
                 and not allow_downtime
                 and any(map(serving, tasks))
-                and (reason := self._missing_member(service, node))
+                and (reason := self._why_no_task_to_spare(service, node))
             ):
                 forecast.obstacles.append(Obstacle(f"{reason}; --allow-downtime accepts that"))
             else:
                 self._interrupt(forecast, service, tasks, *fates[tasks[0].meta.id])
         return forecast
 
-    def _missing_member(self, service: objects.Service, node: objects.Node) -> str:
+    def _why_no_task_to_spare(self, service: objects.Service, node: objects.Node) -> str:
         """Returns why a stateful service without a disruption budget cannot spare another task, or ""."""
         if not service.spec.HasField("stateful") or has_budget(service.spec):
             return ""
@@ -146,8 +150,13 @@ class Forecaster:
         if is_global(spec_of(task)):
             return Fate.WAITS, "it has one task on each host"
         if volumes := named_volumes(spec_of(task)):
-            stored = [volume_of(self._store, task.meta.tenant, task.app, spec_of(task), name) for name in volumes]
-            if all(volume and outlives_host(volume) for volume in stored) and self._place(task)[0] is Fate.RESTARTS:
+            stored_volumes = [
+                volume_of(self._store, task.meta.tenant, task.app, spec_of(task), name) for name in volumes
+            ]
+            if (
+                all(volume and outlives_host(volume) for volume in stored_volumes)
+                and self._place(task)[0] is Fate.RESTARTS
+            ):
                 return Fate.RESTARTS, "its volumes move with it"
             return Fate.WAITS, f"the host has its data ({names_text(volumes, 'volumes')})"
         if self._serves_for_failing_version(task):
@@ -166,11 +175,14 @@ class Forecaster:
 
         Such a task cannot move, since its replacement would have the failing version.
         """
-        in_slot = (other for other in self._tasks.by("service", task.service_id) if other.slot == task.slot)
-        newer = (other for other in in_slot if other.generation > task.generation and wanted(other))
-        return any(not serving(other) and (other.attempt or ended(other) or not other.image_digest) for other in newer)
+        slot_tasks = (other for other in self._tasks.by("service", task.service_id) if other.slot == task.slot)
+        newer_tasks = (other for other in slot_tasks if other.generation > task.generation and wanted(other))
+        return any(
+            not serving(other) and (other.attempt or ended(other) or not other.image_digest) for other in newer_tasks
+        )
 
     def _place(self, task: objects.Task) -> tuple[Fate, str]:
+        """Reserves capacity for the task on the least loaded other host that fits, and returns its fate and why."""
         image = image_of_digest(self._store, scopes_for(self._store, task), task.image_digest)
         if image is None:
             return Fate.STUCK, replaced_image(spec_of(task).container.image)
@@ -184,22 +196,22 @@ class Forecaster:
             loads = hosts.load(rows, resources.cpu_reserved_millis, resources.memory_reserved_bytes)
             self._scheduler.promise(int(rows[loads.argmin()]), task)
             return (Fate.RESTARTS, "it is stateful") if stops_first(spec_of(task)) else (Fate.MOVES, "")
-        refused = [
+        host_refusals = [
             (node, refusals[0]) for node, refusals in self._scheduler.examine(candidate) if node.meta.id != task.node_id
         ]
-        if not refused:
+        if not host_refusals:
             return Fate.STUCK, "there is no other host"
-        kind, count = Counter(objection.kind for _, objection in refused).most_common(1)[0]
-        node, refusal = next(pair for pair in refused if pair[1].kind == kind)
+        kind, count = Counter(objection.kind for _, objection in host_refusals).most_common(1)[0]
+        node, refusal = next(pair for pair in host_refusals if pair[1].kind == kind)
         reason = f"{node.meta.name} {refusal.verb_one}" if count == 1 else f"{count} hosts {refusal.verb_many}"
-        waits = any(objection.hindrance in lasting_obstacles(task) for _, objection in refused)
+        waits = any(objection.hindrance in lasting_obstacles(task) for _, objection in host_refusals)
         return Fate.WAITS if waits else Fate.STUCK, reason
 
 
 def forecast_drain(store: Store, node: objects.Node, now_unix_ms: int) -> UpdateNodeReply:
     """Returns what an operator's drain of the host interrupts, and which services it takes away from there."""
     store = unfiltered(store)  # only admins of the cluster drain hosts
-    drained = dict[str, DrainedService]()
+    drained_services = dict[str, DrainedService]()
     forecaster = Forecaster(store, store.table(objects.Node).by_id(), now_unix_ms)
     forecast = forecaster.of(node, allow_downtime=False, temporary=False)
     for task in store.table(objects.Task).by("node", node.meta.id):
@@ -217,15 +229,16 @@ def forecast_drain(store: Store, node: objects.Node, now_unix_ms: int) -> Update
             new_entry = DrainedService(
                 service_id=task.service_id, tenant=task.meta.tenant, app=task.app, service=task.service
             )
-            entry = drained.setdefault(task.service_id, new_entry)
+            entry = drained_services.setdefault(task.service_id, new_entry)
             entry.slots.append(task.slot)
             restarts = not serving(task) or fate is Fate.RESTARTS
+            # `awaited` means that the drain is not over until the stopped tasks have started elsewhere.
             entry.awaited |= restarts and isolated_tenant(store, task.meta.tenant) is None
-    return UpdateNodeReply(interruptions=forecast.interruptions, drained=drained.values())
+    return UpdateNodeReply(interruptions=forecast.interruptions, drained=drained_services.values())
 
 
 def _is_restarting_elsewhere(store: Store, task: objects.Task, node: objects.Node) -> bool:
-    """Returns whether a drain that is under way already has stopped the task, and its successor is not ready yet."""
+    """Returns whether an ongoing drain has already stopped the task, and its successor is not ready yet."""
     drains = (cordon for cordon in cordons_of(node) if cordon.availability == objects.AVAILABILITY_DRAINING)
     if alive(task) or not any(drain.since_unix_ms <= task.meta.updated_unix_ms for drain in drains):
         return False
@@ -238,5 +251,5 @@ def _is_restarting_elsewhere(store: Store, task: objects.Task, node: objects.Nod
 
 
 def _owners_first(task: objects.Task) -> tuple[bool, str, str]:
-    """Sorts tasks before those that share their namespaces."""
+    """Sorts a task that owns its namespaces before the tasks that have joined them (`shares_with`)."""
     return bool(task.shares_with), task.app, task.meta.name

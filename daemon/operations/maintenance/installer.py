@@ -26,8 +26,8 @@ TRIES_MAX = 5  # attempts of a command that loses the race for a lock
 SYSTEMCTL_S_MAX = 120
 SOURCE_IS_DOWN = 20  # exit status: the patch succeeded, but a source without security updates was unreachable
 LOCKS = ("/var/lib/dpkg/lock-frontend", "/var/lib/dpkg/lock", "/var/lib/apt/lists/lock", "/var/cache/apt/archives/lock")
-# No task and no connection notices a restart of these. That is not true of fairwayd, which answers the DNS queries of
-# tasks, nor of D-Bus, Docker, network managers, firewalls and whatever else an operator runs.
+# Restarting these systemd services disturbs no task and no connection. That is not true of fairwayd, which answers the
+# DNS queries of tasks, nor of D-Bus, Docker, network managers, firewalls and whatever else an operator runs.
 RESTARTABLE_SERVICES = (
     *("ssh", "containerd", "cron", "rsyslog", "chrony"),
     *("systemd-journald", "systemd-timesyncd", "systemd-udevd"),
@@ -125,7 +125,7 @@ def patch() -> int:
     packages.run(*_APT, "--no-remove", "--fix-broken", "install")
     _remove_old_kernels(packages)
     # A kernel comes under a new package name. Unlike dist-upgrade, this never removes a package to make way.
-    if not packages.run(*_APT, "--no-remove", "--with-new-pkgs", "upgrade", *_keep_fairway()):
+    if not packages.run(*_APT, "--no-remove", "--with-new-pkgs", "upgrade", *_pin_fairway_version()):
         return Failure.INSTALLATION
     if not _restart_services():
         return Failure.RESTART
@@ -148,7 +148,7 @@ def _fetch_lists(packages: PackageManager) -> int:
     return SOURCE_IS_DOWN if files and are_fetched else Failure.LISTS
 
 
-def _keep_fairway() -> list[str]:
+def _pin_fairway_version() -> list[str]:
     """Returns the arguments that keep apt from upgrading Fairway, whose version the cluster decides."""
     fields = "--showformat=${db:Status-Status} ${Version}"
     state, _, version = query_packages("dpkg-query", fields, "--show", "fairway", check=False).partition(" ")
@@ -156,7 +156,7 @@ def _keep_fairway() -> list[str]:
 
 
 def _remove_old_kernels(packages: PackageManager) -> None:
-    """Makes room in /boot by removing the kernels that apt considers unneeded.
+    """Frees space in /boot by removing the kernels that apt considers unneeded.
 
     apt keeps the running kernel, the newest one, and any that was installed by name.
     """

@@ -1,4 +1,4 @@
-"""Judges the outcome of a patch: the host's kernel, its security updates, and the apps that run there. Pure.
+"""Evaluates the outcome of a patch: the host's kernel, its security updates, and the apps that run there. Pure.
 
 A patch is a maintenance run that installs the operating system's updates.
 """
@@ -26,8 +26,8 @@ _FAILING = (objects.HEALTH_UNHEALTHY, objects.HEALTH_NOT_READY)
 def healthy_counts(store: Store, node_id: str, now_unix_ms: int) -> list[HealthyCount]:
     """Counts the healthy tasks of each service, for the apps that have a task on the host.
 
-    Isolated tenants are left out, and so are tasks that may be between two crashes. Neither must keep the cluster from
-    being patched.
+    Isolated tenants (those made by `fairway tenant create`) are left out, and so are tasks that may be in a crash loop.
+    Neither must keep the cluster from being patched.
     """
 
     def stable_tasks(service: objects.Service) -> Iterator[objects.Task]:

@@ -1,7 +1,7 @@
 """Decides which host is next, across all maintenance runs. Pure.
 
-Hosts that are in maintenance together are in one zone, and at most one of them votes. There are no more of them than
-any of their runs allows.
+Hosts that are in maintenance at the same time are in one zone, and at most one of them is a voter. Their number never
+exceeds the concurrency limit of any of their runs.
 
 Each host goes through a series of steps, beginning with PREFLIGHT, in which it waits until the cluster can spare it.
 Some steps run a program on the host, such as the operator's command or a reboot.
@@ -26,7 +26,7 @@ from raft.store import Store
 from spec.formatting import duration_text, names_text
 from spec.maintenance.runs import drains_only_for_reboot, hosts_in, step_of
 
-AnswerKey = tuple[str, str, int]
+AnswerKey = tuple[str, str, int]  # run id, node id and program number
 
 
 def answer_key(run: Maintenance, host: MaintenanceHost) -> AnswerKey:
@@ -43,15 +43,15 @@ def may_start_program(store: Store, run: Maintenance, host: MaintenanceHost, con
     nodes = {node.meta.id: node for node in store.table(objects.Node)}
     if store.get(Maintenance, run.meta.id) != run or host.node_id not in nodes:
         return False
-    others = _other_active_ids(in_progress(open_runs(store)), host)
+    other_active_ids = _other_active_ids(in_progress(open_runs(store)), host)
     spec = spec_in_force(run.spec, host)
-    obstacles = host_obstacles(nodes[host.node_id], spec, nodes, consensus, others, disconnected_hosts(store))
+    obstacles = host_obstacles(nodes[host.node_id], spec, nodes, consensus, other_active_ids, disconnected_hosts(store))
     return step_of(host) not in RUN_ONCE_STEPS or not any(obstacles)
 
 
-def _other_active_ids(active: Sequence[tuple[Maintenance, MaintenanceHost]], host: MaintenanceHost) -> set[str]:
+def _other_active_ids(active_hosts: Sequence[tuple[Maintenance, MaintenanceHost]], host: MaintenanceHost) -> set[str]:
     """Returns the ids of the other hosts that may go down at any moment."""
-    return {other.node_id for _, other in active if step_of(other) != PREFLIGHT} - {host.node_id}
+    return {other.node_id for _, other in active_hosts if step_of(other) != PREFLIGHT} - {host.node_id}
 
 
 def plan_runs(draft: Draft, consensus: VoterHealth, answers: Mapping[AnswerKey, Answer]) -> None:
@@ -63,13 +63,15 @@ def plan_runs(draft: Draft, consensus: VoterHealth, answers: Mapping[AnswerKey, 
             if host.node_id not in nodes:
                 end_host(draft, run, host, MaintenanceHost.STATE_SKIPPED, "it was removed from the cluster")
     skip_needless_hosts(draft, runs)
-    active = in_progress(runs)
-    for run, host in active:
+    active_hosts = in_progress(runs)
+    for run, host in active_hosts:
         if step_of(host) == PREFLIGHT and (run.state == Maintenance.STATE_PAUSED or _window_closed(draft, run)):
             end_host(draft, run, host, MaintenanceHost.STATE_WAITING)
             continue
-        others = _other_active_ids(active, host)
-        HostStepper(draft, run, host, nodes, consensus, others, answers.get(answer_key(run, host), "")).advance()
+        other_active_ids = _other_active_ids(active_hosts, host)
+        HostStepper(
+            draft, run, host, nodes, consensus, other_active_ids, answers.get(answer_key(run, host), "")
+        ).advance()
     for run in runs:
         if not hosts_in(run, *OPEN):
             _finish(draft, run)
@@ -88,20 +90,20 @@ def _concurrency(run: Maintenance) -> int:
 def _start_next(
     draft: Draft,
     run: Maintenance,
-    active: Sequence[tuple[Maintenance, MaintenanceHost]],
+    active_hosts: Sequence[tuple[Maintenance, MaintenanceHost]],
     nodes: Mapping[str, objects.Node],
     consensus: VoterHealth,
 ) -> str:
     """Starts the next host, if one may start. Returns what the run waits for, unless that is one of its own hosts."""
-    waiting = hosts_in(run, MaintenanceHost.STATE_WAITING)
-    if not waiting:
+    waiting_hosts = hosts_in(run, MaintenanceHost.STATE_WAITING)
+    if not waiting_hosts:
         return ""
     if _window_closed(draft, run):
         return "waits for the next window"
     last_unix_ms = max((host.ended_unix_ms for host in hosts_in(run, MaintenanceHost.STATE_DONE)), default=0)
     if run.spec.pause_between_ms and last_unix_ms and draft.now_unix_ms < last_unix_ms + run.spec.pause_between_ms:
         return f"waits {duration_text(run.spec.pause_between_ms)} between hosts"
-    active_ids = {host.node_id for _, host in active}
+    active_ids = {host.node_id for _, host in active_hosts}
     zones = {nodes[node_id].meta.labels.get(ZONE_LABEL) for node_id in active_ids}
 
     def may_run_concurrently(host: MaintenanceHost) -> bool:
@@ -112,16 +114,18 @@ def _start_next(
         return zones == {nodes[host.node_id].meta.labels.get(ZONE_LABEL)}
 
     # The next host starts only once the others are draining, so that the forecast of its own drain accounts for them.
-    has_room = all(
-        len(active) < min(_concurrency(run), _concurrency(other_run)) and step_of(host) >= DRAIN
-        for other_run, host in active
+    may_add_host = all(
+        len(active_hosts) < min(_concurrency(run), _concurrency(other_run)) and step_of(host) >= DRAIN
+        for other_run, host in active_hosts
     )
-    eligible = [host for host in waiting if not active or may_run_concurrently(host)] if has_room else []
-    if not eligible:
-        other_run_names = sorted({other_run.meta.name for other_run, _ in active} - {run.meta.name})
+    eligible_hosts = (
+        [host for host in waiting_hosts if not active_hosts or may_run_concurrently(host)] if may_add_host else []
+    )
+    if not eligible_hosts:
+        other_run_names = sorted({other_run.meta.name for other_run, _ in active_hosts} - {run.meta.name})
         return f"waits for {names_text(other_run_names, 'runs')}" if other_run_names else ""
-    # Hosts at a disconnected site go last, and hosts that are being retried go first. Hosts with primary tasks go late,
-    # so that each primary moves only once, to a host that is already done.
+    # Hosts at a disconnected site go last, and hosts that are being retried go first. Hosts that run the primary of
+    # a replicated service go late, so that each primary moves only once, to a host that is already done.
     disconnected_ids = disconnected_hosts(draft.store)
     primaries = primaries_by_host(draft.store)
 
@@ -133,7 +137,7 @@ def _start_next(
             host.node_id == consensus.leader_id,
         )
 
-    host = min(eligible, key=priority)
+    host = min(eligible_hosts, key=priority)
     del host.steps[:]
     if run.spec.patch:  # a patch starts over, since it may have failed because of a missing update
         del host.completed[:]
@@ -153,7 +157,7 @@ def _finish(draft: Draft, run: Maintenance) -> None:
     if any(_was_drained(run, host) for host in run.hosts):
         for cluster in draft.store.table(objects.Cluster):
             state = draft.edit(cluster).rebalancing
-            state.asked = True
+            state.asked = True  # as if an operator had requested the rebalancing
             state.target = ""
             state.service_id = ""
             state.moves = 0

@@ -1,7 +1,8 @@
 """Runs maintenance programs on a host: starts their supervisors, and reads what they record. Blocking.
 
 A program is a command, script, patch or reboot. Its supervisor (supervisor.py) is a detached process that reads its
-settings from a JSON file, runs it, and records its start and end in files whose common path is called the record.
+settings from a JSON file, runs the program, and records its start and end in files. These files differ only in their
+suffix, and their path without the suffix is called the record.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from daemon.operations.maintenance.supervisor import ENDED, LOCK, OUTPUT, STARTE
 from proto.maintenance_pb2 import ProgramStatus, RunProgramRequest
 from proto.process import durable
 
-RUNS_KEPT_MAX = 100  # runs whose records stay on disk; more than the cluster's store keeps
+RUNS_KEPT_MAX = 100  # maintenance runs whose records stay on disk; more than the cluster's store retains
 START_S_MAX = 8.0
 STOP_GRACE_S = 30.0  # from SIGTERM to SIGKILL
 READ_BYTES_MAX = 256 << 10
@@ -72,8 +73,8 @@ class Programs:
         return self._records / run_id
 
     def _start(self, record: Path, request: RunProgramRequest, host_name: str) -> None:
-        started = self._records.glob(f"*/*{STARTED}")
-        if any(self._status(path).state == ProgramStatus.STATE_RUNNING for path in started):
+        start_markers = self._records.glob(f"*/*{STARTED}")
+        if any(self._status(path).state == ProgramStatus.STATE_RUNNING for path in start_markers):
             raise Refused("a program of an earlier run is still running", Kind.NOT_POSSIBLE)
         for folder in (self._records, record.parent, self._settings_folder):
             folder.mkdir(mode=0o700, exist_ok=True)

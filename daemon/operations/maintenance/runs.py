@@ -1,6 +1,7 @@
 """Creates maintenance runs, and applies operators' commands to them. Pure.
 
-A run is open until it has ended, and a host is open (OPEN) until it is done or skipped.
+A run patches, reboots or upgrades a set of hosts in turn. It is open until it has ended, and a host is open (OPEN)
+until it is done or skipped.
 """
 
 from __future__ import annotations
@@ -84,8 +85,8 @@ def create_run(
     if len(open_runs(draft.store)) >= OPEN_RUNS_MAX:
         raise Refused(f"{OPEN_RUNS_MAX} runs are open; resume or abort some: fairway maintenance ls", Kind.EXHAUSTED)
     runs = sorted(draft.store.table(Maintenance), key=lambda run: run.number)
-    for old in [run for run in runs if has_ended(run)][:-ENDED_RUNS_KEPT_MAX]:
-        draft.delete(old)
+    for old_run in [run for run in runs if has_ended(run)][:-ENDED_RUNS_KEPT_MAX]:
+        draft.delete(old_run)
     number = runs[-1].number + 1 if runs else 1
     run = draft.create(
         Maintenance(
@@ -96,19 +97,22 @@ def create_run(
             started_by=started_by,
         )
     )
-    for earlier in open_runs(draft.store):
-        _supersede(draft, earlier, run)
+    for earlier_run in open_runs(draft.store):
+        _supersede(draft, earlier_run, run)
     return run
 
 
-def _supersede(draft: Draft, earlier: Maintenance, later: Maintenance) -> None:
-    """Skips the hosts of an earlier upgrade run that a later one covers, lest the older package replace the newer."""
-    if later.number <= earlier.number or not (earlier.spec.HasField("package") and later.spec.HasField("package")):
+def _supersede(draft: Draft, earlier_run: Maintenance, later_run: Maintenance) -> None:
+    """Skips the hosts of an earlier upgrade run that a later run also upgrades, so that they are not downgraded."""
+    if later_run.number <= earlier_run.number or not (
+        earlier_run.spec.HasField("package") and later_run.spec.HasField("package")
+    ):
         return
-    run = draft.edit(earlier)
-    reason = f"superseded by {later.meta.name}"
+    run = draft.edit(earlier_run)
+    reason = f"superseded by {later_run.meta.name}"
     node_ids = {
-        host.node_id for host in hosts_in(later, MaintenanceHost.STATE_DONE, *(() if has_ended(later) else OPEN))
+        host.node_id
+        for host in hosts_in(later_run, MaintenanceHost.STATE_DONE, *(() if has_ended(later_run) else OPEN))
     }
     superseded_hosts = [host for host in untouched_hosts(run) if host.node_id in node_ids]
     for host in superseded_hosts:
@@ -118,7 +122,7 @@ def _supersede(draft: Draft, earlier: Maintenance, later: Maintenance) -> None:
 
 
 def release(draft: Draft, run: Maintenance, host: MaintenanceHost) -> None:
-    """Removes the run's own cordon."""
+    """Removes the cordon that the run has put on the host, and leaves any other cordon in place."""
     node = draft.get(objects.Node, host.node_id)
     if node is not None and any(cordon.holder == run.meta.id for cordon in node.cordons):
         remove_cordon(draft.edit(node), run.meta.id)
@@ -156,12 +160,12 @@ def end_run(draft: Draft, run: Maintenance, state: Maintenance.State.ValueType, 
 
 def steer(draft: Draft, request: SteerMaintenanceRequest, actor: str) -> Maintenance:
     """Pauses, resumes or aborts a run, or skips a host, and returns the updated run. Raises Refused."""
-    stored = draft.store.get(Maintenance, request.run) or draft.store.table(Maintenance).unique("name", request.run)
-    if stored is None:
+    stored_run = draft.store.get(Maintenance, request.run) or draft.store.table(Maintenance).unique("name", request.run)
+    if stored_run is None:
         raise Refused(f"there is no run {request.run!r}; `fairway maintenance ls` lists them", Kind.NOT_FOUND)
-    if has_ended(stored):
-        raise Refused(f"{stored.meta.name} has ended", Kind.NOT_POSSIBLE)
-    run = draft.edit(stored)
+    if has_ended(stored_run):
+        raise Refused(f"{stored_run.meta.name} has ended", Kind.NOT_POSSIBLE)
+    run = draft.edit(stored_run)
     match request.verb:
         case SteerMaintenanceRequest.VERB_PAUSE:
             if run.state != Maintenance.STATE_PAUSED:
@@ -175,8 +179,8 @@ def steer(draft: Draft, request: SteerMaintenanceRequest, actor: str) -> Mainten
             run.state = Maintenance.STATE_RUNNING
             run.message = ""
             run.paused_by_operator = False
-            for later in draft.store.table(Maintenance):  # covers hosts that were busy when the later run began
-                _supersede(draft, stored, later)
+            for later_run in draft.store.table(Maintenance):  # covers hosts that were busy when the later run began
+                _supersede(draft, stored_run, later_run)
         case SteerMaintenanceRequest.VERB_SKIP:
             _skip(draft, run, request.host, actor)
         case SteerMaintenanceRequest.VERB_ABORT:

@@ -47,7 +47,7 @@ def host_obstacles(
     `in_maintenance` has the ids of other hosts that may go down at any moment. `cut_off` has the ids of unreachable
     hosts, which block their own maintenance but not that of other hosts.
     """
-    unready = sorted(
+    unready_names = sorted(
         other.meta.name
         for other in nodes.values()
         if other.meta.id not in in_maintenance
@@ -55,8 +55,8 @@ def host_obstacles(
         # Missing kernel features do not block this node itself, since its maintenance may install them.
         and (other.state != objects.NODE_STATE_READY or (other != node and other.description.missing_features))
     )
-    if unready:
-        yield Obstacle(f"{names_text(unready, 'hosts')} {'is' if len(unready) == 1 else 'are'} not ready")
+    if unready_names:
+        yield Obstacle(f"{names_text(unready_names, 'hosts')} {'is' if len(unready_names) == 1 else 'are'} not ready")
     if node.meta.id not in consensus.voters:
         if awaits_vote(node, spec, consensus.voters, in_maintenance):
             yield Obstacle("the only voter is in maintenance")
@@ -66,5 +66,6 @@ def host_obstacles(
     if len(consensus.voters) > 1:
         if not consensus.keeps_majority_without({node.meta.id, *in_maintenance}):
             yield Obstacle(f"without {node.meta.name} the voters would have no majority")
+    # The only voter must hand its vote to another host before it reboots, unless downtime is allowed.
     elif must_move_vote(spec) and (problem := why_vote_stays(node, nodes)):
         yield Obstacle(*problem)

@@ -33,7 +33,7 @@ def set_schedule(draft: Draft, schedule: MaintenanceSchedule) -> None:
         remove_schedule(draft, schedule.meta.name)
     elif len(table) >= SCHEDULES_MAX:
         raise Refused(f"there are {SCHEDULES_MAX} schedules already", Kind.EXHAUSTED)
-    chosen_nodes(draft.store, schedule.spec)  # a mistyped name is refused now, not at night
+    chosen_nodes(draft.store, schedule.spec)  # refuses a mistyped host name now rather than when the window opens
     # A window that is already open is skipped, so that setting a schedule never reboots a host at once.
     start, end = _coming_window(schedule, draft.now_unix_ms)
     if not end:
@@ -59,8 +59,8 @@ def remove_schedule(draft: Draft, name: str) -> None:
     if schedule is None:
         raise Refused(f"there is no schedule {name!r}; `fairway maintenance schedule ls` lists them", Kind.NOT_FOUND)
     draft.delete(schedule)
-    if (stored := _open_run(draft.store, schedule)) is not None:
-        run = draft.edit(stored)
+    if (stored_run := _open_run(draft.store, schedule)) is not None:
+        run = draft.edit(stored_run)
         run.window_end_unix_ms = 0  # no further window will open, so let an operator retry a failed host at any time
         for host in hosts_in(run, MaintenanceHost.STATE_WAITING, MaintenanceHost.STATE_RUNNING):
             if host.state == MaintenanceHost.STATE_WAITING or step_of(host) == maintenance.MAINTENANCE_STEP_PREFLIGHT:
@@ -75,17 +75,17 @@ def next_schedule(store: Store) -> MaintenanceSchedule | None:
 
 def plan_window(draft: Draft, copy_script: CopyScript) -> None:
     """Acts on one window that has opened, if there is one."""
-    stored = next_schedule(draft.store)
+    stored_schedule = next_schedule(draft.store)
     now = draft.now_unix_ms
     for existing in draft.store.table(MaintenanceSchedule):
         if existing.meta.updated_unix_ms > now + CHANGE_MAX.total_seconds() * 1000:  # the clock was far ahead
             corrected = draft.edit(existing)
             corrected.meta.updated_unix_ms = now
             corrected.next_start_unix_ms, corrected.next_end_unix_ms = _coming_window(existing, now)
-    if stored is None or stored.next_start_unix_ms > now:
+    if stored_schedule is None or stored_schedule.next_start_unix_ms > now:
         return
-    schedule = draft.edit(stored)
-    calendar = _calendar(stored)
+    schedule = draft.edit(stored_schedule)
+    calendar = _calendar(stored_schedule)
     start = schedule.next_start_unix_ms
     end = schedule.next_end_unix_ms
     if end <= now and schedule.on_missed == maintenance.ON_MISSED_RUN:
@@ -108,7 +108,7 @@ def plan_window(draft: Draft, copy_script: CopyScript) -> None:
 
 def _open_window(draft: Draft, schedule: MaintenanceSchedule, end_unix_ms: int, copy_script: CopyScript) -> str:
     """Starts or continues the schedule's run, and returns a message that says what was done. Raises Refused."""
-    if is_rehearsal(draft.store):
+    if is_rehearsal(draft.store):  # a practice cluster that was restored from a backup runs no schedules
         return HELD_BACK
     if (run := _open_run(draft.store, schedule)) is not None:
         draft.edit(run).window_end_unix_ms = end_unix_ms

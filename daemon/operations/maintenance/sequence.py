@@ -1,4 +1,8 @@
-"""Defines the steps of a host's maintenance, their order, and which of them a run needs. Pure."""
+"""Defines the steps of a host's maintenance, their order, and which of them a run needs. Pure.
+
+A run usually drains a host before its action. If it `drains_only_for_reboot`, as a patch does, the action comes first,
+and the host is drained only if it then needs a reboot.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +74,7 @@ def has_taken(host: MaintenanceHost, step: Step) -> bool:
 
 
 def hands_over(spec: MaintenanceSpec, host: MaintenanceHost) -> bool:
-    """Returns whether the host must give up the leadership in its current step."""
+    """Returns whether the host must transfer the Raft leadership in its current step."""
     return step_of(host) == HAND_OVER or (step_of(host) == RECHECK and not drains_only_for_reboot(spec))
 
 
@@ -90,7 +94,7 @@ def spec_for_cluster(spec: MaintenanceSpec, host_count: int) -> MaintenanceSpec:
 def spec_in_force(spec: MaintenanceSpec, host: MaintenanceHost) -> MaintenanceSpec:
     """Returns the options that decide whether the host may take its current step.
 
-    An action that runs before the drain is not held up by what would block only a reboot.
+    An action that runs before the drain is not delayed by obstacles that would block only a reboot.
     """
     if drains_only_for_reboot(spec) and step_of(host) in (PREFLIGHT, ACTION):
         return MaintenanceSpec(no_drain=True)

@@ -1,4 +1,4 @@
-"""Keeps a leader in a cluster with one voter while that host reboots, by moving its vote to another host."""
+"""Moves the Raft vote of a cluster's only voter to another host, so that there is a leader while that voter reboots."""
 
 from __future__ import annotations
 

@@ -3,7 +3,10 @@
 A step is committed before anything is done for it, and its end is committed with the start of the next one. Any
 leader can continue from there: the orchestrator does the draining, and a host starts each program only once, however
 often it is asked (programs.py). A program is the run's action (a command, script, patch or upgrade), the reboot, or the
-operator's check. A patch installs the operating system's updates.
+operator's check. A patch installs the operating system's updates. sequence.py defines the steps and their order.
+
+A task is `alive` if it should run and has not ended, `serving` if it also runs and is ready, `settled` once it has been
+ready long enough to be relied on, and `gone` when nothing of it is left on its host.
 """
 
 from __future__ import annotations
@@ -131,7 +134,7 @@ class HostStepper:
         # A host that does not answer may only be restarting its daemon.
         is_running = is_running or (step in (ACTION, CHECK) and isinstance(self.answer, str))
         if outcome is None:
-            self._next()
+            self._begin_next_step()
         elif outcome.failed:
             self._fail(outcome.message)
         elif step != PREFLIGHT and now >= deadline_unix_ms(self.run, self.host) + (STOP_MS_MAX if is_running else 0):
@@ -140,7 +143,7 @@ class HostStepper:
         else:
             self.host.message = outcome.message[:MESSAGE_CHARACTERS_MAX]
 
-    def _next(self) -> None:
+    def _begin_next_step(self) -> None:
         host = self.host
         now = self.draft.now_unix_ms
         ended_step = step_of(host)
@@ -186,6 +189,8 @@ class HostStepper:
         run = self.run
         host = self.host
         reason = f"{step_text(step_of(host))}: {message}"[:MESSAGE_CHARACTERS_MAX]
+        # An obstacle to the reboot is no sign of a harmful action. Any other failure from the action onwards may be,
+        # so at the run's first hosts (the canary) it pauses the run even if failed hosts are to be skipped.
         was_refused = drains_only_for_reboot(run.spec) and host.blocked_since_unix_ms
         may_be_harmed = step_of(host) >= ACTION and not was_refused
         if run.spec.on_blocked == maintenance.ON_BLOCKED_SKIP and not (may_be_harmed and in_canary(run)):
@@ -204,14 +209,15 @@ class HostStepper:
         return self.draft.now_unix_ms - self.host.steps[-1].started_unix_ms
 
     def _host_obstacles(self) -> list[Obstacle]:
-        cut_off = disconnected_hosts(self.draft.store)
-        return list(host_obstacles(self.node, self.spec, self.nodes, self.consensus, self.others, cut_off))
+        disconnected_ids = disconnected_hosts(self.draft.store)
+        return list(host_obstacles(self.node, self.spec, self.nodes, self.consensus, self.others, disconnected_ids))
 
     def _blocked(self, obstacles: Iterable[Obstacle], *, waits_for_others: bool = False) -> Outcome | None:
+        """Returns None without obstacles. Otherwise the step waits, or fails if one is permanent or lasts too long."""
         host = self.host
         now = self.draft.now_unix_ms
         worst = max(obstacles, key=lambda obstacle: obstacle.permanent, default=None)
-        if worst is None or (self.others and waits_for_others):  # the obstacle may go when the others return
+        if worst is None or (self.others and waits_for_others):  # the other hosts' return may clear the obstacle
             host.blocked_since_unix_ms = 0
             return Outcome(worst.message) if worst is not None else None
         host.blocked_since_unix_ms = host.blocked_since_unix_ms or now
@@ -248,8 +254,8 @@ class HostStepper:
     def drain(self) -> Outcome | None:
         if blocked := self._blocked(self._host_obstacles()):
             return blocked
-        remaining = self._tasks()
-        for task in filter(alive, remaining):
+        remaining_tasks = self._tasks()
+        for task in filter(alive, remaining_tasks):
             service = self.draft.get(objects.Service, task.service_id)
             tasks = self.draft.tasks_of(task.service_id)
             successors = [other for other in tasks if other.slot == task.slot and alive(other) and other != task]
@@ -258,10 +264,10 @@ class HostStepper:
                 reason = drain_refusal(service, tasks, self.nodes, task)
             if reason:
                 return Outcome(f"{name_in_cluster(task)} stays for now: {reason}")
-        if not remaining:
+        if not remaining_tasks:
             volumes = self.draft.store.table(objects.Volume).by("node", self.host.node_id)
             return Outcome("its volumes are moving") if any(volume.HasField("move") for volume in volumes) else None
-        return Outcome("replacements are starting" if any(map(alive, remaining)) else "its tasks are stopping")
+        return Outcome("replacements are starting" if any(map(alive, remaining_tasks)) else "its tasks are stopping")
 
     def hand_over(self) -> Outcome | None:
         obstacles = self._host_obstacles()
@@ -300,8 +306,8 @@ class HostStepper:
     def recheck(self) -> Outcome | None:
         is_still_undrained = drains_only_for_reboot(self.run.spec)
         # Do not reboot a host that the action has broken: its tasks may still be running, but would not start again.
-        if waiting := (self._not_working() if is_still_undrained else self.hand_over()):
-            return waiting
+        if outcome := (self._not_working() if is_still_undrained else self.hand_over()):
+            return outcome
         if not isinstance(self.answer, VerifyHostReply):
             return Outcome(str(self.answer))
         if not _calls_for_reboot(self.run.spec, self.answer):
@@ -322,8 +328,8 @@ class HostStepper:
         return Outcome(str(status) if self.node.state == objects.NODE_STATE_READY else "waiting for it to come back")
 
     def verify(self) -> Outcome | None:
-        if waiting := self._not_working():
-            return waiting
+        if outcome := self._not_working():
+            return outcome
         if isinstance(self.answer, VerifyHostReply) and (self.run.spec.command or self.run.spec.script_name):
             if self.answer.updates.checking and self._in_step_ms() < UPDATES_WAIT_MS_MAX:
                 return Outcome()
@@ -342,7 +348,7 @@ class HostStepper:
         return Outcome(problems[0], failed=self._in_step_ms() >= VERIFY_MS_MAX) if problems else None
 
     def uncordon(self) -> Outcome | None:
-        if self.node.availability != objects.AVAILABILITY_ACTIVE:  # somebody else's cordon
+        if self.node.availability != objects.AVAILABILITY_ACTIVE:  # somebody else has also cordoned the host
             return None
         for entry in self.host.slots:
             service = self.draft.get(objects.Service, entry.service_id)
@@ -380,8 +386,8 @@ class HostStepper:
             return Outcome(reason, failed=True)
         if host.healthy_before and now - host.healthy_since_unix_ms < HEALTHY_MS_MIN:
             return Outcome(f"its apps must stay healthy for {duration_text(HEALTHY_MS_MIN)}")
-        if waiting := self._not_working():
-            return waiting
+        if outcome := self._not_working():
+            return outcome
         host.warning = "; ".join(filter(None, (host.warning, patch_warning(self.answer))))
         return None
 

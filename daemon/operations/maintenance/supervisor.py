@@ -1,7 +1,7 @@
 """Runs one program of a maintenance run, at most once, and records its output and its end.
 
 `python -I supervisor.py SETTINGS.json` is a process of its own, which outlives fairwayd. It uses only the standard
-library, since its program may replace Fairway. It stays for as long as anything that the program started is running.
+library, since its program may replace Fairway. It exits only after every process that the program started has ended.
 NUMBER identifies the program within its run. Files in the run's folder:
 
     NUMBER.lock     locked for as long as this process lives
@@ -45,8 +45,8 @@ class Output:
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
-        reading, self.writing = os.pipe()
-        self._pipes = [reading]
+        read_fd, self.writing = os.pipe()
+        self._pipes = [read_fd]
         self._remaining_bytes = OUTPUT_BYTES_MAX
         self._tail = b""
 
@@ -62,7 +62,7 @@ class Output:
         return bool(data)
 
     def keep(self, data: bytes) -> None:
-        with contextlib.suppress(OSError):  # a full disk must not end a package manager halfway
+        with contextlib.suppress(OSError):  # a full disk must not interrupt a package manager
             self._file.write(data)
 
     def drain(self) -> None:
@@ -96,8 +96,8 @@ def supervise(settings_file: Path) -> None:
             for path in settings["remove"]:
                 Path(path).unlink(missing_ok=True)
             _write(record.with_suffix(ENDED), json.dumps(result))
-            # Stay while background processes remain. Without a reader they would die of SIGPIPE, and they would be
-            # killed when this process's systemd unit ends.
+            # Keep running while background processes remain. Without a reader they would die of SIGPIPE, and they would
+            # be killed when this process's systemd unit ends.
             while _reap({}):
                 output.pump(BACKGROUND_POLL_S)
             output.drain()
@@ -142,9 +142,9 @@ def _run(settings: dict[str, Any], output: Output) -> dict[str, int]:
 def _reap(exit_codes: dict[int, int | None]) -> bool:
     """Reaps ended children, fills in the requested exit codes, and returns whether any child is left."""
     try:
-        while (ended := os.waitpid(-1, os.WNOHANG))[0]:
-            if exit_codes.get(ended[0], 0) is None:
-                exit_codes[ended[0]] = os.waitstatus_to_exitcode(ended[1])
+        while (wait_result := os.waitpid(-1, os.WNOHANG))[0]:
+            if exit_codes.get(wait_result[0], 0) is None:
+                exit_codes[wait_result[0]] = os.waitstatus_to_exitcode(wait_result[1])
     except ChildProcessError:
         return False
     return True

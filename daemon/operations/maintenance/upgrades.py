@@ -31,7 +31,7 @@ def complete_package(package: FairwayPackage, nodes: Iterable[Node]) -> None:
 
 
 def skip_needless_hosts(draft: Draft, runs: Iterable[Maintenance]) -> None:
-    """Skips each host whose turn has come, if it has got the run's build or a newer one since the run began."""
+    """Skips each host whose turn has come, if it has received the run's build or a newer one since the run began."""
     for run in upgrades_among(runs):
         for host in hosts_in(run, MaintenanceHost.STATE_RUNNING):
             node = draft.get(Node, host.node_id)

@@ -1,6 +1,7 @@
 """Notices that this worker was promoted, and fetches what it needs to run as a voter.
 
-The view is the host's copy of its part of the cluster's state. It is `complete` once a leader has sent it.
+The view is the host's copy of its part of the cluster's state. It is `complete` once a leader has sent it. The cluster
+key encrypts the secrets in the store, and only voters have it.
 """
 
 from __future__ import annotations
@@ -82,7 +83,7 @@ class PromotionAgent:
             await trio.sleep(backoff.next())
 
     def report(self, problem: str) -> None:
-        """Tells the cluster why this host does not run as a voter yet. An empty text clears that."""
+        """Reports to the cluster why this host does not run as a voter yet. An empty string clears the report."""
         self._set_condition(problem and f"cannot become a voter yet: {problem}")
 
     def _set_condition(self, message: str) -> None:
@@ -122,11 +123,11 @@ class PromotionAgent:
 
     async def _require_free_ports(self) -> None:
         try:
-            taken = await trio.to_thread.run_sync(self._system.own_ports_taken)
+            taken_ports = await trio.to_thread.run_sync(self._system.own_ports_taken)
         except KernelError:  # the listeners cannot be listed; a conflict then shows when the ports are bound
             return
-        if taken:
-            raise Refused(f"other programs have ports that fairwayd needs: {', '.join(taken)}", Kind.CONFLICT)
+        if taken_ports:
+            raise Refused(f"other programs have ports that fairwayd needs: {', '.join(taken_ports)}", Kind.CONFLICT)
 
     async def _read_cluster_key(self) -> bytes:
         if (leader := self._leader()) is None:

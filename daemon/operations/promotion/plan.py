@@ -35,8 +35,8 @@ def plan_promote(draft: Draft, request: PromoteNodeRequest) -> None:
         return
     _check_up(node)
     voters = store.table(objects.Node).where(has_voter_role)
-    may_lead = [voter for voter in voters if voter.state != objects.NODE_STATE_DOWN]
-    require_build_feature([node, *may_lead], objects.BUILD_FEATURE_PROMOTION, "a promotion")
+    possible_leaders = [voter for voter in voters if voter.state != objects.NODE_STATE_DOWN]
+    require_build_feature([node, *possible_leaders], objects.BUILD_FEATURE_PROMOTION, "a promotion")
     if is_running(cluster.rotation):
         raise Refused(
             "the cluster's keys are being replaced; try again when `fairway cluster rotation` says that it is done",

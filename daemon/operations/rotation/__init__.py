@@ -1,1 +1,1 @@
-"""Replaces the cluster's CA and key while it runs."""
+"""Replaces the cluster's CA, and the key that encrypts its secrets, while the cluster runs."""

@@ -1,6 +1,8 @@
 """Keeps this host's CAs, certificate and cluster key in step with the cluster during a rotation.
 
-A rotation replaces the cluster's CA, its key, or both. The view is the host's copy of its part of the cluster's state.
+A rotation replaces the cluster's CA, the cluster key (which encrypts the stored secrets), or both. Each voter gets the
+key wrapped, that is, encrypted for it alone. The view is the host's copy of its part of the cluster's state, and is
+`complete` once a leader has sent it.
 """
 
 from __future__ import annotations
@@ -60,7 +62,7 @@ class RotationAgent:
         self._seen_version = -1
         self._saved_ca_pem = identity.ca_pem
         self._saved_key = identity.cluster_key
-        self._drained_s = math.inf  # when the connections of a dropped CA are closed
+        self._drain_deadline_s = math.inf  # when the connections of a dropped CA are closed
         self._key_step: tuple[int, int] | None = None  # the rotation's number and phase for which the key is saved
         self._problem = self._key_problem = ""
 
@@ -73,11 +75,12 @@ class RotationAgent:
         return CheckRotationReply(pending=self._pending_work(request))
 
     async def follow_cas(self) -> None:
+        """Keeps the trusted CAs and this host's certificate in step with the view, until cancelled."""
         backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
         while True:
             self._wake = trio.Event()
-            if trio.current_time() >= self._drained_s:
-                self._drained_s = math.inf
+            if trio.current_time() >= self._drain_deadline_s:
+                self._drain_deadline_s = math.inf
                 await self._peers.close_retired()
             if self._problem or self._version() != self._seen_version:
                 self._seen_version = self._version()
@@ -87,7 +90,7 @@ class RotationAgent:
                     logger.warning("this host %s", self._problem)
                 backoff.record(succeeded=not previous_problem)
             with trio.move_on_at(
-                min(self._drained_s, trio.current_time() + backoff.delay if self._problem else math.inf)
+                min(self._drain_deadline_s, trio.current_time() + backoff.delay if self._problem else math.inf)
             ):
                 await self._wake.wait()
 
@@ -132,7 +135,7 @@ class RotationAgent:
                 logger.info("this host no longer trusts the old CA")
                 self._trust.end_untrusted(drain_s)
                 self._reconnect()
-                self._drained_s = trio.current_time() + drain_s
+                self._drain_deadline_s = trio.current_time() + drain_s
                 self._wake.set()
 
     def _version(self) -> int:
@@ -186,7 +189,7 @@ class RotationAgent:
             return self._key_problem or "saving the cluster key"
         if not self._mesh_follows(cluster):
             return "updating the certificates of the mesh"
-        return "letting calls under the old CA finish" if self._drained_s < math.inf else ""
+        return "letting calls under the old CA finish" if self._drain_deadline_s < math.inf else ""
 
 
 def _step(message: Rotation | CheckRotationRequest) -> tuple[int, int]:

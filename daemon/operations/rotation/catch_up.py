@@ -1,4 +1,4 @@
-"""Brings back a host that missed a CA rotation and is refused by all others.
+"""Recovers a host that missed a CA rotation, and whose certificate all other hosts therefore refuse.
 
 The host learns the new CA at a voter's join port, and gets a certificate there by proving that it holds its key. A
 session is the host's long-lived connection to the leader.
@@ -33,11 +33,14 @@ WAIT_S_MIN = 2.0  # between attempts while the host has no session
 WAIT_S_MAX = 16.0
 POLL_INTERVAL_S = 10.0  # between checks while it has a session
 CALL_S_MAX = 5.0
-ASKED_AT_ONCE_MAX = 7  # all hosts that vote, and two more
+ASKED_AT_ONCE_MAX = 7  # voters contacted per attempt: all hosts that vote, and two more
 
 
 class CatchUp:
-    """Asks voters for the new CA. `usual_port` is for those whose join port an earlier version did not record."""
+    """Requests the new CA from voters. `usual_port` is used for a voter whose join port an older build did not record.
+
+    `removed` is called if a voter answers that this host was removed from the cluster.
+    """
 
     def __init__(
         self,
@@ -85,16 +88,17 @@ class CatchUp:
         return sorted(shuffled, key=lambda node: node.node_id not in voting_ids)[:ASKED_AT_ONCE_MAX]
 
     async def _ask(self, node: KnownNode, all_requests: trio.CancelScope) -> None:
+        """Requests a new certificate from one voter. On success, it cancels the requests to the others."""
         identity = self._identity
         pem = certificate_request_pem(identity.key)
         request = JoinRequest(certificate_request_pem=pem, name=identity.membership.node_name)
         address = self._peers.address_of(node.node_id, node.address)
         endpoint = (address, node.join_port or self._usual_port)
-        trusted = fingerprints(identity.ca_pem)
+        trusted_fingerprints = fingerprints(identity.ca_pem)
         try:
             with trio.fail_after(CALL_S_MAX):
                 reply, greeting = await request_join_port(
-                    *endpoint, trusted, request, clock.unix_ms(), self._sockets, self._is_behind
+                    *endpoint, trusted_fingerprints, request, clock.unix_ms(), self._sockets, self._is_behind
                 )
             if reply.certificate_pem and not all_requests.cancel_called:
                 # Incoming calls that were authenticated under the old CA are closed at once. Otherwise this host
@@ -114,12 +118,15 @@ class CatchUp:
             logger.warning("the new certificate from %s cannot be used: %s", node.name, error)
 
     def _is_behind(self, greeting: JoinGreeting) -> bool:
-        """Returns whether this host has missed a rotation; False if the answering voter has missed one instead."""
+        """Returns whether this host has missed a rotation, judging by the CAs in a voter's first message (`greeting`).
+
+        Returns False if that voter has missed one instead.
+        """
         identity = self._identity
         all_cas = all_fingerprints(greeting)
-        trusted = fingerprints(bundle_of(greeting))
-        if ca_fingerprint(identity.ca_certificate) not in all_cas[: all_cas.index(trusted[-1]) + 1]:
+        trusted_fingerprints = fingerprints(bundle_of(greeting))
+        if ca_fingerprint(identity.ca_certificate) not in all_cas[: all_cas.index(trusted_fingerprints[-1]) + 1]:
             return False
         issuer = identity.issuer_of(identity.certificate)
-        knows_newest = trusted[-1] == ca_fingerprint(identity.ca_certificate)
-        return not knows_newest or issuer is None or ca_fingerprint(issuer) not in trusted
+        knows_newest = trusted_fingerprints[-1] == ca_fingerprint(identity.ca_certificate)
+        return not knows_newest or issuer is None or ca_fingerprint(issuer) not in trusted_fingerprints

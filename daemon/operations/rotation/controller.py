@@ -42,8 +42,8 @@ class RotationController:
     def __init__(self, voter: VoterContext) -> None:
         self._voter = voter
         self._step = CheckRotationRequest()
-        self._pending: dict[str, str] = {}  # by node id, as last answered; empty for a host that is ready
-        self._settled_s: float | None = None
+        self._pending_work: dict[str, str] = {}  # what each host has yet to do, by node id; "" for a host that is ready
+        self._pause_end_s: float | None = None  # when the pause of SETTLE_S ends
         self._problem = ""
 
     def loop(self) -> Loop:
@@ -55,7 +55,7 @@ class RotationController:
             return []
         hosts: dict[str, list[str]] = {}
         for node in self._awaited_nodes(rotation):
-            if pending := self._pending.get(node.meta.id):
+            if pending := self._pending_work.get(node.meta.id):
                 hosts.setdefault(pending, []).append(node.meta.name)
         lines = (f"{names_text(sorted(names), 'hosts', NAMES_MAX)}: {pending}" for pending, names in hosts.items())
         return [*filter(None, [self._problem]), *sorted(lines)]
@@ -67,20 +67,20 @@ class RotationController:
         if _step_of(rotation) != self._step:
             logger.info("rotation %d: %s", rotation.number, Rotation.Phase.Name(rotation.phase))
             self._step = _step_of(rotation)
-            self._pending = {}
-            self._settled_s = None
+            self._pending_work = {}
+            self._pause_end_s = None
             self._problem = ""
         limiter = trio.CapacityLimiter(ASKED_AT_ONCE_MAX)
         async with trio.open_nursery() as nursery:
             for node in self._awaited_nodes(rotation):
                 nursery.start_soon(self._ask, node, limiter)
         if self._awaited_nodes(rotation):
-            self._settled_s = None
+            self._pause_end_s = None
             return CLOSE_POLL_S
-        if self._settled_s is None:
-            self._settled_s = trio.current_time() + (SETTLE_S if rotation.phase != Rotation.PHASE_DROP else 0)
-        if (left_s := self._settled_s - trio.current_time()) > 0:
-            return left_s
+        if self._pause_end_s is None:
+            self._pause_end_s = trio.current_time() + (SETTLE_S if rotation.phase != Rotation.PHASE_DROP else 0)
+        if (remaining_s := self._pause_end_s - trio.current_time()) > 0:
+            return remaining_s
         try:
             await self._voter.leading().writer.commit(self._plan)
         except Refused as refused:
@@ -95,7 +95,7 @@ class RotationController:
 
     def _awaited_nodes(self, rotation: Rotation) -> list[objects.Node]:
         nodes = self._voter.store.table(objects.Node)
-        return [node for node in nodes if not is_absent(node, rotation) and self._pending.get(node.meta.id) != ""]
+        return [node for node in nodes if not is_absent(node, rotation) and self._pending_work.get(node.meta.id) != ""]
 
     async def _ask(self, node: objects.Node, limiter: trio.CapacityLimiter) -> None:
         async with limiter:
@@ -104,7 +104,7 @@ class RotationController:
                 pending = (await relay(channel, host_method("CheckRotation"), self._step, timeout=CALL_S_MAX)).pending
             except (grpc.aio.AioRpcError, Refused):
                 pending = "no answer"
-        self._pending[node.meta.id] = pending
+        self._pending_work[node.meta.id] = pending
 
 
 def _step_of(rotation: Rotation) -> CheckRotationRequest:

@@ -58,7 +58,7 @@ SEALED = {
 def exposed_objects(store: Store, before_unix_ms: int, now_unix_ms: int) -> list[Exposed]:
     """Lists the exposed objects.
 
-    Those newer than `before_unix_ms` count only if they grant access: the thief may have created them.
+    Objects newer than `before_unix_ms` count only if they grant access, since the thief may have created them.
     """
     exposed = []
     for kind, remedy, stored_objects in _groups(store, before_unix_ms, now_unix_ms):
@@ -72,22 +72,22 @@ def _groups(store: Store, before_unix_ms: int, now_unix_ms: int) -> Iterator[tup
         return bool(stored.meta.created_unix_ms <= before_unix_ms)
 
     files = sorted(store.table(objects.TaskFile), key=lambda file: file.version)
-    newest = list({(file.meta.tenant, file.kind, file.meta.name): file for file in files}.values())
-    replaced = (objects.Cluster, RouteAuthority) if cluster_of(store).rotation.stolen else (objects.Cluster,)
+    newest_files = list({(file.meta.tenant, file.kind, file.meta.name): file for file in files}.values())
+    rotated_types = (objects.Cluster, RouteAuthority) if cluster_of(store).rotation.stolen else (objects.Cluster,)
     for kind in SEALED_KINDS:
-        if kind.message not in replaced:
-            table: list[Any] = newest if kind.message is objects.TaskFile else list(store.table(kind.message))
-            sealed = [
+        if kind.message not in rotated_types:
+            table: list[Any] = newest_files if kind.message is objects.TaskFile else list(store.table(kind.message))
+            sealed_objects = [
                 stored
                 for stored in table
                 if predates_rotation(stored) and any(getattr(stored, name) for name in kind.secret)
             ]
-            yield *SEALED.get(kind.table, (kind.table, "set their secrets again")), sealed
+            yield *SEALED.get(kind.table, (kind.table, "set their secrets again")), sealed_objects
     remedy = "change any credentials in them"
     yield (
         "configs",
         f"they are not encrypted; {remedy}",
-        [file for file in newest if predates_rotation(file) and file.kind != objects.FILE_KIND_SECRET],
+        [file for file in newest_files if predates_rotation(file) and file.kind != objects.FILE_KIND_SECRET],
     )
     services = [service for service in store.table(objects.Service) if predates_rotation(service)]
     yield "environments of services", remedy, [service for service in services if service.spec.container.environment]

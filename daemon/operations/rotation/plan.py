@@ -2,7 +2,8 @@
 
 In phase TRUST, hosts accept the new CA and key while the old ones are still used. In RENEW, the new ones are used,
 certificates are renewed and secrets are encrypted again. In DROP, hosts forget the old ones. During a rotation,
-`cluster_key` is both keys concatenated, and the first one encrypts. To wrap a key is to encrypt it for one voter.
+`cluster_key` is both keys concatenated, and the first one encrypts. To wrap a key is to encrypt it for one voter. To
+seal a value is to encrypt it with the cluster key. A rotation marked `stolen` follows the theft of a voter's keys.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ def plan_start(draft: Draft, identity: Identity, request: StartRotationRequest, 
     cluster_key = cluster_key_for(store, identity)
     rotation = cluster.rotation
     is_repeat = bool(request.request_id) and request.request_id == rotation.request_id
-    skipped = {find_node(store, name).meta.id for name in request.skip_nodes}
+    skipped_ids = {find_node(store, name).meta.id for name in request.skip_nodes}
     was_running = is_running(rotation) and not is_repeat
     if was_running and (request.ca > rotation.ca or request.key > rotation.key or request.stolen > rotation.stolen):
         raise Refused(
@@ -76,7 +77,7 @@ def plan_start(draft: Draft, identity: Identity, request: StartRotationRequest, 
         del rotation.skipped_node_ids[:]
         _check_routes(store, request)
         if request.stolen:
-            _check_absent(store, skipped)
+            _check_absent(store, skipped_ids)
             _revoke_join_tokens(draft)
         if request.key:
             proof_key = revocation_key(store, identity)
@@ -86,7 +87,7 @@ def plan_start(draft: Draft, identity: Identity, request: StartRotationRequest, 
         if request.ca:
             _add_ca(cluster, cluster_key, draft.now_unix_ms)
             _plan_operators(draft, rotation, operator)
-    rotation.skipped_node_ids[:] = sorted({*rotation.skipped_node_ids, *skipped})
+    rotation.skipped_node_ids[:] = sorted({*rotation.skipped_node_ids, *skipped_ids})
     if cluster != cluster_of(store):
         draft.update(cluster)
         draft.require_feature_level(ACCESS_LEVEL)
@@ -161,16 +162,16 @@ def _check_routes(store: Store, request: StartRotationRequest) -> None:
         )
 
 
-def _check_absent(store: Store, skipped: set[str]) -> None:
+def _check_absent(store: Store, skipped_ids: set[str]) -> None:
     """Refuses if a voter is absent and not skipped: it would get the new CA and key on return, even if stolen."""
     voters = (node for node in store.table(objects.Node) if node.role == objects.NODE_ROLE_VOTER)
-    absent = sorted(
-        node.meta.name for node in voters if node.state != objects.NODE_STATE_READY and node.meta.id not in skipped
+    absent_names = sorted(
+        node.meta.name for node in voters if node.state != objects.NODE_STATE_READY and node.meta.id not in skipped_ids
     )
-    if absent:
+    if absent_names:
         raise Refused(
-            f"{absent[0]} is not ready, and would get the new keys when it returns. If it was stolen, run "
-            f"`fairway host rm --force {absent[0]}` first; if it is safe, add --skip {absent[0]}",
+            f"{absent_names[0]} is not ready, and would get the new keys when it returns. If it was stolen, run "
+            f"`fairway host rm --force {absent_names[0]}` first; if it is safe, add --skip {absent_names[0]}",
             Kind.NOT_POSSIBLE,
         )
 
@@ -221,12 +222,12 @@ def _wrap_for_voters(draft: Draft, cluster_key: bytes) -> None:
 
 
 def _add_ca(cluster: objects.Cluster, cluster_key: bytes, now_unix_ms: int) -> None:
-    old = open_authority(cluster, cluster_key)
-    new = CertificateAuthority.create(f"{cluster.meta.id} {cluster.rotation.number}", now_unix_ms)
+    old_ca = open_authority(cluster, cluster_key)
+    new_ca = CertificateAuthority.create(f"{cluster.meta.id} {cluster.rotation.number}", now_unix_ms)
     added = Authority(
-        certificate_pem=new.certificate_pem(), endorsement=endorse(old.key, new.certificate), trusted=True
+        certificate_pem=new_ca.certificate_pem(), endorsement=endorse(old_ca.key, new_ca.certificate), trusted=True
     )
     authorities = deepcopy([*authorities_of(cluster), added][-AUTHORITIES_MAX:])
     del cluster.authorities[:]
     cluster.authorities.extend(authorities)
-    cluster.next_ca_private_key_sealed = sealed_ca_key(new, cluster.meta.id, keys_in(cluster_key)[-1])
+    cluster.next_ca_private_key_sealed = sealed_ca_key(new_ca, cluster.meta.id, keys_in(cluster_key)[-1])

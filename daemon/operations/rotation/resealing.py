@@ -43,12 +43,12 @@ def context_of(cluster_id: str, stored: Any, name: str) -> str:
 
 def plan_resealing(draft: Draft, cluster_key: bytes) -> None:
     """Reseals the next batch of objects that are not sealed under the first key; changes nothing if none are left.
-    Raises Refused for an object that no key opens."""
+    Raises Refused for an object that neither key decrypts."""
     cluster_id = cluster_of(draft.store).meta.id
     for kind in SEALED_KINDS:
         for stored in draft.store.table(kind.message):
-            if stale := _stale_fields(stored, cluster_id, keys_in(cluster_key)[0]):
-                draft.update(_resealed(stored, stale, cluster_id, cluster_key))
+            if stale_fields := _stale_fields(stored, cluster_id, keys_in(cluster_key)[0]):
+                draft.update(_resealed(stored, stale_fields, cluster_id, cluster_key))
             if draft.size_bytes >= PLAN_BYTES_MAX or draft.change_count >= OBJECTS_AT_ONCE_MAX:
                 return
 
@@ -57,11 +57,13 @@ def check_seals(identity: Identity, store: Store, builder: TransactionBuilder) -
     """Raises Refused if a slow API call has sealed a change under a cluster key that has been dropped since."""
     if not any(cluster.rotation.key_replaced_unix_ms for cluster in store.table(objects.Cluster)):
         return
-    written = [change.after for change in builder.changes(store.get, _SEALED_BY_CALLS) if change.after is not None]
-    if not written:
+    written_objects = [
+        change.after for change in builder.changes(store.get, _SEALED_BY_CALLS) if change.after is not None
+    ]
+    if not written_objects:
         return
     key = cluster_key_for(store, identity)
-    if any(_stale_fields(stored, identity.cluster_id, key) for stored in written):
+    if any(_stale_fields(stored, identity.cluster_id, key) for stored in written_objects):
         raise Refused("the cluster key was replaced during this call; nothing was changed: try again", Kind.UNAVAILABLE)
 
 

@@ -1,4 +1,8 @@
-"""Lets a user or operator trade a certificate from an earlier CA for a current one, at the join port."""
+"""Lets a user or operator trade a certificate from an earlier CA for a current one.
+
+The exchange happens at the join port, where new hosts and clients present their tokens, since the API refuses the old
+certificate.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,7 @@ async def trade_certificate(
     store = await voter.current_store()
     now_unix_ms = clock.unix_ms()
     cluster = cluster_of(store)
-    peer = _holder(cluster, request.old_certificate_pem, key, now_unix_ms)
+    peer = _identity_in_old_certificate(cluster, request.old_certificate_pem, key, now_unix_ms)
     account = account_of(store, peer)
     end_unix_ms = renewed_end_unix_ms(account, now_unix_ms)
     if account is None or end_unix_ms is None or not knows_key(account, key):
@@ -51,14 +55,16 @@ async def trade_certificate(
     )
 
 
-def _holder(cluster: objects.Cluster, pem: bytes, key: object, now_unix_ms: int) -> certificates.PeerIdentity:
+def _identity_in_old_certificate(
+    cluster: objects.Cluster, pem: bytes, key: object, now_unix_ms: int
+) -> certificates.PeerIdentity:
     """Returns the identity in a certificate from an earlier CA. Raises Refused if it is invalid or has expired."""
-    earlier = [x509.load_pem_x509_certificate(authority.certificate_pem) for authority in cluster.authorities[:-1]]
+    earlier_cas = [x509.load_pem_x509_certificate(authority.certificate_pem) for authority in cluster.authorities[:-1]]
     try:
         if len(pem) > CERTIFICATE_BYTES_MAX:
             raise ValueError(f"it is larger than {CERTIFICATE_BYTES_MAX} bytes")
         certificate = certificates.load_certificate(pem)
-        if (issuer := issuer_among(certificate, earlier)) is None or certificate.public_key() != key:
+        if (issuer := issuer_among(certificate, earlier_cas)) is None or certificate.public_key() != key:
             raise ValueError("it is not from an earlier CA of this cluster, or for another key")
         certificates.check_issued_by(certificate, issuer, now_unix_ms)
         return certificates.parse_peer(certificates.certificate_der(certificate), cluster.meta.id)

@@ -1,6 +1,6 @@
 """Decides whether a daemon is healthy after an upgrade: everything that worked before must still work. Pure.
 
-What was already broken is not required, or a host could not be upgraded to fix it.
+A part that was already broken need not work, since otherwise a host could not be upgraded to fix it.
 """
 
 from __future__ import annotations
@@ -26,5 +26,5 @@ def problem(before: Status | None, now: Status | None) -> str:
         return ""
     if before.node_id and now.node_id != before.node_id:
         return "it does not know its cluster"
-    lost = [part for part in now.not_working if part not in before.not_working]
-    return "; ".join(_MESSAGES.get(part, f"its part {part} does not work") for part in lost)
+    newly_broken_parts = [part for part in now.not_working if part not in before.not_working]
+    return "; ".join(_MESSAGES.get(part, f"its part {part} does not work") for part in newly_broken_parts)

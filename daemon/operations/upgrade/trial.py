@@ -32,13 +32,14 @@ def print_line(line: str) -> None:
 
 
 def switch(versions: Versions, build: package.Build, running: service.Process) -> None:
-    """Restarts fairwayd with the build.
+    """Restarts fairwayd with the build, and makes that build the current one once it is healthy.
 
     On failure, raises NotUpgraded if the old build was never stopped or runs again, and otherwise RollbackFailed.
     """
     socket = service.socket_of(running)
     package.check(build, running.arguments)
-    before = _settled(socket)
+    before = _status_once_healthy(socket)
+    # A cluster's feature level rises once all its hosts are upgraded. A build that lacks that level cannot take part.
     if before is not None and before.cluster_feature_level > build.feature_level:
         raise NotUpgraded(
             f"{build.folder.name} knows feature level {build.feature_level}, "
@@ -63,7 +64,7 @@ def switch(versions: Versions, build: package.Build, running: service.Process) -
         raise NotUpgraded(f"{error}; the old build runs again") from error
 
 
-def _settled(socket: Path) -> LocalStatusReply | None:
+def _status_once_healthy(socket: Path) -> LocalStatusReply | None:
     deadline_s = time.monotonic() + SETTLE_S_MAX
     while True:
         status = service.status(socket)
@@ -76,26 +77,26 @@ def _start(
     versions: Versions, build: Path, socket: Path, before: LocalStatusReply | None, stop_s_max: float, steady_s: float
 ) -> None:
     """Starts the build, and returns when one of its processes has been healthy for `steady_s`."""
-    last = service.last_started()
+    previous_process = service.last_started()
     versions.try_out(build)
-    if last is not None:
-        service.restart(last, stop_s_max)
+    if previous_process is not None:
+        service.restart(previous_process, stop_s_max)
     deadline_s = time.monotonic() + HEALTHY_S_MAX
-    while (process := service.last_started()) is None or process == last or process.build != build:
+    while (process := service.last_started()) is None or process == previous_process or process.build != build:
         if time.monotonic() > deadline_s:
             raise NotUpgraded(f"nothing started fairwayd within {HEALTHY_S_MAX:g} s")
-        if process is not None and process != last:  # it started just before the new build was selected
-            service.restart(last := process, FAILED_STOP_S_MAX)
+        if process is not None and process != previous_process:  # it started just before the new build was selected
+            service.restart(previous_process := process, FAILED_STOP_S_MAX)
         time.sleep(POLL_INTERVAL_S)
-    unhealthy_s = time.monotonic()
+    last_unhealthy_s = time.monotonic()
     while True:
         problem = health.problem(before, service.status(socket))
         if not process.alive():
             raise NotUpgraded(f"fairwayd {build.name} crashed or was killed")
         if problem:
-            unhealthy_s = time.monotonic()
-            if unhealthy_s > deadline_s:
+            last_unhealthy_s = time.monotonic()
+            if last_unhealthy_s > deadline_s:
                 raise NotUpgraded(f"fairwayd {build.name} is not healthy after {HEALTHY_S_MAX:g} s: {problem}")
-        elif time.monotonic() - unhealthy_s >= steady_s:
+        elif time.monotonic() - last_unhealthy_s >= steady_s:
             return
         time.sleep(POLL_INTERVAL_S)

@@ -74,7 +74,7 @@ class Versions:
                 self._trial.unlink(missing_ok=True)
 
     def remove_leftovers(self) -> None:
-        """Frees the space that an interrupted upgrade has taken. Call it with the lock."""
+        """Frees the space that an interrupted upgrade has taken. Call it while holding the lock."""
         for folder in (self.work_folder, *self.folder.glob(".*")):
             shutil.rmtree(folder, ignore_errors=True)
 
