@@ -1,6 +1,6 @@
 """Stops the tasks of a host whose daemon is not running, for `fairwayd --shutdown` and `fairwayd --clean`.
 
-`--clean` also removes containers and network. State and data stay, so that a later daemon finds its cluster.
+`--clean` also removes containers and the network. State and data stay, so that a later daemon finds its cluster.
 """
 
 from __future__ import annotations
@@ -78,8 +78,8 @@ async def _running_runtime(runtime: Runtime) -> AsyncIterator[Runtime]:
 
 
 async def _stop_tasks(config: Config, runtime: Runtime) -> None:
-    running = [container for container in await runtime.list() if container.state in ("running", "paused")]
-    if not running:
+    running_containers = [container for container in await runtime.list() if container.state in ("running", "paused")]
+    if not running_containers:
         return
     view = await trio.to_thread.run_sync(_saved_view, config)
     saved_tasks = {task.meta.id: task for task in view.tasks}
@@ -93,7 +93,9 @@ async def _stop_tasks(config: Config, runtime: Runtime) -> None:
         except (RuntimeFailure, OSError) as error:
             log.warning("task %s: %s", task.meta.name, error)
 
-    await stop_in_order([_task_of(container, saved_tasks) for container in running], view, stop, trio.current_time())
+    await stop_in_order(
+        [_task_of(container, saved_tasks) for container in running_containers], view, stop, trio.current_time()
+    )
 
 
 def _saved_view(config: Config) -> HostView:
@@ -113,10 +115,10 @@ def _saved_view(config: Config) -> HostView:
     return view
 
 
-def _task_of(container: ObservedContainer, saved: Mapping[str, Task]) -> Task:
+def _task_of(container: ObservedContainer, saved_tasks: Mapping[str, Task]) -> Task:
     """Returns the container's task. An unknown one gets its image's stop signal and the default grace period."""
-    if container.id in saved:
-        return saved[container.id]
+    if container.id in saved_tasks:
+        return saved_tasks[container.id]
     task = Task(image_digest=container.labels.get(IMAGE_LABEL, ""))
     task.meta.id = task.meta.name = container.id
     return task

@@ -110,11 +110,11 @@ class ClusterHost:
             logger.warning("this host was removed from the cluster; stopping its tasks")
             await parts.agent.stop_all()
             await parts.proxy.remove()
-            parts.link.connection.stop()  # it runs in another nursery, and would outlast the tunnel
+            parts.link.connection.stop()  # it runs in another nursery, and would outlast the tunnel between sites
             await parts.network_agent.remove()
             nursery.cancel_scope.cancel()
         await peers.close()  # gRPC would keep dialling a host that it has failed to reach
-        await tunnel.remove()  # last, or what the loops still send to other sites would leave in the clear
+        await tunnel.remove()  # only now, or the loops' last packets to other sites would be sent unencrypted
         await unmount_all(parts.host_volumes.host.holds)
         return True
 
@@ -153,7 +153,7 @@ class ClusterHost:
 
 def _control_methods(voter: VoterContext, features: Sequence[Feature]) -> Mapping[str, Callable[..., Any]]:
     handlers = methods_of(CONTROL, [handler for feature in features for handler in feature.control_handlers])
-    return wrap_handlers(voter, handlers, [around for feature in features for around in feature.interceptors])
+    return wrap_handlers(voter, handlers, [interceptor for feature in features for interceptor in feature.interceptors])
 
 
 async def _start(nursery: trio.Nursery, parts: Parts, features: Sequence[Feature]) -> None:

@@ -46,7 +46,7 @@ from proto.store_pb2 import Transaction
 
 logger = logging.getLogger(__name__)
 
-HAND_OVER_S_MAX = 3.0  # a stop waits no longer for another host to lead
+HAND_OVER_S_MAX = 3.0  # the longest that a stopping daemon waits for the transfer of its leadership
 
 NOT_A_MEMBER = "this host belongs to no cluster yet; run `fairway init` to begin one or `fairway join` to enter one"
 NOT_READY = "fairwayd on this host is starting or stopping; nothing was changed: try again in a moment"
@@ -62,7 +62,8 @@ class Fairwayd:
         self.earlier = EarlierState(config, machine.system.machine_id)
         self.lost_identity = LostIdentity(config, machine)
         self.copy_problem = ""  # set if the identity on disk is another host's; it is then not used
-        self._starting: trio.Event | None = None  # exists while starting from the files on disk; set when done
+        # This event exists while a `ClusterHost` is being started from the files on disk, and is set when that is done.
+        self._starting: trio.Event | None = None
         self._is_member = False  # whether the files on disk make this host a cluster member
         self._config = config
         self._machine = machine
@@ -183,13 +184,13 @@ class Fairwayd:
     def _start_under_way(self) -> Iterator[None]:
         """Sets the phase to "starting", in which the host is neither a running member nor a new host."""
         self._starting = started = trio.Event()
-        before = self.phase
+        previous_phase = self.phase
         self.phase = "starting"
         try:
             yield
         finally:
             if not self._is_member:
-                self.phase = "new" if before == "member" else before  # its identity may be gone by now
+                self.phase = "new" if previous_phase == "member" else previous_phase  # its identity may be gone by now
             self._starting = None
             started.set()
 
@@ -206,11 +207,11 @@ class Fairwayd:
                 await self.parts.voter.leadership.hand_over()
 
     async def _run_membership(
-        self, identity: Identity, first: Transaction | None, task_status: trio.TaskStatus[Parts]
+        self, identity: Identity, bootstrap_transaction: Transaction | None, task_status: trio.TaskStatus[Parts]
     ) -> None:
         ended = trio.Event()
         try:
-            await self._serve_membership(identity, first, ended, task_status)
+            await self._serve_membership(identity, bootstrap_transaction, ended, task_status)
         finally:
             if self.leaving and not self._is_member:
                 self.phase = "removed"  # set last, because whoever waits for this phase may join again at once
@@ -218,7 +219,11 @@ class Fairwayd:
             ended.set()
 
     async def _serve_membership(
-        self, identity: Identity, first: Transaction | None, ended: trio.Event, task_status: trio.TaskStatus[Parts]
+        self,
+        identity: Identity,
+        bootstrap_transaction: Transaction | None,
+        ended: trio.Event,
+        task_status: trio.TaskStatus[Parts],
     ) -> None:
         assert self._portal is not None and self._nursery is not None
         async with trio.open_nursery() as nursery:
@@ -226,19 +231,19 @@ class Fairwayd:
             host = ClusterHost(self._config, identity, self._machine)
 
             async def run(task_status: trio.TaskStatus[RunningHost]) -> None:
-                removed = await host.run(first, task_status=task_status)
+                removed = await host.run(bootstrap_transaction, task_status=task_status)
                 if removed:
                     await trio.to_thread.run_sync(self._forget_cluster, identity)
                     nursery.cancel_scope.cancel()
 
-            running: RunningHost = await nursery.start(run)
-            parts = running.parts
-            self._control_methods = running.control_methods
+            running_host: RunningHost = await nursery.start(run)
+            parts = running_host.parts
+            self._control_methods = running_host.control_methods
             self._removal = parts.agent.removed_from_cluster
             await nursery.start(self.life.report, parts.reports)
             handlers = [
                 service_handler(CONTROL, _Control(self), self._portal, self._redirect),
-                service_handler(HOST, SimpleNamespace(**running.host_methods), self._portal),
+                service_handler(HOST, SimpleNamespace(**running_host.host_methods), self._portal),
             ]
             async with self._machine.port_server(
                 self._config.api.listen_address,
@@ -254,6 +259,7 @@ class Fairwayd:
                 nursery.start_soon(parts.link.connection.run)
                 task_status.started(parts)
                 try:
+                    # A voter waits here until its Raft state needs a repair, and a worker until it is promoted.
                     if parts.voter is not None:
                         await self._local.repairs.wait_due(parts)
                         self._nursery.start_soon(self._local.repairs.repair, parts)
@@ -306,6 +312,7 @@ class Fairwayd:
     async def _redirect(
         self, method: Method, caller: Caller, context: Context, receive: Receive, send: Send, request: Any
     ) -> bool:
+        """Forwards a call to the leader, or returns False if this host is to serve it."""
         parts = self._require_parts()
         served_by = method.rule.served_by
         voter = parts.voter

@@ -43,13 +43,14 @@ async def announce_shutdown(parts: Parts, lifecycle: DaemonLifecycle) -> None:
         return
     stop_id = await lifecycle.report_stop(stop, parts.reports, view, parts.identity.node_id)
     if stop == DaemonLife.STOP_DAEMON:
-        await parts.host_volumes.renewer.extend(stop_id)
+        await parts.host_volumes.renewer.extend(stop_id)  # so that the leases of its volumes outlast the restart
         return
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_keep_systemd_waiting)
         if stop == DaemonLife.STOP_HOST_DRAINED:
             await _wait_drained(parts, drain_ms_max / 1000)
-        # Otherwise systemd would send SIGTERM to all their processes at once, after the network has gone.
+        # The daemon stops the tasks itself. Otherwise systemd would send SIGTERM to all their processes at once, after
+        # the network is down.
         logger.info("stopping this host's tasks")
         notify("STATUS=stopping tasks")
         await parts.agent.stop_for_shutdown(began_s)
@@ -68,7 +69,7 @@ async def _move_sole_vote(voter: VoterContext) -> None:
         except Refused as refused:
             logger.warning("the cluster has no leader while this host is off: %s", refused.message)
             return
-        # Stay up until this host's vote is removed, since the new leader needs it for that majority.
+        # Stay up until this host's vote is removed, since the new leader needs that vote to commit the removal.
         while has_moved and voter.identity.node_id in voter.member.status().voters:  # noqa: ASYNC110 no event
             await trio.sleep(POLL_INTERVAL_S)
 

@@ -1,7 +1,7 @@
 """Lets root on a voter regain access to the cluster.
 
 The voter signs an admin certificate by itself. It asks the leader to store the admin's account, and keeps retrying
-until that succeeds.
+until that succeeds. A context is the addresses and credentials with which a client reaches the cluster.
 """
 
 from __future__ import annotations

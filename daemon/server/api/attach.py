@@ -35,7 +35,7 @@ async def serve_attach(
     receive: Receive,
     send: Send,
 ) -> None:
-    """Streams until the process ends; a disconnect ends the task. `has_task` tells whether the host has a task."""
+    """Streams until the process ends; a disconnect ends the task. `has_task` checks that the task is on this host."""
     with trio.move_on_after(TASK_WAIT_S_MAX):
         while not has_task(start.task_id):  # noqa: ASYNC110 there is no event for a task's arrival
             await trio.sleep(POLL_INTERVAL_S)
@@ -44,7 +44,7 @@ async def serve_attach(
     attachment = attachments.of(start.task_id)
     if attachment.attached.is_set():
         raise Refused("another client is attached to it", Kind.NOT_POSSIBLE)
-    ended = False
+    process_ended = False
     try:
         await _wait_created(attachment)
         if attachment.problem:
@@ -55,11 +55,11 @@ async def serve_attach(
         except NotFound as error:
             raise Refused(str(error), Kind.NOT_FOUND) from error
         try:
-            ended = await _serve(session, attachment, start, receive, send)
+            process_ended = await _serve(session, attachment, start, receive, send)
         finally:
             await session.close()
     finally:
-        if not ended:
+        if not process_ended:
             attachment.gone.set()
 
 

@@ -29,7 +29,7 @@ def inspect(store: Store, request: control.InspectRequest) -> control.InspectRep
     descriptor = STORED_BY_NAME.get(request.kind)
     if descriptor is None:
         raise Refused(f"there is no kind {request.kind!r}; there are {', '.join(sorted(STORED_BY_NAME))}")
-    find = _FINDERS.get(descriptor.word)
+    find = _FINDERS.get(descriptor.word)  # `word` is the kind's name in the API, and `plural` that of its table
     matches = list(
         find(store, request.name) if find is not None else _matching_objects(store, descriptor.plural, request.name)
     )
@@ -48,10 +48,10 @@ def _matching_objects(store: Store, table: str, name: str) -> Iterable[Message]:
     """Returns the objects that match by id, NAME, APP/NAME, or the name that other apps' Compose files use."""
     kind = kind_of_table(table)
     assert kind is not None, table
-    listed = (
+    listed_objects = (
         stored for stored in store.table(kind.message) if not isinstance(stored, objects.Volume) or is_listed(stored)
     )
-    return [stored for stored in listed if not name or name in _names(stored)]
+    return [stored for stored in listed_objects if not name or name in _names(stored)]
 
 
 def _names(stored: Any) -> set[str]:
@@ -69,8 +69,8 @@ def _cluster(store: Store, name: str) -> Iterable[Message]:
 
 def _image(store: Store, name: str) -> Iterable[Message]:
     def matches(image: objects.Image) -> bool:
-        familiar = image.meta.name.removeprefix("docker.io/").removeprefix("library/")
-        return name in (image.meta.id, image.meta.name, image.manifest_digest, familiar)
+        short_name = image.meta.name.removeprefix("docker.io/").removeprefix("library/")
+        return name in (image.meta.id, image.meta.name, image.manifest_digest, short_name)
 
     return [image for image in store.table(objects.Image) if matches(image)]
 

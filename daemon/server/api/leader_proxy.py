@@ -1,7 +1,7 @@
 """Forwards operators' calls from any voter to the leader.
 
-The message bytes go through unread. The leader trusts the operator name that a voter forwards, because only a host
-of this cluster can call it with a node's certificate.
+Messages are relayed without parsing. The leader trusts the operator name that a voter forwards, because only a host of
+this cluster can call it with a node's certificate.
 
 A leader that freezes keeps its connections open. A call to it is abandoned once another host leads, and retried there
 if that is safe. A call that is not safe to repeat is sent only once a leader answers. It is retried on the next leader
@@ -105,34 +105,34 @@ class Forwarder:
     async def _run_unless_frozen(self, leader: Leader, work: Callable[[], Awaitable[None]], needs_leader: bool) -> bool:
         """Runs `work` and returns whether it finished.
 
-        Abandons it if `leader` is frozen and another host leads or,
-        with `needs_leader`, this host can reach no leader.
+        It abandons `work` if `leader` is frozen and another host leads. With `needs_leader`, it also does so if
+        `leader` is frozen and this host knows no leader.
         """
         failure: Exception | None = None
-        ended = False
+        is_finished = False
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._cancel_if_frozen, leader, nursery.cancel_scope, needs_leader)
             try:
                 await work()
             except Exception as error:
                 failure = error
-            ended = True
+            is_finished = True
             nursery.cancel_scope.cancel()
         if failure is not None:
             raise failure
-        return ended
+        return is_finished
 
     async def _cancel_if_frozen(self, leader: Leader, scope: trio.CancelScope, needs_leader: bool) -> None:
         while True:
             await trio.sleep(WATCH_S)
-            lost = needs_leader and self._leader() is None
-            if (lost or self._is_superseded(leader)) and not await self._answers(leader):
+            has_no_leader = needs_leader and self._leader() is None
+            if (has_no_leader or self._is_superseded(leader)) and not await self._answers(leader):
                 scope.cancel()
                 return
 
     def _is_superseded(self, leader: Leader) -> bool:
-        current = self._leader()
-        return self._leads() or (current is not None and current.node_id != leader.node_id)
+        current_leader = self._leader()
+        return self._leads() or (current_leader is not None and current_leader.node_id != leader.node_id)
 
     async def _still_leads(self, leader: Leader) -> bool:
         """Asks the leader whether it still leads, since this host learns of a change only after a delay.
@@ -185,7 +185,7 @@ class Forwarder:
     async def _awaited_leader(self, was_forwarded: bool) -> Leader | None:
         """Returns the leader, or None for this host. Raises Refused if none is elected in time.
 
-        `was_forwarded` means that another host has forwarded the call, so it goes no further.
+        `was_forwarded` means that another host has forwarded the call, so it must not be forwarded again.
         """
         while True:
             if self._leads():

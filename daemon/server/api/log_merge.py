@@ -31,13 +31,13 @@ class Source:
         self._sign = -1 if newest_first else 1
         self._chunk = host.LogChunk()
         self._index = 0
-        self._reached = -math.inf  # the key that the host's search has reached; no later line has a lower one
+        self._scanned_key = -math.inf  # the key that the host's search has reached; no later line has a lower one
         self._ended = False
 
     @property
     def key(self) -> float:
         """Returns the sort key of the next line, or of the position that a search has reached without a match."""
-        return self._next_group()[1] if self.has_lines else self._reached
+        return self._next_group()[1] if self.has_lines else self._scanned_key
 
     @property
     def has_lines(self) -> bool:
@@ -62,7 +62,7 @@ class Source:
         self._chunk = chunk
         self._index = 0
         if chunk.scanned_unix_ns:
-            self._reached = self._sign * chunk.scanned_unix_ns
+            self._scanned_key = self._sign * chunk.scanned_unix_ns
         return True
 
     def take(self, until: float) -> host.LogChunk:

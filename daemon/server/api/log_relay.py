@@ -57,9 +57,9 @@ class LogRelay:
         self._lock = trio.Lock()
         self._positions: dict[str, LogPosition] = {}  # by task: where following resumes after the merge
         self._search: log_search.Search | None = None
-        self._scanned_ns: dict[str, int] = {}  # by task
+        self._scanned_ns: dict[str, int] = {}  # by task: the log time that its search has reached
         self._missing_logs: list[objects.Task] = []  # ended tasks whose logs are gone
-        self._unlogged: set[str] = set()  # ids of tasks whose logging has the driver none
+        self._unlogged_ids: set[str] = set()  # ids of tasks whose logging has the driver none
 
     async def run(self) -> None:
         """Sends all requested logs. Raises Refused if a target does not exist."""
@@ -82,18 +82,18 @@ class LogRelay:
     def _find_tasks(self, targets: Sequence[_Target]) -> list[objects.Task]:
         """Returns the tasks. Reads their specs now, since a task and its revision may be deleted while it streams."""
         tasks = _tasks_of(self._store, targets)
-        none = objects.Logging.DRIVER_NONE
-        self._unlogged = {task.meta.id for task in tasks if spec_of(task).container.logging.driver == none}
+        no_driver = objects.Logging.DRIVER_NONE
+        self._unlogged_ids = {task.meta.id for task in tasks if spec_of(task).container.logging.driver == no_driver}
         return tasks
 
     async def _follow(self, targets: Sequence[_Target], tasks: list[objects.Task]) -> None:
-        following: set[str] = set()
+        followed_ids: set[str] = set()
         tail_lines = self._request.tail_lines
         revision = self._store.revision
         if len(tasks) > 1:
             ended_ids = {task.meta.id for task in tasks if ended(task)}
             await self._merge(tasks)
-            following |= ended_ids
+            followed_ids |= ended_ids
 
         async def follow(task: objects.Task, task_status: trio.TaskStatus[None]) -> None:
             task_status.started()
@@ -103,8 +103,8 @@ class LogRelay:
             while True:
                 # Tasks with no output shown yet go first, in case the caller's stream quota runs out.
                 for task in sorted(tasks, key=lambda task: task.meta.id in self._positions):
-                    if task.meta.id not in following:
-                        following.add(task.meta.id)
+                    if task.meta.id not in followed_ids:
+                        followed_ids.add(task.meta.id)
                         await nursery.start(follow, task)
                 if 0 < self._request.until_unix_ms < clock.unix_ms():
                     return
@@ -116,7 +116,7 @@ class LogRelay:
                 # Tasks that replace the first ones are followed too, each from its first line.
                 revision = self._store.revision
                 tasks = self._find_tasks(targets)
-                following &= {task.meta.id for task in tasks}
+                followed_ids &= {task.meta.id for task in tasks}
                 tasks = tasks[-TASKS_MAX:]
                 tail_lines = -1
 
@@ -158,10 +158,10 @@ class LogRelay:
         position = self._positions.setdefault(chunk.task_id, LogPosition(of_tail=self._request.tail_lines > 0))
         for line in chunk.lines:
             if line.unix_ns:
-                position.is_new(line)
+                position.is_new(line)  # also advances the position
 
     async def _feed(self, task: objects.Task, channel: trio.MemorySendChannel[host.LogChunk]) -> None:
-        with suppress(trio.BrokenResourceError):  # the host answered after the merge had given up on it
+        with suppress(trio.BrokenResourceError):  # the host answered after the merge's timeout
             async with channel:
                 await self._relay_log(task, self._request.tail_lines, channel.send, follow=False)
 
@@ -189,7 +189,7 @@ class LogRelay:
                 return
             logger.info("log of task %s: %s", task.meta.name, refused.message)
             stored_task = self._store.get(objects.Task, task.meta.id)
-            if not follow and self._is_gone(task, refused):
+            if not follow and self._is_log_gone(task, refused):
                 self._missing_logs.append(task)
                 return
             if request.follow and not follow and not ended(task):
@@ -211,7 +211,7 @@ class LogRelay:
         """Updates the request to resume after `position`, if anything was read or searched before."""
         read_unix_ms = position.prepare_resume()
         if read_unix_ms is None and (scanned_ns := self._scanned_ns.get(host_request.task_id)):
-            # If only the last lines were requested, skip that millisecond: it may have lines from before them.
+            # If only the last N lines were requested, resume after the scanned millisecond, which may have older lines.
             read_unix_ms = scanned_ns // 1_000_000 + (self._request.tail_lines >= 0)
         if read_unix_ms is not None:
             host_request.tail_lines = -1
@@ -225,8 +225,8 @@ class LogRelay:
         chunk.incomplete = incomplete and chunk.searched
         return chunk
 
-    def _is_gone(self, task: objects.Task, refused: Refused) -> bool:
-        if not ended(task) or task.meta.id in self._unlogged:
+    def _is_log_gone(self, task: objects.Task, refused: Refused) -> bool:
+        if not ended(task) or task.meta.id in self._unlogged_ids:
             return False
         return refused.kind is Kind.NOT_FOUND or self._store.get(objects.Node, task.node_id) is None
 
@@ -237,7 +237,7 @@ class LogRelay:
         host_answered = False
         cleanup = ExitStack()
         try:
-            if task.meta.id in self._unlogged:
+            if task.meta.id in self._unlogged_ids:
                 message = "nothing is kept of what it writes: its service's logging has the driver none"
                 raise Refused(message, Kind.NOT_FOUND)
             node = self._context.node(task.node_id)

@@ -12,7 +12,7 @@ from runtime.logs.scan import Step
 from runtime.logs.searching import Searches
 
 LOG_LINES_MAX = 500  # in one message
-LOG_BYTES_MAX = 64 << 10  # in one message; may be exceeded by one line or group
+LOG_BYTES_MAX = 64 << 10  # in one message; may be exceeded by one line, or by a match with its context lines
 HEARTBEAT_S = 1.0  # heartbeat interval: distinguishes a queued search from a dead host
 
 

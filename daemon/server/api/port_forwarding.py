@@ -13,7 +13,7 @@ from net.tasks.dialing import dial
 from proto.hands_pb2 import ForwardInput, ForwardOutput, ForwardStart
 from runtime.runtime import Runtime
 
-CONNECTIONS_MAX = 512  # to tasks of this host
+CONNECTIONS_MAX = 512  # forwarded connections to all tasks of this host together
 CHUNK_BYTES = 64 << 10
 LOOPBACK = ("127.0.0.1", "::1")
 

@@ -24,7 +24,7 @@ FEATURES: Sequence[Callable[[Parts], Iterator[Feature]]] = (
     operations.rotation,
     agent.description,
     agent.tasks,
-    agent.cut_off,
+    agent.cut_off,  # keeps load balancing correct while the host has no leader
     workloads.apps,
     workloads.releases,
     workloads.commands,

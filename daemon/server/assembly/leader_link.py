@@ -45,7 +45,7 @@ class LeaderLink:
         self._peers = peers
         self._datagrams = datagrams
         self._voter = voter
-        self._moved = MovedLeader()
+        self._moved_leader = MovedLeader()
         heartbeat_ms = config.timing.heartbeat_ms
         self.connection = LeaderConnection(
             agent,
@@ -79,8 +79,8 @@ class LeaderLink:
     def other_leader(self) -> Leader | None:
         """Returns the leader, or None if it is this host.
 
-        A leader's session with itself may stay connected after it has lost its majority, so that session proves
-        nothing.
+        A leader's session with itself may stay connected after it has lost its majority, so that session does not show
+        that this host still leads.
         """
         leader = self.leader()
         return leader if leader is not None and leader.node_id != self._node_id else None
@@ -92,16 +92,16 @@ class LeaderLink:
         leader.
         """
         if self.connection.leader is not None and self.connection.leader.node_id == leader.node_id:
-            self._moved.note(leader)
+            self._moved_leader.note(leader)
 
     def _known_leader(self) -> Leader | None:
-        return self._moved.resolve(self._voter.leader() if self._voter is not None else None)
+        return self._moved_leader.resolve(self._voter.leader() if self._voter is not None else None)
 
     async def _wait_changed(self) -> None:
         async with trio.open_nursery() as nursery:
             if self._voter is not None:
                 nursery.start_soon(_then_cancel, self._voter.leadership.wait_changed, nursery.cancel_scope)
-            await self._moved.wait_changed()
+            await self._moved_leader.wait_changed()
             nursery.cancel_scope.cancel()
 
     def _open_transport(self, leader: Leader) -> Transport:
@@ -112,6 +112,7 @@ class LeaderLink:
 
 
 def _fault(voter: VoterContext, view: HostView) -> str:
+    """Returns why this voter takes no part in consensus, with advice, or ""."""
     status = voter.member.status()
     return with_advice(status.error, state_advice(status, voter.identity, view))
 

@@ -4,6 +4,8 @@
 host sends back to the leader. `contact` tracks whether the host is in contact with its cluster, and `boot` which tasks
 may start without a leader. `holds` records which tasks use which volumes. The *roster* lists the hosts' addresses in a
 cluster with several sites (a *stretched* one). `is_copy` means that this machine is a clone of another host.
+`failsafe` asks the voters whether this host is cut off, `serving` handles other hosts' requests for this host's
+volumes, and `may_have` returns whether a task may still have processes here.
 """
 
 from __future__ import annotations
@@ -154,7 +156,7 @@ class Parts:
         self.network_agent = network_agent
         failsafe = Failsafe(partial(leader_of, peers), machine.sockets, peers.address_of)
         self.contact = Contact(
-            view, config.timing.heartbeat_ms, self._majority_silent_s, lambda: self.link.connection.is_copy
+            view, config.timing.heartbeat_ms, self._majority_unresponsive_s, lambda: self.link.connection.is_copy
         )
         self.boot = Boot(view, self.contact, self._has_task_files_locally, clock.unix_ms)
         self.agent = agent = Agent(
@@ -168,7 +170,7 @@ class Parts:
                 node_id,
                 config.timing.host_down_ms / 1000,
                 failsafe,
-                self._majority_silent_s,
+                self._majority_unresponsive_s,
             ),
             LoadAgent(view, reports, runtime.cgroups, network.inside),
             view,
@@ -202,7 +204,9 @@ class Parts:
             lambda: link.connection.connected,
             agent.removed,
         )
-        self.renewal = Renewal(identity, self._ask_renewal, clock.unix_ms, random.SystemRandom().random, peers.renew)
+        self.renewal = Renewal(
+            identity, self._request_renewal, clock.unix_ms, random.SystemRandom().random, peers.renew
+        )
         self.promotion = PromotionAgent(view, self.renewal, peers, link.leader, machine.system, reports)
 
         self.file_archives = FileArchives(images, runtime.images, config.host.state_folder / "incoming")
@@ -318,7 +322,7 @@ class Parts:
         folder = self.config.host.state_folder / secret_cache.FOLDER / name
         return secret_cache.SecretCache(folder, private_key_pem(self.identity.key))
 
-    def _majority_silent_s(self) -> float:
+    def _majority_unresponsive_s(self) -> float:
         return self.voter.member.status().majority_silent_s() if self.voter is not None else 0.0
 
     def _read_task_files_locally(self, task_id: str) -> ReadTaskFilesReply:
@@ -333,7 +337,7 @@ class Parts:
             return False
         return True
 
-    async def _ask_renewal(self, request: RenewCertificateRequest) -> RenewCertificateReply:
+    async def _request_renewal(self, request: RenewCertificateRequest) -> RenewCertificateReply:
         identity = self.identity
         if is_out_of_date(identity, clock.unix_ms()):
             # A voter that has lost its state cannot sign.

@@ -26,8 +26,8 @@ from raft.member import Member
 REMEMBER_INTERVAL_S = 30.0  # between checks of whether the voters' addresses on disk are up to date
 REMEMBER_SOON_S = 1.0  # the interval while Raft knows no leader here
 REMEMBER_LEARNER_S = 5.0  # the interval for a learner that knows no leader, which is normal for it
-# How long an address that a voter has announced counts. By then it has come with the cluster's state, or was announced
-# again.
+# How long an address that a voter has announced stays valid. Within this time, the address either arrives with the
+# cluster's state or is announced again.
 ANNOUNCED_S_MAX = 60.0
 
 logger = logging.getLogger(__name__)
@@ -41,7 +41,7 @@ class VoterDirectory:
         self._config = config
         self._identity = identity
         self._view = view
-        self._announced: dict[str, tuple[Leader, float]] = {}  # by node id, with the time until which it counts
+        self._announced: dict[str, tuple[Leader, float]] = {}  # by node id, each with its expiry time
 
     def own_address(self) -> str:
         """Returns the address at which other hosts currently reach this one."""
@@ -59,7 +59,7 @@ class VoterDirectory:
             return None
         node = member.store.get(objects.Node, status.leader_id)
         if node is not None:
-            # The store learns a new address of ours from our own report.
+            # The store may still have this host's old address, since it gets the new one only from this host's report.
             address = self.own_address() if node.meta.id == self._identity.node_id else node.address
             return Leader(node.meta.id, address, node.api_port)
         for saved_node in self._identity.membership.nodes:
@@ -77,9 +77,9 @@ class VoterDirectory:
         }
         for saved_node in self._identity.membership.nodes:
             voters.setdefault(saved_node.node_id, Leader(saved_node.node_id, saved_node.address, saved_node.api_port))
-        for node_id, (announced, until_s) in self._announced.items():
+        for node_id, (announced_voter, until_s) in self._announced.items():
             if node_id in voters and trio.current_time() < until_s:
-                voters[node_id] = announced
+                voters[node_id] = announced_voter
         voters.pop(own_id, None)
         return list(voters.values())
 
@@ -90,12 +90,12 @@ class VoterDirectory:
     async def remember_voters(self, member: Member | None) -> None:
         """Keeps the voters' addresses on disk for the next start, until cancelled."""
         saved_nodes: list[KnownNode] = []
-        adopted: set[str] = set()
+        adopted_ids: set[str] = set()
         while True:
             nodes = [known_node(node) for node in self._view.nodes if node.role == objects.NODE_ROLE_VOTER]
             local_node = self._view.node(self._identity.node_id)
             if member is not None:
-                adopt_session_peers(member, self._view, adopted)
+                adopt_session_peers(member, self._view, adopted_ids)
             if nodes and nodes != saved_nodes:
                 try:
                     name = local_node.meta.name if local_node is not None else None

@@ -99,7 +99,7 @@ class Membership(Protocol):
 logger = logging.getLogger(__name__)
 
 _MEMBER_PHASES = ("starting", "member")
-START_S_MAX = 20.0  # wait for a start or removal in progress, before telling the caller to retry
+START_S_MAX = 20.0  # how long a call waits for a start or removal in progress before it is refused
 
 RECONNECT_S_MAX = 20.0
 RECONNECT_POLL_S = 0.25
@@ -124,20 +124,20 @@ class LocalApi:
 
     async def initialise(self, request: control.InitialiseRequest, caller: Caller) -> control.InitialiseReply:
         async with self._membership_lock:
-            await self._require_settled("initialise")
+            await self._require_no_transition("initialise")
             self._require_new("initialise")
             if self._lost_identity.damage:
                 problem = await trio.to_thread.run_sync(self._lost_identity.problem)
                 raise Refused(f"cannot initialise: {problem}", Kind.NOT_POSSIBLE)
             await self._require_free_ports("initialise")
             await self._require_overlay_port(request.network.vxlan_port or VXLAN_PORT)
-            description = await trio.to_thread.run_sync(_describe_newcomer, self._machine.system)
+            description = await trio.to_thread.run_sync(_describe_new_host, self._machine.system)
             self._add_labels(request.labels)
             bootstrap = initialise(
                 self._config, request, description, clock.unix_ms(), tunnel_mac, self._machine.sockets
             )
             await trio.to_thread.run_sync(self._lost_identity.set_state_aside)
-            # A try that failed half-way may have left a log that belongs to no cluster.
+            # An earlier attempt that failed halfway may have left a Raft log that belongs to no cluster.
             await trio.to_thread.run_sync(shutil.rmtree, self._config.host.state_folder / "raft", True)
             bootstrap.identity.write_keys()
             await self._membership.enter(bootstrap.identity, bootstrap.transaction)
@@ -145,7 +145,7 @@ class LocalApi:
 
     async def join(self, request: control.JoinClusterRequest, caller: Caller) -> control.JoinClusterReply:
         async with self._membership_lock:
-            await self._require_settled("join")
+            await self._require_no_transition("join")
             if await self._may_join_again(request):
                 name = self._require_member("join").identity.membership.node_name
                 parts = await self._membership.reenter(lambda: self._join_again(request, name))
@@ -169,7 +169,8 @@ class LocalApi:
 
     async def _wait_not_member(self) -> str:
         while True:
-            async with self._membership_lock:  # or the files of a running init or join would look like leftovers
+            # Without the lock, the files of an init or join in progress would look like leftovers.
+            async with self._membership_lock:
                 if self._membership.phase not in _MEMBER_PHASES:
                     return await trio.to_thread.run_sync(self._why_cannot_join)
             await self._membership.wait_left()
@@ -182,7 +183,7 @@ class LocalApi:
         async with self._membership_lock:
             obstacle = await trio.to_thread.run_sync(self._why_cannot_join)
             if obstacle or self._membership.phase in _MEMBER_PHASES:
-                return  # an operator was quicker
+                return  # an operator's command has changed the membership meanwhile
             reply = await self._join_as_new(request)
         logger.info("this host has joined the cluster %s by %s", reply.cluster_name, request.address)
         for warning in reply.warnings:
@@ -196,7 +197,7 @@ class LocalApi:
         self, request: control.JoinClusterRequest, before_saving: Callable[[], None] = lambda: None
     ) -> tuple[Identity, list[str]]:
         self._add_labels(request.labels)
-        description = await trio.to_thread.run_sync(_describe_newcomer, self._machine.system)
+        description = await trio.to_thread.run_sync(_describe_new_host, self._machine.system)
         sockets = self._machine.sockets
         return await join_cluster(self._config, request, description, clock.unix_ms(), sockets, before_saving)
 
@@ -231,7 +232,7 @@ class LocalApi:
 
     async def restore(self, receive: Receive, caller: Caller) -> control.RestoreReply:
         async with self._membership_lock:
-            await self._require_settled("restore")
+            await self._require_no_transition("restore")
             parts = self._membership.parts
             if parts is not None and not lacks_state(parts):
                 raise _still_a_member(parts)
@@ -239,37 +240,37 @@ class LocalApi:
 
     async def recover(self, request: control.RecoverRequest, caller: Caller) -> control.RecoverReply:
         async with self._membership_lock:
-            await self._require_settled("recover")
+            await self._require_no_transition("recover")
             return await self._disaster.recover(request)
 
     async def create_context(
         self, request: contexts.CreateContextRequest, _caller: Caller
     ) -> contexts.CreateContextReply:
-        await self._require_settled("create a context")
+        await self._require_no_transition("create a context")
         voter = self._require_member("create a context").voter
         if voter is None:
             raise Refused("this host is a worker and cannot sign certificates; run the command on a voter", Kind.DENIED)
         return await create_context(voter, request)
 
     async def reconnect(self, request: control.ReconnectRequest, _caller: Caller) -> control.ReconnectReply:
-        await self._require_settled("reconnect")
+        await self._require_no_transition("reconnect")
         parts = self._require_member("reconnect")
         try:
             addresses = {split_host_port(text, self._config.api.port): text for text in request.addresses}
         except ValueError as problem:
             raise Refused(str(problem)) from None
-        answered = await parts.address_search.try_addresses(list(addresses))
+        answered_addresses = await parts.address_search.try_addresses(list(addresses))
         by_join_port = await parts.roster_client.try_addresses(
             [address[0] for address in addresses], self._config.join.port
         )
         # Between sites, the API port may be closed.
-        answered += [address for address in addresses if address[0] in by_join_port]
-        with trio.move_on_after(RECONNECT_S_MAX if answered else 0):
+        answered_addresses += [address for address in addresses if address[0] in by_join_port]
+        with trio.move_on_after(RECONNECT_S_MAX if answered_addresses else 0):
             while not parts.link.connection.connected:  # noqa: ASYNC110 the connection has no event for it
                 await trio.sleep(RECONNECT_POLL_S)
         reply = control.ReconnectReply(connected=parts.link.connection.connected)
         for address, text in addresses.items():
-            (reply.answered if address in answered else reply.silent).append(text)
+            (reply.answered if address in answered_addresses else reply.silent).append(text)
         return reply
 
     async def examine_host(self, request: doctor.DoctorRequest, _caller: Caller) -> doctor.DoctorReply:
@@ -296,7 +297,7 @@ class LocalApi:
                 await trio.to_thread.run_sync(self._lost_identity.give_up)
                 self._membership.copy_problem = ""
                 return leaving.LeaveReply(message=WAS_A_COPY)
-            await self._require_settled("leave")
+            await self._require_no_transition("leave")
             parts = self._membership.parts
             if parts is None:
                 return await self._leave_without_identity(request)
@@ -329,12 +330,12 @@ class LocalApi:
 
     async def _require_free_ports(self, action: str) -> None:
         try:
-            taken = await trio.to_thread.run_sync(self._machine.system.own_ports_taken)
+            taken_ports = await trio.to_thread.run_sync(self._machine.system.own_ports_taken)
         except KernelError:  # the listeners cannot be listed; a conflict then shows when the ports are bound
             return
-        if taken:
+        if taken_ports:
             raise Refused(
-                f"cannot {action}: other programs have ports that fairwayd needs: {', '.join(taken)}; stop them, "
+                f"cannot {action}: other programs have ports that fairwayd needs: {', '.join(taken_ports)}; stop them, "
                 "or give fairwayd others in [api], [raft] and [join] of its settings",
                 Kind.CONFLICT,
             )
@@ -351,7 +352,7 @@ class LocalApi:
                 Kind.CONFLICT,
             )
 
-    async def _require_settled(self, action: str) -> None:
+    async def _require_no_transition(self, action: str) -> None:
         """Waits for a start or removal in progress.
 
         Raises Refused if it takes too long, or if the identity on disk is another host's.
@@ -415,8 +416,10 @@ class LocalApi:
         if parts is None:
             raise Refused(f"cannot {action}: this host belongs to no cluster", Kind.NOT_POSSIBLE)
         own_names = {parts.identity.node_id, parts.identity.membership.node_name}
-        if others := sorted(set(nodes) - own_names):
-            raise Refused(f"cannot {action} on {', '.join(others)}: only this host can be asked now", Kind.UNAVAILABLE)
+        if other_names := sorted(set(nodes) - own_names):
+            raise Refused(
+                f"cannot {action} on {', '.join(other_names)}: only this host can be asked now", Kind.UNAVAILABLE
+            )
         return parts
 
     async def status(self, request: control.LocalStatusRequest, caller: Caller) -> control.LocalStatusReply:
@@ -438,8 +441,8 @@ class LocalApi:
             reply.message = (
                 f"This host has not joined a cluster: {self._membership.copy_problem or self._auto_join.problem}"
             )
-        outside = parts is None and reply.phase not in _MEMBER_PHASES and not self._membership.copy_problem
-        if outside and (problem := await trio.to_thread.run_sync(self._lost_identity.problem)):
+        is_outside_cluster = parts is None and reply.phase not in _MEMBER_PHASES and not self._membership.copy_problem
+        if is_outside_cluster and (problem := await trio.to_thread.run_sync(self._lost_identity.problem)):
             reply.identity_lost = True
             join_message = "" if self._lost_identity.damage else reply.message
             reply.message = f"This host cannot enter its cluster: {problem}. {join_message}".rstrip()
@@ -472,7 +475,7 @@ def _still_a_member(parts: Parts) -> Refused:
     )
 
 
-def _describe_newcomer(system: System) -> objects.NodeDescription:
+def _describe_new_host(system: System) -> objects.NodeDescription:
     """Describes the host with its routes, so that the cluster can check them against its address pools."""
     description = system.describe()
     for network in system.networks():

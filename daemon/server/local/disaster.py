@@ -1,6 +1,8 @@
 """Runs disaster recovery on one host: restores a backup, or recovers a surviving voter.
 
-`Parts` holds the running components of a cluster member. A restore is *in place* if the host is still a member.
+`Parts` holds the running components of a cluster member. A restore is *in place* if the host is still a member. A
+*rehearsal* is a practice cluster that is restored from a backup while the original runs. The reply's `plan` lists
+what is `lost` and what the operator should do `next`.
 """
 
 from __future__ import annotations
@@ -77,7 +79,7 @@ class LocalDisaster:
                     request.sealing_key = await source.fetch(request, file)
                 file.seek(0)
                 former_node, warnings = await self._prepare_in_place(request, file)
-                restored = await trio.to_thread.run_sync(
+                prepared_restore = await trio.to_thread.run_sync(
                     prepare_restore,
                     self._config,
                     file,
@@ -88,24 +90,31 @@ class LocalDisaster:
                     self._machine.sockets,
                     source.origin if source is not None else FILE_ORIGIN,
                 )
-                restored.reply.plan.lost.extend(warnings)
-                restored.reply.plan.next.extend(source.warnings if source is not None else ())
+                prepared_restore.reply.plan.lost.extend(warnings)
+                prepared_restore.reply.plan.next.extend(source.warnings if source is not None else ())
                 if former_node is not None:
-                    restore_permissions(former_node, restored.store, restored.identity.node_id, restored.now_unix_ms)
+                    restore_permissions(
+                        former_node,
+                        prepared_restore.store,
+                        prepared_restore.identity.node_id,
+                        prepared_restore.now_unix_ms,
+                    )
                 if request.plan_only:
-                    return control.RestoreReply(plan=restored.reply.plan, cluster_name=restored.reply.cluster_name)
+                    return control.RestoreReply(
+                        plan=prepared_restore.reply.plan, cluster_name=prepared_restore.reply.cluster_name
+                    )
                 in_place = self._membership.parts is not None
                 parts = await self._membership.reenter(
-                    lambda: trio.to_thread.run_sync(self._replace_state, in_place, restored.write)
+                    lambda: trio.to_thread.run_sync(self._replace_state, in_place, prepared_restore.write)
                 )
                 await _load_files(parts, file)
                 if source is not None:
-                    restored.reply.plan.next.extend(
+                    prepared_restore.reply.plan.next.extend(
                         await source.load_images(parts.runtime.images, parts.images.changed)
                     )
         except (OSError, StorageFailure, MemberFault, IdentityBroken) as error:
             raise Refused(f"not restored: {error}", Kind.NOT_POSSIBLE) from error
-        return restored.reply
+        return prepared_restore.reply
 
     async def _prepare_in_place(
         self, request: control.RestoreRequest, backup: BinaryIO
@@ -116,13 +125,13 @@ class LocalDisaster:
         if request.rehearsal and (parts is not None or await trio.to_thread.run_sync(lost_identity.is_lost)):
             raise Refused("cannot restore: a rehearsal needs a host that belongs to no cluster", Kind.NOT_POSSIBLE)
         if parts is not None:
-            silent_voters = await require_no_other_state(parts, "restore")
+            unresponsive_voters = await require_no_other_state(parts, "restore")
             membership = parts.identity.membership
             request.address = request.address or parts.voter_directory.own_address()
             former_node = await trio.to_thread.run_sync(
                 find_former_node, request, backup, membership.node_name, membership.cluster_id
             )
-            return former_node, [silent_voters_warning(silent_voters)] if silent_voters else []
+            return former_node, [silent_voters_warning(unresponsive_voters)] if unresponsive_voters else []
         if await trio.to_thread.run_sync(lost_identity.is_lost):
             await trio.to_thread.run_sync(lost_identity.prepare_replacement)
             return await trio.to_thread.run_sync(

@@ -47,18 +47,18 @@ async def ask_to_leave(parts: Parts, request: leaving.LeaveRequest) -> str:
     if voter is not None and lacks_state(parts) and not parts.link.connection.connected:
         return await _leave_without_state(parts, voter, request)
     problem = "no leader is known"
-    still_leading: Refused | None = None
+    transfer_error: Refused | None = None
     with trio.move_on_after(LEADER_S_MAX):
         while True:
             if await _is_copy(parts.link.connection):  # the leader would remove the other machine
                 parts.agent.removed()
                 return WAS_A_COPY
-            if parts.agent.removed_from_cluster.is_set():  # the notice came, but the reply was lost
+            if parts.agent.removed_from_cluster.is_set():  # it was removed, but the reply to the request was lost
                 return f"{parts.identity.membership.node_name} was removed."
             if voter is not None and voter.leadership.current is not None:
-                still_leading = await _transfer_leadership(voter)
+                transfer_error = await _transfer_leadership(voter)
             try:
-                message = await _ask_leader(parts, request)
+                message = await _request_removal(parts, request)
             except Refused as refused:
                 if refused.kind is not Kind.UNAVAILABLE:
                     raise
@@ -69,9 +69,9 @@ async def ask_to_leave(parts: Parts, request: leaving.LeaveRequest) -> str:
                 parts.agent.removed()
                 return message
             await trio.sleep(_PAUSE_S)
-    if still_leading is not None and voter is not None and voter.member.status().leads_alone:
-        raise still_leading
-    # Raft knows no voters once it has stopped, as on a full disk.
+    if transfer_error is not None and voter is not None and voter.member.status().leads_alone:
+        raise transfer_error
+    # Once Raft has stopped, as on a full disk, it lists no voters. This host is then assumed to have a vote.
     has_vote = voter is not None and (voter.has_vote or not voter.member.status().voters)
     if not has_vote and request.force:
         parts.agent.removed()
@@ -120,7 +120,7 @@ async def _transfer_leadership(voter: VoterContext) -> Refused | None:
     return None
 
 
-async def _ask_leader(parts: Parts, request: leaving.LeaveRequest) -> str:
+async def _request_removal(parts: Parts, request: leaving.LeaveRequest) -> str:
     """Asks the leader to remove this host. Raises Refused, with UNAVAILABLE if there is no leader now."""
     leader = parts.link.connection.leader
     if leader is None or leader.node_id == parts.identity.node_id:

@@ -32,7 +32,7 @@ class LostIdentity:
         self._config = config
         self._machine = machine
         self._state_folder = config.host.state_folder
-        self._copied = False
+        self._has_saved_damaged_identity = False
 
     def load(self) -> Identity | None:
         try:
@@ -59,8 +59,8 @@ class LostIdentity:
         return self.damage or f"its identity is missing from {self._config.identity_folder}"
 
     def advice(self) -> str:
-        local_node, others = self._nodes()
-        addresses = [other.public_address or other.address for other in others if other.role == NODE_ROLE_VOTER]
+        local_node, other_nodes = self._nodes()
+        addresses = [other.public_address or other.address for other in other_nodes if other.role == NODE_ROLE_VOTER]
         was_alone = local_node is not None and local_node.role == NODE_ROLE_VOTER and not addresses
         return identity_advice(self.name(), min(addresses, default=""), was_alone)
 
@@ -74,9 +74,9 @@ class LostIdentity:
         """Prepares for a new identity. A readable key is kept, and with it the node id. Raises OSError."""
         if not self.damage:
             return
-        if not self._copied:
+        if not self._has_saved_damaged_identity:
             logger.warning("the damaged identity is kept in %s", keep_copy(self._config.identity_folder))
-            self._copied = True
+            self._has_saved_damaged_identity = True
         key = self._config.identity_folder / KEY_FILE
         with contextlib.suppress(FileNotFoundError):
             try:
@@ -100,7 +100,7 @@ class LostIdentity:
 
     def forget(self) -> None:
         self.damage = ""
-        self._copied = False
+        self._has_saved_damaged_identity = False
 
     def _nodes(self) -> tuple[Node | None, list[Node]]:
         """Returns this host's node and the other nodes, from the saved view."""

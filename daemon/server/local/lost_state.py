@@ -1,4 +1,4 @@
-"""Repairs a voter whose database is damaged or empty: it fetches the state again, or may be restored in place.
+"""Repairs a voter whose Raft database is damaged or empty: it fetches the state again, or is restored from a backup.
 
 Starting with an empty folder is always safe. A Raft vote is tied to one log (raft/guard.py), so the new log neither
 votes nor counts for a majority until a leader has removed this member, sent it the state and added it again. That needs
@@ -52,7 +52,7 @@ class Repairs:
         self._repairs_left = REPAIRS_MAX
 
     async def wait_due(self, parts: Parts) -> None:
-        """Returns when this voter is damaged and another one leads a majority."""
+        """Waits until a repair is due: this voter's state is damaged, and another voter leads a majority."""
         assert parts.voter is not None
         async for status in parts.voter.member.role_changes():
             if status.damaged:
@@ -60,7 +60,7 @@ class Repairs:
         if not self._repairs_left:
             logger.error("the state was damaged %d times: replace the disk, then restart fairwayd", REPAIRS_MAX + 1)
             await trio.sleep_forever()
-        while not any(map(_leads, (await _ask_voters(parts)).values())):
+        while not any(map(_leads, (await _read_raft_statuses(parts)).values())):
             await ticker.sleep(POLL_INTERVAL_S)
 
     async def repair(self, parts: Parts) -> None:
@@ -85,18 +85,18 @@ def lacks_state(parts: Parts) -> bool:
 
 async def require_no_other_state(parts: Parts, action: str) -> list[str]:
     """Raises Refused if another voter has the state. Returns the names of the voters that do not answer."""
-    answers = await _ask_voters(parts)
-    if leading := [node_id for node_id, answer in answers.items() if _leads(answer)]:
+    answers = await _read_raft_statuses(parts)
+    if leaders := [node_id for node_id, answer in answers.items() if _leads(answer)]:
         raise Refused(
-            f"cannot {action}: {_name(parts, leading[0])} leads the cluster, and this host gets the state from it; see "
+            f"cannot {action}: {_name(parts, leaders[0])} leads the cluster, and this host gets the state from it; see "
             "`fairway raft status`",
             Kind.NOT_POSSIBLE,
         )
-    if intact := [node_id for node_id, answer in answers.items() if answer.role in UP_ROLES or answer.disk_full]:
-        best = _name(parts, max(intact, key=lambda node_id: answers[node_id].applied_revision))
+    if intact_ids := [node_id for node_id, answer in answers.items() if answer.role in UP_ROLES or answer.disk_full]:
+        host = _name(parts, max(intact_ids, key=lambda node_id: answers[node_id].applied_revision))
         raise Refused(
-            f"cannot {action}: {best} still has the cluster's state. Start the voters that are down; if most are lost, "
-            f"run `fairway raft recover` on {best}",
+            f"cannot {action}: {host} still has the cluster's state. Start the voters that are down; if most are lost, "
+            f"run `fairway raft recover` on {host}",
             Kind.NOT_POSSIBLE,
         )
     return sorted(
@@ -121,15 +121,15 @@ def _name(parts: Parts, node_id: str) -> str:
     return next((node.name for node in parts.identity.membership.nodes if node.node_id == node_id), node_id)
 
 
-async def _ask_voters(parts: Parts) -> dict[str, RaftMember]:
+async def _read_raft_statuses(parts: Parts) -> dict[str, RaftMember]:
     """Returns the Raft status of each other voter that answers, by node id."""
     answers: dict[str, RaftMember] = {}
 
-    async def ask(voter: Leader) -> None:
+    async def read_status(voter: Leader) -> None:
         stub = parts.peers.host(voter.node_id, voter.address, voter.api_port)
         with contextlib.suppress(grpc.aio.AioRpcError):
             read = stub.ReadRaft(ReadRaftRequest(), timeout=CALL_S_MAX, wait_for_ready=True)
             answers[voter.node_id] = await call(read)  # type: ignore[arg-type]
 
-    await ask_each(parts.voter_directory.voters(), ask)
+    await ask_each(parts.voter_directory.voters(), read_status)
     return answers

@@ -1,7 +1,7 @@
 """Describes a host without a leader: what runs on it, what waits, and which voters to start.
 
 `Parts` holds the host's running components. Its `view` is the host's local copy of the cluster's state, which is
-`complete` once a leader has sent it in full.
+`complete` once a leader has sent it in full. `silent_voters` lists the voters that do not answer.
 """
 
 from __future__ import annotations
@@ -29,22 +29,22 @@ _NO_ANSWER_CODES = (grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNAVAILAB
 async def describe_outage(parts: Parts) -> Outage:
     outage = Outage()
     view = parts.view
-    names = {node.meta.id: node.meta.name for node in view.nodes if node.voter}
+    voter_names = {node.meta.id: node.meta.name for node in view.nodes if node.voter}
 
-    async def ask(voter: Leader) -> None:
+    async def probe(voter: Leader) -> None:
         stub = parts.peers.host(voter.node_id, voter.address, voter.api_port)
         try:
             await call(stub.FindLeader(FindLeaderRequest(), timeout=ANSWER_S_MAX))  # type: ignore[arg-type]
         except grpc.aio.AioRpcError as error:
             if error.code() in _NO_ANSWER_CODES:
-                outage.silent_voters.append(names[voter.node_id])
+                outage.silent_voters.append(voter_names[voter.node_id])
 
     async with trio.open_nursery() as nursery:
         for voter in parts.voter_directory.voters():
-            if voter.node_id in names:
-                nursery.start_soon(ask, voter)
+            if voter.node_id in voter_names:
+                nursery.start_soon(probe, voter)
     outage.silent_voters.sort()
-    tolerated_failure_count = max(len(names) - 1, 0) // 2
+    tolerated_failure_count = max(len(voter_names) - 1, 0) // 2
     outage.needed_voter_count = max(len(outage.silent_voters) - tolerated_failure_count, 0)
     for task in sorted(view.tasks, key=name_in_cluster):
         if parts.agent.runs(task.meta.id):
@@ -55,6 +55,7 @@ async def describe_outage(parts: Parts) -> Outage:
 
 
 def _why_waiting(task: Task, view: HostView) -> str:
+    # `obstacle` says why this host may not start the task again without a leader.
     if not (view.complete or stays_on_disconnect(spec_of(task))) and (reason := obstacle(task, view)):
         return reason
     if ended(task):

@@ -38,7 +38,7 @@ class RoleChange:
         self._membership_lock = membership_lock
         self._lifecycle = lifecycle
         self._backoff = Backoff(RETRY_S_MIN, RETRY_S_MAX)
-        self._failure = ""  # of the last attempt
+        self._failure = ""  # why the last attempt failed
 
     async def wait_due(self, parts: Parts) -> bytes:
         """Returns the cluster key when this worker is ready to restart as a voter."""

@@ -1,1 +1,1 @@
-"""Manages the web page behind a route: its settings, and the process that serves it on each voter."""
+"""Manages Fairway's web UI ("the web page"): its settings, and the process that serves it on each voter."""

@@ -1,4 +1,4 @@
-"""Keeps the web page's process running on a voter while the page is enabled.
+"""Keeps the process of Fairway's web UI ("the web page") running on a voter while the page is enabled.
 
 A `WebPageOrder` is the configuration that is sent to the process.
 """

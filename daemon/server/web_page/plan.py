@@ -1,4 +1,4 @@
-"""Plans turning the web page on and off. Pure."""
+"""Turns Fairway's web UI ("the web page") on or off in the cluster's settings, and validates its route. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Runs the web page's process, which reads its configuration from standard input and exits when that closes."""
+"""Runs the process of Fairway's web UI.
+
+The process reads each configuration (a `WebPageOrder`) from standard input, and exits when that closes.
+"""
 
 from __future__ import annotations
 

@@ -29,12 +29,14 @@ class ControlAddressPools:
         store = await call.current_store()
         routes_by_node: dict[str, Sequence[HostRoute]] = {}
 
-        async def ask(node: objects.Node) -> None:
+        async def read_routes(node: objects.Node) -> None:
             with contextlib.suppress(grpc.aio.AioRpcError):
                 async with call.peers.temporary_host(node.meta.id, node.address, node.api_port) as stub:
                     rpc: Any = stub.ReadHostRoutes(ReadHostRoutesRequest(), timeout=ANSWER_S_MAX)
                     routes_by_node[node.meta.id] = (await grpc_trio.call(rpc)).routes
 
         if grown(store, request) != next(iter(store.table(objects.Cluster))):
-            await ask_each([node for node in store.table(objects.Node) if node.state == objects.NODE_STATE_READY], ask)
+            await ask_each(
+                [node for node in store.table(objects.Node) if node.state == objects.NODE_STATE_READY], read_routes
+            )
         return await call.commit(lambda draft: plan_grow_pools(draft, request, routes_by_node))

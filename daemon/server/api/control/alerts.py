@@ -48,7 +48,7 @@ class ControlAlerts:
 
 
 async def _update_silenced(call: Call) -> None:
-    """Updates which alerts are silenced now, so that the caller sees it.
+    """Marks the silenced alerts at once, so that the caller's next listing shows the effect of its change.
 
     If that fails, the leader does it at its next periodic check of alerts.
     """

@@ -1,4 +1,8 @@
-"""Implements the control API's methods for apps and services."""
+"""Implements the control API's methods for apps and services.
+
+An app is a deployed Compose file, and a release is a numbered version of an app. A release's `verdict` says whether it
+has succeeded or failed. A `trash_id` identifies the removed data that stay on their host for a while.
+"""
 
 from __future__ import annotations
 
@@ -83,9 +87,8 @@ class ControlApps:
                 is_admin=call.access.rights.is_admin,
             )
             changes, app = plan_request(draft, request, deployer)
-            check_project_files_stored(
-                draft.store, request.app
-            )  # the caller must have access to the project files that it mounts
+            # The caller must have access to the uploaded project files that the app mounts.
+            check_project_files_stored(draft.store, request.app)
             if changes.other_project and not request.take_over:  # another Compose project deployed this app
                 draft.discard()
             return (changes, app)

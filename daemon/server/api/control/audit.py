@@ -39,7 +39,7 @@ class ControlAudit:
         last_revision = call.store.revision
         next_page_s = trio.current_time()
         while True:
-            added = index.added.next
+            record_added = index.added.next
             page = index.page(revision, partial(is_shown, call.store, call.access_now(), request))
             revision = page.revision
             if page.records or trio.current_time() >= next_page_s:
@@ -52,7 +52,7 @@ class ControlAudit:
             elif keeps_following:
                 last_revision = call.store.revision
                 with trio.move_on_at(next_page_s):
-                    await added.wait()
+                    await record_added.wait()
             else:
                 return
 

@@ -1,7 +1,8 @@
 """Implements the control API's method that verifies a backup target or runs restore drills.
 
-In a volume's `backup_status`, `good` is the last backup that succeeded. A `staged` run starts the service on restored
-data that lie beside the volume's own.
+A target is a place for backups, and a drill is a test that starts a service on a backup of its volume. In a volume's
+`backup_status`, `good` is the last backup that succeeded. A `staged` drill starts the service on restored data that lie
+beside the volume's own.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ class ControlBackupChecks:
     async def verify_backups(self, request: VerifyBackupsRequest, call: Call, send: Send) -> None:
         store = await call.current_store()
         if request.drill:
-            for volume in _to_drill(store, request):
+            for volume in _volumes_to_drill(store, request):
                 await send(await _drill(call, volume))
             return
         refuse_in_rehearsal(store, TARGET_WRITES)
@@ -42,7 +43,7 @@ class ControlBackupChecks:
             await self._target_maintenance.verify(request.target, request.all_data, send)
 
 
-def _to_drill(store: Store, request: VerifyBackupsRequest) -> list[Volume]:
+def _volumes_to_drill(store: Store, request: VerifyBackupsRequest) -> list[Volume]:
     target = request.target and find_target(store, request.target).meta.name
     if request.volume:
         volumes = [*with_slots(store, find_volume(store, request.volume))]

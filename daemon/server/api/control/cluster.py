@@ -61,7 +61,7 @@ async def _wait_drained(context: VoterContext, node: objects.Node) -> None:
 async def remove_node(
     context: VoterContext, request: control.RemoveNodeRequest, actor: str | Author, *, leaves: bool = False
 ) -> control.RemoveNodeReply:
-    """Removes a node, on the leader. `leaves` means that the host itself asks, and will delete its keys.
+    """Removes a node, on the leader. `leaves` means that the host requests its own removal and will delete its keys.
 
     Raises Refused. If the node is the leader, it transfers leadership and raises NotLeading, which sends the call to
     the next leader.
@@ -109,22 +109,28 @@ async def remove_node(
 
 def _theft_note(store: Store, node: objects.Node) -> str:
     """Returns a warning about the keys and admin accounts that whoever has a removed voter's disk could use."""
-    issued = (
+    issued_accounts = (
         account
         for account in store.table(Account)
         if account.issued_on == node.meta.name and not account.revoked_unix_ms
     )
-    admins = names_text(sorted(account.meta.name for account in issued), "admins", 10)
-    more = f", and root there created {admins}" if admins else ""
-    return f' Its disk has the cluster\'s keys{more}; if others have it, follow "After a theft" in {Page.ROTATION}.'
+    admins = names_text(sorted(account.meta.name for account in issued_accounts), "admins", 10)
+    admins_note = f", and root there created {admins}" if admins else ""
+    return (
+        f' Its disk has the cluster\'s keys{admins_note}; if others have it, follow "After a theft" in {Page.ROTATION}.'
+    )
 
 
 def _missing_voters(context: VoterContext, store: Store, node_id: str) -> frozenset[str]:
     """Returns the voters that are down or being removed, if the majority therefore depends on this node."""
     health = voter_health(context.member.status())
     others = health.voters - {node_id}
-    staying = {voter_id for voter_id in health.healthy & others if voter_id in store.table(objects.Node)}
-    return others - staying if node_id in health.healthy and 2 * len(staying) <= len(others) else frozenset()
+    healthy_other_ids = {voter_id for voter_id in health.healthy & others if voter_id in store.table(objects.Node)}
+    return (
+        others - healthy_other_ids
+        if node_id in health.healthy and 2 * len(healthy_other_ids) <= len(others)
+        else frozenset()
+    )
 
 
 def _require_majority_without(context: VoterContext, store: Store, node: objects.Node) -> None:
@@ -218,13 +224,13 @@ class ControlCluster:
     async def create_token(self, request: control.CreateTokenRequest, call: Call) -> control.CreateTokenReply:
         cluster = next(iter(call.store.table(objects.Cluster)))
         now = clock.unix_ms()
-        replaced = lookup.find_node(call.store, request.replace) if request.replace else None
-        if replaced is not None:
-            request.role = replaced.role
+        replaced_node = lookup.find_node(call.store, request.replace) if request.replace else None
+        if replaced_node is not None:
+            request.role = replaced_node.role
             request.uses_max = 1
-            request.remove_after_ms = replaced.remove_after_ms
+            request.remove_after_ms = replaced_node.remove_after_ms
         terms = token_terms(cluster, request, now)
-        terms.replaces_node_id = replaced.meta.id if replaced is not None else ""
+        terms.replaces_node_id = replaced_node.meta.id if replaced_node is not None else ""
         fingerprint = ca_fingerprint(load_certificate(cluster.ca_certificate_pem))
         token, text = tokens.create(new_id(), request.name, request.role, terms.expires_unix_ms, fingerprint)
         token.MergeFrom(terms)
@@ -265,6 +271,6 @@ class ControlCluster:
 
 
 def _without_secret(token: objects.JoinToken) -> objects.JoinToken:
-    public = deepcopy(token)
-    public.ClearField("secret_sha256")
-    return public
+    redacted_token = deepcopy(token)
+    redacted_token.ClearField("secret_sha256")
+    return redacted_token

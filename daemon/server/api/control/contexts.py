@@ -1,4 +1,7 @@
-"""Keeps a client's context working by serving the voters' addresses, the CA bundle and new certificates."""
+"""Keeps a client's context working by serving the voters' addresses, the CA bundle and new certificates.
+
+A context is the addresses and credentials with which a client reaches the cluster.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +60,7 @@ class ControlContexts:
         end_unix_ms = renewed_end_unix_ms(account_of(store, peer), now_unix_ms)
         if is_replacing_ca(cluster_of(store)):
             is_old = call.identity.issuer_of(certificate) != call.identity.ca_certificate
-            reply.new_ca_due = is_old and _is_known(store, peer, key)
+            reply.new_ca_due = is_old and _account_lists_key(store, peer, key)
         elif end_unix_ms is not None:
             signer = load_certificate(cluster_of(store).ca_certificate_pem)
             reply.renewal_due = is_unrecorded(store, peer, key) or is_due(certificate, signer, end_unix_ms, now_unix_ms)
@@ -73,7 +76,8 @@ class ControlContexts:
         store = unfiltered(await call.current_store())
         cluster = cluster_of(store)
         now_unix_ms = clock.unix_ms()
-        if is_replacing_ca(cluster) and not _is_known(store, peer, key):  # the caller's certificate may be forged
+        # While the CA is being replaced, the caller's certificate may have been forged with the old CA's key.
+        if is_replacing_ca(cluster) and not _account_lists_key(store, peer, key):
             raise Refused("while the CA is being replaced, only keys on record get a certificate", Kind.NOT_POSSIBLE)
         if (end_unix_ms := renewed_end_unix_ms(account_of(store, peer), now_unix_ms)) is None:
             raise Refused(
@@ -94,7 +98,7 @@ class ControlContexts:
         return contexts.RecordAdminReply()
 
 
-def _is_known(store: Store, peer: PeerIdentity, key: PublicKey) -> bool:
+def _account_lists_key(store: Store, peer: PeerIdentity, key: PublicKey) -> bool:
     return (account := account_of(store, peer)) is not None and knows_key(account, key)
 
 

@@ -1,8 +1,9 @@
 """Implements the control API's methods for backup targets, and for backups and restores of volumes.
 
 A *subject* is what a backup is of: a volume, or a target, which stands for the cluster's state. In a `backup_status`,
-`good` is the last backup that succeeded. A *history* is one line of descent of the cluster, and a restore of its state
-begins a new one. A backup from another history is *foreign*.
+`good` is the last backup that succeeded. A *history* is a timeline of the cluster, as in PostgreSQL: a restore of its
+state begins a new one. A backup from another history is *foreign*. A *rehearsal* is a practice cluster that was
+restored from a backup, and may not write to targets.
 """
 
 from __future__ import annotations
@@ -152,13 +153,15 @@ class ControlDataBackups:
         if not request.volume:
             check_action(call.access, [BackupTarget()])
             backups = await self._snapshots(call, find_target(call.store, request.target))
-            states = [backup for backup in backups if backup.kind == STATE]
-            annotate(states, find_target(call.store, request.target).status)
-            mark_foreign(states, own_cluster(call.store))
-            return messages.ListBackupsReply(snapshots=of_cluster(states, request.cluster or call.identity.cluster_id))
+            state_backups = [backup for backup in backups if backup.kind == STATE]
+            annotate(state_backups, find_target(call.store, request.target).status)
+            mark_foreign(state_backups, own_cluster(call.store))
+            return messages.ListBackupsReply(
+                snapshots=of_cluster(state_backups, request.cluster or call.identity.cluster_id)
+            )
         volume = _find_volume(call, request.volume)
-        restored = (slot_volume.backup_status.restored for slot_volume in runs_plan.with_slots(call.store, volume))
-        last_restore = max((run for run in restored if run.id), key=lambda run: run.started_unix_ms, default=None)
+        restore_runs = (slot_volume.backup_status.restored for slot_volume in runs_plan.with_slots(call.store, volume))
+        last_restore = max((run for run in restore_runs if run.id), key=lambda run: run.started_unix_ms, default=None)
         snapshots, _ = await self._find_backups(call, volume, request, {}, slots=True)
         return messages.ListBackupsReply(snapshots=snapshots, restored=last_restore)
 
@@ -192,7 +195,7 @@ class ControlDataBackups:
     async def restore_volume(self, request: messages.RestoreVolumeRequest, call: Call) -> messages.StartedBackups:
         from daemon.operations.backup.data import restore_plan  # it needs NumPy, which only a leader loads
 
-        volumes = await _to_restore(call, request.volume)
+        volumes = await _volumes_to_restore(call, request.volume)
         if (request.name or request.snapshot) and (len(volumes) != 1 or not request.volume):
             names = names_text([*map(full_name, volumes)], "volumes")
             raise Refused(f"--as and --backup are for one volume{f'; name one of {names}' if volumes else ''}")
@@ -220,10 +223,10 @@ class ControlDataBackups:
                     raise
                 reply.problems.append(refused.message)
         if not request.volume:  # a request affects an isolated tenant only if it names that tenant
-            waiting = {tenant_of(volume) for volume in restore_plan.waiting_volumes(unfiltered(call.store))}
+            waiting_tenants = {tenant_of(volume) for volume in restore_plan.waiting_volumes(unfiltered(call.store))}
             reply.problems.extend(
                 f"volumes of tenant {tenant} wait too; run `fairway volume restore --all --tenant {tenant}`"
-                for tenant in sorted(waiting & call.access.hidden)
+                for tenant in sorted(waiting_tenants & call.access.hidden)
             )
         return reply
 
@@ -254,11 +257,13 @@ class ControlDataBackups:
                     choice = "; --from asks one target alone" if names[1:] else ""
                     raise Refused(f"{answer.message} (for volume {full_name(volume)}{choice})", answer.kind)
                 backups += answer
-            unique = sorted({backup.id: backup for backup in backups}.values(), key=lambda backup: backup.unix_ms)
-            volume_backups = _volume_snapshots(call, unique, volume, request.cluster, slots)
+            unique_backups = sorted(
+                {backup.id: backup for backup in backups}.values(), key=lambda backup: backup.unix_ms
+            )
+            volume_backups = _volume_snapshots(call, unique_backups, volume, request.cluster, slots)
             inherited_id = volume.backup_status.inherited_id
             if not volume_backups and inherited_id and isinstance(request, messages.RestoreVolumeRequest):
-                return [backup for backup in unique if backup.id.startswith(inherited_id)], names
+                return [backup for backup in unique_backups if backup.id.startswith(inherited_id)], names
             return volume_backups, names
 
         all_targets = usable_targets(call.store, tenant_of(volume)) if lacks_data(volume) and not request.target else []
@@ -277,7 +282,7 @@ class ControlDataBackups:
         return backups
 
 
-async def _to_restore(call: Call, volume_name: str) -> list[Volume]:
+async def _volumes_to_restore(call: Call, volume_name: str) -> list[Volume]:
     """Returns the volumes to restore, waiting until it is known which data is lost.
 
     That takes a moment after hosts were removed or have joined. After a scale-down, it also waits until the tasks have
@@ -384,15 +389,15 @@ def _volume_snapshots(
 async def _host_warnings(call: Call, access: BackupAccess) -> list[str]:
     """Warns of hosts that cannot use a target.
 
-    It asks the voters, since only they hold the target's secrets. If the target is a folder, it asks the other hosts
-    too.
+    It checks the voters, since only they hold the target's secrets. If the target is a folder, it checks the other
+    hosts too.
     """
     folder = is_folder(access.repository)
     request = messages.CheckBackupTargetRequest(access=BackupAccess(repository=access.repository) if folder else access)
-    ready = (node for node in call.store.table(Node) if node.state == NODE_STATE_READY and (folder or node.voter))
+    ready_nodes = (node for node in call.store.table(Node) if node.state == NODE_STATE_READY and (folder or node.voter))
     hosts_by_problem: dict[str, list[str]] = {}
 
-    async def ask(node: Node) -> None:
+    async def check_host(node: Node) -> None:
         try:
             await call.forward_to(node.meta.id, "CheckBackupTarget", request, timeout=CHECK_S_MAX)
         except (Refused, grpc.aio.AioRpcError) as error:
@@ -400,9 +405,9 @@ async def _host_warnings(call: Call, access: BackupAccess) -> list[str]:
             hosts_by_problem.setdefault(reason or "no answer", []).append(node.meta.name)
 
     async with trio.open_nursery() as nursery:
-        for node in sorted(ready, key=lambda node: not node.voter)[:HOSTS_CHECKED_MAX]:
+        for node in sorted(ready_nodes, key=lambda node: not node.voter)[:HOSTS_CHECKED_MAX]:
             if node.meta.id != call.identity.node_id:
-                nursery.start_soon(ask, node)
+                nursery.start_soon(check_host, node)
     return [
         f"backups will fail on {names_text(sorted(names), 'hosts')}: {reason}"
         for reason, names in sorted(hosts_by_problem.items())

@@ -1,4 +1,4 @@
-"""Implements the control API's methods for `fairway doctor`, path traces and metrics."""
+"""Implements the control API's methods for diagnostics (`fairway doctor`), network path traces and metrics."""
 
 from __future__ import annotations
 

@@ -33,8 +33,10 @@ class ControlEvents:
         start: EventPosition | None = None
         if not request.since_unix_ms:
             start = archive.revision, _LAST_POSITION
-            newest, _ = await newest_events(archive, call.store, call.access_now(), event_filter, EVENTS_MAX, start)
-            for _, event in reversed(newest):
+            recent_events, _ = await newest_events(
+                archive, call.store, call.access_now(), event_filter, EVENTS_MAX, start
+            )
+            for _, event in reversed(recent_events):
                 await send(event)
         while request.since_unix_ms or request.follow:
             changed = archive.changed.next
@@ -51,10 +53,10 @@ class ControlEvents:
                 start = next_position
                 await call.meter.pay()  # waits as long as the caller's rate limit requires
                 continue
-            left_s = (until_unix_ms - clock.unix_ms()) / 1000 if until_unix_ms > 0 else math.inf
-            if not request.follow or left_s < 0:
+            remaining_s = (until_unix_ms - clock.unix_ms()) / 1000 if until_unix_ms > 0 else math.inf
+            if not request.follow or remaining_s < 0:
                 return
             start = max(start or (0, 0), (revision, _LAST_POSITION))
-            with trio.move_on_after(left_s + 0.001):
+            with trio.move_on_after(remaining_s + 0.001):
                 await changed.wait()
             await archive.catch_up()

@@ -1,4 +1,7 @@
-"""Implements the control API's methods for the hosts' disk usage and garbage collection."""
+"""Implements the control API's methods for the hosts' disk usage and garbage collection.
+
+In a reply, `silent` lists the hosts that did not answer or failed, each with its error.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ class ControlGarbage:
 
     async def read_space(self, request: messages.ReadSpaceRequest, call: Call) -> messages.ReadSpaceReply:
         host_request = messages.ReadSpaceRequest(items=request.items)
-        hosts, host_errors = await self._ask_hosts(
+        hosts, host_errors = await self._call_hosts(
             call, request.nodes, lambda stub: stub.ReadSpace(host_request, timeout=SPACE_S_MAX)
         )
         for item in (item for host in hosts for item in host.items if item.kind == "volume"):
@@ -38,13 +41,13 @@ class ControlGarbage:
         host_request = messages.CollectGarbageRequest(
             plan_only=request.plan_only, logs=request.logs, volumes=request.volumes
         )
-        hosts, host_errors = await self._ask_hosts(
+        hosts, host_errors = await self._call_hosts(
             call, request.nodes, lambda stub: stub.CollectGarbage(host_request, timeout=COLLECT_S_MAX)
         )
         return messages.CollectGarbageReply(hosts=hosts, silent=host_errors)
 
-    async def _ask_hosts(
-        self, call: Call, names: Sequence[str], ask: Callable[[HostStub], Any]
+    async def _call_hosts(
+        self, call: Call, names: Sequence[str], start_rpc: Callable[[HostStub], Any]
     ) -> tuple[list[Any], list[str]]:
         """Returns the hosts' replies, and an error for each that failed. Raises Refused for an unknown host name."""
         store = await call.current_store()
@@ -52,9 +55,9 @@ class ControlGarbage:
         answers: list[Any] = []
         host_errors: list[str] = []
 
-        async def ask_host(node: objects.Node) -> None:
+        async def call_host(node: objects.Node) -> None:
             try:
-                answer = await answered(ask(call.host(call.node(node.meta.id))))
+                answer = await answered(start_rpc(call.host(call.node(node.meta.id))))
                 answer.node = node.meta.name
                 answers.append(answer)
             except Exception as error:
@@ -62,5 +65,5 @@ class ControlGarbage:
                 message = (details() if callable(details) else "") or str(error)
                 host_errors.append(f"{node.meta.name}: {message}")
 
-        await ask_each({node.meta.id: node for node in nodes}.values(), ask_host)
+        await ask_each({node.meta.id: node for node in nodes}.values(), call_host)
         return sorted(answers, key=lambda answer: answer.node), sorted(host_errors)

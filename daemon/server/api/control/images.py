@@ -73,11 +73,11 @@ class ControlImages:
         self._on_loaded = loaded
 
     async def load_image(self, receive: Receive, call: Call) -> control.LoadImageReply:
-        first: control.LoadImageRequest = await receive() or control.LoadImageRequest()
-        build = stated_build(call.store, first)
+        first_message: control.LoadImageRequest = await receive() or control.LoadImageRequest()
+        build = stated_build(call.store, first_message)
         limiter = self._pulls.limiter
         node_id = call.identity.node_id
-        importer = importer_for(call.store, storing_importer(call.access, first.app), first.name, build)
+        importer = importer_for(call.store, storing_importer(call.access, first_message.app), first_message.name, build)
 
         def plan_storing(images: Sequence[LoadedImage]) -> Plan[list[objects.Image]]:
             return lambda draft: plan_arrival(
@@ -90,7 +90,7 @@ class ControlImages:
         try:
             async with limiter.slot(UPLOADS, importer) as reservation:
                 with tempfile.NamedTemporaryFile(dir=limiter.folder, prefix="load-", suffix=".tar") as file:
-                    name = await _receive_archive(first, receive, file, reservation)
+                    name = await _receive_archive(first_message, receive, file, reservation)
                     gate = Gate(reservation.grow_to, admit, by_digest=importer.scopes != (SHARED,))
                     images = await self._images.load_archive(Path(file.name), name or None, gate)
                 stored = await call.commit(plan_storing(images))
@@ -115,13 +115,13 @@ class ControlImages:
     async def pull_image(self, request: control.PullImageRequest, call: Call, send: Send) -> None:
         """Pulls an image and streams progress. A disconnect cancels the pull, unless another caller waits for it."""
         progress = Progress()
-        ended = trio.Event()
+        pull_ended = trio.Event()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_send_progress, progress, send, ended)
+            nursery.start_soon(_send_progress, progress, send, pull_ended)
             image, present = await self._pulls.pull(
                 storing_importer(call.access, request.app), call, request.image, request.refresh, progress
             )
-            ended.set()
+            pull_ended.set()
         await send(
             control.PullImageReply(
                 layers=progress.layers,
@@ -157,12 +157,12 @@ class ControlImages:
 
 
 async def _receive_archive(
-    first: control.LoadImageRequest, receive: Receive, file: IO[bytes], reservation: Reservation
+    first_message: control.LoadImageRequest, receive: Receive, file: IO[bytes], reservation: Reservation
 ) -> str:
     """Returns the name that the caller gives the image."""
     name = ""
     size_bytes = 0
-    message: control.LoadImageRequest | None = first
+    message: control.LoadImageRequest | None = first_message
     while message is not None:
         name = name or message.name
         size_bytes += len(message.data)
@@ -177,11 +177,11 @@ async def _receive_archive(
     return name
 
 
-async def _send_progress(progress: Progress, send: Send, ended: trio.Event) -> None:
+async def _send_progress(progress: Progress, send: Send, pull_ended: trio.Event) -> None:
     sent_layers: list[control.LayerProgress] = []
     while True:
         with trio.move_on_after(PROGRESS_INTERVAL_S):
-            await ended.wait()
+            await pull_ended.wait()
             return
         if progress.layers != sent_layers:
             sent_layers = deepcopy(progress.layers)

@@ -38,18 +38,18 @@ class ControlObjects:
 
     async def create_object(self, request: control.CreateObjectRequest, call: Call) -> control.CreateObjectReply:
         """Validates and stores an object, encrypting its secret fields before the commit."""
-        objects_given = [(field.name, stored) for field, values in request.object.ListFields() for stored in values]
+        request_objects = [(field.name, stored) for field, values in request.object.ListFields() for stored in values]
         descriptor = next(
             (
                 descriptor
                 for descriptor in STORED
-                if descriptor.form and [descriptor.plural] == [name for name, _ in objects_given]
+                if descriptor.form and [descriptor.plural] == [name for name, _ in request_objects]
             ),
             None,
         )
         if descriptor is None:
             raise Refused(f"one object is needed, of {_kind_names()}")
-        created_object: Any = objects_given[0][1]
+        created_object: Any = request_objects[0][1]
         form = form_of(descriptor.form)
         if problems := form.problems(created_object):
             raise Refused(f"{descriptor.word} {created_object.meta.name}: {'; '.join(map(str, problems))}")

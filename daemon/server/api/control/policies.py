@@ -1,4 +1,7 @@
-"""Implements the control API's methods for network policies."""
+"""Implements the control API's methods for network policies.
+
+In a reply, `silent` lists the hosts whose counters could not be read.
+"""
 
 from __future__ import annotations
 
@@ -44,24 +47,26 @@ class ControlPolicies:
     async def list_policies(self, request: control.ListPoliciesRequest, call: Call) -> control.ListPoliciesReply:
         store = await call.current_store()
         views = policy_views(store, request.policy)
-        silent: list[str] = []
+        unresponsive_hosts: list[str] = []
         if request.counts:
             replies: list[ReadPolicyCountsReply] = []
-            await ask_each(list(store.table(objects.Node)), lambda node: self._read_counts(call, node, replies, silent))
+            await ask_each(
+                list(store.table(objects.Node)), lambda node: self._read_counts(call, node, replies, unresponsive_hosts)
+            )
             add_counts(store, views, replies)
-        return control.ListPoliciesReply(policies=views, silent=sorted(silent))
+        return control.ListPoliciesReply(policies=views, silent=sorted(unresponsive_hosts))
 
     async def _read_counts(
-        self, call: Call, node: objects.Node, replies: list[ReadPolicyCountsReply], silent: list[str]
+        self, call: Call, node: objects.Node, replies: list[ReadPolicyCountsReply], unresponsive_hosts: list[str]
     ) -> None:
         try:
             if node.meta.id == call.identity.node_id:
                 replies.append(await self._local_doctor.read_policy_counts())
                 return
             if node.state == objects.NODE_STATE_DOWN:
-                silent.append(node.meta.name)
+                unresponsive_hosts.append(node.meta.name)
                 return
             rpc = call.host(node).ReadPolicyCounts(ReadPolicyCountsRequest(), timeout=HOST_S_MAX)
             replies.append(await answered(rpc))  # type: ignore[arg-type]
         except (grpc.aio.AioRpcError, Refused):
-            silent.append(node.meta.name)
+            unresponsive_hosts.append(node.meta.name)

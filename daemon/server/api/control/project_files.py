@@ -1,8 +1,8 @@
 """Implements the control API's check of the files beside a Compose file.
 
-A deploy uploads ("ships") these project files. The check finds the files that the cluster lacks, and those that the app
-has changed in volumes that are updated from them. Such a volume is *seeded*, and a changed file that an update leaves
-alone is *kept*.
+A deploy uploads ("ships") these project files, and may copy them into a volume, which is then *seeded*. The check finds
+the files that the cluster lacks. It also finds the files that the app has changed in a seeded volume: an update does
+not overwrite them, so they count as *kept*.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Implements the control API's methods for regions.
 
-A *pairing* links this cluster to another region. One region issues an invitation token, and the other joins with it. A
-*ticket* is the decoded token. Tickets are stored *sealed*, that is, encrypted.
+A region is one of several independent clusters, and a *pairing* links two of them. One region issues an invitation
+token, and the other joins with it. A *ticket* is the decoded token. Tickets are stored *sealed*, that is, encrypted.
 """
 
 from __future__ import annotations
@@ -72,6 +72,7 @@ class ControlRegions:
             raise Refused(f"{name} refused: {region.problem}", Kind.NOT_POSSIBLE)
 
         def has_called() -> bool:
+            """Returns whether the other region has called this one, which clears the expiry of its invitation."""
             return not (store.get(Account, region.account_id) or Account()).invitation_expires_unix_ms
 
         if not await _wait(store, has_called, CALL_BACK_S_MAX):

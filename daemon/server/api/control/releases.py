@@ -1,4 +1,7 @@
-"""Implements the control API's methods for the releases of apps."""
+"""Implements the control API's methods for releases, which are the numbered versions of an app.
+
+A release's `verdict` says whether it has succeeded or failed. `cipher.opened` decrypts a release's variables.
+"""
 
 from __future__ import annotations
 

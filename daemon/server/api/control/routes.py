@@ -57,13 +57,13 @@ class ControlRoutes:
         sums: dict[tuple[str, ...], http.RouteTraffic] = {}
         lines: list[tuple[str, str]] = []
 
-        async def ask(node: objects.Node) -> None:
+        async def read_from_host(node: objects.Node) -> None:
             try:
                 rpc = call.host(call.node(node.meta.id)).ReadTraffic(host_request, timeout=HOST_S_MAX)
                 host_reply: http.ReadTrafficReply = await answered(rpc)  # type: ignore[arg-type]
                 host_lines = list(filter(None, map(names.line, host_reply.log)))
             except (grpc.aio.AioRpcError, ConnectionError, Refused, ValueError, KeyError):
-                reply.silent.append(node.meta.name)
+                reply.silent.append(node.meta.name)  # lists the hosts that gave no usable answer
                 return
             lines[:] = sorted(lines + host_lines)[-request.log_lines :]
             for traffic in filter(None, map(names.flow, host_reply.routes)):
@@ -73,7 +73,7 @@ class ControlRoutes:
                     for bound, count in traffic.within_ms.items():
                         total.within_ms[bound] += count
 
-        await ask_each(list(call.store.table(objects.Node)), ask)
+        await ask_each(list(call.store.table(objects.Node)), read_from_host)
         reply.routes.extend(sums[key] for key in sorted(sums))
         reply.log.extend(line for _, line in lines)
         return reply

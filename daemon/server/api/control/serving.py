@@ -1,7 +1,7 @@
 """Implements the control API's method with which a deploy checks that its release has succeeded and receives traffic.
 
-A *fault* is an error that a planner has reported for a service. A host *confirms* a store revision by reporting that it
-has applied it.
+A *fault* is an error that the leader hit while it planned a service's tasks. A host *confirms* a store revision by
+reporting that it has applied it. A release's `verdict` says whether it has succeeded or failed.
 """
 
 from __future__ import annotations

@@ -75,12 +75,12 @@ class ControlSummaries:
             began_s = trio.current_time()
             revision = call.store.revision
             reply = await self._poll(call, request, sent)
-            rest_s = REST_FACTOR * (trio.current_time() - began_s) if next_reply_s else 0.0
+            sleep_s = REST_FACTOR * (trio.current_time() - began_s) if next_reply_s else 0.0
             if reply.ByteSize() or trio.current_time() >= next_reply_s:
                 reply.revision = revision
                 await send(reply)
                 next_reply_s = trio.current_time() + IDLE_REPLY_S
-            await trio.sleep(min(max(REPLY_INTERVAL_S_MIN, rest_s), IDLE_REPLY_S))
+            await trio.sleep(min(max(REPLY_INTERVAL_S_MIN, sleep_s), IDLE_REPLY_S))
             await _wait_for_change(call, revision, next_reply_s)
             await call.meter.pay(1 + len(request.queries))  # waits as long as the caller's rate limit requires
 

@@ -1,6 +1,7 @@
 """Implements the control API's task operations: restart, stop, signal, inspect, stats, top, cp and port-forward.
 
-`call.require_entry` checks that the caller may run something in a task or read from it.
+`call.require_entry` checks that the caller may run something in a task or read from it. In a reply, `silent` lists
+the hosts that gave no answer, each with its error.
 """
 
 from __future__ import annotations
@@ -52,34 +53,34 @@ class ControlTaskAccess:
 
     async def stop_task(self, request: control.StopTaskRequest, call: Call) -> control.StopTaskReply:
         store = call.store
-        running = [task for task in lookup.find_tasks_of_one_app(store, request.target) if _is_running(task)]
-        task = lookup.running_task(store, request.target) if not running else running[0]
-        if len(running) > 1:
-            names = ", ".join(sorted(f"{task.app}/{task.meta.name}" for task in running[:10]))
+        tasks = [task for task in lookup.find_tasks_of_one_app(store, request.target) if _is_running(task)]
+        task = lookup.running_task(store, request.target) if not tasks else tasks[0]
+        if len(tasks) > 1:
+            names = ", ".join(sorted(f"{task.app}/{task.meta.name}" for task in tasks[:10]))
             raise Refused(
-                f"{request.target} has {len(running)} running tasks ({names}): name one of them, or stop the service "
+                f"{request.target} has {len(tasks)} running tasks ({names}): name one of them, or stop the service "
                 f"with `fairway service stop {task.app}/{task.service}`"
             )
-        ended = deepcopy(with_spec(task))
+        stopped_task = deepcopy(with_spec(task))
         await call.audit(task)
         host_request = control.StopTaskRequest(task_id=task.meta.id, grace_ms=request.grace_ms)
         answer: control.StopTaskReply = await call.forward_to(task.node_id, "StopTask", host_request)
-        ended.status.CopyFrom(answer.task.status)
+        stopped_task.status.CopyFrom(answer.task.status)
         service = store.get(objects.Service, task.service_id)
-        return control.StopTaskReply(task=ended, message=stop_message(ended, service, clock.unix_ms()))
+        return control.StopTaskReply(task=stopped_task, message=stop_message(stopped_task, service, clock.unix_ms()))
 
     async def signal_tasks(self, request: control.SignalTasksRequest, call: Call) -> control.SignalTasksReply:
         store = call.store
-        running = [task for task in lookup.find_tasks_of_one_app(store, request.target) if _is_running(task)]
-        if not running:
+        running_tasks = [task for task in lookup.find_tasks_of_one_app(store, request.target) if _is_running(task)]
+        if not running_tasks:
             lookup.running_task(store, request.target)  # raises with the reason
-        if len(running) > TASKS_SIGNALLED_MAX:
+        if len(running_tasks) > TASKS_SIGNALLED_MAX:
             raise Refused(
-                f"{request.target} has {len(running)} running tasks, and one call signals at most "
+                f"{request.target} has {len(running_tasks)} running tasks, and one call signals at most "
                 f"{TASKS_SIGNALLED_MAX}; name single tasks, as SERVICE.SLOT",
                 Kind.EXHAUSTED,
             )
-        await call.audit(*running)
+        await call.audit(*running_tasks)
         reply = control.SignalTasksReply()
         failures: list[str] = []
 
@@ -92,7 +93,7 @@ class ControlTaskAccess:
             except Exception as error:
                 failures.append(f"{name}: {_message(error)}")
 
-        await ask_each(running, signal)
+        await ask_each(running_tasks, signal)
         if failures:
             partial_note = f"; {len(reply.tasks)} others got it" if reply.tasks else ""
             raise Refused("; ".join(sorted(failures)[:10]) + partial_note, Kind.NOT_POSSIBLE)
@@ -104,13 +105,13 @@ class ControlTaskAccess:
 
     async def read_usage(self, request: control.ReadUsageRequest, call: Call) -> control.ReadUsageReply:
         store = call.store
-        running = [task for task in _tasks_of(store, request.targets) if _is_running(task)]
+        running_tasks = [task for task in _tasks_of(store, request.targets) if _is_running(task)]
         by_node: dict[str, dict[str, objects.Task]] = {}
-        for task in running:
+        for task in running_tasks:
             by_node.setdefault(task.node_id, {})[task.meta.id] = task
         reply = control.ReadUsageReply()
 
-        async def ask_host(node_id: str) -> None:
+        async def read_from_host(node_id: str) -> None:
             tasks = by_node[node_id]
             node = store.get(objects.Node, node_id)
             name = node.meta.name if node is not None else node_id
@@ -130,8 +131,8 @@ class ControlTaskAccess:
                     usage.name = name_in_cluster(task)
                 reply.tasks.append(usage)
 
-        await ask_each(list(by_node), ask_host)
-        order = {task.meta.id: (task.app, task.service, task.slot, task.meta.id) for task in running}
+        await ask_each(list(by_node), read_from_host)
+        order = {task.meta.id: (task.app, task.service, task.slot, task.meta.id) for task in running_tasks}
         reply.tasks.sort(key=lambda usage: order[usage.task_id])
         return reply
 
@@ -182,8 +183,8 @@ def _running_task(store: Store, target: str) -> objects.Task:
 
     For a service, it prefers the primary task, then the first ready one, then the first running one.
     """
-    ready = [task for task in lookup.find_tasks_of_one_app(store, target) if serving(task) and task.node_id]
-    return max(ready, key=is_primary) if ready else lookup.running_task(store, target)
+    ready_tasks = [task for task in lookup.find_tasks_of_one_app(store, target) if serving(task) and task.node_id]
+    return max(ready_tasks, key=is_primary) if ready_tasks else lookup.running_task(store, target)
 
 
 def stop_message(task: objects.Task, service: objects.Service | None, now_unix_ms: int) -> str:

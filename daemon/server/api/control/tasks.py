@@ -73,7 +73,9 @@ class ControlTasks:
                 node_ids = {node.meta.id for node in reply.nodes}
                 with trio.move_on_after(FOLLOW_POLL_S):
                     async for batch in batches:
-                        if batch.resync or any(_may_show(change, request.app, node_ids) for change in batch.changes):
+                        if batch.resync or any(
+                            _may_affect_watch(change, request.app, node_ids) for change in batch.changes
+                        ):
                             break
                 await call.meter.pay()  # waits as long as the caller's rate limit requires
 
@@ -95,7 +97,7 @@ class ControlTasks:
         await call.forward_to(task.node_id, "Exec", with_first(first, receive), send)
 
 
-def _may_show(change: Change, app: str, node_ids: Collection[str]) -> bool:
+def _may_affect_watch(change: Change, app: str, node_ids: Collection[str]) -> bool:
     """Returns whether a change may affect a watch of this app (or of all apps) whose tasks are on these nodes."""
     stored = change.after or change.before
     if isinstance(stored, objects.Task | objects.Service | PlannerFault):

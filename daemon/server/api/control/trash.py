@@ -1,6 +1,8 @@
-"""Implements the control API's methods for the trash. Planners are imported late, as only a leader loads NumPy.
+"""Implements the control API's methods for the trash: removed or replaced data that stay on their host for a while.
 
-A *removal* is one deletion of an app or volume. The ids of the trash entries that it creates begin with its id.
+A *removal* is one deletion of an app or volume. The ids of the trash entries that it creates begin with its id. An
+*unused* entry is a folder that a host has found, and that has no volume record yet. The planning functions are imported
+lazily, since they need NumPy, which only a leader loads.
 """
 
 from __future__ import annotations
@@ -48,10 +50,10 @@ class ControlTrash:
         is_admin = call.access.rights.is_admin
         await _wait_removed(call, request.ids)
         entries = find_entries(call.store, request.ids, is_admin)
-        if unused := [entry.volume.meta.id for entry in entries if not has_held_data(entry.volume)]:
+        if unused_ids := [entry.volume.meta.id for entry in entries if not has_held_data(entry.volume)]:
             await call.commit(lambda draft: store_unused(draft, find_entries(draft.store, request.ids, is_admin)))
             await _wait(
-                lambda: all(has_held_data(call.store.get(Volume, volume_id) or Volume()) for volume_id in unused)
+                lambda: all(has_held_data(call.store.get(Volume, volume_id) or Volume()) for volume_id in unused_ids)
             )
         return await call.commit(lambda draft: plan_restore_entries(draft, request, is_admin, partial(_reseal, call)))
 
@@ -81,10 +83,12 @@ async def _wait_removed(call: Call, ids: Sequence[str]) -> None:
     removals = {entry_id.partition("-")[0] for entry_id in ids}
 
     def is_done() -> bool:
-        leaving = (volume for volume in store.table(Volume).by("removing", True) if not in_trash(volume))
+        volumes_being_removed = (volume for volume in store.table(Volume).by("removing", True) if not in_trash(volume))
         apps = ((app.meta.tenant, app.meta.name) for app in store.table(App) if removal_of(app) in removals)
         services = (service for app in apps for service in store.table(Service).by("app", app))
-        is_pending = any(volume.trash.id and volume.trash.id.partition("-")[0] in removals for volume in leaving)
+        is_pending = any(
+            volume.trash.id and volume.trash.id.partition("-")[0] in removals for volume in volumes_being_removed
+        )
         return not is_pending and not any(service.removing for service in services)
 
     if not await _wait(is_done):

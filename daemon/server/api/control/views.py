@@ -1,6 +1,7 @@
 """Builds the replies to operators' queries from the store. Pure.
 
-A *fault* is an error that a planner has reported. `schedule_held` means that a job's schedule starts no runs.
+A *fault* is an error that the leader hit while it planned an object's changes. `schedule_held` means that a job's
+schedule starts no runs, because the cluster is a rehearsal (a practice cluster that was restored from a backup).
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from raft.view import unfiltered
 
 M = TypeVar("M")
 
-PAGE_BYTES_MAX = 16 << 20  # of the tasks of a page, with their specs
+PAGE_BYTES_MAX = 16 << 20  # the total size of a page's tasks, with their specs
 
 
 def service_view(store: Store, service: objects.Service) -> control.ServiceView:
@@ -99,16 +100,16 @@ def page_of_tasks(store: Store, request: control.ListTasksRequest) -> control.Li
     services, tasks = _select_tasks(store, request)
     if request.node or request.service or request.app:
         tasks = sorted((task for task in tasks if task.meta.id > request.after), key=_id)
-    page, more = _page(tasks, request.limit)
-    fitting = sum(size <= PAGE_BYTES_MAX for size in accumulate(map(size_with_spec, page)))
-    if request.limit and 0 < fitting < len(page):
-        page = page[:fitting]
-        more = True
+    page, has_more = _page(tasks, request.limit)
+    fitting_count = sum(size <= PAGE_BYTES_MAX for size in accumulate(map(size_with_spec, page)))
+    if request.limit and 0 < fitting_count < len(page):
+        page = page[:fitting_count]
+        has_more = True
     return control.ListTasksReply(
         tasks=page,
         revision=store.revision,
         nodes=[objects.Node(meta=node.meta) for node in _nodes_of(store, page)],
-        next=page[-1].meta.id if more else "",
+        next=page[-1].meta.id if has_more else "",
         faults=() if request.after else _faults(store, request, services),
     )
 
@@ -118,8 +119,8 @@ def page_of_nodes(store: Store, request: control.ListNodesRequest) -> tuple[list
     if request.node:
         node = lookup.find_node(store, request.node)
         return [node] if node.meta.name > request.after else [], ""
-    page, more = _page(store.table(objects.Node).after(_name, request.after), request.limit)
-    return page, page[-1].meta.name if more else ""
+    page, has_more = _page(store.table(objects.Node).after(_name, request.after), request.limit)
+    return page, page[-1].meta.name if has_more else ""
 
 
 def _page(rows: Iterable[M], limit: int) -> tuple[list[M], bool]:
@@ -174,7 +175,7 @@ def _candidates(
         return table.by("node", node_id)
     if request.service:
         return [task for service in services for task in table.by("service", service.meta.id)]
-    if request.app:  # also those that have outlasted their service
+    if request.app:  # includes the tasks whose service has been deleted
         keys = [
             key for key in unfiltered(store).table(objects.Task).index_keys("app") if cast(Any, key)[1] == request.app
         ]

@@ -1,4 +1,8 @@
-"""Implements the control API's methods for volumes. Planners are imported late, as only a leader loads NumPy."""
+"""Implements the control API's methods for volumes.
+
+The planning functions are imported lazily, since they need NumPy, which only a leader loads. To `adopt` is to give a
+volume the data that lie unused on a host.
+"""
 
 from __future__ import annotations
 

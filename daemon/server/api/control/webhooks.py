@@ -30,11 +30,11 @@ class ControlWebhooks:
     async def test_webhooks(
         self, request: webhooks_pb2.TestWebhooksRequest, call: Call
     ) -> webhooks_pb2.TestWebhooksReply:
-        chosen = _webhooks_to_test(call, list(request.names))
-        await call.audit(*chosen)
+        webhooks = _webhooks_to_test(call, list(request.names))
+        await call.audit(*webhooks)
         reply = webhooks_pb2.TestWebhooksReply()
         async with trio.open_nursery() as nursery:
-            for webhook in chosen:
+            for webhook in webhooks:
                 result = reply.results.add(name=webhook.meta.name, tenant=tenant_of(webhook), type=webhook.type)
                 nursery.start_soon(_send_test_alert, call, webhook, result)
         return reply
@@ -43,7 +43,7 @@ class ControlWebhooks:
 def _webhooks_to_test(call: Call, names: list[str]) -> list[Webhook]:
     """Returns the webhooks to test. Raises Refused.
 
-    Heartbeat webhooks are tested only by name, since any request tells their receiver that all is well.
+    Heartbeat webhooks are tested only by name, since their receiver takes any request as a sign of a healthy cluster.
     """
     webhooks = sorted(call.store.table(Webhook), key=lambda webhook: (webhook.meta.name, webhook.meta.tenant))
     for name in names:
@@ -51,16 +51,18 @@ def _webhooks_to_test(call: Call, names: list[str]) -> list[Webhook]:
             raise Refused(f"there is no webhook {name!r}; `fairway webhook ls` lists them", Kind.NOT_FOUND)
     if names:
         return [webhook for webhook in webhooks if webhook.meta.name in names or webhook.meta.id in names]
-    eligible = [
+    eligible_webhooks = [
         webhook for webhook in webhooks if gets_alerts(webhook) and (call.access.rights.is_admin or webhook.confined)
     ]
-    eligible = [webhook for webhook in eligible if not webhook.confined or tenant_of(webhook) == call.tenant]
-    if not eligible:
+    eligible_webhooks = [
+        webhook for webhook in eligible_webhooks if not webhook.confined or tenant_of(webhook) == call.tenant
+    ]
+    if not eligible_webhooks:
         raise Refused(
             "no webhook gets alerts; add one, as in `fairway webhook create team --type slack --url URL`",
             Kind.NOT_FOUND,
         )
-    return eligible
+    return eligible_webhooks
 
 
 async def _send_test_alert(call: Call, webhook: Webhook, result: webhooks_pb2.TestWebhooksReply.Result) -> None:
@@ -75,10 +77,10 @@ async def _send_test_alert(call: Call, webhook: Webhook, result: webhooks_pb2.Te
     alert.reason = f"{call.actor} ran `fairway alert test`; nothing is wrong"
     answer = await deliver(call, webhook, Message(firing=[alert]))
     if not answer.problem and webhook.type in _TYPES_THAT_TRACK_STATE:
-        resolved = deepcopy(alert)
-        resolved.state = Alert.STATE_RESOLVED
-        resolved.resolved_unix_ms = clock.unix_ms()
-        answer = await deliver(call, webhook, Message(resolved=[resolved]))
+        resolved_alert = deepcopy(alert)
+        resolved_alert.state = Alert.STATE_RESOLVED
+        resolved_alert.resolved_unix_ms = clock.unix_ms()
+        answer = await deliver(call, webhook, Message(resolved=[resolved_alert]))
     result.delivered = not answer.problem
     result.answer = ": ".join(filter(None, (answer.problem or answer.status, answer.response_text)))
     await record_outcome(call, webhook, answer.problem)

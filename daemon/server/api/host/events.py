@@ -1,4 +1,8 @@
-"""Serves the events that another voter has missed."""
+"""Serves the cluster events that another voter's archive lacks.
+
+A request lists the `wanted` ranges of store revisions. The reply says which range it has `covered`: the newest part of
+them that this voter has.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tells a voter which networks this host reaches."""
+"""Reports this host's IP routes to a voter, which checks that they do not overlap the cluster's address pools."""
 
 from __future__ import annotations
 

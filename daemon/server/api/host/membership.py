@@ -79,7 +79,7 @@ class MembershipApi:
 
     async def read_cluster_key(self, _request: ReadClusterKeyRequest, caller: Caller) -> ReadClusterKeyReply:
         voter = require_voter(self._voter)
-        voter.leading()
+        voter.leading()  # raises unless this host is the leader
         store = await voter.current_store()  # the caller was authorized against a state that may be out of date
         node = store.get(Node, require_node(caller))
         if node is None or not has_voter_role(node):

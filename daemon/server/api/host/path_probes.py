@@ -26,5 +26,5 @@ class PathProbesApi:
 
     async def await_probes(self, request: AwaitProbesRequest, _caller: Caller) -> AwaitProbesReply:
         port = request.port or SITE_PORT
-        arrived = await self._sockets.await_probes(port, set(request.probes), PROBING_S, ipv6=request.ipv6)
-        return AwaitProbesReply(probes=sorted(arrived))
+        received_probes = await self._sockets.await_probes(port, set(request.probes), PROBING_S, ipv6=request.ipv6)
+        return AwaitProbesReply(probes=sorted(received_probes))

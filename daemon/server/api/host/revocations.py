@@ -28,9 +28,9 @@ class RevocationsApi:
         writer = voter.leading().writer
         key = revocation_key(voter.store, voter.identity)
         node = voter.store.get(objects.Node, require_node(caller))
-        trusted = node is not None and node.role == objects.NODE_ROLE_VOTER
+        is_trusted = node is not None and node.role == objects.NODE_ROLE_VOTER
         actors = await writer.commit(
-            lambda draft: plan_restore_revocations(draft, request.revocations, trusted, key), caller.actor
+            lambda draft: plan_restore_revocations(draft, request.revocations, is_trusted, key), caller.actor
         )
         for actor in actors:
             logger.warning("%s is revoked again: %s remembers that it was", actor, caller.actor)

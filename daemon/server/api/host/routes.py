@@ -1,4 +1,4 @@
-"""Serves proxy secrets from a voter to other hosts, and the traffic statistics of this host's proxy."""
+"""Serves the HTTP proxy's secrets, such as TLS keys, from a voter to other hosts, and this host's proxy statistics."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Gives operators access to the tasks of this host: signals, usage, processes, files and ports."""
+"""Gives operators access to the tasks of this host: signals, usage, processes, files and ports.
+
+`hands` (proto/hands.proto) has the messages for such manual actions on running tasks.
+"""
 
 from __future__ import annotations
 
@@ -62,14 +65,14 @@ class TaskAccessApi:
         if first is None or not first.HasField("start"):
             raise Refused("the first message of a copy must contain its target")
 
-        async def archive() -> bytes | None:
+        async def next_archive_chunk() -> bytes | None:
             while True:
                 message: hands.CopyToRequest | None = await receive()
                 if message is None or message.end or message.data:
                     return None if message is None else message.data
 
         try:
-            return await self._copying.copy_to(first.start, archive)
+            return await self._copying.copy_to(first.start, next_archive_chunk)
         except RuntimeFailure as error:
             raise as_refusal(error) from error
 

@@ -31,8 +31,8 @@ def read_contents(
 ) -> ReadTaskFilesReply:
     """Returns a task's secrets and configs for host `node_id`, in the order of its spec.
 
-    Raises Refused: UNAVAILABLE if this store
-    may be behind, DENIED for another host's task, NOT_FOUND if a version no longer exists.
+    Raises Refused: UNAVAILABLE if this store may be behind, DENIED for another host's task, NOT_FOUND if a version no
+    longer exists.
     """
     if store.get(objects.Node, node_id) is None:
         raise Refused("who asks is not a host of this cluster", Kind.DENIED)

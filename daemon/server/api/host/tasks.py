@@ -97,5 +97,6 @@ class TasksApi:
 
 
 def _choice(request: host.ReadLogRequest) -> LogChoice:
+    """Returns which lines to read. Requests with the same `share` have a common rate limit."""
     stream = _STREAMS[request.stream]
     return LogChoice(request.tail_lines, request.since_unix_ms, request.until_unix_ms, stream, request.share)

@@ -1,7 +1,7 @@
 """Handles imports, exports, copies and leases of volumes.
 
-A *point* is a named snapshot that hosts send each other to update a copy. A *claim* is the cluster's assignment of a
-volume to one host, which that host keeps by renewing a lease.
+A *copy* is a replica of a volume on another host, and a *point* is a named snapshot that hosts send each other to
+update it. A *claim* is the cluster's assignment of a volume to one host, which that host keeps by renewing a lease.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ class VolumesApi:
         if first is None or not first.HasField("start"):
             raise Refused("the first message of an import must contain the volume")
 
-        async def archive() -> bytes | None:
+        async def next_archive_chunk() -> bytes | None:
             while True:
                 message: volume_data.ImportVolumeRequest | None = await receive()
                 if message is None or message.end or message.data:
                     return None if message is None else message.data
 
-        return await self._imports.run(first.start, archive)
+        return await self._imports.run(first.start, next_archive_chunk)
 
     async def export_volume(self, request: storage.ExportVolumeRequest, caller: Caller, send: Send) -> None:
         await self._serving.export(request, send)
@@ -54,7 +54,7 @@ class VolumesApi:
     async def renew_claims(self, request: storage.RenewClaimsRequest, caller: Caller) -> storage.RenewClaimsReply:
         voter = require_voter(self._voter)
         node_id = require_node(caller)
-        # Renew before waiting for the majority too: if that is slow, the lease must not expire meanwhile.
+        # `current_store` waits for a Raft majority. That may be slow, so the lease is also renewed before the wait.
         voter.leading().leases.renew(node_id, request)
         await voter.current_store()
         return voter.leading().leases.renew(node_id, request)
