@@ -1,4 +1,8 @@
-"""Decides which addresses the leader may contact for webhooks and JWT keys."""
+"""Decides which addresses the leader may contact for webhooks and JWT keys, against server-side request forgery.
+
+A strict cluster has tighter security defaults. An isolated tenant is one made by `fairway tenant create`. An admin can
+allow a URL's origin with the permission `log-receiver`.
+"""
 
 from __future__ import annotations
 

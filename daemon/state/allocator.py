@@ -50,7 +50,7 @@ RESERVED_ADDRESSES = 3  # in each block: the network address, the host's tunnel 
 
 
 def block_count(settings: objects.NetworkSettings) -> int:
-    """Returns how many hosts the pool has blocks for, except its first block and those of the virtual IP pool."""
+    """Returns how many hosts the pool has blocks for, not counting its first block and those of the virtual IPs."""
     pool = ipaddress.IPv4Network(settings.host_pool)
     vips = ipaddress.IPv4Network(settings.vip_pool)
     count = 1 << (settings.host_prefix_bits - pool.prefixlen)
@@ -64,7 +64,7 @@ def block_count(settings: objects.NetworkSettings) -> int:
 
 
 class LeasePool:
-    """Hands out leases over `store` for one plan; remembers what it gave, so none is given twice."""
+    """Allocates leases for one plan, given those in `store`. It tracks its own allocations, so none is made twice."""
 
     def __init__(self, store: Store) -> None:
         self._leases = store.table(objects.Lease)

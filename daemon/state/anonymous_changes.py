@@ -1,7 +1,8 @@
 """Warns when a change of services drops data in anonymous volumes, or hides an image's files behind a volume. Pure.
 
 A service is *leaving* if it is being removed, or will be once its app's release has succeeded. A *blank* volume has
-never been written to. A generation is the number of a version of a service.
+never been written to. A generation is the number of a version of a service. The *trash* holds removed data on their
+host for a while, so that a removal can be undone.
 """
 
 from __future__ import annotations
@@ -32,11 +33,11 @@ _REMOVED_MESSAGE = "it is removed, and what it wrote to anonymous volumes goes t
 
 
 def anonymous_warnings(draft: Draft) -> Iterator[str]:
-    changed = sorted(filter(None, draft.changed(Service).values()), key=lambda service: service.meta.name)
-    for after in changed:
+    changed_services = sorted(filter(None, draft.changed(Service).values()), key=lambda service: service.meta.name)
+    for after in changed_services:
         before = draft.store.get(Service, after.meta.id)
         yield from (f"service {after.meta.name}: {message}" for message in _service_warnings(draft, before, after))
-    yield from _trashed_data_warnings(draft, changed)
+    yield from _trashed_data_warnings(draft, changed_services)
 
 
 def anonymous_losses(draft: Draft) -> Iterator[Loss]:
@@ -97,13 +98,13 @@ def _service_warnings(draft: Draft, before: Service | None, after: Service) -> I
         yield from _hidden_file_warnings(draft, before, after)
 
 
-def _rename_advice(draft: Draft, removed: Service, volumes: Iterable[Volume]) -> Iterator[str]:
-    changed = filter(None, draft.changed(Service).values())
-    added = [service for service in changed if service.meta.id not in draft.store.table(Service)]
-    stored = draft.store.table(App).unique("name", (removed.meta.tenant, removed.app)) or App()
-    removal = removal_of(draft.get(App, stored.meta.id) or stored)
+def _rename_advice(draft: Draft, removed_service: Service, volumes: Iterable[Volume]) -> Iterator[str]:
+    changed_services = filter(None, draft.changed(Service).values())
+    added_services = [service for service in changed_services if service.meta.id not in draft.store.table(Service)]
+    stored_app = draft.store.table(App).unique("name", (removed_service.meta.tenant, removed_service.app)) or App()
+    removal = removal_of(draft.get(App, stored_app.meta.id) or stored_app)
     for volume in volumes:
-        for service, target in _services_with_same_mount(draft, volume, added):
+        for service, target in _services_with_same_mount(draft, volume, added_services):
             command = f"{undo_command(entry_id(removal, volume.meta.id))} --into {target}"
             yield f"if it is now called {service}, bring the data at {volume.anonymous.target} along: `{command}`"
 
@@ -148,12 +149,12 @@ def _unmounted_data(draft: Draft, before: Service, after: Service) -> Iterator[t
         for mount in named_mounts(after.spec):
             if normal_target(mount.target) == target:
                 name = f"{after.app}/{mount.source}{'.1' * has_own_volumes(after.spec)}"
-                name = full_name(external) if (external := _external(draft, after, mount)) else name
+                name = full_name(external) if (external := _external_volume(draft, after, mount)) else name
                 message += f". To move them into {name}: `fairway volume rename {names[0]} {name} --replace`"
         yield target, message
 
 
-def _external(draft: Draft, service: Service, mount: Mount) -> Volume | None:
+def _external_volume(draft: Draft, service: Service, mount: Mount) -> Volume | None:
     return draft.store.get(Volume, service.spec.external_volumes.get(mount.source, ""))
 
 
@@ -171,22 +172,24 @@ def _hidden_file_warnings(draft: Draft, before: Service, after: Service) -> Iter
                 f"volume {mount.source} hides the new image's files at {mount.target} behind those that it began "
                 "with. If they should follow the image, take that mount out, or copy them in when the task starts"
             )
-    anonymous = sorted(prefilled_targets.intersection(anonymous_targets(after.spec.container.mounts, image.volumes)))
-    if anonymous and after.renewed_generation != after.generation and not is_job(after.spec):
+    paths = sorted(prefilled_targets.intersection(anonymous_targets(after.spec.container.mounts, image.volumes)))
+    if paths and after.renewed_generation != after.generation and not is_job(after.spec):
         yield (
-            f"{names_text(anonymous, 'paths')} will have the new image's files only if no task has written there; "
+            f"{names_text(paths, 'paths')} will have the new image's files only if no task has written there; "
             "`fairway deploy --renew-anon-volumes` renews them regardless"
         )
 
 
-def _trashed_data_warnings(draft: Draft, changed: Sequence[Service]) -> Iterator[str]:
+def _trashed_data_warnings(draft: Draft, changed_services: Sequence[Service]) -> Iterator[str]:
     """Warns about a new service whose anonymous volumes went to the trash when it was removed earlier."""
-    for service in (service for service in changed if service.meta.id not in draft.store.table(Service)):
+    for service in (service for service in changed_services if service.meta.id not in draft.store.table(Service)):
         entries = entries_of_app(draft.store, service.meta.tenant, service.app)
-        removed = (entry for entry in entries if entry.record.cause == Trashed.CAUSE_SERVICE_REMOVED)
-        newest = next((entry for entry in removed if entry.volume.anonymous.service == service.meta.name), None)
-        if newest is not None and not ending_with(draft, service):
+        removed_entries = (entry for entry in entries if entry.record.cause == Trashed.CAUSE_SERVICE_REMOVED)
+        newest_entry = next(
+            (entry for entry in removed_entries if entry.volume.anonymous.service == service.meta.name), None
+        )
+        if newest_entry is not None and not ending_with(draft, service):
             yield (
                 f"service {service.meta.name} starts without the data that it had in anonymous volumes; to get them "
-                f"back: `{undo_command(newest.id.partition('-')[0])}`"
+                f"back: `{undo_command(newest_entry.id.partition('-')[0])}`"
             )

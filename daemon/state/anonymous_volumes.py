@@ -7,7 +7,7 @@ that task is ready. A volume's holder is the task that last mounted it.
 `Volume.anonymous` (called `owner` here) names the service, slot and mount point that a volume belongs to. A *blank*
 volume has never been written to. A service's volumes are *renewed* by `--renew-anon-volumes`. A task is *gone* once its
 host has cleaned it up, so that only its record is left. Project files are files from beside the Compose file that a
-deploy sends to the cluster for bind mounts.
+deploy sends to the cluster for bind mounts. The *trash* holds removed data on their host for a while.
 """
 
 from __future__ import annotations
@@ -85,8 +85,10 @@ def available_to(draft: Draft, task: Task, image: Image) -> list[Volume]:
 
     # If the image's volumes are not known, a volume at a former mount point must not draw the task to its host.
     known_keys = {*map(target_key, anonymous_targets(spec_of(task).container.mounts, image.volumes))}
-    available = filter(is_available, volumes)
-    return sorted(available, key=lambda volume: (volume.anonymous.blank, volume.anonymous.key not in known_keys))
+    available_volumes = filter(is_available, volumes)
+    return sorted(
+        available_volumes, key=lambda volume: (volume.anonymous.blank, volume.anonymous.key not in known_keys)
+    )
 
 
 def is_mounted(owner: Anonymous, spec: ServiceSpec, image: Image) -> bool:
@@ -167,18 +169,18 @@ def settle(draft: Draft, volume: Volume) -> None:
     candidates = [
         other for other in of_slot(draft, *app, owner.service, owner.slot) if other.anonymous.key == owner.key
     ]
-    in_use = [candidate for candidate in candidates if serving(holder_of(draft, candidate) or Task())]
+    volumes_in_use = [candidate for candidate in candidates if serving(holder_of(draft, candidate) or Task())]
     for other in candidates:
         holder = holder_of(draft, other)
         if other.HasField("refill") or other.backup_status.HasField("run"):
             continue
         if holder is not None and (holder.status.state != TASK_STATE_LOST or resumable(holder)):
             continue
-        if in_use:
-            if other.HasField("backup") and not in_use[0].HasField("backup"):
-                draft.edit(in_use[0]).backup.CopyFrom(other.backup)
+        if volumes_in_use:
+            if other.HasField("backup") and not volumes_in_use[0].HasField("backup"):
+                draft.edit(volumes_in_use[0]).backup.CopyFrom(other.backup)
             record = new_record(draft, other, Trashed.CAUSE_LEFT_BEHIND)
-            record.displaced = _is_displaced(draft, other, in_use[0])
+            record.displaced = _is_displaced(draft, other, volumes_in_use[0])
             put_in_trash(draft, draft.edit(other), record)
         elif other.anonymous.blank and not other.HasField("backup"):
             put_in_trash(draft, draft.edit(other), new_record(draft, other, Trashed.CAUSE_LEFT_BEHIND))
@@ -204,16 +206,20 @@ def _was_never_ready(draft: Draft, volume: Volume) -> bool:
 def name_if_free(draft: Draft, volume: Volume) -> None:
     """Gives the volume, in place, the name of its slot and mount point, unless another volume has that name."""
     key = volume.meta.tenant, volume.app, anonymous_name(volume.anonymous)
-    changed = draft.changed(Volume)
-    drafted = ((existing.meta.tenant, existing.app, existing.meta.name) for existing in changed.values() if existing)
+    changed_volumes = draft.changed(Volume)
+    drafted_names = (
+        (existing.meta.tenant, existing.app, existing.meta.name) for existing in changed_volumes.values() if existing
+    )
     stored = draft.store.table(Volume).unique("name", key)
-    if (stored is None or stored.meta.id in changed) and key not in drafted:
+    if (stored is None or stored.meta.id in changed_volumes) and key not in drafted_names:
         volume.meta.name = key[2]
 
 
 def _present_volumes(draft: Draft, key: Hashable) -> list[Volume]:
-    latest = (draft.get(Volume, volume.meta.id) for volume in draft.store.table(Volume).grouped(_owner_keys, key))
-    volumes = (volume for volume in latest if volume is not None and key in _owner_keys(volume))
+    latest_volumes = (
+        draft.get(Volume, volume.meta.id) for volume in draft.store.table(Volume).grouped(_owner_keys, key)
+    )
+    volumes = (volume for volume in latest_volumes if volume is not None and key in _owner_keys(volume))
     return sorted(volumes, key=lambda volume: (volume.meta.created_unix_ms, volume.meta.id))
 
 

@@ -1,4 +1,4 @@
-"""Tells from the backups at a target whether the cluster has gone back in time. Pure.
+"""Detects from the backups at a backup target that the cluster has gone back in time, as after a disk rollback. Pure.
 
 Before each backup, the cluster stores a stamp that is higher than the last one, and the backup carries it. So a backup
 with a higher stamp than the stored one proves that the cluster has forgotten something. Neither a backup whose result
@@ -6,7 +6,8 @@ was never stored nor a wrong clock can cause such a stamp.
 
 A subject is what is backed up: a volume, or the cluster's state. Its `ahead` field holds the newest backup that the
 cluster has forgotten. A backup is `behind` if it was made of data that had already gone back in time. A setback is the
-rollback of a host's disk to an earlier state. A `BackupSnapshot` is one backup.
+rollback of a host's disk to an earlier state. A `BackupSnapshot` is one backup, and a series is the sequence of backups
+of one subject. A history is a timeline of the cluster: each restore of its state begins a new one.
 """
 
 from __future__ import annotations
@@ -46,20 +47,23 @@ def plan_comparison(draft: Draft, target: str, snapshots: Sequence[BackupSnapsho
             by_name[snapshot.tenant, snapshot.volume].append(snapshot)
     for volume in draft.store.table(Volume):
         _note_forgotten(draft, volume, target, by_name[tenant_of(volume), full_name(volume)])
-    if (stored := draft.store.table(BackupTarget).unique("name", target)) is not None:
+    if (stored_target := draft.store.table(BackupTarget).unique("name", target)) is not None:
         _note_forgotten(
-            draft, stored, target, [backup for backup in by_name["", ""] if backup.series == series_of(stored)]
+            draft,
+            stored_target,
+            target,
+            [backup for backup in by_name["", ""] if backup.series == series_of(stored_target)],
         )
 
 
 def _note_forgotten(draft: Draft, subject: Subject, target: str, snapshots: Sequence[BackupSnapshot]) -> None:
-    if not (forgotten := forgotten_backups(subject, snapshots)):
+    if not (forgotten_snapshots := forgotten_backups(subject, snapshots)):
         return
     status = status_of(draft.edit(subject))
-    newest = max(forgotten, key=lambda backup: (not backup.behind, backup.stamp_unix_ms))
-    status.stamp_unix_ms = max(backup.stamp_unix_ms for backup in forgotten)
-    if not (newest.behind and status.HasField("ahead")):
-        _set_ahead(status, newest, target)
+    newest_backup = max(forgotten_snapshots, key=lambda backup: (not backup.behind, backup.stamp_unix_ms))
+    status.stamp_unix_ms = max(backup.stamp_unix_ms for backup in forgotten_snapshots)
+    if not (newest_backup.behind and status.HasField("ahead")):
+        _set_ahead(status, newest_backup, target)
 
 
 def _set_ahead(status: BackupStatus, snapshot: BackupSnapshot, target: str) -> None:
@@ -71,9 +75,9 @@ def _set_ahead(status: BackupStatus, snapshot: BackupSnapshot, target: str) -> N
 def note_setback(volume: Volume, setback: DiskSetback) -> None:
     """Marks the volume's last backup as newer than its data, if its disk was rolled back to before that backup."""
     status = volume.backup_status
-    last = status.good.snapshot
-    if setback.to_unix_ms < last.unix_ms < setback.noticed_unix_ms and not status.HasField("ahead"):
-        _set_ahead(status, last, last.target)
+    last_backup = status.good.snapshot
+    if setback.to_unix_ms < last_backup.unix_ms < setback.noticed_unix_ms and not status.HasField("ahead"):
+        _set_ahead(status, last_backup, last_backup.target)
 
 
 def plan_stamp(draft: Draft, subject: Subject) -> None:
@@ -82,10 +86,10 @@ def plan_stamp(draft: Draft, subject: Subject) -> None:
     A backup to a target other than the usual one leaves the stamp alone, since raising it could hide newer backups at
     the usual target.
     """
-    if (stored := draft.store.get(type(subject), subject.meta.id)) is None:
+    if (stored_subject := draft.store.get(type(subject), subject.meta.id)) is None:
         return
-    if (policy := policy_of(stored)) is None or policy.target == status_of(stored).run.target:
-        _raise_stamp(draft, draft.edit(stored))
+    if (policy := policy_of(stored_subject)) is None or policy.target == status_of(stored_subject).run.target:
+        _raise_stamp(draft, draft.edit(stored_subject))
 
 
 def accept_present(draft: Draft, subject: Subject) -> None:

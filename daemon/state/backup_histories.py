@@ -1,6 +1,7 @@
 """Distinguishes a cluster's backups from those of its restored copies, which have the same cluster id. Pure.
 
-Each restore of the cluster starts a new history, and every backup records the history in which it was made.
+Each restore of the cluster starts a new history, like a timeline in PostgreSQL. Every backup records the history in
+which it was made.
 
 A `BackupSnapshot` is one backup. A series is the sequence of backups of one volume.
 """
@@ -81,11 +82,11 @@ def require_one_history(snapshots: Sequence[BackupSnapshot]) -> None:
 
 def choices(snapshots: Sequence[BackupSnapshot]) -> str:
     """Returns advice that lists the `--cluster` values to choose from. `snapshots` are sorted oldest first."""
-    first = {(snapshot.cluster_id, snapshot.history): snapshot for snapshot in reversed(snapshots)}
-    last = {(snapshot.cluster_id, snapshot.history): snapshot for snapshot in snapshots}
+    first_backups = {(snapshot.cluster_id, snapshot.history): snapshot for snapshot in reversed(snapshots)}
+    last_backups = {(snapshot.cluster_id, snapshot.history): snapshot for snapshot in snapshots}
     options = [
         f"--cluster {backup.cluster_id}/{backup.history or ORIGINAL} ({backup.cluster_name}, "
-        f"backups from {utc_text(first[key].unix_ms)} to {utc_text(backup.unix_ms)})"
-        for key, backup in sorted(last.items(), key=lambda item: -item[1].unix_ms)
+        f"backups from {utc_text(first_backups[key].unix_ms)} to {utc_text(backup.unix_ms)})"
+        for key, backup in sorted(last_backups.items(), key=lambda item: -item[1].unix_ms)
     ]
     return f"choose one with {' or '.join(options[:SHOWN_MAX])}"

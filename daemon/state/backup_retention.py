@@ -61,13 +61,17 @@ def expired_backups(
     """
     if not policy.keep.ListFields():
         return []
-    scheduled = [snapshot for snapshot in snapshots if not (snapshot.manual or snapshot.incomplete)]
-    kept_ids = retained_ids(scheduled, policy) | retained_ids(
-        [backup for backup in scheduled if not (backup.shrunk or backup.behind)], policy
+    scheduled_backups = [snapshot for snapshot in snapshots if not (snapshot.manual or snapshot.incomplete)]
+    kept_ids = retained_ids(scheduled_backups, policy) | retained_ids(
+        [backup for backup in scheduled_backups if not (backup.shrunk or backup.behind)], policy
     )
-    if scheduled and scheduled[-1].kind == STOPPED:
-        kept_ids |= retained_ids([backup for backup in scheduled if backup.kind == DUMP and not backup.shrunk], policy)
-    return [backup for backup in scheduled if backup.id not in kept_ids and backup.unix_ms < now_unix_ms - RECENT_MS]
+    if scheduled_backups and scheduled_backups[-1].kind == STOPPED:
+        kept_ids |= retained_ids(
+            [backup for backup in scheduled_backups if backup.kind == DUMP and not backup.shrunk], policy
+        )
+    return [
+        backup for backup in scheduled_backups if backup.id not in kept_ids and backup.unix_ms < now_unix_ms - RECENT_MS
+    ]
 
 
 def keeps_less(
@@ -89,7 +93,7 @@ def keeps_less(
 
 
 def _reach_ms(policy: BackupPolicy) -> float:
-    """Estimates how far back `keep.last` reaches."""
+    """Estimates the age of the oldest backup that `keep.last` retains."""
     cron = parse(policy.cron, policy.time_zone)
     moments = [0]
     while len(moments) <= SAMPLE_RUNS_MAX and (moment := cron.next_after(moments[-1])) is not None:
@@ -114,7 +118,7 @@ def _dump_bytes(snapshot: BackupSnapshot) -> int:
 
 
 def remember(status: BackupStatus, snapshots: Iterable[BackupSnapshot], policy: BackupPolicy | None) -> None:
-    """Replaces `status.known`. If there are too many, drops first those that would expire next."""
+    """Replaces the cluster's list of backups. If there are too many, drops first those that would expire next."""
     summaries = [*map(snapshot_summary, snapshots)]
     if len(summaries) > KNOWN_MAX:
         kept_ids = retained_ids([backup for backup in summaries if not backup.manual], policy or BackupPolicy())

@@ -4,11 +4,13 @@ A budget limits steps that stop a ready task before its replacement is ready: dr
 does not limit updates, which have their own settings, or failures; but a slot that a failure has left without a
 ready task counts, so that nothing more is stopped meanwhile. A slot is available while one of its tasks is ready and
 gets traffic, which during a blue/green update only the old or only the new tasks do. A step that starts the replacement
-first costs nothing.
+first uses none of the budget.
 
 A stateful service without a budget still has one rule: a drain for maintenance stops none of its members (its tasks)
-while a member on another host is not ready. If the service has a `primary` probe, which tells which member is the
-database's primary, that rule holds for every drain.
+while a member on another host is not ready. If the service has a `primary` probe, which detects which member is the
+database's primary, that rule applies to every drain.
+
+A task is `wanted` if it should run, `alive` if it also has not ended, and `serving` if it also runs and is ready.
 """
 
 from __future__ import annotations
@@ -56,11 +58,11 @@ def required_slots(budget: objects.DisruptionBudget, wanted: int) -> int:
         case "unavailable_max":
             return max(wanted - budget.unavailable_max, 0)
         case "unavailable_max_millionths":
-            return max(wanted - _share(budget.unavailable_max_millionths, wanted), 0)
+            return max(wanted - _share_rounded_up(budget.unavailable_max_millionths, wanted), 0)
         case "available_min":
             return budget.available_min
         case "available_min_millionths":
-            return _share(budget.available_min_millionths, wanted)
+            return _share_rounded_up(budget.available_min_millionths, wanted)
     return 0
 
 
@@ -69,8 +71,8 @@ def budget_status(
 ) -> BudgetStatus:
     """Returns the slot counts of a service with these tasks. Without a budget, none are required."""
     slots = _slots(service, tasks, nodes)
-    ready = {task.slot for task in tasks if _available(service, task) and task.slot in slots}
-    return BudgetStatus(len(slots), len(ready), required_slots(service.spec.disruption_budget, len(slots)))
+    ready_slots = {task.slot for task in tasks if _available(service, task) and task.slot in slots}
+    return BudgetStatus(len(slots), len(ready_slots), required_slots(service.spec.disruption_budget, len(slots)))
 
 
 def refusal(
@@ -136,10 +138,12 @@ def update_wait(draft: Draft, service: objects.Service, old: objects.Task) -> st
     """Returns why a task with a `primary` probe is not updated yet; empty if it may be."""
     if not has_primary_probe(spec_of(old)):
         return ""
-    if not service.image_digest and not ended(old):  # or all members would stop together when the image arrives
+    if not service.image_digest and not ended(old):  # otherwise all members would stop at once on its arrival
         return f"waits for the image {service.spec.container.image}"
-    missing = missing_member(service, draft.tasks_of(service.meta.id), "", own_slot=old.slot) if serving(old) else ""
-    return missing or hand_over_first(draft, old)
+    missing_reason = (
+        missing_member(service, draft.tasks_of(service.meta.id), "", own_slot=old.slot) if serving(old) else ""
+    )
+    return missing_reason or hand_over_first(draft, old)
 
 
 def drain_refusal(
@@ -218,5 +222,5 @@ def _slots(
     return missing_slots.union(slots)
 
 
-def _share(millionths: int, total: int) -> int:
+def _share_rounded_up(millionths: int, total: int) -> int:
     return -(-millionths * total // MILLION)

@@ -1,4 +1,4 @@
-"""Says who has caused a change that the leader makes by itself. Pure.
+"""Describes on whose behalf the leader makes an automatic change, for access checks and the audit log. Pure.
 
 An `Admit` function runs a plan for such a change, checks it against its author's rights and adds an audit record
 (daemon/access/on_behalf.py).

@@ -3,7 +3,8 @@
     granted -> active -> releasing -> released -> granted to the target of the move
     any but released -> expired -> granted to a host with a copy, or to the same host again
 
-Each grant has a higher number. A host's reports and transfers count only with the current number.
+Each grant has a higher number. A host's reports and transfers count only with the current number. A *copy* is a replica
+of a volume on another host. A volume's `search` is set while its data are missing and being looked for.
 """
 
 from __future__ import annotations
@@ -73,8 +74,8 @@ def grant(volume: Volume, node: Node, pool: str) -> None:
     claim.revoked = False
     for plugin in node.description.storage.plugins:
         if plugin.name == volume.storage.plugin:
-            others = [csi_node_id for csi_node_id in claim.csi_node_ids if csi_node_id != plugin.node_id]
-            claim.csi_node_ids[:] = [*others, plugin.node_id][-CSI_NODES_MAX:]
+            other_csi_node_ids = [csi_node_id for csi_node_id in claim.csi_node_ids if csi_node_id != plugin.node_id]
+            claim.csi_node_ids[:] = [*other_csi_node_ids, plugin.node_id][-CSI_NODES_MAX:]
             claim.csi_detached_ids[:] = [
                 csi_detached_id
                 for csi_detached_id in claim.csi_detached_ids

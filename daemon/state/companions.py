@@ -2,7 +2,9 @@
 
 The joining service is called a companion, its tasks sharers, and the other service or task the owner. A sharer joins
 the owner with the same slot number as it starts, on the same host, and never changes owners: `Task.shares_with` names
-the owner. daemon/leader/orchestration/services/companions.py handles the owner's end.
+the owner. daemon/leader/orchestration/services/companions.py handles the end of the owner's task.
+
+A task is `wanted` if it should run, `alive` if it also has not ended, and `serving` if it also runs and is ready.
 """
 
 from __future__ import annotations
@@ -35,8 +37,10 @@ def format_shared(spec: objects.ServiceSpec) -> str:
 
 def owner_service(draft: Draft, task: objects.Task) -> objects.Service | None:
     """Returns the service whose namespaces the task shares, if it exists."""
-    stored = draft.store.table(objects.Service).unique("name", (task.meta.tenant, task.app, owner_name(spec_of(task))))
-    return draft.get(objects.Service, stored.meta.id) if stored is not None else None
+    stored_service = draft.store.table(objects.Service).unique(
+        "name", (task.meta.tenant, task.app, owner_name(spec_of(task)))
+    )
+    return draft.get(objects.Service, stored_service.meta.id) if stored_service is not None else None
 
 
 def task_to_join(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.Node]) -> objects.Task | str:
@@ -57,8 +61,8 @@ def task_to_join(draft: Draft, task: objects.Task, nodes: Mapping[str, objects.N
 
 def newest_running(tasks: Iterator[objects.Task]) -> objects.Task | None:
     """Returns the newest running task among those of one slot, preferring a ready one."""
-    running = [task for task in tasks if alive(task) and task.status.state == objects.TASK_STATE_RUNNING]
-    return max(running, key=lambda task: (serving(task), task.generation, *age_key(task)), default=None)
+    running_tasks = [task for task in tasks if alive(task) and task.status.state == objects.TASK_STATE_RUNNING]
+    return max(running_tasks, key=lambda task: (serving(task), task.generation, *age_key(task)), default=None)
 
 
 def leave_reason(draft: Draft, task: objects.Task) -> str:
@@ -78,8 +82,8 @@ def leave_reason(draft: Draft, task: objects.Task) -> str:
 
 def sharing_services(draft: Draft, owner: objects.Service) -> Iterator[objects.Service]:
     """Yields the services whose tasks share the namespaces of `owner`'s tasks."""
-    for stored in draft.store.table(objects.Service).by("app", (owner.meta.tenant, owner.app)):
-        service = draft.get(objects.Service, stored.meta.id)
+    for stored_service in draft.store.table(objects.Service).by("app", (owner.meta.tenant, owner.app)):
+        service = draft.get(objects.Service, stored_service.meta.id)
         if service is not None and not service.removing and owner_name(service.spec) == owner.meta.name:
             yield service
 

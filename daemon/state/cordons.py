@@ -1,7 +1,7 @@
 """Tracks who keeps tasks off a host, and why. Pure.
 
-A holder is whoever sets a cordon, such as the operators or a shutdown. Each has one, and removes only its own. A node's
-availability is that of its strictest cordon.
+A holder is whoever sets a cordon, such as the operators or a shutdown. Each holder has at most one cordon on a
+host, and removes only its own. A node's availability is that of its strictest cordon.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ def is_temporarily_cordoned(node: objects.Node) -> bool:
 
 
 def _replace_cordons(node: objects.Node, cordons: list[objects.Cordon]) -> None:
-    copied = objects.Node(cordons=cordons)
+    node_with_copies = objects.Node(cordons=cordons)
     del node.cordons[:]
-    node.cordons.extend(copied.cordons)
+    node.cordons.extend(node_with_copies.cordons)
     node.availability = _strictest(node.cordons)
 
 

@@ -95,9 +95,9 @@ def renamed_app(store: Store, tenant: str, app: control.AppSpec, origin: Origin 
         else:  # the other app is removed, so only its volume names can be compared
             is_same_app = keys <= names or names <= keys
         if is_same_app and (names_with_data := sorted(full_name(volume) for volume in volumes if _has_data(volume))):
-            new = _format_volume([f"{app.name}/{key}" for key in sorted(keys)])
+            label = _format_volume([f"{app.name}/{key}" for key in sorted(keys)])
             yield (
-                f"app {app.name} starts with the empty {new}; if it was called {other} before, its data are in "
+                f"app {app.name} starts with the empty {label}; if it was called {other} before, its data are in "
                 f"{_format_volume(names_with_data)}. To bring them and its generated secrets along: "
                 f"{f'`fairway rm {other}`, then ' if other_app else ''}"
                 f"`fairway volume rename --app {other} {app.name} --replace`"
@@ -119,37 +119,39 @@ def left_in_default(store: Store, tenant: str, app: control.AppSpec) -> Iterator
 
 
 class _Change:
+    """Compares the data that an app's services mount now with the data that they would mount with `specs`."""
+
     def __init__(self, store: Store, tenant: str, app: str, specs: Specs, whole_app: bool) -> None:
         self._store = store
         self._tenant = tenant
         self._app = app
         self._specs = specs
         services = store.table(Service).by("app", (tenant, app))
-        self._before = {
+        self._old_services = {
             service.meta.name: service for service in services if not service.removing and not service.spec.job.once
         }
-        self._removed = sorted(self._before.keys() - specs.keys()) if whole_app else []
+        self._removed = sorted(self._old_services.keys() - specs.keys()) if whole_app else []
         self._whole_app = whole_app
         self._reported_volumes: set[str] = set()  # volumes that a warning has named
 
     def warnings(self) -> Iterator[str]:
-        added: list[tuple[str, str, _Data]] = []
+        added_mounts: list[tuple[str, str, _Data]] = []
         for name, old, new in self._changed_mounts():
             yield from (loss.message for loss in self._service_losses(name, old, new))
             old_keys = {old_data.key for old_data in old.values()}
             new_mounts = {
                 target: data for target, data in new.items() if target not in old and data.key not in old_keys
             }
-            added += [(name, target, data) for target, data in new_mounts.items()]
-        if self._whole_app and added:
-            yield from self._unmounted_data_warnings(added)
+            added_mounts += [(name, target, data) for target, data in new_mounts.items()]
+        if self._whole_app and added_mounts:
+            yield from self._unmounted_data_warnings(added_mounts)
         yield from self._unused_data_warnings()
 
     def losses(self) -> Iterator[Loss]:
         for name, old, new in self._changed_mounts():
             yield from self._service_losses(name, old, new)
         for name in self._removed:
-            for target, data in self._mounts(name, self._before[name].spec).items():
+            for target, data in self._mounts(name, self._old_services[name].spec).items():
                 if (
                     data.filled
                     and data.key not in self._mounted_keys
@@ -161,16 +163,18 @@ class _Change:
     def _changed_mounts(self) -> Iterator[tuple[str, dict[str, _Data], dict[str, _Data]]]:
         """Yields each new or changed service with its old and its new mounts."""
         for name, spec in sorted(self._specs.items()):
-            before = self._before.get(name)
+            before = self._old_services.get(name)
             if before is None or before.spec != spec:
                 new = self._mounts(name, spec)
                 yield name, self._mounts(name, before.spec) if before is not None else self._removed_mounts(new), new
 
-    def _service_losses(self, name: str, old: Mapping[str, _Data], new: Mapping[str, _Data]) -> Iterator[Loss]:
-        yield from self._replacement_losses(name, old, new)
-        if (former := self._before.get(name) or self._renamed_from(self._specs[name])) is not None:
+    def _service_losses(
+        self, name: str, old_mounts: Mapping[str, _Data], new_mounts: Mapping[str, _Data]
+    ) -> Iterator[Loss]:
+        yield from self._replacement_losses(name, old_mounts, new_mounts)
+        if (former_service := self._old_services.get(name) or self._renamed_from(self._specs[name])) is not None:
             yield from (
-                data_loss(name, "", message) for message in self._scale_down_warnings(former, self._specs[name])
+                data_loss(name, "", message) for message in self._scale_down_warnings(former_service, self._specs[name])
             )
 
     def _unused_data_warnings(self) -> Iterator[str]:
@@ -186,30 +190,37 @@ class _Change:
 
     def _renamed_from(self, spec: ServiceSpec) -> Service | None:
         """Returns a removed service that has one of a new service's volumes."""
-        removed = (self._before[name] for name in self._removed)
-        return next((service for service in removed if {*named_volumes(service.spec)} & {*named_volumes(spec)}), None)
+        removed_services = (self._old_services[name] for name in self._removed)
+        return next(
+            (service for service in removed_services if {*named_volumes(service.spec)} & {*named_volumes(spec)}), None
+        )
 
-    def _removed_mounts(self, new: Mapping[str, _Data]) -> dict[str, _Data]:
+    def _removed_mounts(self, new_mounts: Mapping[str, _Data]) -> dict[str, _Data]:
         """Returns the mounts of removed services at a new service's targets: it may be one of them, renamed."""
-        old = (mount for name in self._removed for mount in self._mounts(name, self._before[name].spec).items())
-        return {target: data for target, data in old if target in new and data.key not in self._mounted_keys}
+        old_mounts = (
+            mount for name in self._removed for mount in self._mounts(name, self._old_services[name].spec).items()
+        )
+        return {
+            target: data for target, data in old_mounts if target in new_mounts and data.key not in self._mounted_keys
+        }
 
     @cached_property
     def _mounted_keys(self) -> set[tuple[object, ...]]:
         return {data.key for name, spec in self._specs.items() for data in self._mounts(name, spec).values()}
 
-    def _replacement_losses(self, service: str, old: Mapping[str, _Data], new: Mapping[str, _Data]) -> Iterator[Loss]:
-        for target, before in sorted(old.items()):
-            after = new.get(target, _NOTHING)
+    def _replacement_losses(
+        self, service: str, old_mounts: Mapping[str, _Data], new_mounts: Mapping[str, _Data]
+    ) -> Iterator[Loss]:
+        for target, before in sorted(old_mounts.items()):
+            after = new_mounts.get(target, _NOTHING)
             if not before.filled or before.key == after.key:
                 continue
             self._reported_volumes.update(before.volumes)
-            empty = ", which starts empty" if (after.volumes or after.anonymous) and not after.filled else ""
-            change = f"{target} changes from {before.description} to {after.description}{empty}"
-            if new_targets := [other for other, data in new.items() if data.key == before.key]:
-                if not self._has_anonymous_volume_below(
-                    service, target
-                ):  # anonymous_changes.py says where the data are
+            empty_note = ", which starts empty" if (after.volumes or after.anonymous) and not after.filled else ""
+            change = f"{target} changes from {before.description} to {after.description}{empty_note}"
+            if new_targets := [other for other, data in new_mounts.items() if data.key == before.key]:
+                # If the data are in an anonymous volume below the mount point, anonymous_changes.py gives the warning.
+                if not self._has_anonymous_volume_below(service, target):
                     yield data_loss(service, target, f"{change}; the old data are now at {min(new_targets)}")
             else:
                 message = f"{change}; the old data stay where they are{_how_to_copy(before, after)}"
@@ -222,33 +233,36 @@ class _Change:
         removed_slots = {*self._slots(before.spec)} - {*slots}
         if removed_slots and slots and has_own_volumes(spec) and has_own_volumes(before.spec):
             sources = sorted({mount.source for mount in spec.container.mounts if mount.kind == Mount.KIND_VOLUME})
-            unused = (
+            unused_volumes = (
                 self._volume(before.spec, f"{source}.{slot}") for source in sources for slot in sorted(removed_slots)
             )
-            if names := [full_name(volume) for volume in unused if volume is not None and _has_data(volume)]:
+            if names := [full_name(volume) for volume in unused_volumes if volume is not None and _has_data(volume)]:
                 yield f"no task mounts {_format_volume(names)} any more; the data are kept"
 
-    def _unmounted_data_warnings(self, added: list[tuple[str, str, _Data]]) -> Iterator[str]:
+    def _unmounted_data_warnings(self, added_mounts: list[tuple[str, str, _Data]]) -> Iterator[str]:
         """Warns about new mounts while other volumes lie unused, as after an edit while the app was removed."""
         mounts = [(spec, mount) for spec in self._specs.values() for mount in spec.container.mounts]
-        used = {
+        mounted_volumes = {
             (mount.source, has_own_volumes(spec))
             for spec, mount in mounts
             if mount.kind == Mount.KIND_VOLUME and mount.source not in spec.external_volumes
         }
         external_ids = {volume for spec in self._specs.values() for volume in spec.external_volumes.values()}
-        unused = sorted(
+        unused_volumes = sorted(
             full_name(volume)
             for volume in self._store.table(Volume).by("app", (self._tenant, self._app))
             if _has_data(volume) and not in_trash(volume) and volume.meta.id not in external_ids
-            if not {(volume.meta.name, False), (_slot_volume_base(volume.meta.name), True)} & used
+            if not {(volume.meta.name, False), (_slot_volume_base(volume.meta.name), True)} & mounted_volumes
         )
-        if unused := [volume_name for volume_name in unused if volume_name not in self._reported_volumes]:
-            for name, target, data in added:
+        if unused_volumes := [
+            volume_name for volume_name in unused_volumes if volume_name not in self._reported_volumes
+        ]:
+            for name, target, data in added_mounts:
                 if data.volumes or data.filled or data.anonymous:
-                    empty = "" if data.filled else ", which starts empty"
-                    yield f"service {name}: {target} gets {data.description}{empty}; no service mounts the data in " + (
-                        _format_volume(unused)
+                    empty_note = "" if data.filled else ", which starts empty"
+                    yield (
+                        f"service {name}: {target} gets {data.description}{empty_note}; no service mounts the data in "
+                        + (_format_volume(unused_volumes))
                     )
 
     def _mounts(self, service: str, spec: ServiceSpec) -> dict[str, _Data]:
@@ -280,14 +294,16 @@ class _Change:
             if has_slot_volumes
             else [mount.source]
         )
-        stored = {name: self._volume(spec, name) for name in names}
-        volumes = tuple(full_name(volume) if volume else f"{self._app}/{name}" for name, volume in stored.items())
+        volumes_by_name = {name: self._volume(spec, name) for name in names}
+        volumes = tuple(
+            full_name(volume) if volume else f"{self._app}/{name}" for name, volume in volumes_by_name.items()
+        )
         subpath = posixpath.normpath(mount.subpath)
         description = _format_volume(volumes) + (" (one for each host)" if has_slot_volumes and is_global(spec) else "")
         return _Data(
             (mount.kind, mount.source if has_slot_volumes else volumes, has_slot_volumes and is_global(spec), subpath),
             f"{subpath} in {description}" if mount.subpath else description,
-            any(volume is not None and _has_data(volume) for volume in stored.values()),
+            any(volume is not None and _has_data(volume) for volume in volumes_by_name.values()),
             volumes,
         )
 
@@ -300,7 +316,7 @@ class _Change:
 
     def _has_anonymous_volume_below(self, service: str, target: str) -> bool:
         """Returns whether the service has kept data in an anonymous volume below that mount point."""
-        before = self._before.get(service)
+        before = self._old_services.get(service)
         volumes = of_service(Draft(self._store, 0, str), before) if before is not None else ()
         return any(volume.anonymous.target.startswith(f"{target}/") for volume in volumes)
 

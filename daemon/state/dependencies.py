@@ -8,7 +8,8 @@ generation is the number of a version of a service. `Service.skipped` means that
 version without running it again. A *retiring* service is one that the newest release no longer has; it is removed once
 that release has succeeded. While a release is in progress, `Service.transition` adds further services to wait for, and
 its `kept_generation` is the older version that a job still runs. A *kept* task is on a host that is down, and is
-assumed to keep running there (`on_disconnect: keep`).
+assumed to keep running there (`on_disconnect: keep`). A task is `wanted` if it should run, and `serving` if it runs and
+is ready.
 """
 
 from __future__ import annotations
@@ -31,8 +32,8 @@ TasksOf = Callable[[str], Sequence[objects.Task]]
 
 
 def sibling(draft: Draft, service: objects.Service, name: str) -> objects.Service | None:
-    stored = draft.store.table(objects.Service).unique("name", (service.meta.tenant, service.app, name))
-    return draft.get(objects.Service, stored.meta.id) if stored is not None else None
+    stored_service = draft.store.table(objects.Service).unique("name", (service.meta.tenant, service.app, name))
+    return draft.get(objects.Service, stored_service.meta.id) if stored_service is not None else None
 
 
 def dependency_wait(draft: Draft, service: objects.Service) -> str | None:
@@ -99,14 +100,14 @@ def started_generations(service: objects.Service, tasks: Iterable[objects.Task])
     the service is stopped, the current generation counts as not started.
     """
     restarted_generation = service.generation if service.stopped_generation else 0
-    started = {
+    generations = {
         task.generation
         for task in tasks
         if assigned(task) and (wanted(task) or task.generation != restarted_generation)
     }
     if is_job(service.spec) and service.transition.kept_generation:
-        started.add(service.transition.kept_generation)
-    return frozenset(started)
+        generations.add(service.transition.kept_generation)
+    return frozenset(generations)
 
 
 def waits_for(service: objects.Service, find: FindService, tasks_of: TasksOf) -> str | None:
@@ -150,13 +151,13 @@ def _through_migrations(service: objects.Service, find: FindService) -> list[obj
     """
     dependencies = []
     queue = [*service.spec.depends_on]
-    seen = {service.meta.name}
+    visited_names = {service.meta.name}
     while queue:
         dependency = queue.pop(0)
         if dependency.condition != objects.Dependency.CONDITION_COMPLETED:
             dependencies.append(dependency)
-        elif dependency.service not in seen:
-            seen.add(dependency.service)
+        elif dependency.service not in visited_names:
+            visited_names.add(dependency.service)
             queue += (find(dependency.service) or objects.Service()).spec.depends_on
     return dependencies
 
@@ -168,7 +169,7 @@ def _is_up(tasks: Sequence[objects.Task]) -> bool:
 
 
 def _is_from_deploy(service: objects.Service) -> bool:
-    """Returns whether a deploy made the current version. A restart or a rollback affects no other service."""
+    """Returns whether a deploy made the current version, not a restart or rollback, which affects no other service."""
     rollout = service.rollout
     if is_job(service.spec) or rollout.generation != service.generation:
         return True
@@ -227,6 +228,7 @@ def _reason(
     else:
         is_met = any(task.status.state in STARTED_STATES for task in current_tasks)
         state = "started"
+    # A dependency that was rolled back by itself (not with its app) lacks the version that this deploy counts on.
     if (
         other.rollout.back_to
         and not other.rollout.of_app

@@ -1,6 +1,7 @@
 """Accounts for tenants' disk use, and describes the tasks that hosts stopped for filling a disk. Pure.
 
 `written_bytes` is the space that a tenant occupies outside fixed-size volumes, and `sized_bytes` the space of those.
+An isolated tenant is one made by `fairway tenant create`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Decides which DNS host names an app may serve. Pure.
 
-An isolated tenant may serve only the domains that an admin has given to it. The routes of apps that the caller may not
-deploy are *protected*: a new route must not take their requests or change their TLS settings.
+An isolated tenant (one made by `fairway tenant create`) may serve only the domains that an admin has given to it. The
+routes of apps that the caller may not deploy are *protected*: a new route must not take their requests or change their
+TLS settings.
 """
 
 from __future__ import annotations
@@ -81,12 +82,12 @@ class Domains:
         if route.path_pattern or route.HasField("tcp") or not prefixes:
             return True
         # Below its own prefix, an app may add routes, unless the other app has a more specific one there.
-        longest = max(prefixes, key=len)
+        longest_prefix = max(prefixes, key=len)
         return any(
             bool(route.exact_path)
             if other_route.path_pattern
             else _is_below(path, other_path := other_route.exact_path or other_route.path)
-            and _is_below(other_path, longest)
+            and _is_below(other_path, longest_prefix)
             for other_route in protected_routes
         )
 
@@ -101,21 +102,23 @@ class Domains:
 
 def check_app_domains(store: Store, tenant: objects.Tenant) -> None:
     """Validates the domains reserved for apps, in a tenant that is about to be stored. Raises Refused."""
-    reserved = app_domains(tenant)
-    if len(reserved) < len(set(tenant.app_domains)):
+    reserved_domains = app_domains(tenant)
+    if len(reserved_domains) < len(set(tenant.app_domains)):
         raise Refused("a domain can be reserved for one app only")
-    for domain in reserved:
+    for domain in reserved_domains:
         if not any(is_within(domain, granted) for granted in tenant.domains):
             raise Refused(f"{domain} is not in a domain of tenant {tenant.meta.name}; add `--domain {domain}`")
-    for service in _routed_services(store, tenant.meta.name) if reserved else ():
+    for service in _routed_services(store, tenant.meta.name) if reserved_domains else ():
         for host, _ in _routes(service):
-            if (owner := _reserved_for(reserved, host)) not in ("", service.app):
+            if (owner := _reserved_for(reserved_domains, host)) not in ("", service.app):
                 raise Refused(f"{host} cannot be reserved for app {owner}: app {service.app} serves it", Kind.CONFLICT)
 
 
-def _reserved_for(reserved: Mapping[str, str], host: str) -> str:
+def _reserved_for(reserved_domains: Mapping[str, str], host: str) -> str:
     """Returns the app that a host name is reserved for, by the most specific domain; empty for any app."""
-    return reserved.get(max((domain for domain in reserved if is_within(host, domain)), key=len, default=""), "")
+    return reserved_domains.get(
+        max((domain for domain in reserved_domains if is_within(host, domain)), key=len, default=""), ""
+    )
 
 
 def _routed_services(store: Store, tenant: str) -> list[objects.Service]:

@@ -63,11 +63,11 @@ class Draft:
         # Tasks by service id and slot. The slot None lists the tasks of all slots.
         self._stored_task_cache: dict[tuple[str, int | None], list[KeyAndTask]] = {}
         self._created_tasks: dict[tuple[str, int | None], list[KeyAndTask]] = {}
-        self._unmeasured: list[tuple[str, str]] = []
+        self._unmeasured_keys: list[tuple[str, str]] = []  # keys of the changed objects whose size `_bytes` lacks
         self._bytes = 0
         self._newest_unix_ms: dict[str, int] = {}
-        self._checked: list[Message] = []
-        self._level = 1
+        self._checked_objects: list[Message] = []
+        self._level = 1  # the feature level that the commit requires
 
     @cached_property
     def leases(self) -> LeasePool:
@@ -85,7 +85,7 @@ class Draft:
     def discard(self) -> None:
         """Drops all changes. The plan must end after this."""
         self._changed.clear()
-        self._checked.clear()
+        self._checked_objects.clear()
 
     def require_feature_level(self, feature_level: int) -> None:
         """Makes the commit fail in a cluster below this feature level."""
@@ -93,7 +93,7 @@ class Draft:
 
     def check(self, stored: Message) -> None:
         """Makes the commit fail unless this object is still as it was read."""
-        self._checked.append(stored)
+        self._checked_objects.append(stored)
 
     @cached_property
     def pools(self) -> Pools:
@@ -146,7 +146,7 @@ class Draft:
         """
         assert self._undo is None, "steps do not nest"
         self._undo = {}
-        saved_size = (self._bytes, self._unmeasured.copy())
+        saved_size = (self._bytes, self._unmeasured_keys.copy())
 
         def run() -> T | None:
             result = step(*arguments)
@@ -156,7 +156,7 @@ class Draft:
 
         def roll_back() -> None:
             self._roll_back()
-            self._bytes, self._unmeasured = saved_size
+            self._bytes, self._unmeasured_keys = saved_size
 
         try:
             return self.boundary.plan(owner_id, run, roll_back)
@@ -191,7 +191,7 @@ class Draft:
             editable = type(stored)()
             editable.CopyFrom(stored)
             self._changed[key] = editable
-            self._unmeasured.append(key)
+            self._unmeasured_keys.append(key)
         result: M = editable
         return result
 
@@ -200,7 +200,7 @@ class Draft:
         key = (type(new_object).__name__, meta_of(new_object).id)
         self._save_for_undo(key)
         self._changed[key] = new_object
-        self._unmeasured.append(key)
+        self._unmeasured_keys.append(key)
         if isinstance(new_object, objects.Task):
             for slot in (new_object.slot, None):
                 self._created_tasks.setdefault((new_object.service_id, slot), []).append((key, new_object))
@@ -211,7 +211,7 @@ class Draft:
         key = (type(changed).__name__, meta_of(changed).id)
         self._save_for_undo(key)
         self._changed[key] = changed
-        self._unmeasured.append(key)
+        self._unmeasured_keys.append(key)
 
     def delete(self, stored: Message) -> None:
         key = (type(stored).__name__, meta_of(stored).id)
@@ -219,7 +219,7 @@ class Draft:
         self._changed[key] = None
 
     def forget_unchanged(self, message: type[M], identifier: str) -> None:
-        """Drops an `edit` that changed nothing, so that it does not fill the draft. Nobody may still hold the copy."""
+        """Drops an `edit` that changed nothing, so that it does not fill the draft. The copy must not be used again."""
         key = (message.__name__, identifier)
         if (edited := self._changed.get(key)) is not None and edited == self.store.get(message, identifier):
             del self._changed[key]
@@ -263,9 +263,8 @@ class Draft:
                 continue
             before = self.store.get(_MESSAGES[name], identifier)
             if before is None and unfiltered_store is not self.store and (after is None or meta_of(after).version):
-                before = unfiltered_store.get(
-                    _MESSAGES[name], identifier
-                )  # the plan read it although the caller cannot see it
+                # The plan has read this object from the whole store, although the caller's view hides it.
+                before = unfiltered_store.get(_MESSAGES[name], identifier)
             if after is None:
                 if before is not None:
                     builder.delete(before)
@@ -273,7 +272,7 @@ class Draft:
                 builder.create(after)
             elif before != after:
                 builder.update(after)
-        for stored in self._checked:
+        for stored in self._checked_objects:
             builder.check(stored)
         return builder
 
@@ -306,12 +305,12 @@ class Draft:
         The object that was touched last may still change, so the next call measures it again.
         """
         last_size_bytes = 0
-        for key in self._unmeasured:
+        for key in self._unmeasured_keys:
             after = self._changed.get(key)
             differs = after is not None and self.store.get(type(after), key[1]) != after
             last_size_bytes = after.ByteSize() if after is not None and differs else 0
             self._bytes += last_size_bytes
-        del self._unmeasured[:-1]
+        del self._unmeasured_keys[:-1]
         self._bytes -= last_size_bytes
         return self._bytes + last_size_bytes
 

@@ -2,8 +2,8 @@
 
 An endpoint is a task that can get traffic. A frontend is a service's virtual address, ports and routes.
 
-A task that is told to stop is withdrawn at once, before its host stops it: it stays an endpoint that is not ready, so
-that it keeps its connections until it ends, and gets new ones only while no other task is ready.
+A task that is to stop (no longer `wanted`) is withdrawn at once, before its host stops it: it stays an endpoint that is
+not ready, so that it keeps its connections until it ends, and gets new ones only while no other task is ready.
 
 A task whose host is down is *suspended* for as long as it may still return. It keeps its connections, and gets no new
 ones unless only the host's daemon is down (daemon/leader/orchestration/services/lost_tasks.py). If its host returns
@@ -14,7 +14,9 @@ not ready, so hosts that return from a partition one by one keep using it (daemo
 service with a `primary` probe, such as a database, only the primary task is ready (primaries.py).
 
 In `Task.absence`, `reachable` means that only the daemon of the task's host is down, and `relieved` that other tasks of
-the service are ready to take its traffic. A *partial* host gets only the endpoints that it needs.
+the service are ready to take its traffic. A *partial* host gets only the endpoints that it needs. A *fenced* task was
+stopped so that another host can take over its volume. A lost task is *resumable* if it gets its slot back should it
+still run when its host returns.
 """
 
 from __future__ import annotations
@@ -110,7 +112,7 @@ def endpoint_of(store: Store, task: objects.Task, *, starting: bool = False) -> 
         ipv4_only=task.status.ipv4_only,
         ipv6_only=task.status.ipv6_only,
         starting=gets_clients and task.status.starting and alive(task),
-        stopping=gets_clients and _serves_to_its_end(task),
+        stopping=gets_clients and _serves_until_exit(task),
         suspended=suspended,
         relieved=suspended and task.absence.relieved,
     )
@@ -128,7 +130,7 @@ def _may_finish_work(task: objects.Task, node: objects.Node) -> bool:
     return not (is_job(spec_of(task)) or stops_first(spec_of(task)))
 
 
-def _serves_to_its_end(task: objects.Task) -> bool:
+def _serves_until_exit(task: objects.Task) -> bool:
     """Returns whether a stopping task may get traffic until it exits.
 
     Many programs ignore their stop signal, or serve while they finish. But a task with probes or a pre-stop hook

@@ -1,6 +1,7 @@
 """Builds the catalogue of services exported to other regions, and validates the catalogues of those regions. Pure.
 
-A frontend is a service's virtual address, ports and routes.
+A region is one of several independent clusters that are linked. A frontend is a service's virtual address, ports and
+routes.
 """
 
 from __future__ import annotations
@@ -33,13 +34,13 @@ def catalogue_for(store: Store, region: str) -> list[RegionExport]:
     services = store.table(objects.Service).where(has_export)
     if not services:
         return []
-    isolated = isolated_tenants(store)
-    policies = Policies(map(policy_value, store.table(objects.Policy)), isolated)
+    isolated_names = isolated_tenants(store)
+    policies = Policies(map(policy_value, store.table(objects.Policy)), isolated_names)
     entries = []
     for frontend in filter(None, (frontend_of(store, service) for service in services)):
         networks = filter(None, (store.get(objects.Network, network_id) for network_id in frontend.networks))
         entry = entry_for(frontend, region, policies, {network.meta.id: network_value(network) for network in networks})
-        entry.isolated = entry.tenant in isolated
+        entry.isolated = entry.tenant in isolated_names
         if entry.ports:
             entries.append(entry)
     # A report that is too large would be refused whole, so the largest entries are dropped.

@@ -4,7 +4,9 @@ Two tasks never have the same data open while one of them is being stopped, even
 services. The next task of a slot takes over its anonymous volumes and its writable layer if it is on the same host.
 
 A volume's holder is the task that last mounted it. A task is *gone* once its host has cleaned it up, so that only its
-record is left. A host is *temporarily cordoned* during maintenance or a shutdown.
+record is left. A host is *temporarily cordoned* during maintenance or a shutdown. A task's `inherits` is set if it is
+to take over its predecessor's data, and `status.keeps_data` if it has anonymous volumes. A *blank* volume has never
+been written to.
 """
 
 from __future__ import annotations
@@ -47,17 +49,16 @@ def waits_for_holder(
             mounts[mounting_task.meta.id] = _mounts(draft, mounting_task)
         return mounts[mounting_task.meta.id].get(volume.meta.id, ())
 
-    stopping = {
+    stopping_by_node = {
         node_id: list(_stopping_tasks(draft, draft.store.table(objects.Task).by("node", node_id), task, nodes))
         for node_id in {volume.node_id for volume in volumes}
     }
     for volume in volumes:
-        for other in stopping[volume.node_id]:
+        for other in stopping_by_node[volume.node_id]:
             task_mounts = mounts_of(task, volume)
             other_mounts = mounts_of(other, volume)
-            if other_mounts and not all(
-                mount.read_only for mount in (*task_mounts, *other_mounts)
-            ):  # readers do not conflict
+            # Read-only mounts do not conflict with each other.
+            if other_mounts and not all(mount.read_only for mount in (*task_mounts, *other_mounts)):
                 return _wait_message(other, nodes, f"both use volume {volume.meta.name}")
     paths = data_mounts(spec_of(task))
     if paths:
@@ -146,10 +147,10 @@ def _last_that_ran(draft: Draft, task: objects.Task) -> objects.Task | None:
 
 
 def _stopping_tasks(
-    draft: Draft, stored: Iterable[objects.Task], task: objects.Task, nodes: Mapping[str, objects.Node]
+    draft: Draft, stored_tasks: Iterable[objects.Task], task: objects.Task, nodes: Mapping[str, objects.Node]
 ) -> Iterable[objects.Task]:
-    """Yields the tasks that were told to stop and are not yet cleaned up, on hosts that are up."""
-    for stored_task in stored:
+    """Yields the tasks that are to stop and are not yet cleaned up, on hosts that are up."""
+    for stored_task in stored_tasks:
         other = draft.get(objects.Task, stored_task.meta.id)
         if other is None or wanted(other) or gone(other) or other.meta.id == task.meta.id:
             continue

@@ -1,4 +1,8 @@
-"""Names objects in events and audit records, and finds who may see an event. Pure."""
+"""Names objects in events and audit records, and finds who may see an event. Pure.
+
+An `Owner` says whom a kind of object belongs to, such as a tenant or the admins. `WORD_OF` maps a store table to the
+name of its kind in the API.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds conflicts between published ports and programs that already listen on the hosts. Those programs win. Pure."""
+"""Finds published ports that are unavailable because a program already listens on them on a host. Pure."""
 
 from __future__ import annotations
 

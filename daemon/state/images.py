@@ -1,7 +1,8 @@
 """Resolves image references to the cluster's images, and finds which images are in use. Pure.
 
 Project files are files from beside the Compose file that a deploy sends to the cluster for bind mounts. They are stored
-and distributed as images. An init task is a container that runs to its end before a task starts.
+and distributed as images. An init task is a container that runs to its end before a task starts. An isolated tenant is
+one made by `fairway tenant create`. A task is *gone* once its host has cleaned it up, so that only its record is left.
 """
 
 from __future__ import annotations
@@ -205,14 +206,14 @@ def images_only_on(store: Store, node_id: str) -> list[objects.Image]:
     """Returns the images that no other host holds, except unused ones that were pulled or are project files."""
     table = store.table(objects.Image)
     host_images = (image for image in table if node_id in image.node_ids)
-    only_here = [
+    images_only_here = [
         image
         for image in host_images
         if all(set(duplicate.node_ids) <= {node_id} for duplicate in table.by("manifest", image.manifest_digest))
     ]
-    unused = unused_images(store) if only_here else []
-    dispensable = {image.meta.id for image in unused if image.pulled_unix_ms or is_project_files(image.meta.name)}
-    return [image for image in only_here if image.meta.id not in dispensable]
+    unused = unused_images(store) if images_only_here else []
+    dispensable_ids = {image.meta.id for image in unused if image.pulled_unix_ms or is_project_files(image.meta.name)}
+    return [image for image in images_only_here if image.meta.id not in dispensable_ids]
 
 
 def packages_in_use(store: Store) -> set[str]:

@@ -1,4 +1,8 @@
-"""Imports other regions' exported services for this cluster's hosts, each with a local virtual address. Pure."""
+"""Imports other regions' exported services for this cluster's hosts, each with a local virtual address. Pure.
+
+A region is one of several independent clusters that are linked. A lease is a stored record of who holds an address. A
+rehearsal is a practice cluster that was restored from a backup.
+"""
 
 from __future__ import annotations
 
@@ -38,10 +42,11 @@ def gateways_of(region: Region) -> list[str]:
 
 
 def concerns_imports(batch: ChangeBatch) -> bool:
-    stored = (change.after or change.before for change in batch.changes)
+    changed_objects = (change.after or change.before for change in batch.changes)
     kinds = (Region, objects.Cluster)
     return any(
-        isinstance(item, kinds) or (isinstance(item, objects.Lease) and item.kind == IMPORT_VIP) for item in stored
+        isinstance(item, kinds) or (isinstance(item, objects.Lease) and item.kind == IMPORT_VIP)
+        for item in changed_objects
     )
 
 
@@ -64,8 +69,8 @@ def region_items(store: Store) -> dict[str, HostItem]:
         items.append(HostItem(key=f"region/{region.meta.id}", region=peer))
         for export in report.exports:
             holder = f"{region.meta.id}/{name_of(export)}"
-            imported = Import(region=name, export=export, vip=vips.get(holder, ""))
-            items.append(HostItem(key=f"import/{holder}", imported=imported))
+            service_import = Import(region=name, export=export, vip=vips.get(holder, ""))
+            items.append(HostItem(key=f"import/{holder}", imported=service_import))
     return {item.key: item for item in items}
 
 

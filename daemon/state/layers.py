@@ -1,10 +1,10 @@
 """Passes a task's writable layer to its successor, wherever Docker would restart the same container. Pure.
 
-One task at a time owns a layer, which `TaskStatus.written` shows. Its host keeps the layer until that field is cleared.
-The field says whether the layer holds data or only scratch files, which the host finds out by a *scan*.
+One task at a time owns a layer: the one whose `TaskStatus.written` is set. Its host keeps the layer until that field is
+cleared. The field says whether the layer holds data or only scratch files, which the host finds out by a *scan*.
 
 A generation is the number of a version of a service. A task is *gone* once its host has cleaned it up, so that only its
-record is left.
+record is left. It is `wanted` while it should run.
 """
 
 from __future__ import annotations
@@ -46,12 +46,12 @@ def created_generation(service: Service) -> int:
 
 
 def _is_same_container(draft: Draft, first: Task, second: Task) -> bool:
-    created = created_generation(draft.get(Service, first.service_id) or Service())
-    return min(first.generation, created) == min(second.generation, created)
+    recreated_generation = created_generation(draft.get(Service, first.service_id) or Service())
+    return min(first.generation, recreated_generation) == min(second.generation, recreated_generation)
 
 
 def is_worth_keeping(status: TaskStatus, attempt: int) -> bool:
-    """Returns whether the next run should get the layer. Data stay even if they make it fail."""
+    """Returns whether the next run should get the layer. A layer with data is kept even if the task keeps failing."""
     if status.written == status.WRITTEN_SCRATCH:
         return status.health != HEALTH_UNHEALTHY and attempt <= SCRATCH_ATTEMPTS_MAX
     return status.written == status.WRITTEN_DATA
@@ -118,8 +118,8 @@ def give_up_layers(draft: Draft, tasks: Sequence[Task]) -> None:
     working_tasks = {task.slot: task for task in tasks if serving(task) or (wanted(task) and is_completed(task))}
     for owner in owners:
         if owner.slot in working_tasks and not draft.full:
-            edited = draft.edit(owner)
-            edited.layer_left_behind = has_layer_data(owner) and _is_same_container(
+            edited_owner = draft.edit(owner)
+            edited_owner.layer_left_behind = has_layer_data(owner) and _is_same_container(
                 draft, owner, working_tasks[owner.slot]
             )
-            edited.status.ClearField("written")
+            edited_owner.status.ClearField("written")

@@ -41,8 +41,8 @@ def runs_once(draft: Draft, service: Service) -> bool:
 
 def has_completed_before(service: Service, tasks: Iterable[Task]) -> bool:
     """Returns whether an earlier version of the service ran the same command to its end."""
-    completed = (task for task in tasks if task.generation < service.generation and ran_to_completion(task))
-    return any(spec_of(task).container.command == service.spec.container.command for task in completed)
+    completed_tasks = (task for task in tasks if task.generation < service.generation and ran_to_completion(task))
+    return any(spec_of(task).container.command == service.spec.container.command for task in completed_tasks)
 
 
 def ran_to_completion(task: Task) -> bool:
@@ -122,6 +122,7 @@ def _name(service: Service) -> str:
 
 
 def _app_if_may_end(service: Service) -> list[tuple[str, str]]:
+    """Returns the service's app as a key for `Table.grouped`, or no key if its tasks never run to completion."""
     may_end = is_job(service.spec) or service.spec.restart.condition != RestartPolicy.CONDITION_ANY
     return [(service.meta.tenant, service.app)] if may_end or service.migration_generation else []
 

@@ -1,7 +1,8 @@
 """Decides which ports and floating addresses a tenant may use. Pure.
 
-An isolated tenant may use only the port ranges and addresses that an admin has given to it (called grants here), and no
-other tenant may use those.
+An isolated tenant (one made by `fairway tenant create`) may use only the port ranges and addresses that an admin has
+given to it (called grants here), and no other tenant may use those. A floating address is an IP address that moves to a
+healthy host.
 """
 
 from __future__ import annotations

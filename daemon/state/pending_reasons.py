@@ -1,4 +1,4 @@
-"""Describes why hosts refuse a task, as messages for users and as data for planners. Pure; needs no scheduler.
+"""Describes why a task fits no host, as messages for users and as data for planners. Pure; needs no scheduler.
 
 A hindrance, or obstacle, is the machine-readable code of such a reason.
 """

@@ -2,7 +2,8 @@
 
 The leader checks before a deploy and before it places a task, the host before it starts one. What the host's own
 fairwayd.toml allows adds to what `fairway allow` has stored in the cluster, but not for isolated tenants and limited
-callers: they get only what was allowed for their tenant by name.
+callers: they get only what was allowed for their tenant by name. An isolated tenant is one made by `fairway tenant
+create`. In a strict cluster, no kind of access is allowed by default.
 
 A limited caller is one who is not an admin of the whole cluster. A requester's scope says which permissions count for
 it: all (`ANY_SCOPE`), those that name its tenant (`TENANT_SCOPE`), or only those of them that an admin has also opened
@@ -237,10 +238,12 @@ def denied_access(
     `host_permissions` is what the host's configuration allows. If it is None, the host has not reported that, and is
     left to check for itself whatever its configuration could allow.
     """
-    applicable = [permission for permission in permissions if applies(permission, requester, node_id)]
+    applicable_permissions = [permission for permission in permissions if applies(permission, requester, node_id)]
     host_permissions = host_permissions if requester.scope == ANY_SCOPE else objects.HostPermissions()
     return [
-        access for access in requested if not _is_allowed(access, host_permissions, applicable, requester.is_strict)
+        access
+        for access in requested
+        if not _is_allowed(access, host_permissions, applicable_permissions, requester.is_strict)
     ]
 
 
@@ -272,8 +275,10 @@ def scope_on(
     if tenant not in strictness and not any(permission.delegated for permission in permissions):
         return ANY_SCOPE
     requested = required_and_optional_access(spec_of(task).container)
-    delegated = replace(Requester.of(task), scope=DELEGATED_SCOPE)
-    if (requested or tenant in strictness) and not denied_access(requested, delegated, node_id, None, permissions):
+    delegated_requester = replace(Requester.of(task), scope=DELEGATED_SCOPE)
+    if (requested or tenant in strictness) and not denied_access(
+        requested, delegated_requester, node_id, None, permissions
+    ):
         return DELEGATED_SCOPE
     return TENANT_SCOPE if tenant in strictness.isolated else ANY_SCOPE
 

@@ -1,4 +1,8 @@
-"""Chooses the storage pool of a host for a volume or a copy, given what others have reserved. Pure."""
+"""Chooses the storage pool of a host for a volume or a copy, given what others have reserved. Pure.
+
+A copy is a replica of a volume on another host. *Evictable* data are in the trash (removed data that stay for a while),
+and are deleted early if their space is needed. A rehearsal is a practice cluster that was restored from a backup.
+"""
 
 from __future__ import annotations
 
@@ -41,6 +45,7 @@ class Pools:
                 self.take(node_id, pool, volume)
 
     def take(self, node_id: str, pool: str, volume: Volume, count: int = 1) -> None:
+        """Reserves the volume's size in the pool, or releases it if `count` is -1."""
         place = node_id, pool or f"{CSI}/{volume.storage.plugin}"
         self._reserved_bytes[place] += count * volume.storage.size_bytes
         self._counts[place] += count
@@ -57,17 +62,17 @@ class Pools:
 
     def refusal(self, node: Node, volumes: Iterable[Volume]) -> Refusal | None:
         """Returns why the host cannot take all these volumes; None if it can."""
-        taken: list[tuple[str, Volume]] = []
+        trial_reservations: list[tuple[str, Volume]] = []
         try:
             for volume in volumes:
                 if isinstance(pool := self.choose(node, volume), Refusal):
                     return pool
                 if copy_on(volume, node.meta.id) is None:
                     self.take(node.meta.id, pool, volume)
-                    taken.append((pool, volume))
+                    trial_reservations.append((pool, volume))
             return None
         finally:
-            for pool, volume in taken:
+            for pool, volume in trial_reservations:
                 self.take(node.meta.id, pool, volume, -1)
 
     def reserve(self, node: Node, volume: Volume) -> str:
@@ -113,14 +118,16 @@ class Pools:
         if not matching_pools:
             remedy = f"`fairway tenant update {volume.meta.tenant} --pool NAME`"
             return _has_refusal(f"no {_format_pool(storage)} that tenant {volume.meta.tenant} may use", remedy)
-        large_enough = [pool for pool in matching_pools if self.left_bytes(node_id, pool) >= max(storage.size_bytes, 1)]
-        if not large_enough:
-            room = bytes_text(storage.size_bytes) if storage.size_bytes else "room"
+        pools_with_space = [
+            pool for pool in matching_pools if self.left_bytes(node_id, pool) >= max(storage.size_bytes, 1)
+        ]
+        if not pools_with_space:
+            size_text = bytes_text(storage.size_bytes) if storage.size_bytes else "room"
             return _has_refusal(
-                f"no {_format_pool(storage)} with {room} left", "remove volumes from {host}, or add a disk"
+                f"no {_format_pool(storage)} with {size_text} left", "remove volumes from {host}, or add a disk"
             )
         return (min if storage.driver == BLOCK else max)(
-            large_enough, key=lambda pool: self.left_bytes(node_id, pool)
+            pools_with_space, key=lambda pool: self.left_bytes(node_id, pool)
         ).name
 
     def _csi_refusal(self, node: Node, volume: Volume) -> Refusal | None:

@@ -3,7 +3,8 @@
 A port that is published at one host address, or in host mode, has a lease with its own name, so clashes between such
 ports are detected here, before the transaction.
 
-A lease here is a stored record of which service holds a port, and does not expire.
+A lease here is a stored record of which service holds a port, and does not expire. Grants are the port ranges that an
+admin has given to a tenant. To *settle* is to create, transfer and delete leases so that they match the new specs.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class PortLeases:
     def __init__(self, store: Store, leases: LeasePool) -> None:
         self._store = store
         self._leases = leases
-        self._wanted: dict[str, tuple[objects.Service, PortLease]] = {}  # by lease name
+        self._wanted_leases: dict[str, tuple[objects.Service, PortLease]] = {}  # by lease name
         self._services: list[objects.Service] = []
 
     def want(self, service: objects.Service) -> None:
@@ -58,7 +59,7 @@ class PortLeases:
             if port.published:
                 host_mode_service_id = service.meta.id if port.mode == objects.PortSpec.MODE_HOST else ""
                 lease = PortLease(host_port(port), host_mode_service_id)
-                self._wanted[lease.name] = (service, lease)
+                self._wanted_leases[lease.name] = (service, lease)
 
     def settle(self, changes: Changes, leaving: Set[str]) -> None:
         """Adds the lease changes. `leaving` has the ids of services that this deploy removes.
@@ -66,63 +67,69 @@ class PortLeases:
         Raises Refused: CONFLICT, naming the service that holds a port, or EXHAUSTED if the tenant's quota is used
         up.
         """
-        deployed = {service.meta.id for service in self._services}
+        deployed_ids = {service.meta.id for service in self._services}
         table = self._store.table(objects.Lease)
-        other_leases = self._held_by_others(deployed, leaving) if self._wanted else {}
-        self._check_grants(deployed)
-        for name, (service, wanted) in sorted(self._wanted.items()):
-            for holder_id, other in other_leases.get(wanted.port[:2], ()):
-                both_host = wanted.service_id and other.service_id
-                if not both_host and clash(wanted.port, other.port):
-                    raise self._port_taken_refusal(service, wanted.port, holder_id)
+        other_leases = self._held_by_others(deployed_ids, leaving) if self._wanted_leases else {}
+        self._check_grants(deployed_ids)
+        for name, (service, wanted_lease) in sorted(self._wanted_leases.items()):
+            for holder_id, other in other_leases.get(wanted_lease.port[:2], ()):
+                both_in_host_mode = wanted_lease.service_id and other.service_id
+                if not both_in_host_mode and clash(wanted_lease.port, other.port):
+                    raise self._port_taken_refusal(service, wanted_lease.port, holder_id)
             before = table.unique("name", name)
             if before is None:
-                lease = self._leases.published_port(wanted, service.meta.id)
+                lease = self._leases.published_port(wanted_lease, service.meta.id)
                 assert lease is not None  # a port is wanted once per deploy, and nobody holds it
                 changes.create(lease)
             elif before.holder_id != service.meta.id:
-                transferred = deepcopy(before)
-                transferred.holder_id = service.meta.id
-                changes.update(transferred)
-        released = set()
+                transferred_lease = deepcopy(before)
+                transferred_lease.holder_id = service.meta.id
+                changes.update(transferred_lease)
+        released_names = set()
         for service in self._services:
             for lease in leases_held_by(self._store, service.meta.id):
-                if lease.kind == objects.Lease.KIND_PUBLISHED_PORT and lease.meta.name not in self._wanted:
+                if lease.kind == objects.Lease.KIND_PUBLISHED_PORT and lease.meta.name not in self._wanted_leases:
                     changes.delete(lease)
-                    released.add(lease.meta.name)
+                    released_names.add(lease.meta.name)
         tenant = self._services[0].meta.tenant if self._services else ""
         if quota_of(self._store, tenant).HasField("published_ports"):
             published_ports = ports_of_tenant(self._store, tenant)
             check_ports(
-                self._store, tenant, len(published_ports), len((published_ports | self._wanted.keys()) - released)
+                self._store,
+                tenant,
+                len(published_ports),
+                len((published_ports | self._wanted_leases.keys()) - released_names),
             )
 
-    def _check_grants(self, deployed: Set[str]) -> None:
+    def _check_grants(self, deployed_ids: Set[str]) -> None:
         """Checks that the tenant may use its new ports.
 
         Ports that it already has are not checked: giving them to another tenant must not block the app's next deploy.
         """
-        if not self._wanted:
+        if not self._wanted_leases:
             return
         grants = PortGrants(self._store, self._services[0].meta.tenant)
-        for name, (service, wanted) in sorted(self._wanted.items()):
+        for name, (service, wanted_lease) in sorted(self._wanted_leases.items()):
             before = self._store.table(objects.Lease).unique("name", name)
-            if (before is None or before.holder_id not in deployed) and (problem := grants.problem(*wanted.port[:2])):
+            if (before is None or before.holder_id not in deployed_ids) and (
+                problem := grants.problem(*wanted_lease.port[:2])
+            ):
                 raise Refused(
-                    f"service {service.meta.name} cannot publish port {port_text(wanted.port)}: {problem}", Kind.DENIED
+                    f"service {service.meta.name} cannot publish port {port_text(wanted_lease.port)}: {problem}",
+                    Kind.DENIED,
                 )
 
     def _held_by_others(
-        self, deployed: Set[str], leaving: Set[str]
+        self, deployed_ids: Set[str], leaving: Set[str]
     ) -> dict[tuple[str, int], list[tuple[str, PortLease]]]:
         """Returns (holder, lease) for the services that this deploy leaves alone, by protocol and number."""
-        wanted_ports = {lease.port[:2] for _, lease in self._wanted.values()}
+        wanted_ports = {lease.port[:2] for _, lease in self._wanted_leases.values()}
         other_leases: dict[tuple[str, int], list[tuple[str, PortLease]]] = {}
         for lease in self._store.table(objects.Lease).by("kind", objects.Lease.KIND_PUBLISHED_PORT):
             port = port_of_lease(lease.meta.name)
             if (
                 port.port[:2] not in wanted_ports
-                or lease.holder_id in deployed
+                or lease.holder_id in deployed_ids
                 or self._releases_port(lease.holder_id, leaving)
             ):
                 continue

@@ -3,6 +3,10 @@
 Fairway never chooses a primary. A task claims the role while it passes its `primary` probe, and gets the service's
 clients while no other task claims it too. Each task follows the probe of its own version, so that an update can add
 or remove the probe.
+
+A task is `wanted` if it should run, `alive` if it also has not ended, and `serving` if it also runs and is ready.
+`absence.reachable` means that only the daemon of the task's host is down. On a *silent* host the kernel answers
+but the daemon does not, and the host does not count as down yet.
 """
 
 from __future__ import annotations
@@ -22,7 +26,7 @@ from spec.formatting import names_text
 # A request to hand over expires after this time, since the planned stop may have been called off. If the stop is still
 # planned, the request is made again.
 REQUEST_MS = 60_000
-SUCCESSOR_MS_MAX = 360_000  # a task that has given the role up waits this long for another to take it
+SUCCESSOR_MS_MAX = 360_000  # a task that has stepped down as primary waits this long for another to take the role
 
 
 def primaries(store: Store, service_id: str) -> list[objects.Task]:
@@ -80,15 +84,15 @@ def hand_over_wait(service: objects.Service, tasks: Sequence[objects.Task], task
     that its host is drained, so that no task there can take the role."""
     if not alive(task) or not spec_of(task).container.probes.primary.hand_over:
         return ""
-    others = [other for other in tasks if other.meta.id != task.meta.id]
+    other_tasks = [other for other in tasks if other.meta.id != task.meta.id]
     if task.hand_over_unix_ms:
-        waits = not _has_successor(task, others)
+        waits = not _has_successor(task, other_tasks)
     else:
-        remaining_tasks = (other for other in others if other.slot <= service.spec.replicas)
+        remaining_tasks = (other for other in other_tasks if other.slot <= service.spec.replicas)
         successors = (
             other for other in remaining_tasks if serving(other) and not (leaves and other.node_id == task.node_id)
         )
-        waits = claims_role(task) and not any(map(claims_role, others)) and any(True for _ in successors)
+        waits = claims_role(task) and not any(map(claims_role, other_tasks)) and any(True for _ in successors)
     if not waits:
         return ""
     name = f"{task.app}/{task.meta.name}"
@@ -102,9 +106,9 @@ def hand_over_wait(service: objects.Service, tasks: Sequence[objects.Task], task
 
 def _has_successor(task: objects.Task, tasks: Iterable[objects.Task]) -> bool:
     """Returns whether another ready task has the role. One of a version without the probe is assumed to have it."""
-    others = (other for other in tasks if other.meta.id != task.meta.id and serving(other))
+    other_tasks = (other for other in tasks if other.meta.id != task.meta.id and serving(other))
     return any(
-        other.status.primary or not (task.status.primary or has_primary_probe(spec_of(other))) for other in others
+        other.status.primary or not (task.status.primary or has_primary_probe(spec_of(other))) for other in other_tasks
     )
 
 
@@ -126,8 +130,8 @@ def expire_hand_overs(draft: Draft, tasks: Iterable[objects.Task]) -> None:
     for task in tasks:
         if not task.hand_over_unix_ms or not alive(task):
             continue
-        under_way = not task.status.primary and not _has_successor(task, draft.tasks_of(task.service_id))
-        limit_ms = SUCCESSOR_MS_MAX if under_way else REQUEST_MS
+        is_under_way = not task.status.primary and not _has_successor(task, draft.tasks_of(task.service_id))
+        limit_ms = SUCCESSOR_MS_MAX if is_under_way else REQUEST_MS
         if 0 <= draft.now_unix_ms - task.hand_over_unix_ms < limit_ms:
             draft.wake_at(task.hand_over_unix_ms + limit_ms)
         else:

@@ -80,48 +80,48 @@ class Quotas:
     ) -> None:
         """Counts the tasks. `besides` has, by tenant, the usage of services that are not in `tasks` or this plan."""
         self._quotas = {tenant.meta.name: tenant.quota for tenant in tenants if tenant.HasField("quota")}
-        self._used = {name: (besides or {}).get(name, NOTHING) for name in self._quotas}
-        self._slots: dict[Key, Use] = {}
-        self._log: list[tuple[str, Key, Use, Use]] = []  # undo log: tenant, slot, and their earlier usage
+        self._use_by_tenant = {name: (besides or {}).get(name, NOTHING) for name in self._quotas}
+        self._use_by_slot: dict[Key, Use] = {}
+        self._undo_log: list[tuple[str, Key, Use, Use]] = []  # undo log: tenant, slot, and their earlier usage
         if self._quotas:
             for task in tasks:
                 if assigned(task) and not ended(task):
                     self.take(task)
-        self._log.clear()
+        self._undo_log.clear()
 
     @property
     def taken_count(self) -> int:
         """Returns how many tasks were counted as placed, as a checkpoint for `undo`."""
-        return len(self._log)
+        return len(self._undo_log)
 
     def refusal(self, task: objects.Task) -> str:
         """Returns why the quota forbids placing the task, and what would help; empty if it may be placed."""
         quota = self._quotas.get(task.meta.tenant)
         if quota is None:
             return ""
-        slot = self._slots.get(_key(task), NOTHING)
+        slot = self._use_by_slot.get(_key(task), NOTHING)
         increase = slot.max_with(use_of(task)).minus(slot)
-        return "; ".join(_task_problems(task.meta.tenant, quota, self._used[task.meta.tenant], increase))
+        return "; ".join(_task_problems(task.meta.tenant, quota, self._use_by_tenant[task.meta.tenant], increase))
 
     def take(self, task: objects.Task) -> None:
         """Counts the task as placed."""
         tenant = task.meta.tenant
-        used = self._used.get(tenant)
+        used = self._use_by_tenant.get(tenant)
         if used is None:
             return
         key = _key(task)
-        slot = self._slots.get(key, NOTHING)
-        larger = slot.max_with(use_of(task))
-        self._log.append((tenant, key, slot, used))
-        self._slots[key] = larger
-        self._used[tenant] = used.plus(larger.minus(slot))
+        slot = self._use_by_slot.get(key, NOTHING)
+        new_slot_use = slot.max_with(use_of(task))
+        self._undo_log.append((tenant, key, slot, used))
+        self._use_by_slot[key] = new_slot_use
+        self._use_by_tenant[tenant] = used.plus(new_slot_use.minus(slot))
 
     def undo(self, taken_count: int) -> None:
         """Rolls back to an earlier `taken_count`."""
-        while len(self._log) > taken_count:
-            tenant, key, slot, used = self._log.pop()
-            self._slots[key] = slot
-            self._used[tenant] = used
+        while len(self._undo_log) > taken_count:
+            tenant, key, slot, used = self._undo_log.pop()
+            self._use_by_slot[key] = slot
+            self._use_by_tenant[tenant] = used
 
 
 def use_of(task: objects.Task) -> Use:
@@ -153,8 +153,8 @@ def used_by_tasks(tasks: Iterable[objects.Task]) -> Use:
 
 def quota_of(store: Store, tenant: str) -> objects.Quota:
     """Returns a tenant's quota, or an empty one if it has none."""
-    stored = store.table(objects.Tenant).unique("name", tenant)
-    return stored.quota if stored is not None else objects.Quota()
+    stored_tenant = store.table(objects.Tenant).unique("name", tenant)
+    return stored_tenant.quota if stored_tenant is not None else objects.Quota()
 
 
 def ports_of_tenant(store: Store, tenant: str) -> set[str]:
@@ -172,7 +172,7 @@ def check_ports(store: Store, tenant: str, before: int, after: int) -> None:
     quota = quota_of(store, tenant)
     if quota.HasField("published_ports") and after > max(before, quota.published_ports):
         raise Refused(
-            f"{_allows(tenant, f'{quota.published_ports} published ports')} {before} are in use, and there would be "
+            f"{_preamble(tenant, f'{quota.published_ports} published ports')} {before} are in use, and there would be "
             f"{after}; {_remedy(tenant, f'--ports {after}')}",
             Kind.EXHAUSTED,
         )
@@ -199,8 +199,10 @@ def own_volume_refusal(draft: Draft, template: objects.Volume) -> str:
     services = draft.store.table(objects.Service)
     new_volume = objects.Volume(meta=objects.Meta(tenant=tenant, name=f"{template.meta.name}.0"), app=template.app)
     new_volume.storage.CopyFrom(template.storage)
-    written = written_bytes(draft.store.table(objects.Tenant).unique("name", tenant))
-    used, after = (written + disk_bytes(volume_list, services) for volume_list in (volumes, [*volumes, new_volume]))
+    written_total = written_bytes(draft.store.table(objects.Tenant).unique("name", tenant))
+    used, after = (
+        written_total + disk_bytes(volume_list, services) for volume_list in (volumes, [*volumes, new_volume])
+    )
     return excess(tenant, quota, "disk_bytes", used, after)
 
 
@@ -234,7 +236,7 @@ def _bytes_of(volume: objects.Volume) -> int:
 
 def format_volumes(tenant: str, allowed: int, used: int, more: int) -> str:
     return (
-        f"{_allows(tenant, plural(allowed, 'volume'))} {used} are there, and {more} more would be made; "
+        f"{_preamble(tenant, plural(allowed, 'volume'))} {used} are there, and {more} more would be made; "
         f"{_remedy(tenant, f'--volumes {used + more}')}"
     )
 
@@ -248,11 +250,11 @@ def excess(tenant: str, quota: objects.Quota, name: Any, used: int, after: int) 
     allowed = format_amount(name, getattr(quota, name))
     if name.endswith(("_bytes", "_millis")):
         state = f"{format_value(used)} is in use, and it takes {format_value(after - used)}"
-        enough = f"{-(-after // MIB)}M" if name.endswith("_bytes") else f"{after / 1000:g}"
+        sufficient_value = f"{-(-after // MIB)}M" if name.endswith("_bytes") else f"{after / 1000:g}"
     else:
         state = f"{used} are in use"
-        enough = str(after)
-    return f"{_allows(tenant, allowed)} {state}; {_remedy(tenant, f'--{field.key} {enough}')}"
+        sufficient_value = str(after)
+    return f"{_preamble(tenant, allowed)} {state}; {_remedy(tenant, f'--{field.key} {sufficient_value}')}"
 
 
 def format_amount(name: str, amount: int) -> str:
@@ -277,7 +279,7 @@ def _key(task: objects.Task) -> Key:
     return (task.service_id, task.slot, task.run, task.generation if blue_green else 0)
 
 
-def _allows(tenant: str, amount: str) -> str:
+def _preamble(tenant: str, amount: str) -> str:
     return f"the quota of tenant {tenant} allows {amount}:"
 
 

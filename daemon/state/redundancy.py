@@ -19,6 +19,7 @@ def add_voter_advice(nodes: Iterable[objects.Node]) -> str:
 
     def drawbacks(node: objects.Node) -> tuple[bool, bool, bool, bool, str]:
         is_unreachable = not node.public_address and zone_of(node) not in zones
+        # A host with `remove_after_ms` is temporary: it is removed once it has been down for that long.
         is_leaving = node.availability == objects.AVAILABILITY_DRAINING or bool(node.remove_after_ms)
         return (
             node.state != objects.NODE_STATE_READY,

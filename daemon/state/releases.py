@@ -1,8 +1,9 @@
 """Finds the releases of an app, and the release that a version of a service belongs to. Pure.
 
-`back_to` is the number that a rollback returns to. A generation is the number of a version of a service. A *retiring*
-service is one that the newest release no longer has; it is removed once that release has succeeded. `Service.skipped`
-means that a rollback of the app restored this version without running it again.
+A release is a numbered version of a whole app, and a generation is the number of a version of a service. `back_to` is
+the number that a rollback returns to. A *retiring* service is one that the newest release no longer has; it is removed
+once that release has succeeded. `Service.skipped` means that a rollback of the app restored this version without
+running it again.
 """
 
 from __future__ import annotations
@@ -27,8 +28,8 @@ def releases_of(store: Store, app: objects.App) -> list[Release]:
 
 def services_of(store: Store, app: objects.App) -> dict[str, objects.Service]:
     """Returns by name the services that belong in a release: not one-off jobs, nor those being removed."""
-    stored = store.table(objects.Service).by("app", key_of(app))
-    return {service.meta.name: service for service in stored if is_released(service)}
+    stored_services = store.table(objects.Service).by("app", key_of(app))
+    return {service.meta.name: service for service in stored_services if is_released(service)}
 
 
 def is_released(service: objects.Service) -> bool:
@@ -61,11 +62,13 @@ def previous_release(releases: Sequence[Release]) -> Release | None:
     """Returns the newest release that worked, was not rolled back, and is of an older version than `releases[0]`, the
     current one. A second rollback therefore goes further back, unless the first rollback has failed."""
     if releases[0].back_to and releases[0].state == Release.STATE_FAILED:
-        for abandoned in releases[1:2]:
-            if abandoned.state == Release.STATE_DONE:
-                return abandoned
-    older = (release for release in releases[1:] if first_number(release) < first_number(releases[0]))
-    return next((release for release in older if release.state == Release.STATE_DONE and not release.rolled_back), None)
+        for abandoned_release in releases[1:2]:
+            if abandoned_release.state == Release.STATE_DONE:
+                return abandoned_release
+    older_releases = (release for release in releases[1:] if first_number(release) < first_number(releases[0]))
+    return next(
+        (release for release in older_releases if release.state == Release.STATE_DONE and not release.rolled_back), None
+    )
 
 
 def failed_release_and_rollback(store: Store, tenant: str, app: str) -> tuple[Release, Release] | None:
@@ -101,9 +104,9 @@ def current_release(store: Store, app: objects.App) -> Release:
 
 def with_retiring(store: Store, app: objects.App) -> dict[str, objects.Service]:
     """Returns what `services_of` does, and the services of the previous release that still serve."""
-    stored = store.table(objects.Service).by("app", key_of(app))
+    stored_services = store.table(objects.Service).by("app", key_of(app))
     return {
         service.meta.name: service
-        for service in stored
+        for service in stored_services
         if is_released(service) or (service.transition.retiring and not service.skipped)
     }

@@ -70,10 +70,12 @@ def wildcards_with_tls(services: Iterable[objects.Service]) -> set[tuple[str, st
 
 def losing_https(store: Store, tenant: str, app: str) -> list[str]:
     """Returns the host names of other apps that have their certificate only from a wildcard of this one."""
-    routed = [service for service in store.table(objects.Service).where(has_routes) if service.meta.tenant == tenant]
-    others = [service for service in routed if service.app != app and not service.removing]
-    lost_wildcards = {host for _, host in wildcards_with_tls(routed) - wildcards_with_tls(others)}
-    routes = [route for other in others for route in other.spec.http.routes]
+    services_with_routes = [
+        service for service in store.table(objects.Service).where(has_routes) if service.meta.tenant == tenant
+    ]
+    other_services = [service for service in services_with_routes if service.app != app and not service.removing]
+    lost_wildcards = {host for _, host in wildcards_with_tls(services_with_routes) - wildcards_with_tls(other_services)}
+    routes = [route for other in other_services for route in other.spec.http.routes]
     tls_hosts = {host for route in routes if route.HasField("tls") for host in route.hosts}
     return sorted(
         {host for route in routes for host in route.hosts if names_covering(host)[1] in lost_wildcards} - tls_hosts
@@ -117,20 +119,24 @@ def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app
     if not has_any_route and not port_conflict:
         return
     ingress_services = [*unfiltered(store).table(objects.Service).where(_uses_ingress_ports), *_page_services(store)]
-    others = [
+    other_services = [
         service
         for service in ingress_services
         if not service.removing
         and not ((service.meta.tenant, service.app) == (tenant, app) and (whole_app or service.meta.name in specs))
         and not service.transition.retiring
     ]
-    transitioning = unfiltered(store).table(objects.Service).where(in_transition)
-    others += (
-        as_published(service) for service in transitioning if (service.meta.tenant, service.app) != (tenant, app)
+    services_in_transition = unfiltered(store).table(objects.Service).where(in_transition)
+    other_services += (
+        as_published(service)
+        for service in services_in_transition
+        if (service.meta.tenant, service.app) != (tenant, app)
     )
-    routed = [other for other in others if other.spec.http.routes]
-    if port_conflict and routed:
-        owner_text = next((f"app {service.app}" for service in routed if _is_visible(store, service)), "another app")
+    services_with_routes = [other for other in other_services if other.spec.http.routes]
+    if port_conflict and services_with_routes:
+        owner_text = next(
+            (f"app {service.app}" for service in services_with_routes if _is_visible(store, service)), "another app"
+        )
         name = next(name for name in sorted(specs) if any(_port_conflicts({name: specs[name]})))
         with refusals_at(("services", name, "ports")):
             raise Refused(
@@ -142,7 +148,7 @@ def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app
     with refusals_at(route_path(min(name for name in specs if specs[name].http.routes), 0)):
         for conflict in (
             message
-            for other in others
+            for other in other_services
             if other.spec.ports
             for message in _port_conflicts({_name(store, other): other.spec})
         ):
@@ -151,7 +157,7 @@ def check_routes(store: Store, tenant: str, app: str, specs: Specs, *, whole_app
             )
         if not any(service.spec.http.routes for service in ingress_services):
             _check_hosts(store)
-    _check_names(store, tenant, app, specs, routed)
+    _check_names(store, tenant, app, specs, services_with_routes)
 
 
 def _is_visible(store: Store, service: objects.Service) -> bool:
@@ -183,26 +189,28 @@ def _check_hosts(store: Store) -> None:
                 )
 
 
-def _check_names(store: Store, tenant: str, app: str, specs: Specs, others: Sequence[objects.Service]) -> None:
-    matches: dict[tuple[object, ...], str] = {}
+def _check_names(store: Store, tenant: str, app: str, specs: Specs, other_services: Sequence[objects.Service]) -> None:
+    owners_by_match: dict[tuple[object, ...], str] = {}
     tls_sources: dict[str, tuple[str, ...]] = {}
     https_uses: dict[str, bool] = {}
     foreign_hosts: set[str] = set()
     granted_hosts: set[str] = set()  # other tenants' host names, where one of the two tenants is isolated
     domains = Domains(store, tenant, app)
-    isolated = isolated_tenants(store)
-    for other in others:
+    isolated_names = isolated_tenants(store)
+    for other in other_services:
         name = _name(store, other)
         for route in other.spec.http.routes:
-            matches.update({(host, *match_of(route)): name for host in hosts_of(route)})
+            owners_by_match.update({(host, *match_of(route)): name for host in hosts_of(route)})
             tls_sources.update(dict.fromkeys(route.hosts if route.HasField("tls") else (), tls_source(route)))
             for host in route.hosts:
                 https_conflict(https_uses, route, host)
             if other.meta.tenant != tenant:
-                (foreign_hosts if isolated.isdisjoint((tenant, other.meta.tenant)) else granted_hosts).update(
+                (foreign_hosts if isolated_names.isdisjoint((tenant, other.meta.tenant)) else granted_hosts).update(
                     hosts_of(route)
                 )
-    page_hosts = {host for other in others if other.app == WEB_PAGE_APP for host in other.spec.http.routes[0].hosts}
+    page_hosts = {
+        host for other in other_services if other.app == WEB_PAGE_APP for host in other.spec.http.routes[0].hosts
+    }
     covering_foreign_hosts = {name for host in foreign_hosts for name in names_covering(host)[:-1]}
 
     def check_host(service: str, route: Route, host: str, where: str) -> None:
@@ -215,7 +223,7 @@ def _check_names(store: Store, tenant: str, app: str, specs: Specs, others: Sequ
             or foreign_hosts.intersection(names_covering(host)) - {ANY_HOST}
         ):
             raise Refused(f"{where}: another tenant has routes for {host}", Kind.CONFLICT)
-        if (owner := matches.setdefault((host, *match_of(route)), service)) != service:
+        if (owner := owners_by_match.setdefault((host, *match_of(route)), service)) != service:
             raise Refused(f"{where} takes the same requests for {host} as a route of {owner}", Kind.CONFLICT)
         if problem := https_conflict(https_uses, route, host):
             raise Refused(f"{where}: {problem}", Kind.CONFLICT)
@@ -234,9 +242,9 @@ def _check_names(store: Store, tenant: str, app: str, specs: Specs, others: Sequ
                         raise Refused(
                             f"{where}: another service has set tls for {host}; leave it out here", Kind.CONFLICT
                         )
-    if len(matches) > CLUSTER_ROUTES_MAX:
+    if len(owners_by_match) > CLUSTER_ROUTES_MAX:
         raise Refused(
-            f"the cluster would have {len(matches)} routes; the limit is {CLUSTER_ROUTES_MAX}", Kind.EXHAUSTED
+            f"the cluster would have {len(owners_by_match)} routes; the limit is {CLUSTER_ROUTES_MAX}", Kind.EXHAUSTED
         )
 
 

@@ -4,7 +4,7 @@ A global service or global job has a slot for each host that it runs on, numbere
 that is unique to the host). So a slot always means the same host, and need not record which.
 
 A generation is the number of a version of a service. A *kept* task is on a host that is down, and is assumed to keep
-running there (`on_disconnect: keep`).
+running there (`on_disconnect: keep`). A task is `wanted` if it should run, and `alive` if it also has not ended.
 """
 
 from __future__ import annotations
@@ -133,8 +133,8 @@ def _may_have_task(node: objects.Node, has_task: bool) -> bool:
     its task, but gets no new one."""
     if node.state == objects.NODE_STATE_DOWN or node.availability == objects.AVAILABILITY_DRAINING:
         return False
-    active = node.state == objects.NODE_STATE_READY and node.availability != objects.AVAILABILITY_CORDONED
-    return has_task or (active and not node.description.missing_features)
+    is_active = node.state == objects.NODE_STATE_READY and node.availability != objects.AVAILABILITY_CORDONED
+    return has_task or (is_active and not node.description.missing_features)
 
 
 # Networks and volumes that a service names: its own app's, and those of other apps that it calls external.
@@ -148,15 +148,15 @@ NetworkOrVolume = objects.Network | objects.Volume
 
 def network_of(store: Store, tenant: str, app: str, spec: objects.ServiceSpec, name: str, /) -> objects.Network | None:
     """Returns the network that a service of `app` calls `name`, or None."""
-    if external := spec.external_networks.get(name):
-        return store.get(objects.Network, external)
+    if external_id := spec.external_networks.get(name):
+        return store.get(objects.Network, external_id)
     return store.table(objects.Network).unique("name", (tenant, app, name))
 
 
 def volume_of(store: Store, tenant: str, app: str, spec: objects.ServiceSpec, name: str, /) -> objects.Volume | None:
     """Returns the volume that a service of `app` calls `name`, or None."""
-    if external := spec.external_volumes.get(name):
-        return store.get(objects.Volume, external)
+    if external_id := spec.external_volumes.get(name):
+        return store.get(objects.Volume, external_id)
     return store.table(objects.Volume).unique("name", (tenant, app, name))
 
 
@@ -171,8 +171,8 @@ def external_ids(
     """Maps the id of each external network or volume in use to one user's "APP/SERVICE". `latest` returns a
     service's current state, or None if it is gone."""
     users_by_id: dict[str, str] = {}
-    for stored in store.table(objects.Service).where(uses_external):
-        service = latest(stored)
+    for stored_service in store.table(objects.Service).where(uses_external):
+        service = latest(stored_service)
         if service is not None:
             for identifier in _external_ids_of(service.spec):
                 users_by_id.setdefault(identifier, f"{service.app}/{service.meta.name}")
@@ -198,8 +198,8 @@ def gets_traffic(service: objects.Service | None, task: objects.Task) -> bool:
     """Returns whether a ready task is on the blue/green side that balancers and DNS send clients to."""
     if service is None or not service.HasField("traffic"):
         return True
-    newer = task.generation >= service.traffic.generation
-    return newer == service.traffic.switched
+    is_newer = task.generation >= service.traffic.generation
+    return is_newer == service.traffic.switched
 
 
 def kept_until_unix_ms(service: objects.Service) -> int | None:

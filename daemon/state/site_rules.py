@@ -93,14 +93,14 @@ def with_node(store: Store, cluster: objects.Cluster, node: objects.Node) -> obj
     if before is not None and before.public_address and not node.public_address:
         _check_not_last(store, node)
     _check_private(store, node)
-    if unreachable := _unreachable_voters(store, node):
+    if voter_names := _unreachable_voters(store, node):
         adds_missing_address = (
             has_voter_role(node) and node.public_address and before is not None and zone_of(before) == zone_of(node)
         )
         if adds_missing_address or (is_stretched(cluster) and not has_voter_role(node)):
             return cluster
         raise Refused(
-            f"voters in different zones each need a public address, and {names_text(unreachable, 'hosts')} would have "
+            f"voters in different zones each need a public address, and {names_text(voter_names, 'hosts')} would have "
             "none. Give them one (--public-address, or `fairway host public-address`), or keep all voters in one zone "
             "and join the other hosts as workers",
             Kind.NOT_POSSIBLE,
@@ -115,9 +115,9 @@ def with_node(store: Store, cluster: objects.Cluster, node: objects.Node) -> obj
 
 def check_new_voter(store: Store, node: objects.Node) -> None:
     """Refuses a promoted worker that could reach the other voters only through a relay."""
-    if (node.public_address or is_any_stretched(store)) and (unreachable := _unreachable_voters(store, node)):
+    if (node.public_address or is_any_stretched(store)) and (voter_names := _unreachable_voters(store, node)):
         raise Refused(
-            f"voters in different zones each need a public address, and {names_text(unreachable, 'hosts')} would have "
+            f"voters in different zones each need a public address, and {names_text(voter_names, 'hosts')} would have "
             "none. Give them one with `fairway host public-address`, or promote a worker in the zone of the voters",
             Kind.NOT_POSSIBLE,
         )
@@ -126,8 +126,10 @@ def check_new_voter(store: Store, node: objects.Node) -> None:
 def same_address(store: Store, node: objects.Node, address: str) -> list[objects.Node]:
     """Returns the other hosts that have this private address in `node`'s network."""
     by_zone = bool(node.public_address) or is_any_stretched(store)
-    others = (other for other in store.table(objects.Node).grouped(_address, address) if other.meta.id != node.meta.id)
-    return [other for other in others if not by_zone or zone_of(other) == zone_of(node)]
+    other_nodes = (
+        other for other in store.table(objects.Node).grouped(_address, address) if other.meta.id != node.meta.id
+    )
+    return [other for other in other_nodes if not by_zone or zone_of(other) == zone_of(node)]
 
 
 def is_free_key(store: Store, node_id: str, key: bytes) -> bool:
@@ -141,9 +143,9 @@ def check_zone_change(store: Store, before: objects.Node, after: objects.Node) -
     zone = zone_of(after)
     if zone == zone_of(before) or not is_stretched(cluster_of(store)):
         return
-    if others := [other.meta.name for other in store.table(objects.Node).grouped(_zone, zone)]:
+    if names := [other.meta.name for other in store.table(objects.Node).grouped(_zone, zone)]:
         raise Refused(
-            f"{after.meta.name} would share a site with {names_text(sorted(others), 'hosts')}, and reach them at their "
+            f"{after.meta.name} would share a site with {names_text(sorted(names), 'hosts')}, and reach them at their "
             "private addresses, outside the tunnel between sites. If they are on one network, use --force",
             Kind.NOT_POSSIBLE,
         )
@@ -225,9 +227,9 @@ def _check_private(store: Store, node: objects.Node) -> None:
 
 def _unreachable_voters(store: Store, node: objects.Node) -> list[str]:
     """Returns the names of the voters without a public address once `node` is stored, if voters span several zones.
-    Consensus must not depend on a relay that consensus chooses."""
-    others = [other for other in store.table(objects.Node).where(has_voter_role) if other.meta.id != node.meta.id]
-    voters = [*others, node] if has_voter_role(node) else others
+    Raft traffic must not depend on the relay, because choosing a relay needs a working Raft."""
+    other_voters = [other for other in store.table(objects.Node).where(has_voter_role) if other.meta.id != node.meta.id]
+    voters = [*other_voters, node] if has_voter_role(node) else other_voters
     spans_zones = len(set(map(zone_of, voters))) > 1
     return sorted(voter.meta.name for voter in voters if spans_zones and not voter.public_address)
 

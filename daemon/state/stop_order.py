@@ -1,4 +1,7 @@
-"""Orders the stops of tasks that end together: a service stops after those that depend on it. Pure."""
+"""Orders the stops of tasks that end together: a service stops after those that depend on it. Pure.
+
+A task is `wanted` until it is requested to stop.
+"""
 
 from __future__ import annotations
 
@@ -38,11 +41,11 @@ def dependencies_of(name: str, needs: Needs) -> set[str]:
 
 def waits_for_dependants(draft: Draft, service: Service, stops_too: Callable[[Service, Task], bool]) -> bool:
     """Returns whether a dependant has a task that must end first. `stops_too` selects those that end with the service;
-    the caller must see to it that they are told to stop."""
-    stored = draft.store.table(Service).grouped(_app_of_dependant, (service.meta.tenant, service.app))
-    others = {other.meta.name: draft.get(Service, other.meta.id) or other for other in stored}
-    names = dependants_of(service.meta.name, needs_of((name, other.spec) for name, other in others.items()))
-    for other in (others[name] for name in sorted(names)):
+    the caller must request their stop."""
+    stored_services = draft.store.table(Service).grouped(_app_of_dependant, (service.meta.tenant, service.app))
+    services_by_name = {other.meta.name: draft.get(Service, other.meta.id) or other for other in stored_services}
+    names = dependants_of(service.meta.name, needs_of((name, other.spec) for name, other in services_by_name.items()))
+    for other in (services_by_name[name] for name in sorted(names)):
         for task in draft.tasks_of(other.meta.id):
             if task.node_id and not ended(task) and stops_too(other, task) and _is_awaited(draft, task):
                 return True
@@ -50,7 +53,7 @@ def waits_for_dependants(draft: Draft, service: Service, stops_too: Callable[[Se
 
 
 def waits_in_drain(draft: Draft, task: Task, due_ids: Container[str] = ()) -> bool:
-    """Returns whether a dependant on the task's host is being stopped, or is among the tasks that are due for it."""
+    """Returns whether a dependant on the task's host is being stopped, or is about to be (it is in `due_ids`)."""
 
     def stops_too(_: Service, other: Task) -> bool:
         return other.node_id == task.node_id and (other.meta.id in due_ids or not wanted(other))
@@ -60,10 +63,11 @@ def waits_in_drain(draft: Draft, task: Task, due_ids: Container[str] = ()) -> bo
 
 
 def _is_awaited(draft: Draft, task: Task) -> bool:
-    stored = draft.store.get(Task, task.meta.id) or task
-    if wanted(stored):
+    """Returns whether others still wait for the task to end, which they do until it is overdue."""
+    stored_task = draft.store.get(Task, task.meta.id) or task
+    if wanted(stored_task):
         return True
-    until_unix_ms = stored.meta.updated_unix_ms + stop_grace_ms(spec_of(task)) + OVERDUE_MS
+    until_unix_ms = stored_task.meta.updated_unix_ms + stop_grace_ms(spec_of(task)) + OVERDUE_MS
     if draft.now_unix_ms < until_unix_ms:
         draft.wake_at(until_unix_ms)
     return draft.now_unix_ms < until_unix_ms

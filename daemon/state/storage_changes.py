@@ -1,7 +1,8 @@
 """Applies changed storage settings to an existing volume. Pure.
 
 A claim is a host's numbered right to use a volume. A conversion copies a volume's data to new storage with other
-settings.
+settings. `copies` is the number of replicas on other hosts. A volume `is_tracked` if its host finds the changed blocks
+for those by kernel event tracing, instead of by snapshots.
 """
 
 from __future__ import annotations
@@ -40,11 +41,11 @@ def is_convertible(storage: Storage) -> bool:
 def conversion_obstacle(draft: Draft, volume: Volume, requested: Storage) -> str:
     """Returns why the volume's host cannot take the converted volume, with the next step; empty if it can."""
     current_host = draft.store.get(Node, volume.node_id)
-    new = Volume(meta=volume.meta, storage=requested)
-    if current_host is None or not (refusal := draft.pools.refusal(current_host, [new])):
+    converted_volume = Volume(meta=volume.meta, storage=requested)
+    if current_host is None or not (refusal := draft.pools.refusal(current_host, [converted_volume])):
         return ""
-    new.storage.size_bytes = 0
-    qualifier = "" if draft.pools.refusal(current_host, [new]) else " beside the old data"
+    converted_volume.storage.size_bytes = 0
+    qualifier = "" if draft.pools.refusal(current_host, [converted_volume]) else " beside the old data"
     remedy = refusal.remedy.replace("{host}", current_host.meta.name)
     return f"{current_host.meta.name} {refusal.verb_one}{qualifier}" + (f"; {remedy}" if remedy else "")
 
@@ -80,14 +81,14 @@ def immutable_difference(current: Storage, requested: Storage) -> str:
 
 def require(draft: Draft, volume: Volume, capability: DriverCapability, what: str) -> None:
     """Raises Refused if the volume's driver lacks the capability, which `what` describes."""
-    supported = capabilities(volume.storage)
+    supported_capabilities = capabilities(volume.storage)
     for plugin in (draft.store.get(Node, volume.node_id) or Node()).description.storage.plugins:
         if plugin.name == volume.storage.plugin:
-            supported &= ~(
+            supported_capabilities &= ~(
                 (DriverCapability(0) if plugin.grows else DriverCapability.GROW)
                 | (DriverCapability(0) if plugin.snapshots else DriverCapability.SNAPSHOT)
             )
-    if capability not in supported:
+    if capability not in supported_capabilities:
         driver = format_driver(volume.storage)
         message = f"volume {full_name(volume)} has the driver {driver}, which cannot {what}"
         if capability is DriverCapability.SNAPSHOT:
@@ -118,9 +119,9 @@ def grow(draft: Draft, volume: Volume, size_bytes: int) -> None:
             raise Refused(f"volume {name} cannot grow by {bytes_text(growth_bytes)}: {message}", Kind.EXHAUSTED)
         draft.pools.take(node.meta.id, pool.name, Volume(storage=Storage(size_bytes=growth_bytes)))
     if growth_bytes:
-        edited = draft.edit(volume)
-        edited.storage.size_bytes = size_bytes
-        edited.grow_problem = ""
+        edited_volume = draft.edit(volume)
+        edited_volume.storage.size_bytes = size_bytes
+        edited_volume.grow_problem = ""
 
 
 def change_storage(
@@ -146,25 +147,26 @@ def change_storage(
     if requested.size_bytes > current.size_bytes:
         grow(draft, volume, requested.size_bytes)
     had_copies = current.copies
-    edited = draft.edit(volume)
+    edited_volume = draft.edit(volume)
     for field in ("copies", "interval_ms", "lease_ms", "owner"):
         if getattr(current, field) != getattr(requested, field):
-            setattr(edited.storage, field, getattr(requested, field))
-    require_level(draft, edited.storage)
+            setattr(edited_volume.storage, field, getattr(requested, field))
+    require_level(draft, edited_volume.storage)
     pools_to_check = () if had_copies else _pools_of(draft, volume)
     for node, pool in pools_to_check:
-        if needs_reflinks(edited.storage) and not pool.reflinks:
+        if needs_reflinks(edited_volume.storage) and not pool.reflinks:
             message = f"pool {pool.name} on {node.meta.name} is not on xfs or btrfs, which copies of xfs need"
             raise Refused(f"{name}: {message}; {conversion_advice()}", Kind.NOT_POSSIBLE)
-        if is_tracked(edited.storage) and node.description.storage.lacks_tracing:
+        if is_tracked(edited_volume.storage) and node.description.storage.lacks_tracing:
             remedy = "move it to another host first, or choose `filesystem: btrfs`"
             raise Refused(f"{name}: {node.meta.name} has {NO_TRACING}; {remedy}", Kind.NOT_POSSIBLE)
-    if edited.HasField("storage") and (current_host := draft.store.get(Node, edited.node_id)) is not None:
-        claim_folder(edited, current_host)
-    if lease_ms_of(edited.storage) > edited.claim.lease_ms:  # a shorter lease applies from the next claim on
-        edited.claim.lease_ms = lease_ms_of(edited.storage)
-    smaller = requested.size_bytes < edited.storage.size_bytes
-    return [f"{name} keeps its size of {bytes_text(edited.storage.size_bytes)}"] if smaller else []
+    if edited_volume.HasField("storage") and (current_host := draft.store.get(Node, edited_volume.node_id)) is not None:
+        claim_folder(edited_volume, current_host)
+    # A longer lease applies at once, and a shorter one from the next claim on.
+    if lease_ms_of(edited_volume.storage) > edited_volume.claim.lease_ms:
+        edited_volume.claim.lease_ms = lease_ms_of(edited_volume.storage)
+    asks_for_less = requested.size_bytes < edited_volume.storage.size_bytes
+    return [f"{name} keeps its size of {bytes_text(edited_volume.storage.size_bytes)}"] if asks_for_less else []
 
 
 def _pools_of(draft: Draft, volume: Volume) -> list[tuple[Node, Pool]]:

@@ -49,27 +49,33 @@ def added_bytes(change: Change) -> int:
     before: Any = change.before
     after: Any = change.after
     if isinstance(after or before, objects.Task | objects.TaskRevision | Release):
-        return 0  # they follow from services, which were counted
-    added: int = (after.ByteSize() if after is not None else 0) - (before.ByteSize() if before is not None else 0)
+        return 0  # these derive from a service, whose own change has counted them
+    size_difference: int = (after.ByteSize() if after is not None else 0) - (
+        before.ByteSize() if before is not None else 0
+    )
     if getattr(after, "removing", False):
-        return min(added, 0)
+        return min(size_difference, 0)
     if isinstance(after, objects.Service):
-        return _added_by_service(before, after, added)
-    if before is not None and isinstance(after, objects.App | objects.Volume) and added <= BOOKKEEPING_BYTES_MAX:
-        return min(added, 0)
-    return added
+        return _added_by_service(before, after, size_difference)
+    if (
+        before is not None
+        and isinstance(after, objects.App | objects.Volume)
+        and size_difference <= BOOKKEEPING_BYTES_MAX
+    ):
+        return min(size_difference, 0)
+    return size_difference
 
 
-def _added_by_service(before: objects.Service | None, after: objects.Service, added: int) -> int:
+def _added_by_service(before: objects.Service | None, after: objects.Service, size_difference: int) -> int:
     """Includes the tasks and the revision that the orchestrator creates afterwards."""
-    tasks = max(tasks_max(after.spec) - (tasks_max(before.spec) if before is not None else 0), 0) * TASK_BYTES
+    task_bytes = max(tasks_max(after.spec) - (tasks_max(before.spec) if before is not None else 0), 0) * TASK_BYTES
     if before is not None:
-        old = _settings(before)
-        new = _settings(after)
+        old_settings = _settings(before)
+        new_settings = _settings(after)
         # A smaller spec adds bytes at first, as the old one is kept too. But it lets a tenant get back under its quota.
-        if new == old or new.ByteSize() <= old.ByteSize() * SHRUNK_RATIO:
-            return tasks
-    return tasks + added + after.spec.ByteSize()
+        if new_settings == old_settings or new_settings.ByteSize() <= old_settings.ByteSize() * SHRUNK_RATIO:
+            return task_bytes
+    return task_bytes + size_difference + after.spec.ByteSize()
 
 
 def _settings(service: objects.Service) -> objects.Service:

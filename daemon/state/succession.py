@@ -1,7 +1,8 @@
 """Passes a slot's host name, and what is known of its ports, from one task to the next. Pure.
 
 Readiness does not wait for a task's `silent_ports`, on which nothing has answered, or its `untried_ports`, on which no
-task has yet shown whether it listens. A generation is the number of a version of a service.
+task has yet shown whether it listens. A generation is the number of a version of a service. A task is *gone* once its
+host has cleaned it up, and *fenced* if it was stopped so that another host can take over its volumes.
 """
 
 from __future__ import annotations
@@ -29,11 +30,11 @@ def inherit_from_slot(draft: Draft, task: Task, image: Image) -> None:
     """Gives a task that is being assigned, in place, what it inherits from its slot and its image."""
     if feature_level_of(draft.store) < LIFE_CYCLE_LEVEL or is_job(spec_of(task)):
         return
-    others = [other for other in draft.tasks_of(task.service_id, (task.slot,)) if other.meta.id != task.meta.id]
-    predecessor = _predecessor(others, task.generation)
+    other_tasks = [other for other in draft.tasks_of(task.service_id, (task.slot,)) if other.meta.id != task.meta.id]
+    predecessor = _predecessor(other_tasks, task.generation)
     service = draft.get(Service, task.service_id) or Service()
     name = default_hostname(predecessor) if predecessor is not None else service.hostnames.get(task.slot, "")
-    if not any(_may_run(other) and default_hostname(other) == name for other in others):
+    if not any(_may_run(other) and default_hostname(other) == name for other in other_tasks):
         task.hostname = name
     task.runs_nginx = image.runs_nginx or names_nginx(spec_of(task).container)
     if predecessor is not None:
@@ -41,12 +42,15 @@ def inherit_from_slot(draft: Draft, task: Task, image: Image) -> None:
         task.status.ipv4_only = predecessor.status.ipv4_only
     if predecessor is None and task.slot > 1:
         predecessor = _predecessor(draft.tasks_of(task.service_id, (1,)), task.generation)
-    if declared := declared_tcp_ports(spec_of(task)):
-        _expect_ports(task, declared, predecessor or Task())
+    if declared_ports := declared_tcp_ports(spec_of(task)):
+        _expect_ports(task, declared_ports, predecessor or Task())
     elif predecessor is not None and predecessor.status.listens:
-        old = spec_of(predecessor).container
-        new = spec_of(task).container
-        task.status.listens = (old.entrypoint, old.command) == (new.entrypoint, new.command)
+        old_container = spec_of(predecessor).container
+        new_container = spec_of(task).container
+        task.status.listens = (old_container.entrypoint, old_container.command) == (
+            new_container.entrypoint,
+            new_container.command,
+        )
 
 
 def remember_hostnames(draft: Draft, service: Service, tasks: Iterable[Task], filled_slots: Collection[int]) -> None:
@@ -66,10 +70,10 @@ def remember_hostnames(draft: Draft, service: Service, tasks: Iterable[Task], fi
         ):
             emptied_slots.add(task.slot)
     for slot in sorted(emptied_slots):
-        last = _predecessor(draft.tasks_of(service.meta.id, (slot,)), service.generation)
-        is_new = last is not None and service.hostnames.get(slot) != default_hostname(last)
-        if last is not None and is_new and feature_level_of(draft.store) >= LIFE_CYCLE_LEVEL:
-            draft.edit(service).hostnames[slot] = default_hostname(last)
+        last_task = _predecessor(draft.tasks_of(service.meta.id, (slot,)), service.generation)
+        is_new = last_task is not None and service.hostnames.get(slot) != default_hostname(last_task)
+        if last_task is not None and is_new and feature_level_of(draft.store) >= LIFE_CYCLE_LEVEL:
+            draft.edit(service).hostnames[slot] = default_hostname(last_task)
 
 
 def _predecessor(tasks: Iterable[Task], generation: int) -> Task | None:

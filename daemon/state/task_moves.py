@@ -15,7 +15,7 @@ from daemon.state.tasks import assigned, end_reason, ended, serving
 from proto import objects_pb2 as objects
 from spec.formatting import duration_text
 
-READY_MS_MAX = 300_000  # a move is given up if its new task is not ready in this time
+READY_MS_MAX = 300_000  # a move is abandoned if its new task is not ready in this time
 GIVEN_UP_MAX = 100  # how many failed moves the cluster remembers
 
 

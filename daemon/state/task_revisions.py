@@ -23,7 +23,8 @@ from raft.revisions import SHARED, SharedRevision, share
 
 ID_CHARACTERS = 26
 
-# The revisions built for each draft. So a spec is hashed once, and can be read before it is committed.
+# Caches the revisions built for each draft, so that a spec is hashed only once and can be read before it is committed.
+# A `SharedRevision` is the in-memory entry through which `spec_of` finds a revision.
 _BUILT: WeakKeyDictionary[Draft, dict[Hashable, tuple[objects.TaskRevision, SharedRevision]]] = WeakKeyDictionary()
 
 
@@ -51,7 +52,7 @@ def set_init_digests(draft: Draft, task: objects.Task, digests: Mapping[int, str
         for position, digest in digests.items():
             spec.container.init_tasks[position].image_digest = digest
 
-    def pinned() -> objects.TaskRevision:
+    def pinned_revision() -> objects.TaskRevision:
         original = SHARED[task.revision_id].revision
         revision = deepcopy(original)
         revision.meta.CopyFrom(
@@ -63,7 +64,7 @@ def set_init_digests(draft: Draft, task: objects.Task, digests: Mapping[int, str
     if not task.revision_id:
         pin(spec_of(task))
     elif digests:
-        _set_revision(draft, task, (task.revision_id, *digests.items()), pinned)
+        _set_revision(draft, task, (task.revision_id, *digests.items()), pinned_revision)
 
 
 def replace_revision(draft: Draft, before: objects.TaskRevision, after: objects.TaskRevision) -> None:
@@ -76,13 +77,13 @@ def replace_revision(draft: Draft, before: objects.TaskRevision, after: objects.
 
 
 def _set_revision(draft: Draft, task: objects.Task, key: Hashable, build: Callable[[], objects.TaskRevision]) -> None:
-    built = _BUILT.setdefault(draft, {})
-    if key not in built:
+    built_revisions = _BUILT.setdefault(draft, {})
+    if key not in built_revisions:
         revision = build()
         digest = hashlib.sha256(revision.SerializeToString(deterministic=True)).digest()
         revision.meta.id = base64.b32encode(digest).decode().lower()[:ID_CHARACTERS]
-        built[key] = revision, share(revision)
-    revision, _ = built[key]
+        built_revisions[key] = revision, share(revision)
+    revision, _ = built_revisions[key]
     task.revision_id = revision.meta.id
     if draft.get(objects.TaskRevision, task.revision_id) is None:
         draft.create(revision)
@@ -91,7 +92,10 @@ def _set_revision(draft: Draft, task: objects.Task, key: Hashable, build: Callab
 def _revision_of(
     service: objects.Service, source: objects.ServiceSpec, like: objects.Task | None
 ) -> objects.TaskRevision:
-    """Builds the revision that a version's tasks share. It omits what scaling and restarts change, so they add none."""
+    """Builds the revision that a version's tasks share.
+
+    It omits the fields that scaling and restarts change, so that these create no new revision.
+    """
     meta = objects.Meta(name=service.meta.name, tenant=service.meta.tenant)
     revision = objects.TaskRevision(meta=meta, app=service.app, service_id=service.meta.id)
     spec = revision.spec
@@ -109,6 +113,6 @@ def _revision_of(
 def _copy_for_tasks(source: objects.ServiceSpec, target: objects.ServiceSpec) -> None:
     target.CopyFrom(source)
     target.ClearField("zones")
-    target.ClearField("http")  # hosts take the rest from the service, where it changes without new tasks
+    target.ClearField("http")  # hosts read these settings from the service, so a change needs no new tasks
     if source.http.port:
         target.http.port = source.http.port

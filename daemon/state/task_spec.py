@@ -3,7 +3,8 @@
 Once all hosts support it (feature level 9), the store keeps each version of a service once (`TaskRevision`), and
 `Task.spec` is empty. Tasks that were stored before, and those that hosts and clients get, hold their spec themselves.
 
-A variant is a revision's spec with one task's replica count, restart counter and slot filled in.
+A variant is a revision's spec with one task's replica count, restart counter and slot filled in. `SHARED` is this
+process's cache of revisions by id.
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ def spec_of(task: objects.Task) -> objects.ServiceSpec:
     ago, so use `with_spec` for a task that is held across a long wait."""
     if not (identifier := task.revision_id):
         return task.spec  # type: ignore[misc]
-    shared = SHARED[identifier]
-    key = (task.spec_replicas, task.spec_restarted, shared.slot_volumes and task.slot)
-    return shared.variants.get(key) or _add_variant(shared, key)
+    shared_revision = SHARED[identifier]
+    key = (task.spec_replicas, task.spec_restarted, shared_revision.slot_volumes and task.slot)
+    return shared_revision.variants.get(key) or _add_variant(shared_revision, key)
 
 
 def spec_of_any(user: objects.Service | objects.Revision | objects.Task) -> objects.ServiceSpec:
@@ -59,13 +60,13 @@ def size_with_spec(task: objects.Task) -> int:
 
 def redact_revision(task: objects.Task, hide: Callable[[objects.TaskRevision], None]) -> None:
     """Makes a copy of a stored task refer to a revision that `hide` has changed. The copy cannot be stored."""
-    shared = SHARED[task.revision_id]
-    if shared.redacted is None:
-        revision = deepcopy(shared.revision)
+    shared_revision = SHARED[task.revision_id]
+    if shared_revision.redacted is None:
+        revision = deepcopy(shared_revision.revision)
         revision.meta.id += "/redacted"
         hide(revision)
-        shared.redacted = share(revision)
-    task.revision_id = shared.redacted.revision.meta.id
+        shared_revision.redacted = share(revision)
+    task.revision_id = shared_revision.redacted.revision.meta.id
 
 
 def named_mounts(spec: objects.ServiceSpec) -> Iterator[objects.Mount]:
@@ -79,12 +80,12 @@ def add_slot_to_volumes(spec: objects.ServiceSpec, slot: int) -> None:
         mount.source = f"{mount.source}.{slot}"
 
 
-def _add_variant(shared: SharedRevision, key: tuple[int, int, int]) -> objects.ServiceSpec:
-    spec = deepcopy(shared.revision.spec)
+def _add_variant(shared_revision: SharedRevision, key: tuple[int, int, int]) -> objects.ServiceSpec:
+    spec = deepcopy(shared_revision.revision.spec)
     spec.replicas, spec.restarted, slot = key
-    if shared.slot_volumes:
+    if shared_revision.slot_volumes:
         add_slot_to_volumes(spec, slot)
-    if len(shared.variants) >= max(VARIANTS_MIN, VARIANTS_BYTES_MAX // shared.size_bytes):
-        shared.variants.clear()
-    shared.variants[key] = spec
+    if len(shared_revision.variants) >= max(VARIANTS_MIN, VARIANTS_BYTES_MAX // shared_revision.size_bytes):
+        shared_revision.variants.clear()
+    shared_revision.variants[key] = spec
     return spec

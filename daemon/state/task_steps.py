@@ -1,7 +1,8 @@
 """Creates, stops and deletes single tasks: the only steps that the orchestrator's planners take. Pure.
 
 A task is *gone* once its host has cleaned it up, so that only its record is left. A *kept* task is on a host that is
-down, and is assumed to keep running there (`on_disconnect: keep`).
+down, and is assumed to keep running there (`on_disconnect: keep`). A task is `wanted` if it should run, and `alive` if
+it also has not ended. A lease is a stored record of who holds an address or a device.
 """
 
 from __future__ import annotations
@@ -120,8 +121,8 @@ def waits_for_host(task: objects.Task, node: objects.Node, now_unix_ms: int) -> 
 
 def lose_with_host(task: objects.Task, node: objects.Node, reachable: bool = False) -> None:
     """Marks the task of a down host as lost, in place. `reachable` means that only the host's daemon is down."""
-    running = wanted(task) and task.status.state == objects.TASK_STATE_RUNNING
-    if running and node.description.feature_level >= DATA_LEVEL:  # an older host would not report it again
+    is_running = wanted(task) and task.status.state == objects.TASK_STATE_RUNNING
+    if is_running and node.description.feature_level >= DATA_LEVEL:  # an older host would not report it again
         task.absence.CopyFrom(objects.Absence(resumable=True, was_ready=task.status.ready, reachable=reachable))
         task.absence.kept = stays_on_disconnect(spec_of(task))
     mark_lost(task, f"host {node.meta.name} is down{KEPT_SUFFIX if task.absence.kept else ''}")

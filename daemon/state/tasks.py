@@ -92,6 +92,7 @@ def settled_at_unix_ms(task: objects.Task) -> int | None:
 
 
 def settled(task: objects.Task, now_unix_ms: int) -> bool:
+    """Returns whether the task has been ready for long enough to be relied on."""
     if task.meta.updated_unix_ms + SETTLE_MS <= now_unix_ms:  # true for most tasks, so their spec need not be read
         return serving(task)
     settle_unix_ms = settled_at_unix_ms(task)
@@ -192,11 +193,12 @@ def next_restart(task: objects.Task, now_unix_ms: int) -> Restart | None:
 
 def _schedule_restart(task: objects.Task, attempt: int, now_unix_ms: int) -> Restart | None:
     policy = spec_of(task).restart
-    if task.status.HasField("disk_stop"):  # it would fill this disk again, or that of the next host
+    if task.status.HasField("disk_stop"):  # it was stopped for filling a disk, and would do so again on any host
         return None
     if task.status.end_unseen or task.status.fenced_volume_id:
-        # The host failed, not the task, so this is not counted as an attempt. The restart is still delayed, because a
-        # returning host reports such tasks before it is ready for new ones.
+        # The task ended unobserved, or was killed because the lease on its volume ran out. The host failed, not the
+        # task, so this is not counted as an attempt. The restart is still delayed, because a returning host reports
+        # such tasks before it is ready for new ones.
         delay_ms = policy.delay_ms or DELAY_MS_DEFAULT
         message = f"waits {duration_text(delay_ms)} to restart: {end_reason(task)}"
         return Restart(now_unix_ms + delay_ms, task.attempt, message)

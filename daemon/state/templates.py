@@ -15,7 +15,7 @@ _MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}  # Swarm names them as `unam
 
 
 def labels_for_templates(spec: objects.ServiceSpec, service: objects.Service) -> Mapping[str, str]:
-    """Returns the service's labels if a task's templates read them, since hosts do not know services."""
+    """Returns the service's labels if a task's templates read them, since hosts do not get service objects."""
     return service.meta.labels if any(LABELS in text for text in texts_with_braces(spec.container)) else {}
 
 
@@ -25,10 +25,10 @@ def render_task_templates(task: objects.Task, node_name: str, architecture: str)
     if not texts_with_braces(spec_of(task).container):
         return task
     task = with_spec(task)
-    filled = deepcopy(task)
+    rendered_task = deepcopy(task)
     subject = _subject(task, node_name, architecture)
-    spec_of(filled).container.CopyFrom(filled_container(spec_of(task).container, subject))
-    return filled
+    spec_of(rendered_task).container.CopyFrom(filled_container(spec_of(task).container, subject))
+    return rendered_task
 
 
 def render_hostname(task: objects.Task, node_name: str, architecture: str) -> str:

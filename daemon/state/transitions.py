@@ -1,9 +1,9 @@
 """Derives which routes, ports and job versions apply while a release of an app is in progress. Pure.
 
-A release runs its migrations, starts its services, moves routes and jobs to the new versions, and then removes the
-services that it no longer has (the `retiring` ones). A service's spec is always that of the newest release, so that
-every check sees the app's target state. Its `Transition` holds what still applies from the previous release.
-daemon/workloads/deploy/order.py sets it, and releases/steps.py clears it.
+A release (a numbered version of a whole app) runs its migrations, starts its services, moves routes and jobs to the new
+versions, and then removes the services that it no longer has (the `retiring` ones). A service's spec is always that of
+the newest release, so that every check sees the app's target state. Its `Transition` holds what still applies from the
+previous release. daemon/workloads/deploy/order.py sets it, and releases/steps.py clears it.
 
 In a `Transition`, the `kept_` fields hold the previous release's routes, ports and job version (generation), and
 `awaited_ports` are new ports that are not published yet.
@@ -91,13 +91,13 @@ def with_present_secrets(store: Store, service: Service, revision: Revision) -> 
     A rollback must not undo a rotation, since the old password has leaked or no longer works.
     """
     current_secrets = {file.name: file for file in all_files(service.spec) if file.kind == FILE_KIND_SECRET}
-    updated = deepcopy(revision)
+    updated_revision = deepcopy(revision)
     rotated_name = ""
-    for mount in all_files(updated.spec):
-        current = current_secrets.get(mount.name, mount) if mount.kind == FILE_KIND_SECRET else mount
-        file = store.get(TaskFile, current.file_id)
-        if current.file_id != mount.file_id and file is not None and (file.generated or file.app != service.app):
-            mount.file_id = current.file_id
-            mount.version = current.version
+    for mount in all_files(updated_revision.spec):
+        current_mount = current_secrets.get(mount.name, mount) if mount.kind == FILE_KIND_SECRET else mount
+        file = store.get(TaskFile, current_mount.file_id)
+        if current_mount.file_id != mount.file_id and file is not None and (file.generated or file.app != service.app):
+            mount.file_id = current_mount.file_id
+            mount.version = current_mount.version
             rotated_name = mount.name
-    return updated, rotated_name
+    return updated_revision, rotated_name

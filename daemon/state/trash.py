@@ -1,8 +1,8 @@
 """Puts volumes into the trash, and finds and deletes its entries. Pure; spec/volumes/trash.py defines `Entry`.
 
-An entry is either a whole volume, or lies within a volume: a snapshot, or contents that were replaced. An entry is
-`foreign` if its tenant is unknown. A *refill* restores an entry into a volume. A *blank* volume has never been written
-to.
+The trash holds removed or replaced data on their host for a while. An entry is either a whole volume, or lies within a
+volume: a snapshot, or contents that were replaced. An entry is `foreign` if its tenant is unknown. A *refill* restores
+an entry into a volume. A *blank* volume has never been written to. A *drill* is a test restore of a backup.
 """
 
 from __future__ import annotations
@@ -50,12 +50,12 @@ def entries_of_app(store: Store, tenant: str, app: str) -> list[Entry]:
     entries = (
         entry for volume in store.table(Volume).grouped(_app_of_entries, (tenant, app)) for entry in entries_of(volume)
     )
-    usable = (entry for entry in entries if not (entry.is_being_deleted or entry.volume.trash.foreign))
-    return sorted(usable, key=lambda entry: (-entry.since_unix_ms, entry.id))
+    restorable_entries = (entry for entry in entries if not (entry.is_being_deleted or entry.volume.trash.foreign))
+    return sorted(restorable_entries, key=lambda entry: (-entry.since_unix_ms, entry.id))
 
 
 def removal_of(app: App) -> str:
-    """Returns the trash id for the data that the app's current deploy, or its removal, gives up."""
+    """Returns the trash id for the data that the app's current deploy, or its removal, discards."""
     return removal_id(f"{app.meta.id}/{app.generation}")
 
 
@@ -144,7 +144,7 @@ def editable_entry(draft: Draft, entry: Entry) -> Entry | None:
 
 
 def end_entry(draft: Draft, stored: Entry, why: Trashed.End.ValueType) -> None:
-    """Has the entry's host delete it for good, unless it is being restored."""
+    """Marks the entry for permanent deletion by its host, unless it is being restored."""
     if (
         stored.is_being_deleted
         or is_being_read(draft.store, stored)
@@ -161,9 +161,9 @@ def end_entry(draft: Draft, stored: Entry, why: Trashed.End.ValueType) -> None:
 
 def keeps_secret(draft: Draft, file_id: str) -> bool:
     """Returns whether data in the trash, or on their way there or back, need this version of a secret."""
-    changed = filter(None, draft.changed(Volume).values())
+    changed_volumes = filter(None, draft.changed(Volume).values())
     return bool(draft.store.table(Volume).grouped(_secret_ids, file_id)) or any(
-        file_id in _secret_ids(volume) for volume in changed
+        file_id in _secret_ids(volume) for volume in changed_volumes
     )
 
 

@@ -1,7 +1,8 @@
 """Finds unused volume data on hosts, and the volumes that they may belong to. Pure.
 
 Such data are left when a host is removed and joins again, or when the cluster's state is older than its volumes. A
-folder does not record its tenant, so its name counts only for the tenant `default`, and only an admin can adopt it.
+folder does not record its tenant, so its name counts only for the tenant `default`, and only an admin can adopt it,
+that is, give its data to a volume. A folder's `find` describes the volume data that its host found in it.
 """
 
 from __future__ import annotations
@@ -70,8 +71,10 @@ def matching_name(store: Store, tenant: str, app: str, name: str) -> list[Found]
     volume = unfiltered(store).table(Volume).unique("name", (tenant, app, name))
     if volume is not None:
         return by_volume(store).get(volume.meta.id, [])
-    unmatched = ((node, data) for node, data in all_unused(store) if intended_volume(store, data) is None)
-    return [folder for folder in unmatched if (tenant, app, name) == (DEFAULT_TENANT, folder[1].app, folder[1].name)]
+    unmatched_folders = ((node, data) for node, data in all_unused(store) if intended_volume(store, data) is None)
+    return [
+        folder for folder in unmatched_folders if (tenant, app, name) == (DEFAULT_TENANT, folder[1].app, folder[1].name)
+    ]
 
 
 def places_text(folders: Iterable[Found]) -> str:

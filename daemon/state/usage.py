@@ -1,7 +1,7 @@
 """Computes a tenant's usage, and checks changes against its quota. Pure.
 
 The scheduler's checks are in quota.py. `sized_bytes` is the space of a tenant's fixed-size volumes, and `written_bytes`
-what it has written outside those.
+what it has written outside those. An isolated tenant is one made by `fairway tenant create`.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class TenantObjects:
         self.store = unfiltered(store)
         self.tenant = tenant
         self._changes = changes
-        self._grouped: dict[type[Message], dict[str, list[Any]]] = {}
+        self._objects_by_kind: dict[type[Message], dict[str, list[Any]]] = {}
 
     def of(self, tenant: str) -> TenantObjects:
         """Returns the objects of another tenant, without scanning the store again."""
@@ -49,15 +49,15 @@ class TenantObjects:
         return other
 
     def all(self, kind: type[M]) -> list[M]:
-        if kind not in self._grouped:
+        if kind not in self._objects_by_kind:
             after: dict[str, Any] = {meta_of(stored).id: stored for stored in self.store.table(kind)}
             after.update(
                 (change.id, change.after) for change in self._changes if isinstance(change.after or change.before, kind)
             )
-            grouped = self._grouped[kind] = {}
+            objects_by_tenant = self._objects_by_kind[kind] = {}
             for stored in filter(None, after.values()):
-                grouped.setdefault(tenant_of(stored), []).append(stored)
-        return self._grouped[kind].get(self.tenant, [])
+                objects_by_tenant.setdefault(tenant_of(stored), []).append(stored)
+        return self._objects_by_kind[kind].get(self.tenant, [])
 
 
 def _routes(owned: TenantObjects) -> int:
@@ -124,9 +124,9 @@ def check_quota(store: Store, tenant: objects.Tenant, changes: Sequence[Change])
     for change in changes:
         for problem in _missing_limit_problems(tenant, change.before, change.after):
             raise Refused(problem, Kind.EXHAUSTED)
-    if quota.HasField("store_bytes") and (added := sum(map(added_bytes, changes))) > 0:
+    if quota.HasField("store_bytes") and (growth_bytes := sum(map(added_bytes, changes))) > 0:
         used = stored_bytes(store, name)
-        if problem := excess(name, quota, "store_bytes", used, used + added):
+        if problem := excess(name, quota, "store_bytes", used, used + growth_bytes):
             raise Refused(problem, Kind.EXHAUSTED)
     before = TenantObjects(store, name)
     after = TenantObjects(store, name, changes)
@@ -155,8 +155,8 @@ def _missing_limit_problems(tenant: objects.Tenant, before: Any, after: Any) -> 
     """Yields a problem for each missing limit or size, without which an object could use any amount uncounted."""
     name = tenant.meta.name
     quota = tenant.quota
-    unsized = isinstance(after, objects.Volume) and not after.storage.size_bytes
-    if unsized and quota.HasField("disk_bytes") and (before is None or before.storage.size_bytes):
+    is_unsized = isinstance(after, objects.Volume) and not after.storage.size_bytes
+    if is_unsized and quota.HasField("disk_bytes") and (before is None or before.storage.size_bytes):
         yield (
             f"tenant {name} has a disk quota, so volume {full_name(after)} needs a size: use `driver: image` with "
             "`x-fairway: {size: 1g}`, or `fairway volume create --driver image --size 1g`"

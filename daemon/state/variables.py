@@ -1,4 +1,8 @@
-"""Names the app for which environment variables are sealed (encrypted), and lists changes without values. Pure."""
+"""Helps to handle environment variables without revealing their values. Pure.
+
+Variables are stored sealed (encrypted), bound to the app that owns them. A *holder* is a part of a spec that has
+variables of its own.
+"""
 
 from __future__ import annotations
 
@@ -15,21 +19,21 @@ def owner_of_variables(stored: Any) -> str:
 
 
 def without_variables(spec: objects.ServiceSpec) -> objects.ServiceSpec:
-    stripped = deepcopy(spec)
-    for holder in holders_in(stripped):
+    stripped_spec = deepcopy(spec)
+    for holder in holders_in(stripped_spec):
         holder.ClearField("environment")
         holder.ClearField("sealed_environment")
-    return stripped
+    return stripped_spec
 
 
 def variable_changes(before: objects.ServiceSpec, after: objects.ServiceSpec) -> list[str]:
     """Describes the changes to the variables of two unsealed specs, by name only."""
-    old = _values_by_name(before)
-    new = _values_by_name(after)
+    old_env = _values_by_name(before)
+    new_env = _values_by_name(after)
     return [
-        f"environment {name} {'added' if name not in old else 'removed' if name not in new else 'changed'}"
-        for name in sorted(old.keys() | new.keys())
-        if old.get(name) != new.get(name)
+        f"environment {name} {'added' if name not in old_env else 'removed' if name not in new_env else 'changed'}"
+        for name in sorted(old_env.keys() | new_env.keys())
+        if old_env.get(name) != new_env.get(name)
     ]
 
 

@@ -1,7 +1,7 @@
 """Groups the volumes that the same tasks use, which therefore change hosts together. Pure.
 
 A claim is a host's numbered right to use a volume. A group's `home` is its current host, and its `holders` are the
-tasks there that have not been cleaned up.
+tasks there that have not been cleaned up. A copy is a replica of a volume on another host.
 """
 
 from __future__ import annotations
@@ -43,8 +43,10 @@ class Group:
                 members.update((other.meta.id, other) for other in new_members)
                 queue += new_members
         self.ids = sorted(members)
-        stored = draft.store.table(objects.Task).by("node", self.node_id)
-        tasks = {task.meta.id: task for other in stored if (task := draft.get(objects.Task, other.meta.id)) is not None}
+        stored_tasks = draft.store.table(objects.Task).by("node", self.node_id)
+        tasks = {
+            task.meta.id: task for other in stored_tasks if (task := draft.get(objects.Task, other.meta.id)) is not None
+        }
         tasks |= {task.meta.id: task for service_id in self.services for task in draft.tasks_of(service_id)}
         self.tasks = [task for task in tasks.values() if any(uses(task, volume) for volume in members.values())]
 
@@ -73,7 +75,7 @@ class Group:
         return ""
 
     def begin_move(self, target: Node, drain: bool) -> None:
-        """Starts moving the group to `target`, whose pools must have room for it."""
+        """Starts moving the group to `target`, whose pools must have space for it."""
         assert self.home is not None
         for volume in map(self._draft.edit, self.volumes):
             claim_folder(volume, self.home)
@@ -90,11 +92,11 @@ class Group:
     def give_up_move(self, why: str) -> None:
         for volume in self.volumes:
             if volume.HasField("move"):
-                edited = self._draft.edit(volume)
-                edited.ClearField("move")
-                note_failure(edited, f"it was not moved: {why}", self._draft.now_unix_ms)
+                edited_volume = self._draft.edit(volume)
+                edited_volume.ClearField("move")
+                note_failure(edited_volume, f"it was not moved: {why}", self._draft.now_unix_ms)
                 if volume.claim.state in (Claim.STATE_RELEASING, Claim.STATE_RELEASED):
-                    grant(edited, self.home or Node(meta=objects.Meta(id=self.node_id)), volume.pool)
+                    grant(edited_volume, self.home or Node(meta=objects.Meta(id=self.node_id)), volume.pool)
 
     def hand_over(self, target: Node) -> None:
         """Grants released volumes to `target`. The old host keeps a copy, at least until the target has opened them."""
@@ -102,10 +104,10 @@ class Group:
             pool = ""
             if (copy := copy_on(volume, target.meta.id)) is not None:
                 pool = copy.pool
-                old = VolumeCopy(id=self._draft.new_id(), node_id=self.node_id, pool=volume.pool)
-                old.taken_unix_ms = copy.taken_unix_ms
-                old.current = True
-                volume.copies.append(old)
+                old_host_copy = VolumeCopy(id=self._draft.new_id(), node_id=self.node_id, pool=volume.pool)
+                old_host_copy.taken_unix_ms = copy.taken_unix_ms
+                old_host_copy.current = True
+                volume.copies.append(old_host_copy)
             grant(volume, target, pool)
         self._unbind_memory_volumes()
 
@@ -141,11 +143,12 @@ class Group:
         self._unbind_memory_volumes()
 
     def _set_aside(self, volume: Volume) -> str:
+        """Records the data on the failed host as a volume in the trash (removed data), and returns its name."""
         draft = self._draft
         name = f"{volume.meta.name}@lost-{datetime.fromtimestamp(draft.now_unix_ms / 1000, UTC):%Y%m%d-%H%M%S}"
         if draft.store.table(Volume).unique("name", (volume.meta.tenant, volume.app, name)) is not None:
             name += f"-{volume.claim.number}"
-        lost = Volume(
+        lost_volume = Volume(
             meta=objects.Meta(id=draft.new_id(), name=name, tenant=volume.meta.tenant),
             app=volume.app,
             node_id=volume.node_id,
@@ -158,10 +161,11 @@ class Group:
             source=VolumeSource(volume_id=volume.meta.id),
             trash=new_record(draft, volume, Trashed.CAUSE_FAILOVER),
         )
-        lost.kept_until_unix_ms = whole_entry(lost).expiry_from(draft.now_unix_ms)
-        lost.storage.copies = lost.storage.interval_ms = lost.storage.lease_ms = 0
-        draft.pools.take(lost.node_id, lost.pool, lost, 0)  # it uses the space that the volume had reserved
-        return draft.create(lost).meta.name
+        lost_volume.kept_until_unix_ms = whole_entry(lost_volume).expiry_from(draft.now_unix_ms)
+        lost_volume.storage.copies = lost_volume.storage.interval_ms = lost_volume.storage.lease_ms = 0
+        # The count is 0, since the old data use the space that the volume had reserved.
+        draft.pools.take(lost_volume.node_id, lost_volume.pool, lost_volume, 0)
+        return draft.create(lost_volume).meta.name
 
     def _unbind_memory_volumes(self) -> None:
         for volume in self._all():
@@ -179,12 +183,18 @@ def users_of(draft: Draft, volume: Volume) -> Iterator[tuple[objects.Service, li
     """Yields the services that mount a volume, each with all the volumes that those tasks mount."""
     table = draft.store.table(objects.Service)
     app = (volume.meta.tenant, volume.app)
-    others = (service for service in table.where(uses_external) if (service.meta.tenant, service.app) != app)
-    for service in (*table.by("app", app), *others):
+    other_apps_services = (
+        service for service in table.where(uses_external) if (service.meta.tenant, service.app) != app
+    )
+    for service in (*table.by("app", app), *other_apps_services):
         spec = spec_for(service, volume)
-        stored = (volume_of(draft.store, service.meta.tenant, service.app, spec, name) for name in named_volumes(spec))
-        mounted_volumes = [draft.get(Volume, volume.meta.id) or volume for volume in stored if volume is not None]
-        if any(mounted.meta.id == volume.meta.id for mounted in mounted_volumes):
+        stored_volumes = (
+            volume_of(draft.store, service.meta.tenant, service.app, spec, name) for name in named_volumes(spec)
+        )
+        mounted_volumes = [
+            draft.get(Volume, volume.meta.id) or volume for volume in stored_volumes if volume is not None
+        ]
+        if any(mounted_volume.meta.id == volume.meta.id for mounted_volume in mounted_volumes):
             yield service, mounted_volumes
 
 

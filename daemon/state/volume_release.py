@@ -25,6 +25,7 @@ def is_being_released(store: Store, volume: Volume) -> bool:
         service = store.get(Service, task.service_id)
         return wanted(task) and service is not None and not is_scaled_away(store, service, volume)
 
-    on_host = store.table(Task).by("node", volume.node_id) if volume.node_id else ()
-    tasks = [task for task in on_host if not (gone(task) or task.fenced) and uses(task, volume)]
+    # A task no longer uses the volume once its host has cleaned it up (`gone`), or after a failover (`fenced`).
+    host_tasks = store.table(Task).by("node", volume.node_id) if volume.node_id else ()
+    tasks = [task for task in host_tasks if not (gone(task) or task.fenced) and uses(task, volume)]
     return bool(tasks) and not any(map(stays, tasks))

@@ -3,7 +3,8 @@
 A task's spec names its slot's volume, so hosts need not know of per-slot volumes. In a global service each host is a
 slot, and so has its own volume.
 
-To bind a volume is to give it a host. `Volume.search` is set while its data are missing, and hosts look for them.
+To bind a volume is to give it a host. `Volume.search` is set while its data are missing, and hosts look for them. A
+claim is a host's numbered right to use a volume. A volume is `unchanged` if it still has only its initial files.
 """
 
 from __future__ import annotations
@@ -40,8 +41,8 @@ def volume_of(draft: Draft, task: objects.Task, name: str, nodes: Mapping[str, o
     """Returns a volume that a task names, or None if its app has none of this name. Creates a per-slot volume on
     first use. Raises Refused (EXHAUSTED) if the tenant may have no more."""
     table = draft.store.table(objects.Volume)
-    stored = external_parts.volume_of(draft.store, task.meta.tenant, task.app, spec_of(task), name)
-    volume = draft.get(objects.Volume, stored.meta.id) if stored is not None else None
+    stored_volume = external_parts.volume_of(draft.store, task.meta.tenant, task.app, spec_of(task), name)
+    volume = draft.get(objects.Volume, stored_volume.meta.id) if stored_volume is not None else None
     if volume is None:
         template_name, _, number = name.rpartition(".")
         if not has_own_volumes(spec_of(task)) or number != str(task.slot):
@@ -110,14 +111,14 @@ def clones_of(store: Store, volume: objects.Volume) -> list[objects.Volume]:
 def without_lost_hosts(volumes: Sequence[objects.Volume], nodes: Mapping[str, objects.Node]) -> list[objects.Volume]:
     """Returns a task's volumes as the scheduler should see them. If all those on lost hosts still have their initial
     content, they can be recreated elsewhere, and are returned as copies without a host."""
-    lost = [
+    lost_volumes = [
         volume
         for volume in volumes
         if volume.node_id and (volume.node_id not in nodes or nodes[volume.node_id].state == objects.NODE_STATE_DOWN)
     ]
-    if not all(volume.unchanged for volume in lost):
+    if not all(volume.unchanged for volume in lost_volumes):
         return list(volumes)
-    return [leave_host(deepcopy(volume)) if volume in lost else volume for volume in volumes]
+    return [leave_host(deepcopy(volume)) if volume in lost_volumes else volume for volume in volumes]
 
 
 def leave_host(volume: objects.Volume) -> objects.Volume:
@@ -152,11 +153,11 @@ def uses(task: objects.Task, volume: objects.Volume) -> bool:
     """Returns whether a task mounts the volume, or will."""
     if volume.HasField("anonymous"):
         return volume.anonymous.task_id == task.meta.id
-    external = spec_of(task).external_volumes
-    return volume.meta.id in external.values() or (
+    external_ids = spec_of(task).external_volumes
+    return volume.meta.id in external_ids.values() or (
         (task.meta.tenant, task.app) == (volume.meta.tenant, volume.app)
         and volume.meta.name in named_volumes(spec_of(task))
-        and volume.meta.name not in external
+        and volume.meta.name not in external_ids
     )
 
 
