@@ -1,4 +1,7 @@
-"""Implements `fairway-upgrade-host`, which upgrades only this host and outlives the daemon that it restarts."""
+"""Implements `fairway-upgrade-host`, which upgrades only this host and outlives the daemon that it restarts.
+
+A build is the folder with one version of Fairway and its dependencies.
+"""
 
 from __future__ import annotations
 
@@ -46,15 +49,15 @@ def upgrade(versions: Versions, arguments: argparse.Namespace) -> str:
     with contextlib.ExitStack() as files:
         with versions.locked():
             versions.remove_leftovers()
-            running = _running(arguments)
-            if (installed := _installed_from(source, versions, running)) is not None:
+            daemon_process = _daemon_process(arguments)
+            if (installed_build := _installed_from(source, versions, daemon_process)) is not None:
                 package.check_digest(source, arguments.sha256)
                 versions.remove_built_package()
-                return f"this host already has Fairway {installed.name}"
+                return f"this host already has Fairway {installed_build.name}"
             print_line("checking and unpacking the package")
             source = files.enter_context(package.debian_package(source, arguments.sha256, versions))
             build = package.unpack(source, versions)
-            _make_current(versions, build, running, arguments)
+            _make_current(versions, build, daemon_process, arguments)
         try:
             if not arguments.no_restart and _uses_dpkg():
                 package.register(source)
@@ -67,34 +70,34 @@ def upgrade(versions: Versions, arguments: argparse.Namespace) -> str:
 def _take_from_dpkg(versions: Versions, unpacked: Path, arguments: argparse.Namespace) -> str:
     """Runs the build that dpkg has unpacked, unless that is a downgrade which apt took for an upgrade.
 
-    An upgrade switches the build before it tells dpkg, so dpkg may know only an older version than the host runs.
+    An upgrade switches the build before it updates dpkg's record, so dpkg may list an older version than the host runs.
     """
     version = version_of(package.read_build(unpacked, versions).folder)
-    current = versions.current()
-    if current and is_newer(version_of(current), version) and not is_newer(arguments.dpkg_version, version):
-        return f"this host keeps Fairway {current.name}, which is newer; `fairway upgrade` updates its package"
-    running = _running(arguments)
+    current_build = versions.current()
+    if current_build and is_newer(version_of(current_build), version) and not is_newer(arguments.dpkg_version, version):
+        return f"this host keeps Fairway {current_build.name}, which is newer; `fairway upgrade` updates its package"
+    daemon_process = _daemon_process(arguments)
     build = package.copy(unpacked, versions)
-    _make_current(versions, build, running, arguments)
+    _make_current(versions, build, daemon_process, arguments)
     versions.remove_built_package()
     return f"this host has Fairway {build.folder.name}"
 
 
-def _running(arguments: argparse.Namespace) -> service.Process | None:
-    running = service.last_started()
-    if running is None and not arguments.no_restart:
+def _daemon_process(arguments: argparse.Namespace) -> service.Process | None:
+    daemon_process = service.last_started()
+    if daemon_process is None and not arguments.no_restart:
         raise NotUpgraded("fairwayd was not started by its systemd unit, so nothing would start it again")
-    return running
+    return daemon_process
 
 
 def _uses_dpkg() -> bool:
     return booted_with_systemd() and package.known_to_dpkg()
 
 
-def _installed_from(source: Path, versions: Versions, running: service.Process | None) -> Path | None:
+def _installed_from(source: Path, versions: Versions, daemon_process: service.Process | None) -> Path | None:
     """Returns the current build if it is the package's build, is running, and is completely installed."""
     running_prefix = Path(sys.prefix).resolve()
-    if running is None or not running.build == versions.current() == running_prefix:
+    if daemon_process is None or not daemon_process.build == versions.current() == running_prefix:
         return None
     if not own_build().digest or identify(source) != own_build():
         return None
@@ -102,20 +105,20 @@ def _installed_from(source: Path, versions: Versions, running: service.Process |
 
 
 def _make_current(
-    versions: Versions, build: package.Build, running: service.Process | None, arguments: argparse.Namespace
+    versions: Versions, build: package.Build, daemon_process: service.Process | None, arguments: argparse.Namespace
 ) -> None:
-    previous = versions.current()
-    builds_to_keep = [previous, running.build if running is not None else None]
-    if running is None or arguments.no_restart or running.build == build.folder == previous:
+    previous_build = versions.current()
+    builds_to_keep = [previous_build, daemon_process.build if daemon_process is not None else None]
+    if daemon_process is None or arguments.no_restart or daemon_process.build == build.folder == previous_build:
         versions.try_out(build.folder)
         versions.accept()
     else:
         try:
-            switch(versions, build, running)
+            switch(versions, build, daemon_process)
         except NotUpgraded:
             versions.keep_only(builds_to_keep)
             raise
-    if build.folder != previous:
+    if build.folder != previous_build:
         versions.keep_only(builds_to_keep)
 
 

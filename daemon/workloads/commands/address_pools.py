@@ -42,7 +42,7 @@ def grown(store: Store, request: GrowPoolsRequest) -> objects.Cluster:
             raise Refused(
                 f"{vip_pool} contains {node.network.block}, the block of host {node.meta.name}", Kind.CONFLICT
             )
-    for text, description in _in_use(store, settings):
+    for text, description in _addresses_in_use(store, settings):
         if pool := _newly_covering(text, settings, [host_pool, vip_pool]):
             raise Refused(f"{pool} would contain {text}, {description}", Kind.CONFLICT)
     settings.host_pool = str(host_pool)
@@ -63,7 +63,7 @@ def plan_grow_pools(
     if after == before:
         return reply
     pools = [IPv4Network(cidr) for cidr in (after.network.host_pool, after.network.vip_pool)]
-    added = [pool for pool in pools if str(pool) not in (before.network.host_pool, before.network.vip_pool)]
+    grown_pools = [pool for pool in pools if str(pool) not in (before.network.host_pool, before.network.vip_pool)]
     unanswered_hosts: list[str] = []
     cut_off: dict[str, list[str]] = {}  # host names, by the network's description
     partly_hidden: dict[str, list[str]] = {}
@@ -71,9 +71,9 @@ def plan_grow_pools(
         if node.meta.id not in routes_by_node:
             unanswered_hosts.append(node.meta.name)
         for network in routes_by_node.get(node.meta.id, ()):
-            if _newly_covering(network.cidr, before.network, added):
+            if _newly_covering(network.cidr, before.network, grown_pools):
                 cut_off.setdefault(network_text(network), []).append(node.meta.name)
-            elif any(pool.subnet_of(IPv4Network(network.cidr)) for pool in added):
+            elif any(pool.subnet_of(IPv4Network(network.cidr)) for pool in grown_pools):
                 partly_hidden.setdefault(network_text(network), []).append(node.meta.name)
     problems = [f"{names_text(names, 'hosts')} would be cut off from {cidr}" for cidr, names in cut_off.items()]
     if unanswered_hosts:
@@ -113,7 +113,7 @@ def _newly_covering(text: str, before: objects.NetworkSettings, pools: list[IPv4
     return next((pool for pool in pools if network.subnet_of(pool)), None)
 
 
-def _in_use(store: Store, settings: objects.NetworkSettings) -> Iterator[tuple[str, str]]:
+def _addresses_in_use(store: Store, settings: objects.NetworkSettings) -> Iterator[tuple[str, str]]:
     """Yields the addresses and networks in use outside the pools, each with a description."""
     for half in IPv4Network(INNER_POOL).subnets():
         yield str(half), "which is for WireGuard's devices"

@@ -1,6 +1,7 @@
 """Makes a volume adopt unused data on a host. Its previous data stay on their host and become unused. Pure.
 
-A folder's `find` describes the volume data that its host found in it.
+Unused data are volume folders that a host has, but that belong to no volume in the cluster's state, as after the host
+was removed and joined again. A folder's `find` describes the volume data that its host found in it.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ def adopt(draft: Draft, volume: Volume, node: Node) -> Volume:
 
     The volume takes the id of the adopted folder. Raises Refused.
     """
-    data = _choose(draft, volume, node)
+    data = _choose_folder(draft, volume, node)
     _check(draft, volume, node, data)
     stop_users(draft, volume, f"volume {volume.meta.name} has adopted other data")
     if _has_data(volume) and volume.HasField("backup_status"):
@@ -56,12 +57,14 @@ def _begin_series(draft: Draft, volume: Volume) -> None:
     volume.backup_status.CopyFrom(status)
 
 
-def _choose(draft: Draft, volume: Volume, node: Node) -> UnusedData:
-    unused = [data for host, data in unused_data.all_unused(draft.store) if host.meta.id == node.meta.id]
-    unknown = [folder for folder in unused if draft.store.get(Volume, folder.find.volume_id) is None]
+def _choose_folder(draft: Draft, volume: Volume, node: Node) -> UnusedData:
+    unused_folders = [data for host, data in unused_data.all_unused(draft.store) if host.meta.id == node.meta.id]
+    unknown_folders = [folder for folder in unused_folders if draft.store.get(Volume, folder.find.volume_id) is None]
     # A folder with the volume's own id is preferred: the others were set aside earlier.
-    matches = [folder for folder in unused if folder.find.volume_id == volume.meta.id]
-    matches = matches or [folder for folder in unknown if (folder.app, folder.name) == (volume.app, volume.meta.name)]
+    matches = [folder for folder in unused_folders if folder.find.volume_id == volume.meta.id]
+    matches = matches or [
+        folder for folder in unknown_folders if (folder.app, folder.name) == (volume.app, volume.meta.name)
+    ]
     if not matches and (set_aside_data := unused_data.set_aside(draft.store).get(volume.meta.id)):
         raise _refusal(volume, "; ".join(unused_data.format_set_aside(full_name(volume), set_aside_data)))
     for entry in entries_of_app(draft.store, volume.meta.tenant, volume.app):
@@ -81,8 +84,8 @@ def _check(draft: Draft, volume: Volume, node: Node, data: UnusedData) -> None:
         raise _refusal(volume, f"it has another driver than {data.path}; use `fairway volume import`")
     if reason := host_refusal(node, volume.meta.tenant):
         raise _refusal(volume, f"{node.meta.name} is {reason}")
-    busy = volume.HasField("move") or volume.HasField("restore") or volume.backup_status.HasField("run")
-    if busy or clones_of(draft.store, volume):
+    is_busy = volume.HasField("move") or volume.HasField("restore") or volume.backup_status.HasField("run")
+    if is_busy or clones_of(draft.store, volume):
         raise _refusal(volume, "it is being moved, cloned, backed up or restored")
     if _has_data(volume):
         check_unused(volume, (task for task in draft.store.table(Task) if task.node_id))

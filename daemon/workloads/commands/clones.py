@@ -31,9 +31,9 @@ def _pass_snapshot(draft: Draft, clone: Volume) -> None:
 
 
 def _discard_unused(draft: Draft, source: Volume) -> None:
-    unfinished = (volume for volume in draft.store.table(Volume) if not volume.created)
-    needed = {volume.source.snapshot.id for volume in unfinished}
+    unfinished_volumes = (volume for volume in draft.store.table(Volume) if not volume.created)
+    needed_snapshot_ids = {volume.source.snapshot.id for volume in unfinished_volumes}
     for snapshot in draft.edit(source).snapshots:
-        if snapshot.clone_id and snapshot.handle and snapshot.id not in needed:
+        if snapshot.clone_id and snapshot.handle and snapshot.id not in needed_snapshot_ids:
             snapshot.discard = True
             snapshot.clone_id = ""  # if its host cannot delete it, it stays as an ordinary snapshot

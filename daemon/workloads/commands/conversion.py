@@ -30,25 +30,25 @@ def convert(draft: Draft, named_volume: Volume, storage: Storage) -> None:
     nodes = {node.meta.id: node for node in draft.store.table(Node)}
     require_level(draft, storage)
     app_volumes = draft.store.table(Volume).by("app", (named_volume.meta.tenant, named_volume.app))
-    to_convert = [
+    volumes_to_convert = [
         volume
         for volume in volume_and_slots(named_volume, app_volumes)
         if not volume.removing and volume.storage != storage
     ]
-    for volume in to_convert:
+    for volume in volumes_to_convert:
         if reason := _obstacle(draft, volume, storage, nodes):
             raise Refused(f"volume {full_name(volume)} cannot be converted: {reason}", Kind.NOT_POSSIBLE)
-    for volume in map(draft.edit, to_convert):
+    for volume in map(draft.edit, volumes_to_convert):
         volume.ClearField("failure")
         if not volume.node_id:
             change_storage(draft, volume, storage)
             continue
         host_node = nodes[volume.node_id]
-        converted = Volume(meta=volume.meta, storage=storage)
+        converted_volume = Volume(meta=volume.meta, storage=storage)
         if message := conversion_obstacle(draft, volume, storage):
             raise Refused(f"volume {full_name(volume)} cannot be converted: {message}", Kind.NOT_POSSIBLE)
         claims.claim_folder(volume, host_node)
-        pool = draft.pools.reserve(host_node, converted)
+        pool = draft.pools.reserve(host_node, converted_volume)
         volume.conversion.CopyFrom(VolumeConversion(id=draft.new_id(), storage=storage, pool=pool))
 
 
@@ -68,5 +68,5 @@ def _obstacle(draft: Draft, volume: Volume, storage: Storage, nodes: dict[str, N
         return "its host does not answer"
     if volume.problem or in_trash(volume):
         return volume.problem or "it was set aside by a failover"
-    as_stored = draft.scratch()
-    return why_busy(as_stored, Group(as_stored, volume, nodes))
+    unedited_draft = draft.scratch()
+    return why_busy(unedited_draft, Group(unedited_draft, volume, nodes))

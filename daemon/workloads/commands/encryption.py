@@ -1,4 +1,7 @@
-"""Stores an operator's encryption settings. Pure."""
+"""Stores an operator's settings for the WireGuard encryption of traffic between hosts. Pure.
+
+An epoch numbers a generation of keys, and `sending` is the epoch with which hosts currently encrypt.
+"""
 
 from __future__ import annotations
 

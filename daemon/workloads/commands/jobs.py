@@ -1,7 +1,7 @@
 """Plans operators' changes to jobs: their settings, their schedules and manual runs. Pure.
 
 A service's *generation* is the number of its version. A *retiring* service is one that the newest release lacks, and
-that stays until that release has worked. While a release waits for its migrations, a service *keeps* its previous
+that stays until that release succeeds. While a release waits for its migrations, a service *keeps* its previous
 version (`transition.kept_generation`) for scheduled and one-off runs.
 """
 
@@ -51,13 +51,13 @@ def rerun_reasons(service: objects.Service, tasks: Iterable[objects.Task]) -> li
     """Returns why an unchanged deploy reruns a failed job or one-shot service, which others may be waiting for."""
     if is_job(service.spec):
         runs = [run for run in service.runs if run.generation == service.generation]
-        failed = bool(runs) and runs[-1].outcome == objects.JobRun.OUTCOME_FAILED
-        return ["its last run has failed"] if failed and not service.spec.HasField("schedule") else []
+        has_failed = bool(runs) and runs[-1].outcome == objects.JobRun.OUTCOME_FAILED
+        return ["its last run has failed"] if has_failed and not service.spec.HasField("schedule") else []
     if is_cancelled(service):
         return ["its last run was cancelled"]
     ended_tasks = (task for task in tasks if wanted(task) and ended(task) and task.generation == service.generation)
-    given_up = any(not succeeded(task) and next_restart(task, 0) is None for task in ended_tasks)
-    return ["its last task has failed"] if given_up else []
+    has_failed_for_good = any(not succeeded(task) and next_restart(task, 0) is None for task in ended_tasks)
+    return ["its last task has failed"] if has_failed_for_good else []
 
 
 def plan_trigger(draft: Draft, service: objects.Service) -> objects.Service:
@@ -70,7 +70,7 @@ def plan_trigger(draft: Draft, service: objects.Service) -> objects.Service:
         raise Refused(f"job {name} is being removed", Kind.NOT_POSSIBLE)
     if service.stopped:
         raise Refused(f"job {name} is stopped; run `fairway start {name}` first", Kind.NOT_POSSIBLE)
-    overlap = service.spec.schedule.overlap  # forbid, where there is no schedule
+    overlap = service.spec.schedule.overlap  # a job without a schedule gets the default, OVERLAP_FORBID
     if overlap == objects.Schedule.OVERLAP_FORBID and (runs := active_runs(service)):
         raise Refused(
             f"job {name} is running (run {runs[-1].number}); wait for its end: fairway ps {name}", Kind.NOT_POSSIBLE

@@ -64,14 +64,16 @@ def check_policies(policies: Mapping[int, objects.Policy]) -> None:
     """Does what `check_network` does for standalone policies, which are keyed by their index in the request."""
     values = SafeValues(faults.PLANNER)
     frontends = []
-    for index, stored in policies.items():
+    for index, stored_policy in policies.items():
         name = str(index)
         candidate = objects.Policy()
-        candidate.CopyFrom(stored)
+        candidate.CopyFrom(stored_policy)
         candidate.meta.id = name
         # Each policy is attached to a dummy service. It then selects no other service, so the work stays linear.
         frontends.append(
-            model.Frontend(name, name, name, stored.meta.tenant, "", (), ("any",), policy=values.policy(candidate))
+            model.Frontend(
+                name, name, name, stored_policy.meta.tenant, "", (), ("any",), policy=values.policy(candidate)
+            )
         )
     desired = _host_with(frontends)
     if (fault := _first_fault(desired, values.boundary.faults)) is not None:
@@ -110,7 +112,7 @@ def _host_with(frontends: Sequence[model.Frontend]) -> model.DesiredNetwork:
     )
 
 
-def _first_fault(desired: model.DesiredNetwork, unreadable: Mapping[str, str]) -> tuple[Part, str] | None:
+def _first_fault(desired: model.DesiredNetwork, conversion_errors: Mapping[str, str]) -> tuple[Part, str] | None:
     firewall = faults.FirewallFaults()
     names = NameIndex()
     index = DesiredIndex()
@@ -119,7 +121,7 @@ def _first_fault(desired: model.DesiredNetwork, unreadable: Mapping[str, str]) -
     if part := next((part for part in firewall.failed_parts(desired) if part.owner_id in services), None):
         return part, firewall.faults[part.owner_id]
     names.advance(desired, index, index.advance(desired))
-    return next(((Part(owner_id), error) for owner_id, error in {**names.faults, **unreadable}.items()), None)
+    return next(((Part(owner_id), error) for owner_id, error in {**names.faults, **conversion_errors}.items()), None)
 
 
 def _rule_paths(desired: model.DesiredNetwork, service_id: str) -> dict[Part, Path]:

@@ -1,4 +1,9 @@
-"""Plans an operator's update or removal of a host. Pure."""
+"""Plans an operator's update or removal of a host. Pure.
+
+The *trash* holds removed data on their host for a while, including the old data that a failover has *set aside*. A
+*guarded* volume waits for a restore when its data are lost, instead of starting empty. A *blank* volume has never been
+written to.
+"""
 
 from __future__ import annotations
 
@@ -127,11 +132,11 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
     tasks = store.table(objects.Task).by("node", node.meta.id)
     node_volumes = store.table(objects.Volume).by("node", node.meta.id)
     volumes = [volume for volume in node_volumes if not in_trash(volume)]
-    set_aside = [volume for volume in node_volumes if in_trash(volume)]
+    set_aside_volumes = [volume for volume in node_volumes if in_trash(volume)]
     images = images_only_on(store, node.meta.id)
     if not request.force:
         _check_removable(node, [task for task in tasks if not ended(task)], volumes)
-        _check_none_set_aside(node, set_aside)
+        _check_none_set_aside(node, set_aside_volumes)
         _check_no_disconnected_tasks(node, tasks)
         _check_no_unremoved_data(store, node)
         _check_images_copied(node, images)
@@ -148,11 +153,11 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
             after.node_id = ""
         if after != store.get(objects.Volume, volume.meta.id):
             draft.update(after)
-    unnamed = [
+    unnamed_volumes = [
         volume for volume in store.table(objects.Volume) if volume.node_id == node.meta.id and not is_named(volume)
     ]
-    given_up = [volume for volume in unnamed if not outlives_host(volume)]
-    for volume in given_up:
+    abandoned_volumes = [volume for volume in unnamed_volumes if not outlives_host(volume)]
+    for volume in abandoned_volumes:
         draft.delete(volume)
     for image in store.table(objects.Image):
         if node.meta.id in image.node_ids:
@@ -164,22 +169,28 @@ def plan_remove_node(draft: Draft, request: control.RemoveNodeRequest) -> str:
     draft.delete(node)
     message = f"{node.meta.name} was removed."
     nodes = {other.meta.id: other for other in store.table(objects.Node)}
-    if taken_over := [volume for volume in volumes if _taken_over(Group(draft.scratch(), volume, nodes), volume)]:
-        message += f" Other hosts take over {_volumes_text(taken_over)}."
-    if waiting := [
-        volume for volume in volumes if volume not in taken_over and is_guarded(volume) and has_held_data(volume)
+    if failover_volumes := [
+        volume for volume in volumes if _is_taken_over(Group(draft.scratch(), volume, nodes), volume)
     ]:
-        message += f" The tasks of {_volumes_text(waiting)} wait for `fairway volume restore --all`."
-    if starting_empty := [volume for volume in volumes if volume not in taken_over and volume not in waiting]:
-        starts = "they start empty on other hosts" if len(starting_empty) > 1 else "it starts empty on another host"
-        message += f" What it held of {_volumes_text(starting_empty)} is no longer in the cluster; {starts}."
-    if waiting or any(map(has_held_data, starting_empty)):
+        message += f" Other hosts take over {_volumes_text(failover_volumes)}."
+    if waiting_volumes := [
+        volume for volume in volumes if volume not in failover_volumes and is_guarded(volume) and has_held_data(volume)
+    ]:
+        message += f" The tasks of {_volumes_text(waiting_volumes)} wait for `fairway volume restore --all`."
+    if emptied_volumes := [
+        volume for volume in volumes if volume not in failover_volumes and volume not in waiting_volumes
+    ]:
+        starts = "they start empty on other hosts" if len(emptied_volumes) > 1 else "it starts empty on another host"
+        message += f" What it held of {_volumes_text(emptied_volumes)} is no longer in the cluster; {starts}."
+    if waiting_volumes or any(map(has_held_data, emptied_volumes)):
         message += " The data stay on its disks: if it joins again, `fairway volume adopt` brings them back."
-    if set_aside:
-        message += f" The old data that a failover had set aside there are given up: {_volumes_text(set_aside)}."
+    if set_aside_volumes:
+        message += (
+            f" The old data that a failover had set aside there are given up: {_volumes_text(set_aside_volumes)}."
+        )
         message += " No task uses those."
     if names := sorted(
-        {whole_entry(volume).origin for volume in given_up if not (volume.removing or volume.anonymous.blank)}
+        {whole_entry(volume).origin for volume in abandoned_volumes if not (volume.removing or volume.anonymous.blank)}
     ):
         message += f" Its trash and anonymous volumes stay on its disks: {names_text(names, 'volumes', 10)}."
     if images:
@@ -204,7 +215,7 @@ def _with_wait_for_restore(volume: objects.Volume) -> objects.Volume:
     return after
 
 
-def _taken_over(group: Group, volume: objects.Volume) -> bool:
+def _is_taken_over(group: Group, volume: objects.Volume) -> bool:
     """Returns whether another host takes the volume over. Copies do not help tasks that are pinned to their host."""
     return outlives_host(volume) and not (volume.copies and group.why_pinned(automatic=False))
 
@@ -256,6 +267,7 @@ def unremoved_data(store: Store, node: objects.Node) -> list[objects.Volume]:
         if is_named(volume) or is_evictable(volume) or volume.removing or volume.anonymous.blank:
             return False
         is_known = node.state != objects.NODE_STATE_DOWN or record.HasField("size_bytes")
+        # Data that a task left behind in an ordinary update do not count, unlike those of a task that was displaced.
         by_update = record.cause == record.CAUSE_LEFT_BEHIND and not record.displaced
         return is_known and not (by_update or record.reviewed or record.foreign)
 

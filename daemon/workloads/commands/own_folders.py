@@ -21,14 +21,14 @@ def mount_warnings(permission: Permission, config: Config) -> list[str]:
         return []
     path = permission.value
     paths = [path, path.removeprefix("/var") if is_below(path, "/var/run") else path]  # /var/run is a link to /run
-    exposed = {
+    exposed_folders = {
         str(folder): content
         for folder, content in (*_folders(config), *_folders(Config()))
         if any(is_below(str(folder), path) or is_below(path, str(folder)) for path in paths)
     }
-    if not exposed:
+    if not exposed_folders:
         return []
-    summary = "; ".join(f"{content} ({folder})" for folder, content in exposed.items())
+    summary = "; ".join(f"{content} ({folder})" for folder, content in exposed_folders.items())
     return [f"tasks that mount {path} can reach {summary}. Allow a narrower path unless you trust them like root"]
 
 

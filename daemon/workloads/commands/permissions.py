@@ -1,7 +1,8 @@
 """Implements `fairway allow`, which grants and revokes tasks' access to their hosts. Pure; raises Refused.
 
 A *delegated* permission is for everybody who may deploy or exec in its tenant, not only for admins. A *limit* is an
-entry that makes a kind of access need a permission where it otherwise needs none.
+entry that makes a kind of access need a permission where it otherwise needs none. An isolated tenant is one made by
+`fairway tenant create`, and `Strictness` contains those and the tenants in which non-admins may deploy.
 """
 
 from __future__ import annotations
@@ -65,10 +66,14 @@ def plan_allow(draft: Draft, request: control.AllowRequest, actor: str, tenant: 
         return duplicates[0]
     new_permission.actor = actor
     new_permission.since_unix_ms = draft.now_unix_ms
-    others = [permission for permission in cluster.permissions if _identity(permission) != _identity(new_permission)]
+    other_permissions = [
+        permission for permission in cluster.permissions if _identity(permission) != _identity(new_permission)
+    ]
     if request.admins_only:  # replaces the same permission if that was delegated
-        others = [existing for existing in others if _identity(existing)[:-1] != _identity(new_permission)[:-1]]
-    set_permissions(draft, [*others, new_permission])
+        other_permissions = [
+            existing for existing in other_permissions if _identity(existing)[:-1] != _identity(new_permission)[:-1]
+        ]
+    set_permissions(draft, [*other_permissions, new_permission])
     if tenant:
         draft.require_feature_level(ACCESS_LEVEL)
     return new_permission
@@ -102,8 +107,8 @@ def plan_disallow(draft: Draft, request: control.DisallowRequest, tenant: str = 
     store = draft.store
     pattern = _validated(store, request.permission, request.node, tenant)
     cluster = _cluster(store)
-    isolated = isolated_tenants(store)
-    matches = [permission for permission in cluster.permissions if _matches(permission, pattern, isolated)]
+    isolated_names = isolated_tenants(store)
+    matches = [permission for permission in cluster.permissions if _matches(permission, pattern, isolated_names)]
     if not matches:
         description = " ".join(filter(None, [KIND_NAMES[pattern.kind], pattern.value]))
         raise Refused(
@@ -111,13 +116,13 @@ def plan_disallow(draft: Draft, request: control.DisallowRequest, tenant: str = 
             Kind.NOT_FOUND,
         )
     names = _node_names(store)
-    removed = [
+    removed_views = [
         PermissionView(permission=permission, node=names.get(permission.node_id, permission.node_id))
         for permission in matches
     ]
-    remaining = [permission for permission in cluster.permissions if permission not in matches]
-    set_permissions(draft, remaining)
-    return control.DisallowReply(removed=removed)
+    remaining_permissions = [permission for permission in cluster.permissions if permission not in matches]
+    set_permissions(draft, remaining_permissions)
+    return control.DisallowReply(removed=removed_views)
 
 
 def without_permissions_on(cluster: objects.Cluster, node_id: str) -> objects.Cluster:
@@ -204,10 +209,10 @@ def _value(requested: Permission) -> str:
         return value
     if not _is_path(value) or len(value.encode()) > PATH_BYTES_MAX or not value.isprintable():
         raise Refused(f"{value[:200]!r} must be an absolute path on the host, like /srv/media")
-    cleaned = clean_path(value)
-    if requested.kind == DEVICE and not f"{cleaned}/".startswith("/dev/"):
-        raise Refused(f"{cleaned} is not a device: devices are below /dev")
-    return cleaned
+    normalised_path = clean_path(value)
+    if requested.kind == DEVICE and not f"{normalised_path}/".startswith("/dev/"):
+        raise Refused(f"{normalised_path} is not a device: devices are below /dev")
+    return normalised_path
 
 
 def _is_path(value: str) -> bool:
@@ -215,12 +220,12 @@ def _is_path(value: str) -> bool:
     return value.startswith("/") or value.partition("://")[0] in REMOTE_FILE_SYSTEMS
 
 
-def _matches(permission: Permission, pattern: Permission, isolated: frozenset[str]) -> bool:
+def _matches(permission: Permission, pattern: Permission, isolated_names: frozenset[str]) -> bool:
     """Returns whether a permission matches `pattern`, whose empty fields match anything except isolated tenants."""
     return (
         (permission.kind, permission.value, permission.limit) == (pattern.kind, pattern.value, pattern.limit)
         and pattern.node_id in ("", permission.node_id)
-        and (permission.tenant == pattern.tenant if pattern.tenant else permission.tenant not in isolated)
+        and (permission.tenant == pattern.tenant if pattern.tenant else permission.tenant not in isolated_names)
         and pattern.app in ("", permission.app)
         and pattern.service in ("", permission.service)
     )

@@ -38,10 +38,10 @@ def plan_apply_policies(draft: Draft, request: control.ApplyPoliciesRequest) -> 
     reply = control.ApplyPoliciesReply()
     if not request.policies:
         raise Refused("there is no policy to apply")
-    seen: set[tuple[str, str]] = set()
+    requested_keys: set[tuple[str, str]] = set()
     tenants = {tenant.meta.name for tenant in unfiltered(store).table(objects.Tenant)}
     table = store.table(objects.Policy)
-    changed: dict[int, objects.Policy] = {}
+    changed_policies: dict[int, objects.Policy] = {}
     for index, requested in enumerate(request.policies):
         policy = _operator_fields(requested)
         key = (policy.meta.tenant, policy.meta.name)
@@ -49,9 +49,9 @@ def plan_apply_policies(draft: Draft, request: control.ApplyPoliciesRequest) -> 
         check_policy(policy, KeyPath(findings))
         for problem in findings.problems:
             raise Refused(f"policy {policy.meta.name}: {problem}")
-        if key in seen:
+        if key in requested_keys:
             raise Refused(f"policy {policy.meta.name} is defined twice")
-        seen.add(key)
+        requested_keys.add(key)
         if names_regions(policy):
             require_level(store, SITES_LEVEL, "policies for other regions")
         if policy.meta.tenant not in tenants:
@@ -73,19 +73,19 @@ def plan_apply_policies(draft: Draft, request: control.ApplyPoliciesRequest) -> 
                 draft.update(policy)
                 change.action = Change.UPDATE
         if change.action != Change.UNCHANGED:
-            changed[index] = policy
+            changed_policies[index] = policy
         reply.warnings.extend(_warnings(store, policy))
     _check_count(store, [change.tenant for change in reply.changes if change.action == Change.CREATE])
-    check_policies(changed)
+    check_policies(changed_policies)
     return reply
 
 
-def _check_count(store: Store, created: list[str]) -> None:
-    """Checks the limits on the number of policies. `created` holds the tenant of each new one. Raises Refused."""
-    counts = Counter([*created, *(policy.meta.tenant for policy in unfiltered(store).table(objects.Policy))])
+def _check_count(store: Store, new_policy_tenants: list[str]) -> None:
+    """Checks the limits on the number of policies, given the tenant of each new one. Raises Refused."""
+    counts = Counter([*new_policy_tenants, *(policy.meta.tenant for policy in unfiltered(store).table(objects.Policy))])
     if counts.total() > POLICIES_MAX:
         raise Refused(f"the cluster would have more than {POLICIES_MAX} policies", Kind.EXHAUSTED)
-    for tenant in isolated_tenants(store).intersection(created):
+    for tenant in isolated_tenants(store).intersection(new_policy_tenants):
         if counts[tenant] > TENANT_POLICIES_MAX:
             raise Refused(f"tenant {tenant} would have more than {TENANT_POLICIES_MAX} policies", Kind.EXHAUSTED)
 

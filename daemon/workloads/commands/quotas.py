@@ -33,7 +33,7 @@ def plan_set_quota(draft: Draft, request: control.SetQuotaRequest) -> control.Qu
     QUOTA.check(request.quota, KeyPath(findings))
     if findings.problems:
         raise Refused("; ".join(f"quota of {request.tenant}: {problem}" for problem in findings.problems))
-    for name in request.unbound:
+    for name in request.unbound:  # the quota fields whose limit is to be removed
         if name not in FIELDS:
             raise Refused(f"{name!r} cannot be limited by a quota; use {', '.join(FIELDS)}")
     has_newer_fields = any(field.number > objects.Quota.VOLUMES_FIELD_NUMBER for field, _ in request.quota.ListFields())

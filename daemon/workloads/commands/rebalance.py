@@ -1,4 +1,7 @@
-"""Implements the rebalance command: previewing moves, starting, stopping and changing the settings. Pure."""
+"""Implements the command that rebalances tasks across hosts: previews, starts or stops it, or changes settings. Pure.
+
+In a reply, `more` means that planning ran out of time, and `left_alone` lists the services that cannot move.
+"""
 
 from __future__ import annotations
 
@@ -44,10 +47,10 @@ def plan_rebalance(
         nodes = {node.meta.id: node for node in store.table(objects.Node)}
         services = in_scope(store, service_id)
         scratch_draft = draft.scratch()
-        moves, complete = planned_moves(scratch_draft, services, nodes, out_of_time)
+        moves, is_complete = planned_moves(scratch_draft, services, nodes, out_of_time)
         reply.moves.extend(_moves(moves))
-        reply.more = not complete
-        reply.left_alone.extend(_left_alone(scratch_draft, services, nodes))
+        reply.more = not is_complete
+        reply.left_alone.extend(_unmovable_services(scratch_draft, services, nodes))
         if (reply.moves or reply.more) and not request.plan_only:
             _set_requested(after.rebalancing, requested=True)
             after.rebalancing.moves = 0
@@ -82,7 +85,9 @@ def _moves(moves: list[Move]) -> Iterator[control.PlannedMove]:
         yield control.PlannedMove(task=name, from_node=source, to_node=target, why=move.why)
 
 
-def _left_alone(draft: Draft, services: Sequence[objects.Service], nodes: Mapping[str, objects.Node]) -> Iterator[str]:
+def _unmovable_services(
+    draft: Draft, services: Sequence[objects.Service], nodes: Mapping[str, objects.Node]
+) -> Iterator[str]:
     for service in services:
         if reason := why_unmovable(draft, service, nodes):
             yield f"{name_in_cluster(service)}: {reason}"

@@ -44,19 +44,19 @@ def with_restart(before: objects.ServiceSpec, spec: objects.ServiceSpec) -> obje
 def dependencies_first(specs: Mapping[str, objects.ServiceSpec]) -> list[str]:
     """Returns the names sorted, but with each dependency that has `restart: true` before its dependants.
 
-    There are no cycles.
+    The dependencies must have no cycles.
     """
-    ordered: dict[str, None] = {}
+    ordered_names: dict[str, None] = {}
 
     def add(name: str) -> None:
         for dependency in specs[name].depends_on:
-            if dependency.restart and dependency.service in specs and dependency.service not in ordered:
+            if dependency.restart and dependency.service in specs and dependency.service not in ordered_names:
                 add(dependency.service)
-        ordered.setdefault(name)
+        ordered_names.setdefault(name)
 
     for name in sorted(specs):
         add(name)
-    return list(ordered)
+    return list(ordered_names)
 
 
 def restarted_with(spec: objects.ServiceSpec, replaced: Collection[str]) -> str:
@@ -83,24 +83,27 @@ def restart_service(draft: Draft, service: objects.Service) -> control.RestartRe
     after = _restarted_service(store, service, RESTARTED, draft.now_unix_ms)
     draft.update(after)
     app_services = store.table(objects.Service).by("app", (service.meta.tenant, service.app))
-    others = {
+    services = {
         other.meta.name: other for other in app_services if not (other.removing or other.stopped or is_job(other.spec))
     }
-    replaced = {service.meta.name: None}
-    for service_name in dependencies_first({other: others[other].spec for other in others}):
-        if service_name not in replaced and (dependency := restarted_with(others[service_name].spec, replaced)):
+    restarted_names = {service.meta.name: None}
+    for service_name in dependencies_first({other: services[other].spec for other in services}):
+        if service_name not in restarted_names and (
+            dependency := restarted_with(services[service_name].spec, restarted_names)
+        ):
             draft.update(
                 _restarted_service(
-                    store, others[service_name], f"{RESTARTED}, with {dependency}", draft.now_unix_ms, len(others)
+                    store, services[service_name], f"{RESTARTED}, with {dependency}", draft.now_unix_ms, len(services)
                 )
             )
-            replaced[service_name] = None
-    dependants_note = "".join(f", and those of {service_name}" for service_name in list(replaced)[1:])
+            restarted_names[service_name] = None
+    dependants_note = "".join(f", and those of {service_name}" for service_name in list(restarted_names)[1:])
     return control.RestartReply(service=after, message=f"{name}: its tasks are replaced{dependants_note}")
 
 
 def _rollout_wait_reason(store: Store, service: objects.Service) -> str | None:
     """Returns what a deployed version waits for before it may start. A restart must not bypass that wait."""
+    # `released` means that the rollout's dependencies were already met, and `back_to` that it is a rollback.
     rollout = service.rollout
     if rollout.generation != service.generation or rollout.released or rollout.back_to:
         return None
@@ -136,12 +139,12 @@ def _restart_task(draft: Draft, target: str) -> control.RestartReply:
     if service is None:
         raise Refused(f"the service of {target} is gone", Kind.NOT_POSSIBLE)
     _checked_name(service)
-    for task in tasks:  # two of them while one replaces the other
-        # requests a scan of the task's writable layer; its replacement waits for the result
+    for task in tasks:  # a slot has two tasks while one replaces the other
+        # This requests a scan of the task's writable layer for data. Its replacement waits for the result.
         waits_for_scan(draft, task)
-        edited = draft.edit(task)
-        request_stop(edited, RESTARTED)
-        edited.ClearField("absence")  # a lost task is not to be resumed
+        edited_task = draft.edit(task)
+        request_stop(edited_task, RESTARTED)
+        edited_task.ClearField("absence")  # a lost task is not to be resumed
     name = f"{tasks[-1].app}/{tasks[-1].meta.name}"
     message = f"{name}: it is replaced"
     return control.RestartReply(service=service, message=message, task_name=tasks[-1].meta.name)

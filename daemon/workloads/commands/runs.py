@@ -1,6 +1,7 @@
 """Cancels the runs of jobs and migrations, and pauses schedules. Pure; raises Refused.
 
-Each function returns the service, and a message for the operator.
+A migration is a service that runs once, and whose completion other services wait for. Each function returns the
+service, and a message for the operator.
 """
 
 from __future__ import annotations

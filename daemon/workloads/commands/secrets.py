@@ -3,7 +3,8 @@
 Pure: secrets arrive already encrypted (daemon/node/identity/file_sealing.py).
 
 A *file* here is a secret or a config; each of its versions is one `TaskFile`. A *prepared* file is one from the request
-that is ready to be stored.
+that is ready to be stored. A *generated* secret has a random value that the cluster chose. A service's generation is
+the number of its version.
 """
 
 from __future__ import annotations
@@ -79,10 +80,10 @@ class AppFiles:
         app_files = (
             file for file in table.grouped(_tenant_of, self.tenant) if file.app == self.app and not file.in_trash
         )
-        dropped = {
+        dropped_names = {
             file.meta.name for file in app_files if file.generated and (file.kind, file.meta.name) not in self._versions
         }
-        for name in sorted(dropped):
+        for name in sorted(dropped_names):
             yield (
                 f"secret {new_names[0]} gets a new value, and {name} is no longer used; if a database has that "
                 f"password, keep it with `name: {name}`"
@@ -90,7 +91,7 @@ class AppFiles:
         volumes = {
             volume.meta.name for volume in self.draft.store.table(objects.Volume).by("app", (self.tenant, self.app))
         }
-        if not dropped:
+        if not dropped_names:
             for name in sorted(specs):
                 has_data = specs[name].external_volumes or volumes.intersection(named_volumes(specs[name]))
                 if has_data and any(file.name in new_names for file in specs[name].container.files):
@@ -105,11 +106,11 @@ class AppFiles:
         if version is None:
             prepared_file = next((file for file in self.prepared if (file.kind, file.meta.name) == key), None)
             version = self._versions[key] = (
-                self._external(mount) if prepared_file is None else self._create_app_version(prepared_file)
+                self._external_version(mount) if prepared_file is None else self._create_app_version(prepared_file)
             )
         return version
 
-    def _external(self, mount: objects.FileMount) -> objects.TaskFile:
+    def _external_version(self, mount: objects.FileMount) -> objects.TaskFile:
         newest = newest_of(self.draft.store, self.tenant, mount.kind, mount.name)
         if newest is None:
             kind_name = format_file_kind(mount.kind)
@@ -129,12 +130,12 @@ class AppFiles:
         current = self._current_version(versions)
         prepared.outlives_app = prepared.generated and self.has_outside_data
         if current is not None and prepared.generated:  # an existing value is kept, not generated again
-            edited = self.draft.edit(
+            edited_version = self.draft.edit(
                 current if current is newest else create_version(self.draft, current, newest, self.app)
             )
-            edited.generated = True
-            edited.outlives_app = edited.outlives_app or prepared.outlives_app
-            return edited
+            edited_version.generated = True
+            edited_version.outlives_app = edited_version.outlives_app or prepared.outlives_app
+            return edited_version
         if current is not None and current.generated and not same_content(current, prepared):
             raise Refused(
                 f"{kind_name} {name} was generated, and its value would be lost; change the password where it is used, "
@@ -142,8 +143,8 @@ class AppFiles:
                 Kind.NOT_POSSIBLE,
             )
         if current is not None and current.generated:
-            edited = self.draft.edit(current)
-            edited.generated = edited.outlives_app = False
+            edited_version = self.draft.edit(current)
+            edited_version.generated = edited_version.outlives_app = False
         if current is not None and same_content(current, prepared) and current.meta.labels == prepared.meta.labels:
             self.draft.check(current)
             return current
@@ -168,8 +169,8 @@ class AppFiles:
         if newest.app == self.app:
             app_versions = [] if newest.generated else [version for version in versions if version.app == self.app]
             specs = (service.spec for service in services.by("app", (self.tenant, self.app)) if not service.removing)
-            mounted = {mount.file_id for spec in specs for mount in all_files(spec)}
-            return next((file for file in reversed(app_versions) if file.meta.id in mounted), newest)
+            mounted_ids = {mount.file_id for spec in specs for mount in all_files(spec)}
+            return next((file for file in reversed(app_versions) if file.meta.id in mounted_ids), newest)
         users = (
             user
             for version in versions
@@ -218,10 +219,10 @@ def plan_create_file(
     if newest is not None:
         prepared.generated = newest.generated
         prepared.outlives_app = newest.outlives_app
-    created = create_version(draft, prepared, newest, newest.app if newest is not None else "")
-    reply.file.CopyFrom(redacted(created))
+    created_version = create_version(draft, prepared, newest, newest.app if newest is not None else "")
+    reply.file.CopyFrom(redacted(created_version))
     if newest is not None and not request.keep_services:
-        reply.services.extend(move_services(draft, created, newest.version))
+        reply.services.extend(move_services(draft, created_version, newest.version))
     return reply
 
 
@@ -249,34 +250,35 @@ def create_version(
 def move_services(draft: Draft, file: objects.TaskFile, before: int) -> list[str]:
     """Switches the services that use a file to its new version, and returns the names of those with new tasks."""
     reason = f"{format_file_kind(file.kind)} {file.meta.name}: version {before} -> {file.version}"
-    moved = []
+    service_names = []
     # The name may have been another app's before, whose services must not get the present owner's value.
     versions = versions_of(draft.store, file.meta.tenant, file.kind, file.meta.name)
-    foreign = {version.meta.id for version in versions if version.app != file.app}
+    foreign_ids = {version.meta.id for version in versions if version.app != file.app}
     users = [
         service
         for service in draft.store.table(objects.Service)
-        if not service.removing and service.meta.tenant == file.meta.tenant and _mounts(service, file, foreign)
+        if not service.removing and service.meta.tenant == file.meta.tenant and _mounts(service, file, foreign_ids)
     ]
     for service in users:
         after = draft.edit(service)
-        for mount in _mounts(after, file, foreign):
+        for mount in _mounts(after, file, foreign_ids):
             mount.file_id = file.meta.id
             mount.version = file.version
-        new_tasks = after.spec.container != service.spec.container  # else only its routes use it
-        if new_tasks and is_job(after.spec):
+        # If the container is unchanged, only the service's routes use the file.
+        needs_new_tasks = after.spec.container != service.spec.container
+        if needs_new_tasks and is_job(after.spec):
             after.generation += 1
             if service.transition.kept_generation == service.generation:
                 after.transition.kept_generation = after.generation
-        elif new_tasks:
+        elif needs_new_tasks:
             start_rollout(service, after, [reason], draft.now_unix_ms, together=len(users))
             after.rollout.released = service.transition.retiring and not rollout_unfinished(service)
-            # a new secret skips the canary steps, unless an unfinished rollout's code would skip them with it
+            # A new secret skips the canary steps, unless that would also skip them for an unfinished rollout's code.
             if file.kind == objects.FILE_KIND_SECRET and not rollout_unfinished(service):
                 after.rollout.step = len(after.spec.rollout.steps)
-        if new_tasks:
-            moved.append(f"{service.app}/{service.meta.name}")
-    return sorted(moved)
+        if needs_new_tasks:
+            service_names.append(f"{service.app}/{service.meta.name}")
+    return sorted(service_names)
 
 
 def _mounts(service: objects.Service, file: objects.TaskFile, excluded_ids: set[str]) -> list[objects.FileMount]:

@@ -1,4 +1,8 @@
-"""Plans scaling a service, and removing services and apps. Pure."""
+"""Plans scaling a service, and removing services and apps. Pure.
+
+The *trash* holds removed data on their host for a while. A migration is a service that runs once, and whose completion
+other services wait for.
+"""
 
 from __future__ import annotations
 
@@ -64,7 +68,7 @@ def plan_scale(draft: Draft, service: objects.Service, replicas: int) -> objects
     after = draft.edit(service)
     after.spec.replicas = replicas
     if not replicas and any(is_migrating(draft, task) for task in draft.tasks_of(service.meta.id)):
-        # cancel the running migration, or its dependants would start without it
+        # The running migration is marked as cancelled. Otherwise its dependants would start without it.
         after.cancelled_generation = service.generation
     elif replicas > service.spec.replicas:
         after.cancelled_generation = 0
@@ -102,11 +106,13 @@ def plan_remove_app(draft: Draft, request: control.RemoveAppRequest, cause: Caus
     names = [service.meta.name for service in services]
     mark_removing(draft, services)
     if request.volumes:
-        anonymous = anonymous_volumes.of_app(draft, *key)
-        unowned = (
-            volume for volume in anonymous if volume.anonymous.service not in names or volume.anonymous.files_digest
+        app_anonymous_volumes = anonymous_volumes.of_app(draft, *key)
+        unowned_volumes = (
+            volume
+            for volume in app_anonymous_volumes
+            if volume.anonymous.service not in names or volume.anonymous.files_digest
         )
-        for volume in (*store.table(objects.Volume).by("app", key), *unowned):
+        for volume in (*store.table(objects.Volume).by("app", key), *unowned_volumes):
             if not (volume.removing or in_trash(volume) or volume.meta.name in request.kept_volumes):
                 mark_removed(draft, draft.edit(volume), cause, entry_id(removal_of(app), volume.meta.id))
     return names
@@ -140,13 +146,15 @@ def mark_removing(draft: Draft, services: Sequence[objects.Service]) -> list[obj
     Returns the editable copies of those that were not marked yet.
     """
     needs = needs_of((service.meta.name, service.spec) for service in services)
-    needed = set().union(*needs.values())
-    marked = [draft.edit(service) for service in services if not service.removing]
-    for service in marked:
+    dependency_names = set().union(*needs.values())
+    marked_services = [draft.edit(service) for service in services if not service.removing]
+    for service in marked_services:
         service.removing = True
         service.ClearField("transition")
-        service.removed_in_order = service.meta.name in needed or not needs[service.meta.name].isdisjoint(needs)
-    return marked
+        service.removed_in_order = service.meta.name in dependency_names or not needs[service.meta.name].isdisjoint(
+            needs
+        )
+    return marked_services
 
 
 def check_removable(store: Store, app: objects.App, resources: Iterable[NetworkOrVolume]) -> None:

@@ -21,9 +21,9 @@ from spec.selection import with_dependencies
 
 def plan_stop(draft: Draft, request: ServicesRequest) -> list[str]:
     """Marks the requested services as stopped, and returns their names. Raises Refused."""
-    _, services = _find(draft, request)
-    running = [service for service in services if not service.stopped]
-    for service in map(draft.edit, running):
+    _, services = _requested_services(draft, request)
+    running_services = [service for service in services if not service.stopped]
+    for service in map(draft.edit, running_services):
         service.stopped = True
         service.stopped_generation = service.generation
         service.scheduled_to_unix_ms = service.next_run_unix_ms = 0
@@ -33,16 +33,17 @@ def plan_stop(draft: Draft, request: ServicesRequest) -> list[str]:
 def plan_start(draft: Draft, request: ServicesRequest) -> list[str]:
     """Marks the requested services and their dependencies as started, and returns their names. Raises Refused.
 
-    As in Compose, a task that has ended for good starts too, unless it is a migration that has completed.
+    As in Compose, a task that has ended with no restart to follow starts again too. The exception is a completed
+    migration: a service that runs once, and whose completion other services wait for.
     """
-    app, services = _find(draft, request)
+    app, services = _requested_services(draft, request)
     specs = [service.spec for service in services_of(draft.store, app).values()]
     for service in services:
         if not is_job(service.spec):
             for task in draft.tasks_of(service.meta.id):
                 is_over = wanted(task) and ended(task) and not kept(task) and next_restart(task, 0) is None
                 if is_over and not (is_completed(task) and is_awaited(service.meta.name, specs)):
-                    stop_task(draft, task, "")
+                    stop_task(draft, task, "")  # frees the slot, so that the orchestrator creates a new task
                     draft.edit(service).stopped_generation = service.stopped_generation or service.generation
     return sorted({*start_with_dependencies(draft, services), *(service.meta.name for service in services)})
 
@@ -53,15 +54,17 @@ def start_with_dependencies(draft: Draft, services: Sequence[Service]) -> list[s
     All must belong to one app.
     """
     app_services = draft.store.table(Service).by("app", (services[0].meta.tenant, services[0].app))
-    needed = with_dependencies(
+    needed_names = with_dependencies(
         {service.meta.name: service.spec for service in app_services}, [service.meta.name for service in services]
     )
-    stopped = [
-        service for service in app_services if service.meta.name in needed and service.stopped and not service.removing
+    stopped_services = [
+        service
+        for service in app_services
+        if service.meta.name in needed_names and service.stopped and not service.removing
     ]
-    for service in stopped:
+    for service in stopped_services:
         mark_started(draft.edit(service), draft.now_unix_ms)
-    return [service.meta.name for service in stopped]
+    return [service.meta.name for service in stopped_services]
 
 
 def mark_started(service: Service, now_unix_ms: int) -> None:
@@ -77,7 +80,7 @@ def mark_started(service: Service, now_unix_ms: int) -> None:
         run.started_unix_ms = now_unix_ms
 
 
-def _find(draft: Draft, request: ServicesRequest) -> tuple[App, list[Service]]:
+def _requested_services(draft: Draft, request: ServicesRequest) -> tuple[App, list[Service]]:
     draft.require_feature_level(LIFE_CYCLE_LEVEL)
     app = find_app(draft.store, request.app)
     if not (services := with_retiring(draft.store, app)):

@@ -16,7 +16,7 @@ def token_terms(cluster: objects.Cluster, request: control.CreateTokenRequest, n
     """Returns a token without id and secret, with defaults for what the request omits. Raises Refused."""
     if request.role not in (objects.NODE_ROLE_VOTER, objects.NODE_ROLE_WORKER):
         raise Refused("a token is for the role voter or worker")
-    strict = cluster.strict or request.strict
+    strict = cluster.strict or request.strict  # selects tighter defaults: a single use, and a short life for voters
     is_short_lived = strict and request.role == objects.NODE_ROLE_VOTER
     valid_ms = request.valid_ms or (tokens.FIRST_VOTERS_VALID_MS if is_short_lived else tokens.VALID_MS_DEFAULT)
     if not 0 < valid_ms <= VALID_MS_MAX:

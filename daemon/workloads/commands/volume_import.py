@@ -1,6 +1,7 @@
 """Chooses the volume and host that imported data go to. Pure.
 
-A *template* is a volume that stands for one volume per slot or host, and holds no data itself.
+A *template* is a volume that stands for one volume per slot or host, and holds no data itself. To *bind* a volume is to
+give it a host. An anonymous volume's *holder* is the task that last mounted it.
 """
 
 from __future__ import annotations
@@ -68,9 +69,9 @@ def plan_import(draft: Draft, target: VolumeTarget, tenant: str = DEFAULT_TENANT
 def unmounted_warnings(store: Store, volume: objects.Volume) -> Iterator[str]:
     """Warns if the volume's app mounts only other volumes, as after a mistake in the name."""
     services = store.table(objects.Service).by("app", (volume.meta.tenant, volume.app))
-    mounted = sorted({name for service in services for name in named_volumes(service.spec)})
-    if mounted and is_named(volume) and not any(users_of(Draft(store, 0, str), volume)):
-        yield f"no service mounts {full_name(volume)}; the app uses {names_text(mounted, 'volumes')}"
+    mounted_names = sorted({name for service in services for name in named_volumes(service.spec)})
+    if mounted_names and is_named(volume) and not any(users_of(Draft(store, 0, str), volume)):
+        yield f"no service mounts {full_name(volume)}; the app uses {names_text(mounted_names, 'volumes')}"
 
 
 def plan_imported(draft: Draft, volume_id: str) -> None:
@@ -124,26 +125,26 @@ def host_for(draft: Draft, volume: objects.Volume) -> str:
     volumes.
     """
     store = draft.store
-    ready = {
+    ready_nodes = {
         node.meta.id: node
         for node in store.table(objects.Node)
         if node.state == objects.NODE_STATE_READY
         and node.availability == objects.AVAILABILITY_ACTIVE
         and not host_refusal(node, volume.meta.tenant)
     }
-    if not ready:
+    if not ready_nodes:
         raise Refused("no host takes new volumes now; `fairway host ls` shows them", Kind.NOT_POSSIBLE)
     app_hosts = {other.node_id for other in store.table(objects.Volume).by("app", (volume.meta.tenant, volume.app))}
-    counts = {node_id: len(store.table(objects.Volume).by("node", node_id)) for node_id in ready}
+    counts = {node_id: len(store.table(objects.Volume).by("node", node_id)) for node_id in ready_nodes}
     full_hosts = {
-        node_id for node_id, node in ready.items() if needs_claim(volume) and draft.pools.refusal(node, [volume])
+        node_id for node_id, node in ready_nodes.items() if needs_claim(volume) and draft.pools.refusal(node, [volume])
     }
     return min(
-        ready,
+        ready_nodes,
         key=lambda node_id: (
             node_id in full_hosts,
             node_id not in app_hosts,
             counts[node_id],
-            ready[node_id].meta.name,
+            ready_nodes[node_id].meta.name,
         ),
     )

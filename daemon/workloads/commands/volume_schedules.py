@@ -77,9 +77,9 @@ def _format_loss(before: Volume, policy: BackupPolicy, now_unix_ms: int) -> str:
     change = f"volume {before.meta.name} keeps fewer backups ({old_retention} -> {format_retention(policy.keep)})"
     if before.backup.cron != policy.cron:
         change += " and has another schedule"
-    expired = expired_backups(backups, policy, now_unix_ms)
+    removed_backups = expired_backups(backups, policy, now_unix_ms)
     if not 0 < len(backups) < KNOWN_MAX:
         return (
             f"{change}: this removes those of `fairway backup ls --volume {full_name(before)}` that it no longer covers"
         )
-    return f"{change}: this removes {format_backups(expired) or 'none yet'}"
+    return f"{change}: this removes {format_backups(removed_backups) or 'none yet'}"

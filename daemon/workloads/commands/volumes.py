@@ -3,7 +3,8 @@
 Pure. The volume's host does the work, and reports the result in the volume's record.
 
 A *claim* is a host's numbered right to write to a volume. A `Group` is a set of volumes that must be on the same host,
-its `home`. A *template* is a volume that stands for one volume per task.
+its `home`. A *template* is a volume that stands for one volume per task. A *copy* is a replica of a volume on another
+host. The *trash* holds removed data for a while. `Volume.search` is set while hosts look for a volume's missing data.
 """
 
 from __future__ import annotations
@@ -53,8 +54,8 @@ from spec.volumes.trash import can_be_kept, in_trash, listed_snapshots
 def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
     """Applies a volume command, and returns the id of the volume whose record will have the result. Raises Refused."""
     store = draft.store
-    stored = find_volume(store, request.volume, exact=request.remove)
-    volume = draft.edit(stored)
+    stored_volume = find_volume(store, request.volume, exact=request.remove)
+    volume = draft.edit(stored_volume)
     if volume.removing and not request.remove:
         raise _refusal(volume, "is being removed")
     if volume.HasField("conversion") and not request.remove:
@@ -90,9 +91,9 @@ def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
         case "convert":
             convert(draft, volume, request.convert)
         case "backup":
-            change_schedule(draft, stored, request.backup, request.force)
+            change_schedule(draft, stored_volume, request.backup, request.force)
         case "stop_backups" if request.stop_backups:
-            change_schedule(draft, stored, None, request.force)
+            change_schedule(draft, stored_volume, None, request.force)
         case "adopt":
             _check_not_template(draft, volume)
             volume = adopt(draft, volume, find_node(store, request.adopt))
@@ -178,8 +179,8 @@ def _add_snapshot(draft: Draft, volume: Volume, name: str) -> VolumeSnapshot:
     return volume.snapshots.add(id=snapshot_id(draft.new_id(), name), name=name, created_unix_ms=draft.now_unix_ms)
 
 
-def _remove_snapshot(draft: Draft, volume: Volume, snapshot: VolumeSnapshot, for_good: bool) -> None:
-    if for_good or not (has_trash(draft.store) and can_be_kept(volume)):
+def _remove_snapshot(draft: Draft, volume: Volume, snapshot: VolumeSnapshot, permanently: bool) -> None:
+    if permanently or not (has_trash(draft.store) and can_be_kept(volume)):
         snapshot.discard = True
     else:
         snapshot.trash.CopyFrom(new_record(draft, volume, Trashed.CAUSE_SNAPSHOT_REMOVED))
@@ -227,7 +228,7 @@ def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
         claims.note_detached(volume, own_too=volume.node_id != target.meta.id)
         waits = volume.claim.state == Claim.STATE_GRANTED and volume.problem and not volume.HasField("search")
         if waits and volume.node_id == target.meta.id:
-            # a new claim makes its host report again, even if the problem is unchanged
+            # A new claim makes the volume's host report again, even if the problem is unchanged.
             claims.grant(volume, target, volume.pool)
     if force and volume.search.finds.get(target.meta.id, VolumeFind()).kind:
         take_found(draft, volume, target)
@@ -280,7 +281,7 @@ def _reset(draft: Draft, volume: Volume) -> None:
         raise _refusal(volume, "is not missing its data; to empty it, import an empty archive with --replace")
     if volume.HasField("backup_status"):
         status.awaited = status.loading = False
-        # start a new backup series, or backups of the empty volume would expire those with the data
+        # A new backup series begins, or else backups of the empty volume would expire those with the data.
         status.series = draft.new_id()
 
 
@@ -308,7 +309,7 @@ def _remove(draft: Draft, volume: Volume, force: bool) -> None:
     _check_not_being_cloned(draft.store, volume)
     if in_trash(volume) and not force:
         raise _refusal(volume, "holds changes that were lost in a failover; --force deletes them for good")
-    if volume.removing and force:  # its hosts have failed to delete it, so forget it and leave its data on them
+    if volume.removing and force:  # its hosts have failed to delete it, so only its record is deleted
         draft.delete(volume)
     mark_removed(draft, volume)
 
@@ -328,11 +329,11 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
     yield from explain_backups(volume, now_unix_ms)
     if volume.HasField("search"):
         yield from explain_search(volume, nodes)
-    if unused := unused_data.by_volume(store).get(volume.meta.id):
-        advice = unused_data.adoption_advice(full_name(volume), unused)
-        yield f"Other data of it lie unused in {unused_data.places_text(unused)}; {advice}."
-    if unused := unused_data.set_aside(store).get(volume.meta.id):
-        yield f"Some {'; '.join(unused_data.format_set_aside(full_name(volume), unused))}."
+    if unused_folders := unused_data.by_volume(store).get(volume.meta.id):
+        advice = unused_data.adoption_advice(full_name(volume), unused_folders)
+        yield f"Other data of it lie unused in {unused_data.places_text(unused_folders)}; {advice}."
+    if unused_folders := unused_data.set_aside(store).get(volume.meta.id):
+        yield f"Some {'; '.join(unused_data.format_set_aside(full_name(volume), unused_folders))}."
     if not volume.node_id:
         for node in sorted(nodes.values(), key=lambda node: node.meta.name):
             refusal = draft.pools.refusal(node, [volume])
@@ -340,8 +341,8 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
         return
     group = Group(draft, volume, nodes)
     claim = volume.claim
-    down = "" if group.home and group.home.state == objects.NODE_STATE_READY else ", which does not answer"
-    yield f"It is on {names.get(volume.node_id, 'a removed host')}{down}."
+    down_note = "" if group.home and group.home.state == objects.NODE_STATE_READY else ", which does not answer"
+    yield f"It is on {names.get(volume.node_id, 'a removed host')}{down_note}."
     if claim.lease_ms:
         yield f"Its fencing number is {claim.number}, with a lease of {duration_text(claim.lease_ms)}."
     yield f"Used by: {', '.join(sorted(f'{task.app}/{task.meta.name}' for task in group.holders)) or 'no task'}."
@@ -352,12 +353,12 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
         yield f"The copy on {names.get(copy.node_id, 'a removed host')} is {copy_state}."
     if snapshots := listed_snapshots(volume):
         yield f"Snapshots: {', '.join(snapshot.name for snapshot in snapshots)}."
-    if earlier := [
+    if trash_entries := [
         entry for entry in entries_of_app(store, volume.meta.tenant, volume.app) if entry.name == volume.meta.name
     ]:
         descriptions = [
             f"{entry.id} ({entry.terms.reason}, on {names.get(entry.volume.node_id, 'a removed host')})"
-            for entry in earlier
+            for entry in trash_entries
         ]
         yield f"The trash has other data of it: {names_text(descriptions, 'entries')}."
     if volume.HasField("failover"):
@@ -375,5 +376,5 @@ def explain(store: Store, text: str, now_unix_ms: int) -> Iterator[str]:
         yield from sorted(f"{names[node_id]} {reason or verdict}." for node_id, reason in refusals.items())
     if fails_over(volume.storage) and (warning := few_voters_warning(nodes)):
         yield f"Warning: {warning}."
-    if down and group.home is not None:
+    if down_note and group.home is not None:
         yield f"If the host will not come back: fairway host rm --force {group.home.meta.name}"
