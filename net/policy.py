@@ -1,4 +1,4 @@
-"""Defines network policies as values, which the daemon builds and the planners read. Pure.
+"""Defines network policies as values. The daemon builds them, and the firewall is planned from them. Pure.
 
 As in Kubernetes, once a policy with rules for a direction selects a service, only traffic that some such rule allows
 passes in that direction. `dry_run` policies only count packets, and neither allow nor deny.

@@ -1,4 +1,4 @@
-"""Decides who may call an exported service across regions. Pure.
+"""Decides who may call an exported service across regions, which are linked clusters. Pure.
 
 The exporting region decides: `allowed_callers` returns the callers that it accepts and announces to other regions.
 The caller's region also checks the caller's egress policies, which only it knows (`may_call`). A service of another

@@ -1,4 +1,7 @@
-"""Runs the infrequent checks: that the name server answers, and that no conntrack entries are orphaned."""
+"""Runs the infrequent checks: that the name server answers, and that no conntrack entries are orphaned.
+
+A "sweep" scans the conntrack table for entries that lead to tasks that no longer exist.
+"""
 
 from __future__ import annotations
 
@@ -42,10 +45,10 @@ class SlowChecks:
     async def run(self) -> None:
         """Checks until cancelled; a failure is logged and tried again."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._check_names)
+            nursery.start_soon(self._check_dns)
             nursery.start_soon(self._sweep_connections)
 
-    async def _check_names(self) -> None:
+    async def _check_dns(self) -> None:
         while True:
             await ticker.sleep(CHECK_EVERY_SECONDS)
             desired = self._desired()
@@ -58,16 +61,18 @@ class SlowChecks:
     async def _sweep_connections(self) -> None:
         """Sweeps rarely, since the kernel walks its whole hash table, which takes 10 ms even if it is empty."""
         wait_seconds = SWEEP_EVERY_SECONDS
-        due = 0.0
+        next_sweep_s = 0.0
         last_swept: DesiredNetwork | None = None
         while True:
             await ticker.sleep(wait_seconds)
             desired = self._desired()
             started_at = trio.current_time()
-            if desired is None or (desired is last_swept and not self._sweep.has_suspects and started_at < due):
+            if desired is None or (
+                desired is last_swept and not self._sweep.has_suspects and started_at < next_sweep_s
+            ):
                 continue
             last_swept = desired
-            due = started_at + SWEEP_UNCHANGED_SECONDS
+            next_sweep_s = started_at + SWEEP_UNCHANGED_SECONDS
             try:
                 self._record_drift(await trio.to_thread.run_sync(self._sweep.sweep, desired, connection_count()[0]))
             except (NetworkError, OSError) as error:

@@ -1,4 +1,4 @@
-"""Listens to nfnetlink for other programs' changes to our table, as a hint to check it at once.
+"""Listens to nfnetlink for other programs' changes to Fairway's nftables table, so that it is checked at once.
 
 Each transaction is reported in its own datagrams, which name the sender. Ours are skipped without parsing, which
 matters when they hold 20,000 elements.

@@ -22,7 +22,10 @@ def set_request(
     removed: Iterable[bytes] = (),
     keepalive_seconds: int = 0,
 ) -> bytes:
-    """Builds a request that changes only the given values. `keepalive_seconds` (0: off) applies to `put`."""
+    """Builds a request that changes only the given values.
+
+    `put` lists the peers to add or update, and `keepalive_seconds` (0: off) applies to them. `removed` has public keys.
+    """
     lines = ["set=1"]
     if private_key:
         lines.append(f"private_key={private_key.hex()}")
@@ -52,7 +55,7 @@ def read_errno(answer: bytes) -> int:
 
 
 def read_device(answer: bytes) -> Observed:
-    """Parses the answer to GET. Keeps only each peer's first allowed address."""
+    """Parses the answer to GET. Only each peer's first allowed address is stored, in `Peer.inner`."""
     private_key = b""
     port = 0
     peers: dict[bytes, Peer] = {}

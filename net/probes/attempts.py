@@ -80,13 +80,13 @@ async def _wait_for_refusal(socket: trio.socket.SocketType) -> None:
 async def _open(namespace: Path | None, address: str, kind: int) -> trio.socket.SocketType:
     family = plain_socket.AF_INET6 if ":" in address else plain_socket.AF_INET
 
-    def make() -> plain_socket.socket:
+    def new_socket() -> plain_socket.socket:
         return plain_socket.socket(family, kind | plain_socket.SOCK_CLOEXEC)
 
     if namespace is None:
-        return trio.socket.from_stdlib_socket(make())
-    within: Callable[[], plain_socket.socket] = make
-    return trio.socket.from_stdlib_socket(await trio.to_thread.run_sync(within_namespace, namespace, within))
+        return trio.socket.from_stdlib_socket(new_socket())
+    socket_factory: Callable[[], plain_socket.socket] = new_socket
+    return trio.socket.from_stdlib_socket(await trio.to_thread.run_sync(within_namespace, namespace, socket_factory))
 
 
 def _addresses(data: bytes) -> list[str]:

@@ -51,8 +51,8 @@ class PathMtu:
 
     async def run(self) -> None:
         """Probes until cancelled."""
-        number = 0
-        due = 0.0
+        round_number = 0
+        next_round_s = 0.0
         last_paths: object = None
         while True:
             await ticker.sleep(ROUND_SECONDS)
@@ -66,23 +66,23 @@ class PathMtu:
                 or self.reduced
                 or self._unanswered
                 or not fits_one_round
-                or trio.current_time() >= due
+                or trio.current_time() >= next_round_s
             ):
                 last_paths = paths
-                due = ticker.next_tick(ticker.IDLE_INTERVAL_S)
+                next_round_s = ticker.next_tick(ticker.IDLE_INTERVAL_S)
                 self._unanswered = False
-                await self.round(number, *sizes)
-                number += 1
+                await self.round(round_number, *sizes)
+                round_number += 1
 
     async def round(self, number: int, desired: DesiredNetwork, overlay_bytes: int, underlay_bytes: int) -> None:
         """Probes a sample of the paths concurrently, and updates the routes."""
-        others = ring(desired.local, desired.hosts)
-        node_ids = {host.node_id for host in others}
+        other_hosts = ring(desired.local, desired.hosts)
+        node_ids = {host.node_id for host in other_hosts}
         for node_id in self.reduced.keys() - node_ids:
             del self.reduced[node_id]
         largest = largest_bytes(desired, overlay_bytes, underlay_bytes)
         async with trio.open_nursery() as nursery:
-            for host in sample(others, number, self.reduced):
+            for host in sample(other_hosts, number, self.reduced):
                 nursery.start_soon(self._probe_host, host, largest)
         route_mtus = {node_id: route_mtu_bytes(desired, path.packet_bytes) for node_id, path in self.reduced.items()}
         if route_mtus != self._applied:
@@ -90,15 +90,15 @@ class PathMtu:
             self._applied = route_mtus
 
     async def _probe_host(self, host: Host, largest: int) -> None:
-        before = self.reduced.get(host.node_id)
+        previous_path = self.reduced.get(host.node_id)
         if await self._round_trip(host, largest, copies=1) is not None:
             self._record(host, None)
             return
         self._unanswered = True
         now = trio.current_time()
-        if before is not None and before.packet_bytes < largest:
-            searched_recently = now - before.searched_at_seconds < SEARCH_AGAIN_SECONDS
-            if searched_recently and await self._round_trip(host, before.packet_bytes) is not None:
+        if previous_path is not None and previous_path.packet_bytes < largest:
+            searched_recently = now - previous_path.searched_at_seconds < SEARCH_AGAIN_SECONDS
+            if searched_recently and await self._round_trip(host, previous_path.packet_bytes) is not None:
                 return
         smallest = least_bytes(host)
         rtt_seconds = await self._round_trip(host, smallest)
@@ -127,7 +127,7 @@ class PathMtu:
     async def _round_trip(
         self, host: Host, packet_bytes: int, seconds: float = PROBE_SECONDS_MAX, copies: int = COPIES
     ) -> float | None:
-        """Returns the first answer's round-trip time, or None. Sends several copies to tell loss from a size limit."""
+        """Returns the first answer's round-trip time, or None. Sends several copies, in case one is merely lost."""
         round_trips: list[float] = []
         if host.in_other_site:  # the probe travels inside the tunnel between sites
             packet_bytes -= wireguard_bytes(host.address)
@@ -144,14 +144,14 @@ class PathMtu:
         return round_trips[0] if round_trips else None
 
     def _record(self, host: Host, path: ReducedPath | None) -> None:
-        before = self.reduced.get(host.node_id)
+        previous_path = self.reduced.get(host.node_id)
         if path is None:
-            if before is not None:
+            if previous_path is not None:
                 del self.reduced[host.node_id]
                 log.warning("the path to %s carries packets of full size again", host.name)
             return
         self.reduced[host.node_id] = path
-        if before is None or before.packet_bytes != path.packet_bytes:
+        if previous_path is None or previous_path.packet_bytes != path.packet_bytes:
             log.warning(
                 "the path to %s at %s swallows packets of more than %d bytes; packets to its tasks are kept smaller",
                 host.name,

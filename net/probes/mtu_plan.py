@@ -19,7 +19,7 @@ HOSTS_PER_ROUND_MAX = 8
 REDUCED_PER_ROUND_MAX = 8
 SEARCH_AGAIN_SECONDS = 30.0
 COPIES = 3  # probes of a size that must be lost before it counts as too large
-SECTIONS = 8  # each search step divides the range by this, so three steps cover 512 sizes
+SECTIONS = 8  # each search step splits the range into this many parts, so three steps cover 512 sizes
 PROBE_SECONDS_MAX = 0.5
 SEARCH_PROBE_SECONDS_MIN = 0.1
 SEARCH_PROBE_ROUND_TRIPS = 10
@@ -41,13 +41,13 @@ class ReducedPath:
 def sample(others: Sequence[Host], round_number: int, reduced: Collection[str]) -> list[Host]:
     """Returns the hosts to probe in a round: the next in the rotation, and those with node ids in `reduced`."""
     count = min(HOSTS_PER_ROUND_MAX, len(others))
-    chosen = [others[(round_number * count + index) % len(others)] for index in range(count)] if count else []
-    chosen_ids = {host.node_id for host in chosen}
-    reduced_hosts = [host for host in others if host.node_id in reduced and host.node_id not in chosen_ids]
+    rotation_hosts = [others[(round_number * count + index) % len(others)] for index in range(count)] if count else []
+    rotation_ids = {host.node_id for host in rotation_hosts}
+    reduced_hosts = [host for host in others if host.node_id in reduced and host.node_id not in rotation_ids]
     if len(reduced_hosts) > REDUCED_PER_ROUND_MAX:
         first = round_number * REDUCED_PER_ROUND_MAX
         reduced_hosts = [reduced_hosts[(first + index) % len(reduced_hosts)] for index in range(REDUCED_PER_ROUND_MAX)]
-    return chosen + reduced_hosts
+    return rotation_hosts + reduced_hosts
 
 
 def largest_bytes(desired: DesiredNetwork, overlay_mtu_bytes: int, underlay_mtu_bytes: int) -> int:

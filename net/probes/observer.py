@@ -1,4 +1,4 @@
-"""Inspects this host's end of a path, with kernel lookups and time-limited probes.
+"""Diagnoses this host's end of a network path between tasks or hosts, with kernel lookups and time-limited probes.
 
 The protobuf fields that end in `_right` say whether a kernel entry is correct, and `there` whether an object exists.
 """
@@ -51,7 +51,11 @@ _FULL_FRACTION = 0.98
 
 
 class PathObserver:
-    """Observes paths from this host. `differences` returns overlay and ruleset drift without repairing it."""
+    """Observes paths from this host.
+
+    `prefix` starts the names of Fairway's interfaces. `differences` returns how the kernel's overlay and nftables
+    ruleset differ from the desired ones ("drift"), without repairing them.
+    """
 
     def __init__(
         self,
@@ -252,7 +256,8 @@ def _peer(netlink: Netlink, tunnel: str, host: Host, differences: Collection[str
     }
     entries = (routes.read_forwarding(reply) for reply in netlink.dump(routes.list_forwardings(number)))
     host_by_mac = {entry.mac: entry.address for entry in entries if entry is not None and entry.device == number}
-    # The correct values depend on encryption and the address family, so take the wrong ones from `differences`.
+    # The correct values depend on encryption and the address family, so they are not computed here. An entry counts as
+    # wrong if `differences` mentions it.
     wrong_entries = {
         (difference.kind, word)
         for difference in differences

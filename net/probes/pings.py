@@ -1,6 +1,6 @@
 """Samples the destinations of this host's traffic, and pings other hosts through the overlay (RFC 792).
 
-A kernel answers a ping by itself, so a host whose daemon restarts or is busy does not look silent.
+A kernel answers a ping by itself, so a host whose daemon restarts or is busy does not appear to be down.
 """
 
 from __future__ import annotations

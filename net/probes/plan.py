@@ -20,12 +20,12 @@ PERIOD_SECONDS = 5.0
 PEERS_PER_PERIOD_MAX = 8
 SUSPECTS_PER_PERIOD_MAX = 8
 ROUNDS_UNTIL_FAILED = 2  # a round has several attempts, so a lost packet or two is not a failure
-OUTCOMES_KEPT = 40
-OUTCOMES_UNTIL_LOSSY = 20
+OUTCOMES_KEPT = 40  # loss is measured over this many of the latest attempts
+OUTCOMES_UNTIL_LOSSY = 20  # a path cannot count as lossy before this many attempts
 LOSS_FRACTION_MIN = 0.2
-LOSS_FRACTION_RECOVERED = 0.05
+LOSS_FRACTION_RECOVERED = 0.05  # a lossy path has recovered once its loss is at most this
 BURSTS_UNTIL_LOSSY = 3  # bursts of lost probes; a restart of the other daemon causes one
-ATTEMPTS_SUSPICIOUS = 8
+ATTEMPTS_SUSPICIOUS = 8  # a loss among this many of the latest attempts makes a path a "suspect"
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,7 @@ class PathState:
     lost_rounds: int = 0  # consecutive rounds without an answer
     failing: bool = False
     outcomes: tuple[bool, ...] = ()  # whether each of the latest attempts was answered, oldest first
-    lossy: bool = False  # answers, but not always
+    lossy: bool = False  # the path works, but loses too many probes
 
     def after(self, *answered: bool) -> PathState:
         """Returns the state after one more round. A round stops at its first answer, which ends a failure at once."""
@@ -62,8 +62,8 @@ class PathState:
 def ring(local: Host, hosts: Iterable[Host]) -> list[Host]:
     """Returns the other hosts in the order of their ordinals, beginning after the local one."""
     others = sorted((host for host in hosts if host.node_id != local.node_id), key=lambda host: host.ordinal)
-    after = [host for host in others if host.ordinal > local.ordinal]
-    return after + [host for host in others if host.ordinal <= local.ordinal]
+    later_hosts = [host for host in others if host.ordinal > local.ordinal]
+    return later_hosts + [host for host in others if host.ordinal <= local.ordinal]
 
 
 def sample(others: Sequence[Host], period: int, suspects: Collection[str]) -> list[Host]:
@@ -72,12 +72,12 @@ def sample(others: Sequence[Host], period: int, suspects: Collection[str]) -> li
     if not count:
         return []
     start = period * count
-    chosen = [others[(start + index) % len(others)] for index in range(count)]
-    chosen_ids = {host.node_id for host in chosen}
-    suspect_hosts = [host for host in others if host.node_id in suspects and host.node_id not in chosen_ids]
+    rotation_hosts = [others[(start + index) % len(others)] for index in range(count)]
+    rotation_ids = {host.node_id for host in rotation_hosts}
+    suspect_hosts = [host for host in others if host.node_id in suspects and host.node_id not in rotation_ids]
     if len(suspect_hosts) > SUSPECTS_PER_PERIOD_MAX:  # suspects rotate too
         first = period * SUSPECTS_PER_PERIOD_MAX
         suspect_hosts = [
             suspect_hosts[(first + index) % len(suspect_hosts)] for index in range(SUSPECTS_PER_PERIOD_MAX)
         ]
-    return chosen + suspect_hosts
+    return rotation_hosts + suspect_hosts

@@ -2,7 +2,7 @@
 
 A host is "silent", or suspected, if it has stopped answering pings. Three rules limit the harm of a wrong suspicion. A
 host that has never answered is not suspected, since its firewall may drop pings. After a suspicion ends, the host gets
-a grace period, which is longer each time. And a service always keeps a backend.
+a grace period in which it cannot be suspected, which is longer each time. And a service always keeps a backend.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ TIMEOUT_S_MIN = 0.19
 TIMEOUT_S_MAX = 2.0
 TIMEOUT_ROUND_TRIPS = 3
 
-FAST_PINGS_MAX = 60
+FAST_PINGS_MAX = 60  # after this many unanswered pings, SLOW_PING_INTERVAL_S applies
 SLOW_PING_INTERVAL_S = 1.0
 AWAITED_HOSTS_MAX = 256
 GRACE_S_MIN = 1.0
@@ -47,7 +47,7 @@ class Silence:
     @property
     def due_s(self) -> float:
         """Returns the time at which `step` must next be called."""
-        return min((awaited.due_s for awaited in self._awaited.values()), default=math.inf)
+        return min((awaited_host.due_s for awaited_host in self._awaited.values()), default=math.inf)
 
     def used(self, address: str, now_s: float) -> None:
         """Records that a packet was sent to the host, which must now answer a ping."""
@@ -56,10 +56,10 @@ class Silence:
 
     def answered(self, address: str, sent_s: float, now_s: float) -> None:
         """Records the answer to a ping that was sent at `sent_s`."""
-        if (awaited := self._awaited.get(address)) is not None and awaited.since_s <= sent_s <= now_s:
+        if (awaited_host := self._awaited.get(address)) is not None and awaited_host.since_s <= sent_s <= now_s:
             previous_s = self._round_trip_s.get(address, 0.0)
             self.forget(address, now_s)
-            is_prompt = awaited.pings < FAST_PINGS_MAX
+            is_prompt = awaited_host.pings < FAST_PINGS_MAX
             self._round_trip_s[address] = max(now_s - sent_s, previous_s / 2) if is_prompt else previous_s
 
     def forget(self, address: str, now_s: float) -> None:
@@ -79,16 +79,20 @@ class Silence:
 
     def step(self, now_s: float) -> list[str]:
         """Updates `silent`, and returns the hosts to ping now. Pass in all answers first."""
-        due = [(address, awaited) for address, awaited in self._awaited.items() if awaited.due_s <= now_s]
-        for address, awaited in due:
-            if awaited.pings >= PINGS_MIN and now_s - awaited.since_s >= self._timeout_s(address):
+        due_hosts = [
+            (address, awaited_host) for address, awaited_host in self._awaited.items() if awaited_host.due_s <= now_s
+        ]
+        for address, awaited_host in due_hosts:
+            if awaited_host.pings >= PINGS_MIN and now_s - awaited_host.since_s >= self._timeout_s(address):
                 if address not in self._round_trip_s:
                     del self._awaited[address]
                 elif now_s >= self._grace_periods.get(address, (now_s, 0.0))[0]:
                     self.silent.add(address)
-            awaited.pings += 1
-            awaited.due_s = now_s + (PING_INTERVAL_S if awaited.pings < FAST_PINGS_MAX else SLOW_PING_INTERVAL_S)
-        return [address for address, _ in due if address in self._awaited]
+            awaited_host.pings += 1
+            awaited_host.due_s = now_s + (
+                PING_INTERVAL_S if awaited_host.pings < FAST_PINGS_MAX else SLOW_PING_INTERVAL_S
+            )
+        return [address for address, _ in due_hosts if address in self._awaited]
 
     def _timeout_s(self, address: str) -> float:
         round_trip_s = self._round_trip_s.get(address, math.inf)
@@ -109,6 +113,12 @@ B = TypeVar("B", bound=Backend)
 
 def avoided_endpoints(endpoints: Iterable[B], silent_node_ids: Collection[str]) -> list[B]:
     """Returns the ready endpoints on silent hosts whose services have a ready endpoint on another host."""
-    ready = [endpoint for endpoint in endpoints if endpoint.ready] if silent_node_ids else []
-    served = {endpoint.service_id for endpoint in ready if endpoint.node_id not in silent_node_ids}
-    return [endpoint for endpoint in ready if endpoint.node_id in silent_node_ids and endpoint.service_id in served]
+    ready_endpoints = [endpoint for endpoint in endpoints if endpoint.ready] if silent_node_ids else []
+    available_service_ids = {
+        endpoint.service_id for endpoint in ready_endpoints if endpoint.node_id not in silent_node_ids
+    }
+    return [
+        endpoint
+        for endpoint in ready_endpoints
+        if endpoint.node_id in silent_node_ids and endpoint.service_id in available_service_ids
+    ]

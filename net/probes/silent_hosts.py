@@ -1,4 +1,7 @@
-"""Finds the hosts that this host sends traffic to and that have stopped answering, long before the leader does."""
+"""Detects "silent" hosts: those that this host sends traffic to and that have stopped answering pings.
+
+New connections can then avoid their tasks, long before the cluster's leader notices that they are down.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,10 @@ log = logging.getLogger(__name__)
 
 
 class SilentHosts:
-    """Tracks silent hosts. `probe` asks the daemon at an address for an echo, and returns None without one."""
+    """Lists the silent hosts in `node_ids`.
+
+    `probe` sends a UDP echo request to the daemon at an address, and returns the round trip in seconds or None.
+    """
 
     def __init__(
         self,
@@ -88,18 +94,18 @@ class SilentHosts:
     def _update_hosts(self) -> None:
         if (hosts := self._hosts()) is self._last_hosts:
             return
-        before = self._by_address
+        previous_hosts = self._by_address
         self._last_hosts = hosts
         self._by_address = {host.tunnel_address: host for host in hosts}
         self._blocks = sorted((pack_address(address), address) for address in self._by_address)
-        for address, host in before.items():
+        for address, host in previous_hosts.items():
             if address not in self._by_address or self._by_address[address].node_id != host.node_id:
                 self._silence.remove(address)
 
     async def _clear_by_probes(self) -> None:
         """Ends the suspicion of a host that has no tasks left, or whose daemon answers a probe.
 
-        If the daemon answers, the host's firewall has begun to drop pings.
+        If the daemon answers, the host is up, and its firewall has merely begun to drop pings.
         """
 
         async def recheck(host: Host) -> None:
@@ -121,13 +127,19 @@ class SilentHosts:
         self._publish()
 
     def _publish(self) -> None:
-        silent = {self._by_address[address].node_id: self._by_address[address].name for address in self._silence.silent}
-        if silent.keys() == self.node_ids:
+        silent_names = {
+            self._by_address[address].node_id: self._by_address[address].name for address in self._silence.silent
+        }
+        if silent_names.keys() == self.node_ids:
             return
-        for node_id in sorted(silent.keys() - self.node_ids):
+        for node_id in sorted(silent_names.keys() - self.node_ids):
             self._counters.silent_host_count += 1
-            log.warning("%s does not answer pings; new connections avoid its tasks where others exist", silent[node_id])
-        if recovered := sorted(host.name for host in self._last_hosts if host.node_id in self.node_ids - silent.keys()):
-            log.info("new connections no longer avoid %s", ", ".join(recovered))
-        self.node_ids = frozenset(silent)
+            log.warning(
+                "%s does not answer pings; new connections avoid its tasks where others exist", silent_names[node_id]
+            )
+        if recovered_names := sorted(
+            host.name for host in self._last_hosts if host.node_id in self.node_ids - silent_names.keys()
+        ):
+            log.info("new connections no longer avoid %s", ", ".join(recovered_names))
+        self.node_ids = frozenset(silent_names)
         self._changed.set()

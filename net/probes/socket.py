@@ -186,7 +186,7 @@ class ProbeSocket:
         started = False
         while True:
             try:
-                with _responder(family, self._port) as responder:
+                with _responder_socket(family, self._port) as responder:
                     backoff.reset()
                     if not started:
                         started = True
@@ -200,21 +200,21 @@ class ProbeSocket:
             await trio.sleep(backoff.next())
 
     async def _answer_all(self, responder: plain_socket.socket) -> None:
-        since_s = time.monotonic()
-        since_count = self._note_count
+        window_start_s = time.monotonic()
+        window_start_count = self._note_count
         batching = False
         while True:
             if batching:
                 await trio.sleep(_BATCHING_SECONDS)
             else:
                 await trio.lowlevel.wait_readable(responder)
-            self._answer_waiting(responder)
-            if (elapsed_s := time.monotonic() - since_s) >= 1:
-                batching = self._note_count - since_count >= _BATCHING_PER_SECOND_MIN * elapsed_s
-                since_s = since_s + elapsed_s
-                since_count = self._note_count
+            self._answer_queued_requests(responder)
+            if (elapsed_s := time.monotonic() - window_start_s) >= 1:
+                batching = self._note_count - window_start_count >= _BATCHING_PER_SECOND_MIN * elapsed_s
+                window_start_s = window_start_s + elapsed_s
+                window_start_count = self._note_count
 
-    def _answer_waiting(self, responder: plain_socket.socket) -> None:
+    def _answer_queued_requests(self, responder: plain_socket.socket) -> None:
         """Answers a bounded number of pending requests without yielding to other tasks."""
         allowed_addresses = self._may_ask()
         for _ in range(_REQUESTS_PER_WAKE_MAX):
@@ -243,8 +243,8 @@ class ProbeSocket:
     def _allow(self, cost: float) -> bool:
         """Takes `cost` from a token bucket that holds one second's worth. Returns False if too little is left."""
         now_s = time.monotonic()
-        earned = (now_s - self._refilled_at_s) * ANSWERS_PER_SECOND_MAX
-        self._tokens = min(self._tokens + earned, float(ANSWERS_PER_SECOND_MAX))
+        new_tokens = (now_s - self._refilled_at_s) * ANSWERS_PER_SECOND_MAX
+        self._tokens = min(self._tokens + new_tokens, float(ANSWERS_PER_SECOND_MAX))
         self._refilled_at_s = now_s
         if self._tokens < cost:
             return False
@@ -260,6 +260,7 @@ def _families() -> list[int]:
 
 
 def _asker(family: int, dont_fragment: bool) -> plain_socket.socket:
+    """Opens a socket that sends probes and receives their answers."""
     sender = plain_socket.socket(family, plain_socket.SOCK_DGRAM | plain_socket.SOCK_NONBLOCK)
     sender.setsockopt(plain_socket.SOL_SOCKET, _SO_RCVBUFFORCE, _RECEIVE_BUFFER_BYTES)
     discover = _DISCOVER_PROBE if dont_fragment else _DISCOVER_DONT
@@ -276,7 +277,7 @@ def _asker(family: int, dont_fragment: bool) -> plain_socket.socket:
     return sender
 
 
-def _responder(family: int, port: int) -> plain_socket.socket:
+def _responder_socket(family: int, port: int) -> plain_socket.socket:
     responder = plain_socket.socket(family, plain_socket.SOCK_DGRAM | plain_socket.SOCK_NONBLOCK)
     try:
         responder.setsockopt(plain_socket.SOL_SOCKET, _SO_RCVBUFFORCE, _RECEIVE_BUFFER_BYTES)

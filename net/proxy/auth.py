@@ -1,7 +1,7 @@
-"""Builds the filters that authenticate the requests of a route. Pure.
+"""Builds the Envoy filters that authenticate the requests of a route. Pure.
 
 The "checker" is Fairway's process for the password hashes that Envoy cannot check. Identity headers are those in which
-authentication tells a service who is calling.
+authentication passes the caller's identity to a service. A `Frontend` is a service.
 """
 
 from __future__ import annotations
@@ -71,7 +71,8 @@ end
 # Valid host headers. With any other form, such as "a.test:1@b.test", the login service and the routes may see different
 # host names.
 _HOST = r"(?:[\w.-]+|\[[0-9A-Fa-f:.]+\])(?::[0-9]*)?"
-# Envoy matches one spelling of "Bearer", anywhere in the header. A service must not see a token that Envoy skipped.
+# Envoy recognizes only one capitalization of "Bearer", anywhere in the header. The script normalizes or removes the
+# header, so that a service never sees a token that Envoy has not verified.
 _NORMALIZE_BEARER = """\
 function envoy_on_request(it)
   local value = it:headers():get("authorization") or ""
@@ -93,34 +94,35 @@ def authentication(builder: ConfigBuilder, entry: RouteEntry) -> Iterator[Json]:
     if entry.label != MESH_LABEL and (identity_headers := builder.identity_headers.removed_on(entry.service, route)):
         yield _header_removal_filter(identity_headers)
     if route.HasField("basic_auth"):
-        yield _basic(builder, entry.service.tenant, route.basic_auth)
+        yield _basic_auth_filter(builder, entry.service.tenant, route.basic_auth)
     if route.HasField("jwt_auth"):
-        yield from _jwt(builder, entry.service.tenant, route.jwt_auth)
+        yield from _jwt_filters(builder, entry.service.tenant, route.jwt_auth)
     if route.HasField("external_auth"):
-        yield _plain_hosts_only()
-        yield _external(builder, entry.service, route.external_auth)
+        yield _valid_host_filter()
+        yield _external_auth_filter(builder, entry.service, route.external_auth)
 
 
 def _header_removal_filter(names: Sequence[str]) -> Json:
     steps = [
-        {"remove_on_match": {"key_matcher": _name(name)}} if header_prefix(name) else {"remove": name} for name in names
+        {"remove_on_match": {"key_matcher": _header_matcher(name)}} if header_prefix(name) else {"remove": name}
+        for name in names
     ]
     mutations = {"request_mutations": steps, "request_trailers_mutations": steps}
     return http_filter("header_mutation.v3.HeaderMutation", mutations=mutations)
 
 
-def _plain_hosts_only() -> Json:
+def _valid_host_filter() -> Json:
     host = {"header": {"name": ":authority", "string_match": syntax.pattern(_HOST)}}
     policy = {"permissions": [host], "principals": [{"any": True}]}
     return http_filter("rbac.v3.RBAC", rules={"policies": {"host": policy}})
 
 
-def _name(name: str) -> Json:
+def _header_matcher(name: str) -> Json:
     return {"prefix": prefix} if (prefix := header_prefix(name)) else {"exact": name.lower()}
 
 
-def _names(names: Sequence[str]) -> Json:
-    return truthy_fields(patterns=list(map(_name, names)))
+def _header_matchers(names: Sequence[str]) -> Json:
+    return truthy_fields(patterns=list(map(_header_matcher, names)))
 
 
 @functools.lru_cache(FILES_KEPT_MAX)
@@ -133,7 +135,7 @@ def _users(tenant: str, content: bytes) -> tuple[str, str]:
     return checker.FILE_PREFIX + hashlib.sha256(f"{tenant} {text}".encode()).hexdigest()[:32], text
 
 
-def _basic(builder: ConfigBuilder, tenant: str, file: FileMount) -> Json:
+def _basic_auth_filter(builder: ConfigBuilder, tenant: str, file: FileMount) -> Json:
     name, users = _users(tenant, *builder.files(file))
     if not name:
         return http_filter(
@@ -144,18 +146,18 @@ def _basic(builder: ConfigBuilder, tenant: str, file: FileMount) -> Json:
         )
     builder.users[name] = users
     auth_headers = {checker.TENANT: tenant, checker.FILE: name, checker.CLIENT: syntax.CLIENT_ADDRESS}
-    cluster = _checker(builder, f"passwords>{tenant}/{file.name}")
+    cluster = _checker_cluster(builder, f"passwords>{tenant}/{file.name}")
     auth_service = syntax.http_service(cluster, 1000 * (checker.WAIT_S_MAX + checker.CHECK_S_MAX), auth_headers)
-    response_options = {"allowed_upstream_headers": _names([checker.USER])}
+    response_options = {"allowed_upstream_headers": _header_matchers([checker.USER])}
     return http_filter(
         "ext_authz.v3.ExtAuthz",
         http_service=auth_service | {"path_override": "/", "authorization_response": response_options},
-        allowed_headers=_names(["authorization"]),
+        allowed_headers=_header_matchers(["authorization"]),
         status_on_error={"code": 503},
     )
 
 
-def _checker(builder: ConfigBuilder, name: str) -> str:
+def _checker_cluster(builder: ConfigBuilder, name: str) -> str:
     socket = {"endpoint": {"address": {"pipe": {"path": str(builder.settings.folder / checker.SOCKET)}}}}
     options = typed(
         _OPTIONS,
@@ -174,7 +176,7 @@ def _checker(builder: ConfigBuilder, name: str) -> str:
     return name
 
 
-def _external(builder: ConfigBuilder, service: Frontend, auth: http.ExternalAuth) -> Json:
+def _external_auth_filter(builder: ConfigBuilder, service: Frontend, auth: http.ExternalAuth) -> Json:
     cluster = _auth_cluster(
         builder, cluster_of(builder, builder.sibling(service, auth.service), auth.port), auth.method
     )
@@ -182,13 +184,14 @@ def _external(builder: ConfigBuilder, service: Frontend, auth: http.ExternalAuth
         cluster, AUTH_MS_MAX, _ORIGINAL_REQUEST_HEADERS | {_CONTENT_TYPE: "%REQ(content-type)%"}
     )
     response_options = truthy_fields(
-        allowed_upstream_headers=_names(auth.headers), allowed_client_headers_on_success=_names(["set-cookie"])
+        allowed_upstream_headers=_header_matchers(auth.headers),
+        allowed_client_headers_on_success=_header_matchers(["set-cookie"]),
     )
     return http_filter(
         "ext_authz.v3.ExtAuthz",
         http_service=auth_service | truthy_fields(path_override=auth.path, authorization_response=response_options),
         allowed_headers={"patterns": [syntax.pattern(".+")]},
-        disallowed_headers=_names(["connection", "upgrade", "expect", "transfer-encoding", "content-type"]),
+        disallowed_headers=_header_matchers(["connection", "upgrade", "expect", "transfer-encoding", "content-type"]),
         status_on_error={"code": 503},
     )
 
@@ -208,11 +211,11 @@ def _auth_cluster(builder: ConfigBuilder, cluster: str, method: str) -> str:
     return name
 
 
-def _jwt(builder: ConfigBuilder, tenant: str, auth: http.JwtAuth) -> Iterator[Json]:
+def _jwt_filters(builder: ConfigBuilder, tenant: str, auth: http.JwtAuth) -> Iterator[Json]:
     keys = (
         builder.desired.key_sets.get((tenant, key_set_name(auth))) if auth.url else text_in(*builder.files(auth.keys))
     )
-    if not keys:  # still plan the route, so that its deploy validates it
+    if not keys:  # answer 503, but still plan the JWT filter, so that a deploy validates the route
         yield http_filter("fault.v3.HTTPFault", abort={"http_status": 503, "percentage": syntax.share(0)})
     provider = truthy_fields(
         issuer=auth.issuer,

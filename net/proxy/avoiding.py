@@ -1,7 +1,7 @@
-"""Removes the tasks of silent hosts from the proxy's load balancing, where a false suspicion is harmless. Pure.
+"""Removes the tasks of silent hosts from the proxy's load balancing, if that is harmless should they be up. Pure.
 
 A host is silent if it has stopped answering pings. An address is "abortable" if pending connection attempts to it may
-be aborted, because the proxy will retry their requests elsewhere.
+be aborted, because the proxy will retry their requests elsewhere. A `Frontend` is a service.
 """
 
 from __future__ import annotations
@@ -28,13 +28,14 @@ def avoid_silent_hosts(desired: DesiredProxy, silent_node_ids: Collection[str]) 
     for service in desired.services:
         service_endpoints = endpoints.get(service.service_id, ())
         if not service.http.sticky_cookie and (
-            avoided := _avoided_addresses(service, service_endpoints, silent_node_ids)
+            avoided_addresses := _avoided_addresses(service, service_endpoints, silent_node_ids)
         ):
             endpoints[service.service_id] = [
-                _unready(endpoint) if endpoint.address in avoided else endpoint for endpoint in service_endpoints
+                _unready(endpoint) if endpoint.address in avoided_addresses else endpoint
+                for endpoint in service_endpoints
             ]
             if (service.tenant, service.app) not in apps_without_retries:
-                abortable |= avoided
+                abortable |= avoided_addresses
     return replace(desired, endpoints=endpoints, abortable=frozenset(abortable))
 
 

@@ -25,7 +25,7 @@ _PARAMETERS = {
 
 
 def transport_to(builder: ConfigBuilder, target: Frontend, tls: BackendTls, alpn: Sequence[str]) -> Json:
-    """Returns the TLS transport socket for connections to `target`. Raises NotAvailable."""
+    """Returns Envoy's TLS transport socket for the service `target`. Raises NotAvailable if a CA file is missing."""
     name = tls.server_name or target.service
     context = truthy_fields(alpn_protocols=list(alpn), tls_params=_PARAMETERS)
     if not tls.unverified:

@@ -1,4 +1,4 @@
-"""Builds the filters that limit request bodies and replace error bodies. Pure."""
+"""Builds the Envoy filters that limit the size of request bodies and serve custom error pages. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _BODY_HEADERS = (
     *("content-encoding", "content-language", "content-disposition", "content-location", "content-security-policy"),
     *("content-md5", "content-digest", "repr-digest", "digest", "etag", "last-modified", "trailer"),
 )
-# Envoy's own filter for error pages drops all headers.
+# This is a script because Envoy's own filter for error pages drops all response headers.
 _ERROR_PAGES = """
 function envoy_on_request(handle)
   if handle:headers():get(":method") == "HEAD" then

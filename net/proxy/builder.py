@@ -1,4 +1,7 @@
-"""Collects the Envoy clusters, keys and users files that the planners of one configuration add. Pure."""
+"""Collects the clusters, TLS keys and users files that are needed while one Envoy configuration is generated. Pure.
+
+A users file holds the password hashes for a route's basic authentication. A `Frontend` is a service.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from proto.http_pb2 import ProxySecret
 from proto.objects_pb2 import FileMount, Frontend
 from spec.http.pem import chain_and_key
 
-# Each file that Envoy watches takes one of a user's 128 inotify instances, so the many key files are polled.
+# Each file that Envoy watches takes one of a user's 128 inotify instances, so key files, which are many, are polled.
 KEYS_POLLED_EVERY = "2s"
 _SECRET = "extensions.transport_sockets.tls.v3.Secret"  # noqa: S105 - a type
 

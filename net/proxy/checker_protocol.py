@@ -1,4 +1,7 @@
-"""Defines the constants that Envoy, the password checker and the daemon share."""
+"""Defines the constants that Envoy, the password checker and the daemon share.
+
+The checker is a process that verifies basic authentication for Envoy, against a "users file" of password hashes.
+"""
 
 # Headers of Envoy's auth request, in addition to Authorization.
 TENANT = "x-tenant"  # the tenant of the route

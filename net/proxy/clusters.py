@@ -1,6 +1,7 @@
 """Builds Envoy's clusters: a service's tasks, their load balancing, and how they are reached. Pure.
 
-"Cluster" here means Envoy's: a group of upstream endpoints. A `Frontend` is a service.
+"Cluster" here means Envoy's: a group of upstream endpoints. A `Frontend` is a service. A service's `export` makes it
+available to other regions, which are linked Fairway clusters.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ ADDRESS = "address"
 TCP_BUFFER_BYTES_MAX = 256 << 10
 # Detects a dead peer, and keeps an idle connection in the tables of NAT gateways. Times are in seconds.
 KEEPALIVE = {"keepalive_time": 60, "keepalive_interval": 15, "keepalive_probes": 8}
-# TCP_LINGER2: no TIME_WAIT after the last answer, or 500 requests a second to one task would use up the ports.
+# TCP_LINGER2 skips TIME_WAIT after the last response. Otherwise 500 requests a second to one task use up the ports.
 _NO_TIME_WAIT = {"level": 6, "name": 8, "int_value": -1}
 # Outlier detection for a service that can fail over to other regions. Envoy may eject all of its tasks or gateways.
 # Panic mode, which tries all of them again, begins only when none is left.
@@ -85,7 +86,7 @@ def cluster_of(
             **(
                 _through_mesh(cluster_builder, name, target, caller)
                 if uses_mutual_tls
-                else _direct(cluster_builder, name, target, protocol)
+                else _direct_cluster(cluster_builder, name, target, protocol)
             ),
             **_balanced_cluster(cluster_builder, name, target, MESH_IN_PORT if is_mesh_port else port),
             **truthy_fields(lb_subset_config=http.canary_header and subsets),
@@ -130,7 +131,7 @@ def tcp_cluster(builder: ConfigBuilder, name: str, target: Frontend, port: int) 
 
 def _balanced_cluster(builder: ConfigBuilder, name: str, target: Frontend, port: int) -> Json:
     assignment = _assignment(builder, name, target, port)
-    outliers = _outliers(target.http)
+    outliers = _outlier_detection(target.http)
     config = {"lb_policy": Http.Balance.Name(target.http.balance).removeprefix("BALANCE_")}
     if not target.export.failover:
         return config | {"load_assignment": assignment, "outlier_detection": outliers}
@@ -145,7 +146,7 @@ def _balanced_cluster(builder: ConfigBuilder, name: str, target: Frontend, port:
     )
 
 
-def _direct(builder: ConfigBuilder, name: str, target: Frontend, protocol: BackendProtocol) -> Json:
+def _direct_cluster(builder: ConfigBuilder, name: str, target: Frontend, protocol: BackendProtocol) -> Json:
     config = plain_cluster(builder, name, target.http, http2=protocol.http2)
     if protocol.tls is not None:
         config["transport_socket"] = transport_to(
@@ -248,7 +249,7 @@ def breakers(http: Http) -> Json:
     return {"thresholds": [limits]}
 
 
-def _outliers(http: Http) -> Json:
+def _outlier_detection(http: Http) -> Json:
     return {
         "split_external_local_origin_errors": True,
         "consecutive_5xx": http.eject_after_errors or 5,
@@ -262,12 +263,12 @@ def _outliers(http: Http) -> Json:
 
 
 def _assignment(builder: ConfigBuilder, name: str, target: Frontend, port: int) -> Json:
-    ready = sorted(
+    ready_endpoints = sorted(
         (endpoint for endpoint in builder.desired.endpoints.get(target.service_id, ()) if endpoint.ready),
         key=lambda endpoint: endpoint.address,
     )
     groups: dict[bool, list[Json]] = {}
-    for task, weight in zip(ready, weights(target, ready), strict=True):
+    for task, weight in zip(ready_endpoints, weights(target, ready_endpoints), strict=True):
         task_port = (task.http_port or port) if port == target.http.port else port
         endpoint: Json = {
             "endpoint": {"address": socket_address(task.address, task_port)},
@@ -278,12 +279,13 @@ def _assignment(builder: ConfigBuilder, name: str, target: Frontend, port: int) 
                 "filter_metadata": {"envoy.lb": {CANARY: "always" if is_canary(target, task) else "never"}}
             }
         groups.setdefault(target.http.zone_first and task.zone != builder.desired.zone, []).append(endpoint)
-    ranked = [
+    priority_groups = [
         {"priority": rank, "lb_endpoints": groups[is_remote_zone]} for rank, is_remote_zone in enumerate(sorted(groups))
     ]
-    if not ranked and target.HasField("export"):  # without an endpoint group, Envoy would keep its old count of tasks
-        ranked = [{"lb_endpoints": []}]
-    return {"cluster_name": name, "endpoints": ranked}
+    # Without an endpoint group, Envoy would keep its old count of tasks.
+    if not priority_groups and target.HasField("export"):
+        priority_groups = [{"lb_endpoints": []}]
+    return {"cluster_name": name, "endpoints": priority_groups}
 
 
 def is_canary(target: Frontend, endpoint: Endpoint) -> bool:

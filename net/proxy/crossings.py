@@ -1,8 +1,11 @@
 """Builds the listener on CROSSING_PORT, for calls of local tasks that may go to another region. Pure.
 
 Such calls are "crossings" (`Crossing` in model.py), and net/firewall/regions.py redirects them here. As in the mesh,
-the source address identifies the caller. The matcher that selects a filter chain is separate from the chains, so that
-tasks can come and go without changing a chain, which would close its connections.
+the source address identifies the caller. A call's target is a `Remote`, which is a service of another region, or a
+local service that can fail over to one.
+
+The matcher that selects a filter chain is separate from the chains, so that adding or removing a task changes no chain.
+Envoy would close the connections of a chain that changes.
 """
 
 from __future__ import annotations
@@ -40,7 +43,9 @@ def plan_crossings(builder: ConfigBuilder) -> tuple[list[Json], list[Json]]:
                 )
                 chains.append({"name": name, **service_call_chain(builder, CROSSINGS, name)})
             else:
-                chains.append({"name": name, **tcp_proxy_chain(_stream_cluster(builder, crossing), ATTEMPTS_MAX)})
+                chains.append(
+                    {"name": name, **tcp_proxy_chain(_cluster_for_plain_tcp(builder, crossing), ATTEMPTS_MAX)}
+                )
             for address in builder.both_families(crossing.vip):
                 sources = actions.setdefault(address, {}).setdefault(str(crossing.port), {})
                 sources.update(dict.fromkeys(builder.both_families(*crossing.sources), select_chain_action(name)))
@@ -83,12 +88,14 @@ def _route(builder: ConfigBuilder, crossing: Crossing) -> Json | None:
     return {"route": {"cluster": cluster, "timeout": "0s", "retry_policy": routes.retries_of(Route(), ATTEMPTS_MAX)}}
 
 
-def _stream_cluster(builder: ConfigBuilder, crossing: Crossing) -> str:
+def _cluster_for_plain_tcp(builder: ConfigBuilder, crossing: Crossing) -> str:
     caller = crossing.caller
     target = crossing.target
     port = crossing.port
     if isinstance(target, Remote):
         return remote_cluster(builder, caller, target, requests=False)
-    local = f"tcp>{full_name(target)}/{port}"
-    builder.clusters[local] = tcp_cluster(builder, local, target, port)
-    return failing_over(builder, local, target, port, caller, requests=False, name=f"{full_name(caller)}>{local}")
+    local_cluster = f"tcp>{full_name(target)}/{port}"
+    builder.clusters[local_cluster] = tcp_cluster(builder, local_cluster, target, port)
+    return failing_over(
+        builder, local_cluster, target, port, caller, requests=False, name=f"{full_name(caller)}>{local_cluster}"
+    )

@@ -3,14 +3,14 @@
 | part that cannot be applied | what the proxy does |
 | --- | --- |
 | a route | it answers 503, or closes the connection, so that no other route gets its requests |
-| a service's `mesh` | the service stays a member, and nobody may call it |
-| a whole service | both of the above; the firewall still leads its calls to the proxy, which refuses them |
+| a service's `mesh` | the service stays in the mesh, and nobody may call it |
+| a whole service | both of the above; the firewall still redirects its calls to the proxy, which refuses them |
 | an export, calls to a region, a certificate, a fault injection ("experiment") | it is left out |
 
-Nothing keeps its last good version, since that may lack a check that the new version adds.
+No part falls back to its last working version, since that may lack an access check that the new version adds.
 
-A search chooses the parts that can be applied. A "closed" route refuses its requests. An "offer" is a port that is
-exported to another region, and a "crossing" a call that may go to one.
+The faulty parts are found by bisection. A "closed" route refuses its requests. An "offer" is a port that is exported to
+another region, and a "crossing" is a call that may go to one. A `Frontend` is a service.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from spec.http.service import route_name
 PLANNER = "proxy"
 _MESH = "mesh"
 _EXPERIMENTS = "experiment"
-_HARMLESS = ClosedRoute(Frontend(), Route(), "harmless")
+_PLACEHOLDER_ROUTE = ClosedRoute(Frontend(), Route(), "harmless")
 
 
 class _Input(NamedTuple):
@@ -48,7 +48,7 @@ class _Input(NamedTuple):
 class ProxyPlanner:
     """Plans the proxy without its faulty parts.
 
-    `refusal` returns why Envoy would refuse a configuration, or "". It raises Inconclusive if it cannot tell.
+    `refusal` returns why Envoy would refuse a configuration, or "". It raises Inconclusive if the check cannot run.
     """
 
     def __init__(self, settings: ProxySettings, refusal: Callable[[Configuration], str]) -> None:
@@ -91,11 +91,11 @@ class ProxyPlanner:
         return _reduce_to_chosen(desired, self._boundary.usable(_parts(desired)))
 
     def _attempt(
-        self, desired: DesiredProxy, refusal: Callable[[Configuration], str], chosen: Mapping[Part, _Input]
+        self, desired: DesiredProxy, refusal: Callable[[Configuration], str], chosen_parts: Mapping[Part, _Input]
     ) -> None:
-        candidate = _reduce_to_chosen(desired, chosen)
-        if not chosen:  # without any route, there would be no listener to reveal a fault of the host itself
-            candidate = replace(candidate, closed_routes=[_HARMLESS], serves_ingress=True)
+        candidate = _reduce_to_chosen(desired, chosen_parts)
+        if not chosen_parts:  # without any route, there would be no listener to reveal a fault of the host itself
+            candidate = replace(candidate, closed_routes=[_PLACEHOLDER_ROUTE], serves_ingress=True)
         if reason := refusal(plan(candidate, self._settings, self._hosts)):
             raise Rejected(f"Envoy refuses it: {reason}")
 
@@ -151,49 +151,51 @@ def _widened(route: Route) -> Route:
     start = route.exact_path or route.path.rstrip("/")
     if route.path_pattern and "|" not in route.path_pattern:
         start = re.split(r".?[?*{]|[^\w/-]", route.path_pattern.removeprefix("^"), maxsplit=1, flags=re.ASCII)[0]
-    wider = deepcopy(route)
+    wider_route = deepcopy(route)
     for name in ("path", "exact_path", "headers", "query", "methods"):
-        wider.ClearField(name)
-    wider.path_pattern = f"{re.escape(start)}.*"
-    return wider
+        wider_route.ClearField(name)
+    wider_route.path_pattern = f"{re.escape(start)}.*"
+    return wider_route
 
 
-def _reduce_to_chosen(desired: DesiredProxy, chosen: Mapping[Part, _Input]) -> DesiredProxy:
+def _reduce_to_chosen(desired: DesiredProxy, chosen_parts: Mapping[Part, _Input]) -> DesiredProxy:
     services = []
-    closed = []
+    closed_routes = []
     for service in desired.services:
-        included = Part(service.service_id) in chosen
+        included = Part(service.service_id) in chosen_parts
         routes = []
         for index, route in enumerate(service.http.routes):
-            part = chosen.get(_route_part(service, index))
+            part = chosen_parts.get(_route_part(service, index))
             if part is None or part.route is None:
                 continue
             if part.closed or not included:
-                closed.append(ClosedRoute(service, part.route, route_name(route, index)))
+                closed_routes.append(ClosedRoute(service, part.route, route_name(route, index)))
             else:
                 routes.append((route_name(route, index), route))
         if included:
-            services.append(_with_only_routes(service, routes, Part(service.service_id, _MESH) in chosen))
-    omitted_ids = {service.service_id for service in desired.services if Part(service.service_id) not in chosen}
+            services.append(_with_only_routes(service, routes, Part(service.service_id, _MESH) in chosen_parts))
+    omitted_ids = {service.service_id for service in desired.services if Part(service.service_id) not in chosen_parts}
     certificates = {
-        host: certificate for host, certificate in desired.certificates.items() if Part(certificate.meta.id) in chosen
+        host: certificate
+        for host, certificate in desired.certificates.items()
+        if Part(certificate.meta.id) in chosen_parts
     }
     return replace(
         desired,
         services=services,
-        closed_routes=closed,
-        allowed_calls=frozenset(call for call in desired.allowed_calls if Part(call[1], _MESH) in chosen),
+        closed_routes=closed_routes,
+        allowed_calls=frozenset(call for call in desired.allowed_calls if Part(call[1], _MESH) in chosen_parts),
         offers=[
             offer
             for offer in desired.offers
-            if _offer_part(offer) in chosen and offer.target.service_id not in omitted_ids
+            if _offer_part(offer) in chosen_parts and offer.target.service_id not in omitted_ids
         ],
         crossings=[
             crossing
             for crossing in desired.crossings
-            if _crossing_part(crossing) in chosen and crossing.caller.service_id not in omitted_ids
+            if _crossing_part(crossing) in chosen_parts and crossing.caller.service_id not in omitted_ids
         ],
-        faults=[fault for fault in desired.faults if Part(fault.service_id, _EXPERIMENTS) in chosen],
+        faults=[fault for fault in desired.faults if Part(fault.service_id, _EXPERIMENTS) in chosen_parts],
         certificates=certificates,
         challenges={host: pem for host, pem in desired.challenges.items() if host in certificates},
     )
@@ -204,10 +206,10 @@ def _with_only_routes(service: Frontend, routes: list[tuple[str, Route]], with_m
     closes_mesh = service.http.HasField("mesh") and not with_mesh
     if len(routes) == len(service.http.routes) and not closes_mesh:
         return service
-    reduced = deepcopy(service)
-    reduced.http.ClearField("routes")
+    reduced_service = deepcopy(service)
+    reduced_service.http.ClearField("routes")
     for name, route in routes:
-        reduced.http.routes.add(name=name).MergeFrom(route)
+        reduced_service.http.routes.add(name=name).MergeFrom(route)
     if closes_mesh:
-        reduced.http.mesh.CopyFrom(Mesh(restricted=True))
-    return reduced
+        reduced_service.http.mesh.CopyFrom(Mesh(restricted=True))
+    return reduced_service

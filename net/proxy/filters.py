@@ -1,4 +1,7 @@
-"""Builds a route's filters. They belong to the route, not a listener, so changes cut no connections. Pure."""
+"""Builds a route's Envoy HTTP filters. Pure.
+
+They are attached to the route, not to a listener, so changing them closes no connections. A `Frontend` is a service.
+"""
 
 from __future__ import annotations
 
@@ -30,11 +33,11 @@ def per_route(filters: Sequence[Json], **configs: Json) -> Json:
     """Returns the route fields that attach `filters`. `configs` holds per-route settings by filter name."""
     if not filters:
         return truthy_fields(typed_per_filter_config=configs)
-    named = [
+    named_filters = [
         config if config["name"] in configs else config | {"name": f"{config['name']}.{number}"}
         for number, config in enumerate(filters)
     ]
-    chain = typed(f"extensions.filters.http.{CHAIN}PerRoute", filter_chain={"filters": named})
+    chain = typed(f"extensions.filters.http.{CHAIN}PerRoute", filter_chain={"filters": named_filters})
     return {"typed_per_filter_config": {http_filter(CHAIN)["name"]: chain, **configs}}
 
 
@@ -114,7 +117,7 @@ def _cors(cors: http.Cors) -> Json:
         syntax.pattern(".+" if origin == "*" else re.escape(origin).replace(r"\*", "[a-z0-9_.-]+"))
         for origin in cors.origins
     ]
-    allowed = truthy_fields(
+    policy_fields = truthy_fields(
         allow_methods=", ".join(cors.methods),
         allow_headers=", ".join(cors.headers),
         expose_headers=", ".join(cors.expose),
@@ -122,7 +125,7 @@ def _cors(cors: http.Cors) -> Json:
         max_age=cors.max_age_ms and str(cors.max_age_ms // 1000),
     )
     kind = "extensions.filters.http.cors.v3.CorsPolicy"
-    return typed(kind, allow_origin_string_match=origins, forward_not_matching_preflights=False, **allowed)
+    return typed(kind, allow_origin_string_match=origins, forward_not_matching_preflights=False, **policy_fields)
 
 
 def _request_filters(builder: ConfigBuilder, entry: RouteEntry, targets: Sequence[Frontend]) -> Iterator[Json]:
@@ -175,5 +178,5 @@ def _fault(fault: http.Fault) -> Json:
         response_rate_limit=fault.bytes_per_second
         and {"fixed_limit": {"limit_kbps": fault.bytes_per_second >> 10}, **percentage},
     )
-    until = {"name": syntax.NOW, "range_match": {"start": 0, "end": str(ends_unix_ms(fault))}}
-    return http_filter("fault.v3.HTTPFault", headers=[until], **effects)
+    before_end_time = {"name": syntax.NOW, "range_match": {"start": 0, "end": str(ends_unix_ms(fault))}}
+    return http_filter("fault.v3.HTTPFault", headers=[before_end_time], **effects)

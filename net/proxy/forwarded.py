@@ -1,4 +1,4 @@
-"""Determines a request's client and sets the forwarding headers, which only trusted proxies may supply. Pure."""
+"""Configures how Envoy finds a request's client and sets X-Forwarded-*, which only trusted proxies may supply. Pure."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ CLIENT_HEADERS = [
     header("x-real-ip", CLIENT_ADDRESS),
     header("x-forwarded-host", "%REQ(:authority)%", "ADD_IF_ABSENT"),
 ]
-# Some proxies add the port to their client's address, which Envoy cannot read. Without a match, nothing changes.
+# Some proxies append a port to the client's address in X-Forwarded-For. Envoy cannot parse that, so it is stripped.
+# A header that does not match the pattern is left unchanged.
 _WITH_PORT = r"^(.*,\s*)?(?:([0-9.]+)|\[([0-9a-fA-F:.]+)\]):[0-9]+$"
 _WITHOUT_PORT = rf"%CEL(re.extract(request.headers['x-forwarded-for'], r'{_WITH_PORT}', r'\1\2\3'))%"
 _DROP_PORT = {"append": header("x-forwarded-for", _WITHOUT_PORT, "OVERWRITE_IF_EXISTS")}
@@ -41,8 +42,8 @@ KEEP_UNDERSCORES = {DROP_UNDERSCORES["name"]: typed("config.route.v3.FilterConfi
 def drop_lookalikes(route: Route, identity_headers: Iterable[str]) -> Json:
     """Returns a narrower replacement for DROP_UNDERSCORES.
 
-    It removes headers that a server could mistake for one that the proxy sets, removes or rate-limits by. A name may
-    end in *.
+    It removes headers that a server could mistake for one that the proxy sets, removes or rate-limits by. A name in
+    `identity_headers`, which are the headers that authentication sets, may end in *.
     """
     names = {"x-forwarded-*", "x-real-ip", *identity_headers, route.rate_limit.by.partition(":")[2]}
     if route.HasField("external_auth"):
@@ -66,22 +67,22 @@ def peers(settings: ProxySettings) -> list[tuple[Json, Json]]:
     before routing.
     """
     remove_source = [{"remove": syntax.SOURCE}]
-    direct: Json = {"use_remote_address": True, "skip_xff_append": True}
-    untrusted = direct | {
+    remote_address_options: Json = {"use_remote_address": True, "skip_xff_append": True}
+    untrusted_options = remote_address_options | {
         "early": [*remove_source, {"remove": "forwarded"}, _removal_mutation({"prefix": "x-forwarded-"})]
     }
     trusted_mutations = [*remove_source, _DROP_PORT]
-    by_hop_count = direct | {"xff_num_trusted_hops": settings.trusted_hops, "early": trusted_mutations}
+    by_hop_count = remote_address_options | {"xff_num_trusted_hops": settings.trusted_hops, "early": trusted_mutations}
     if not settings.trusted_proxies:
         mutations = [*trusted_mutations, {"remove": "forwarded"}, {"remove": "x-forwarded-host"}]
-        return [({}, by_hop_count | {"early": mutations} if settings.trusted_hops else untrusted)]
+        return [({}, by_hop_count | {"early": mutations} if settings.trusted_hops else untrusted_options)]
     ranges = [syntax.cidr(cidr) for cidr in dict.fromkeys(str(ip_network(cidr)) for cidr in settings.trusted_proxies)]
     by_range = extension(
         "http.original_ip_detection.xff.v3.XffConfig", xff_trusted_cidrs={"cidrs": ranges}, skip_xff_append=True
     )
-    trusted = (
+    trusted_options = (
         by_hop_count
         if settings.trusted_hops
         else {"original_ip_detection_extensions": [by_range], "early": trusted_mutations}
     )
-    return [({}, untrusted), ({"source_prefix_ranges": ranges}, trusted)]
+    return [({}, untrusted_options), ({"source_prefix_ranges": ranges}, trusted_options)]

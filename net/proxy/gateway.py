@@ -1,7 +1,7 @@
 """Builds the GATEWAY_PORT listener, which accepts calls from other regions ("peers"). Pure.
 
 The calls go only to tasks of this region, so none can loop. An `Offer` is an exported port with the services of one
-peer that may call it.
+peer that may call it. A `Frontend` is a service.
 
 There is a filter chain for each peer, exported port and kind of caller. It trusts only that peer's CAs, and only for
 that peer's names. When a chain is removed, Envoy closes its connections and no others.
@@ -61,7 +61,8 @@ def plan_gateway(builder: ConfigBuilder) -> tuple[list[Json], list[Json]]:
 def _by_server_name(offer: Offer) -> dict[str, list[Selector]]:
     """Groups the allowed callers by TLS server name.
 
-    Envoy picks the longest matching name. Only a name that covers a whole tenant can hide a caller that way.
+    Envoy picks the filter chain with the longest matching name, which could hide a caller that a shorter name allows.
+    That can happen only if the shorter name covers a whole tenant.
     """
     by_name: dict[str, list[Selector]] = {}
     for selector in offer.callers:
@@ -107,7 +108,7 @@ def _plain_chains(
         cluster_min_healthy_percentages={task_cluster: {"value": 1}},
     )
     http_filter_chain = service_call_chain(builder, GATEWAY, host, [health], **_FORWARD_CALLER_IDENTITY)
-    http_filter_chain["filters"][0]["typed_config"]["http2_protocol_options"]["allow_connect"] = True  # upgrades
+    http_filter_chain["filters"][0]["typed_config"]["http2_protocol_options"]["allow_connect"] = True  # WebSockets
     return [*chains, ([HTTP2] if accepts_tcp else [], http_filter_chain)]
 
 

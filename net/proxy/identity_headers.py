@@ -1,4 +1,4 @@
-"""Tracks the headers in which a route's authentication tells a service who is calling. Pure.
+"""Tracks the headers in which a route's authentication passes the caller's identity to a service (`Frontend`). Pure.
 
 The service cannot see which route a request took, so clients must not be able to set these identity headers on any
 route to that service.
@@ -31,8 +31,8 @@ class IdentityHeaders:
 
     def removed_on(self, service: Frontend, route: Route) -> list[str]:
         """Returns the headers to remove from client requests on one of the service's routes."""
-        others = (self._by_service.get(receiver, ()) for receiver in _receivers(service, route))
-        return sorted(identity_headers_of(route).union(*others))
+        receiver_headers = (self._by_service.get(receiver, ()) for receiver in _receivers(service, route))
+        return sorted(identity_headers_of(route).union(*receiver_headers))
 
 
 def identity_headers_of(route: Route) -> set[str]:

@@ -1,7 +1,7 @@
-"""Builds the listeners on ports 80 and 443, with their certificates and routes. Pure.
+"""Builds Envoy's listeners on ports 80 and 443, with their certificates and routes. Pure.
 
-A "closed" route is one that cannot be applied, and answers 503. Names that are reserved for one owner get an empty
-virtual host, so that another owner's wildcard does not serve them.
+A "closed" route is one that cannot be applied, and answers 503. Host names that are reserved for one tenant or app get
+an empty virtual host, so that another's wildcard does not serve them.
 """
 
 from __future__ import annotations
@@ -33,17 +33,16 @@ _TO_HTTPS = {"redirect": {"https_redirect": True, "response_code": "PERMANENT_RE
 
 
 def ingress_routes(builder: ConfigBuilder, table: Table, host_cache: PlannedHosts) -> Json:
-    hosts_by_routes: dict[
-        tuple[bool, tuple[str, ...]], list[str]
-    ] = {}  # host names with the same routes share their rate limits
+    # Host names with the same routes share one virtual host, and with it their rate limits.
+    hosts_by_routes: dict[tuple[bool, tuple[str, ...]], list[str]] = {}
     for host, entries in table.items():
         hosts_by_routes.setdefault(
             (bool(certified_as(table, host)), tuple(entry.name for entry in entries)), []
         ).append(host)
     virtual_hosts = []
-    for (secure, _), names in hosts_by_routes.items():
-        plan = partial(_virtual_host, names=names, entries=table[names[0]], secure=secure)
-        virtual_hosts.append(host_cache.get(builder, (secure, *names), table[names[0]], plan))
+    for (has_certificate, _), names in hosts_by_routes.items():
+        plan = partial(_virtual_host, names=names, entries=table[names[0]], has_certificate=has_certificate)
+        virtual_hosts.append(host_cache.get(builder, (has_certificate, *names), table[names[0]], plan))
     if reserved_names := withheld_names(table, builder.desired.domains):
         virtual_hosts.append({"domains": reserved_names, "routes": []})
     return routes.route_configuration(
@@ -55,7 +54,9 @@ def ingress_routes(builder: ConfigBuilder, table: Table, host_cache: PlannedHost
     )
 
 
-def _virtual_host(builder: ConfigBuilder, names: Sequence[str], entries: Sequence[RouteEntry], secure: bool) -> Json:
+def _virtual_host(
+    builder: ConfigBuilder, names: Sequence[str], entries: Sequence[RouteEntry], has_certificate: bool
+) -> Json:
     host_routes = [
         {
             "match": {"path": ACME_PATH + certificate.key_authorization.partition(".")[0]},
@@ -73,14 +74,14 @@ def _virtual_host(builder: ConfigBuilder, names: Sequence[str], entries: Sequenc
         if entry.closed:
             host_routes.append({"name": entry.name, "match": routes.match(entry.route), **_UNAVAILABLE})
             continue
-        if secure and not entry.route.allow_http:
-            plain = routes.match(entry.route, header_is("x-forwarded-proto", ["http"]))
-            host_routes.append({"name": entry.name, "match": plain, **_TO_HTTPS})
+        if has_certificate and not entry.route.allow_http:
+            plain_http_match = routes.match(entry.route, header_is("x-forwarded-proto", ["http"]))
+            host_routes.append({"name": entry.name, "match": plain_http_match, **_TO_HTTPS})
         host_routes += with_streamed(
             builder, {"match": routes.match(entry.route), **routes.route_handling(builder, entry)}
         )
     result: Json = {"domains": names, "routes": host_routes}
-    if secure and not builder.settings.proxy_protocol:
+    if has_certificate and not builder.settings.proxy_protocol:
         result["response_headers_to_add"] = [header("alt-svc", f'h3=":{HTTPS_PORT}"; ma=86400')]
     return result
 
@@ -88,47 +89,51 @@ def _virtual_host(builder: ConfigBuilder, names: Sequence[str], entries: Sequenc
 def ingress_listeners(builder: ConfigBuilder, table: Table) -> list[Json]:
     settings = builder.settings
     peers = forwarded.peers(settings)
-    plain = [ingress_chain(builder, **options) | truthy_fields(filter_chain_match=match) for match, options in peers]
-    over_quic = [
+    plain_chains = [
+        ingress_chain(builder, **options) | truthy_fields(filter_chain_match=match) for match, options in peers
+    ]
+    http3_chains = [
         ingress_chain(builder, codec_type="HTTP3", **options) | truthy_fields(filter_chain_match=match)
         for match, options in peers
     ]
-    secure = []
-    quic = []
+    tls_chains = []
+    quic_chains = []
     for host, entries in table.items():
         if (tls := tls_of(entries)) is not None:
             with contextlib.suppress(NotAvailable):
                 context = builder.certificate(host, *_certificate(builder, host, tls))
                 tls_fields = tls_for(host, context | {"alpn_protocols": ["h2", "http/1.1"]})
-                secure += [_merge_chain(chain, tls_fields) for chain in plain]
-                quic += [_merge_chain(chain, _quic_for(host, context)) for chain in over_quic]
-    served = {name for chain in secure for name in chain["filter_chain_match"]["server_names"]}
-    secure += tcp_chains(
-        builder, table, served, lambda host, tls: builder.certificate(host, *_certificate(builder, host, tls))
+                tls_chains += [_merge_chain(chain, tls_fields) for chain in plain_chains]
+                quic_chains += [_merge_chain(chain, _quic_for(host, context)) for chain in http3_chains]
+    https_names = {name for chain in tls_chains for name in chain["filter_chain_match"]["server_names"]}
+    tls_chains += tcp_chains(
+        builder, table, https_names, lambda host, tls: builder.certificate(host, *_certificate(builder, host, tls))
     )
-    secure += [_challenge(builder, host, pem) for host, pem in sorted(builder.desired.challenges.items())]
+    tls_chains += [_challenge(builder, host, pem) for host, pem in sorted(builder.desired.challenges.items())]
     listener_filters = (
         [extension("filters.listener.proxy_protocol.v3.ProxyProtocol")] if settings.proxy_protocol else []
     )
     timeout = f"{settings.header_timeout_s}s"
-    secure = [
+    tls_chains = [
         chain | {"transport_socket_connect_timeout": timeout} if "transport_socket" in chain else chain
-        for chain in secure
+        for chain in tls_chains
     ]
     result = [
-        listener("http", settings.addresses, HTTP_PORT, plain, listener_filters=listener_filters),
+        listener("http", settings.addresses, HTTP_PORT, plain_chains, listener_filters=listener_filters),
         normalizer(builder),
     ]
-    if secure:
+    if tls_chains:
         result.append(
             listener(
-                "https", settings.addresses, HTTPS_PORT, secure, listener_filters=[*listener_filters, TLS_INSPECTOR]
+                "https", settings.addresses, HTTPS_PORT, tls_chains, listener_filters=[*listener_filters, TLS_INSPECTOR]
             )
         )
         result[-1] |= {"tcp_keepalive": KEEPALIVE, "listener_filters_timeout": timeout}
-    if quic and not settings.proxy_protocol:
+    if quic_chains and not settings.proxy_protocol:
         result.append(
-            listener("quic", settings.addresses, HTTPS_PORT, quic, "UDP", udp_listener_config={"quic_options": {}})
+            listener(
+                "quic", settings.addresses, HTTPS_PORT, quic_chains, "UDP", udp_listener_config={"quic_options": {}}
+            )
         )
     return result
 

@@ -1,4 +1,4 @@
-"""Builds per-host and cluster-wide rate limits. Pure.
+"""Builds Envoy's configuration for per-host and cluster-wide rate limits. Pure.
 
 When one route changes, Envoy recreates the filters of all routes, which would reset their counts. So each limit is
 counted by its own internal listener, which routes query. Envoy keeps a listener as long as it is unchanged.
@@ -19,8 +19,8 @@ from proto.http_pb2 import RateLimit
 from spec.http.routes import match_of
 
 COUNTERS = "counters"
-COUNT_MS_MAX = 500  # after that, a request passes a cluster-wide limit uncounted
-OWN_COUNT_MS_MAX = 30_000  # for this host's own counter; after that, a request is refused
+COUNT_MS_MAX = 500  # the timeout for querying a cluster-wide counter, after which the request passes uncounted
+OWN_COUNT_MS_MAX = 30_000  # the timeout for querying this host's own counter, after which the request is refused
 HEADER_KIB_MAX = 8192  # Envoy's maximum; the request has already passed its listener's limit
 INTERNAL_LISTENERS = extension("bootstrap.internal_listener.v3.InternalListener")
 # A runtime flag that is set if Envoy has internal listeners. A draining Envoy from Fairway 0.5 reads the same files but
@@ -29,7 +29,7 @@ CAN_COUNT = "fairway.can_count"
 _EVERY_PATH = {"prefix": "/"}
 _REFUSAL_HEADERS = {"allowed_client_headers": {"patterns": [{"exact": "content-type"}]}}
 _ALLOW_ROUTE = {"match": _EVERY_PATH, **syntax.answer(200)}
-# Requests that time out before connecting tell Envoy nothing about a host, so it needs active checks.
+# Envoy does not count a request that times out before connecting as a host's failure, so it needs active checks.
 _HEALTH_CHECK = {
     "http_health_check": {
         "path": "/",

@@ -1,4 +1,4 @@
-"""Lets a client finish its upload before a refusal closes its HTTP/1 connection. Pure.
+"""Delays Envoy's error responses, so that an HTTP/1 client can finish its upload before the connection closes. Pure.
 
 Closing resets the connection, and a client that reads only after it has written would never see the status. Envoy
 discards the body while a response is held back. Lua has no timer, so the script calls a listener that delays its reply.
@@ -20,7 +20,7 @@ PAUSE_MS = 500
 SMALL_BYTES_MAX = 16 << 10  # a client has finished writing such a body before the response arrives
 # Matches the requests whose body may be larger, so that the others skip the script.
 MAY_HAVE_LARGE_BODY = {"name": syntax.BODY, "string_match": syntax.pattern(rf"{STREAMED}(\d{{{LENGTH_DIGITS_MAX}}})?")}
-_REFUSING = ("basic_auth", "jwt_auth", "external_auth", "rate_limit")  # a client can retry after these refusals
+_REFUSING_FIELDS = ("basic_auth", "jwt_auth", "external_auth", "rate_limit")  # a client can retry after these refusals
 _SCRIPT = f"""
 function envoy_on_request(handle)
   local headers, info = handle:headers(), handle:streamInfo()
@@ -42,7 +42,7 @@ end
 
 def delay_filters(builder: ConfigBuilder, route: Route) -> Iterator[Json]:
     """Yields the filter that delays refusals, if the route needs it. It must come first."""
-    if route.body_bytes_max or any(field.name in _REFUSING for field, _ in route.ListFields()):
+    if route.body_bytes_max or any(field.name in _REFUSING_FIELDS for field, _ in route.ListFields()):
         yield pause_filter(builder)
 
 
@@ -53,12 +53,12 @@ def pause_filter(builder: ConfigBuilder) -> Json:
 
 def pause_listeners(builder: ConfigBuilder) -> list[Json]:
     """Returns the delaying listener if any route uses it. Call this after all routes are planned."""
-    wait = http_filter("fault.v3.HTTPFault", delay={"fixed_delay": seconds(PAUSE_MS), "percentage": share(0)})
+    delay_filter = http_filter("fault.v3.HTTPFault", delay={"fixed_delay": seconds(PAUSE_MS), "percentage": share(0)})
     manager = extension(
         "filters.network.http_connection_manager.v3.HttpConnectionManager",
         stat_prefix=PAUSE,
         route_config={},
-        http_filters=[wait, http_filter("router.v3.Router")],
+        http_filters=[delay_filter, http_filter("router.v3.Router")],
     )
     address = syntax.pipe(builder.settings.folder / SOCKET)
     new_listener = typed(

@@ -1,6 +1,6 @@
 """Builds Envoy's listeners. No filter chain depends on routes, tasks or the content of a key. Pure.
 
-Envoy closes the connections of a chain that changes. It leaves them alone when other chains come and go.
+Envoy closes the connections of a chain that changes. It leaves them open when other chains are added or removed.
 """
 
 from __future__ import annotations

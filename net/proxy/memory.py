@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from net.proxy.syntax import Json, extension, typed
 
-HOST_SHARE = 4  # by default a quarter of the host's memory
+HOST_SHARE = 4  # the default limit is the host's memory divided by this
 BYTES_MIN = 256 << 20
 DRAIN_S = 600  # how long connections of the previous process, or of a removed host name, may stay open
 RELEASE_EVERY = "10s"  # how often up to 100 MiB of free memory is returned to the kernel
@@ -17,7 +17,7 @@ FULL = 0.95
 SILENCE_WHEN_FULL = "5s"  # the idle timeout of connections and streams when memory is full
 HELD_PER_BYTE = 5  # bytes that Envoy retains per byte of a replaced listener's JSON; measured with 60 host names
 _HEAP = "envoy.resource_monitors.fixed_heap"
-# Otherwise the allocator's caches count too, and a proxy that was full once may refuse requests for good.
+# Without this flag, the allocator's caches count as used memory, and a proxy that was full once may never recover.
 RUNTIME = {"envoy.reloadable_features.fixed_heap_use_allocated": True}
 
 
@@ -74,10 +74,10 @@ class ListenerBudget:
         self._budget_used_until_s = 0.0
 
     def spend(self, before: Sequence[Json], after: Sequence[Json], now_s: float) -> bool:
-        """Charges for a change of listeners. Returns False if the change has to wait."""
-        replaced = [listener for listener in before if listener not in after]
-        if replaced and self._budget_used_until_s > now_s + DRAIN_S:
+        """Deducts the memory of the replaced listeners from the budget. Returns False if the change has to wait."""
+        replaced_listeners = [listener for listener in before if listener not in after]
+        if replaced_listeners and self._budget_used_until_s > now_s + DRAIN_S:
             return False
-        retained_bytes = HELD_PER_BYTE * sum(len(json.dumps(listener)) for listener in replaced)
+        retained_bytes = HELD_PER_BYTE * sum(len(json.dumps(listener)) for listener in replaced_listeners)
         self._budget_used_until_s = max(self._budget_used_until_s, now_s) + retained_bytes / self._bytes_per_s
         return True

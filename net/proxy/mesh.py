@@ -1,10 +1,11 @@
-"""Builds the listeners for mesh calls, on the caller's host (out) and on the callee's (in). Pure.
+"""Builds Envoy's listeners for mesh calls, on the caller's host (out) and on the callee's (in). Pure.
 
 net/firewall/mesh.py redirects both kinds of call here, and keeps the original destination. A task cannot forge its
 source address, so that identifies the caller. The caller's proxy chooses a task and connects to its address, at
 MESH_IN_PORT.
 
-A member is a service in the mesh.
+A `Frontend` is a service, and a member is a service in the mesh. A `transparent` member's connections are tunnelled
+whole, rather than proxied as HTTP requests.
 """
 
 from __future__ import annotations
@@ -65,21 +66,21 @@ def plan_mesh(builder: ConfigBuilder) -> tuple[list[Json], list[Json]]:
         **_WITH_KEEPALIVE,
     }
     listeners = [listener(OUT, addresses, MESH_OUT_PORT, tunnels, **extra_fields)]
-    outgoing = [
+    outgoing_hosts = [
         host for target in members if mesh_port(target) for host in _outgoing_hosts(builder, local_members, target)
     ]
-    tables = [_table(OUT, outgoing)]
+    tables = [_table(OUT, outgoing_hosts)]
     chain = service_call_chain(
         builder, IN, forward_client_cert_details="SANITIZE_SET", set_current_client_cert_details={"uri": True}
     )
     any_member = {"prefix": spiffe_id(builder.desired.cluster_id, None).removesuffix(INGRESS)}
     chains = []
-    incoming = []
+    incoming_hosts = []
     for target in filter(mesh_port, local_members):
         with contextlib.suppress(NotAvailable):
             context = builder.mutual_tls(target, any_member)
             chains.append(chain | tls_for(target.service_id, context, require_client_certificate=True))
-            incoming.append(_incoming_host(builder, members, target))
+            incoming_hosts.append(_incoming_host(builder, members, target))
     if chains:
         listeners.append(
             listener(
@@ -91,7 +92,7 @@ def plan_mesh(builder: ConfigBuilder) -> tuple[list[Json], list[Json]]:
                 **_WITH_KEEPALIVE,
             )
         )
-        tables.append(_table(IN, incoming))
+        tables.append(_table(IN, incoming_hosts))
     return listeners, tables
 
 
@@ -106,21 +107,22 @@ def service_call_chain(
         syntax.EXPECTED_TIMEOUT: f"%REQ({syntax.DEADLINE})%",
         "x-forwarded-proto": f"%REQ({syntax.SCHEME})%",
     }
-    restore = syntax.header_mutation_filter(*syntax.header_replacements(saved_headers), RESTORE_REFERER)
+    restore_filter = syntax.header_mutation_filter(*syntax.header_replacements(saved_headers), RESTORE_REFERER)
     early = syntax.header_replacements(_SAVED_HEADERS | ({syntax.TARGET: host} if host else {}))
-    return http_chain(builder, table, [*shared_filters, restore], early, **extra_fields)
+    return http_chain(builder, table, [*shared_filters, restore_filter], early, **extra_fields)
 
 
 def host_name_for(*parts: str) -> str:
+    """Returns a synthetic virtual host name that is unique to `parts`."""
     return hashlib.sha256("/".join(parts).encode()).hexdigest()[:32]
 
 
 def _table(name: str, hosts: Sequence[Json]) -> Json:
     """Returns a route table without duplicate addresses, which Envoy would reject. A reused VIP can cause them."""
-    seen: set[str] = set()
+    seen_domains: set[str] = set()
     for host in hosts:
-        host["domains"] = [domain for domain in host["domains"] if domain not in seen]
-        seen.update(host["domains"])
+        host["domains"] = [domain for domain in host["domains"] if domain not in seen_domains]
+        seen_domains.update(host["domains"])
     return routes.route_configuration(name, [host for host in hosts if host["domains"]], vhost_header=syntax.TARGET)
 
 
@@ -150,15 +152,15 @@ def _incoming_host(builder: ConfigBuilder, members: Sequence[Frontend], target: 
     """Returns a member's virtual host. It rechecks networks and policies, since the caller's host is not trusted."""
     mesh = target.http.mesh
     reachable_from = [member for member in members if builder.desired.reaches(member, target)]
-    allowed: list[tuple[MeshRule, Sequence[Frontend | None]]] = [(MeshRule(), reachable_from)]
+    callers_by_rule: list[tuple[MeshRule, Sequence[Frontend | None]]] = [(MeshRule(), reachable_from)]
     if mesh.restricted or mesh.allow:
-        allowed = [
+        callers_by_rule = [
             (rule, [member for member in reachable_from if _is_named(rule, member, target)]) for rule in mesh.allow
         ]
     # Gateways for other regions use the ingress's identity.
     if _is_routed_to(builder, target) or target.http.port in target.export.ports:
-        allowed.append((MeshRule(), [None]))
-    guard = rbac_filter([_policy(builder, rule, callers) for rule, callers in allowed if callers])
+        callers_by_rule.append((MeshRule(), [None]))
+    guard = rbac_filter([_policy(builder, rule, callers) for rule, callers in callers_by_rule if callers])
     # The caller's proxy enforces the timeouts.
     forward = {"cluster": local_task(builder, target), "timeout": "0s", "idle_timeout": "0s"}
     route = {"match": routes.EVERY_PATH, "route": forward, **per_route([guard])}
@@ -203,7 +205,7 @@ def _policy(builder: ConfigBuilder, rule: MeshRule, callers: Sequence[Frontend |
         path_rules = [
             {"url_path": {"path": syntax.pattern(f"{re.escape(path.rstrip('/'))}(/.*)?")}} for path in rule.paths
         ]
-        conditions += [
+        conditions += [  # LEAVING matches the paths that can escape their prefix, as with "/../"
             {"or_rules": {"rules": path_rules}},
             {"not_rule": {"header": {"name": ":path", "string_match": syntax.pattern(LEAVING)}}},
         ]

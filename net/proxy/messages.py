@@ -18,8 +18,8 @@ TO_SERVERS: Json = {
     "http_protocol_options": _HTTP1 | {"allow_chunked_length": True},
     "http2_protocol_options": _WINDOWS,
 }
-# After these upgrades, further requests would pass unchecked. They are ignored, since clients only offer them and work
-# without them.
+# After an upgrade to one of these protocols, further requests would pass unchecked. So such Upgrade headers are
+# ignored. They are only offers, and clients work without them.
 _IGNORED_UPGRADES = [{"prefix": protocol, "ignore_case": True} for protocol in ("TLS/", "HTTP/", "h2")]
 # Envoy upgrades only to protocols that it is configured for, so every upgrade is renamed to this until its filters are
 # chosen. A chunked body would be lost, so such a request gets a name that Envoy refuses.
@@ -32,15 +32,15 @@ NOTE_UPGRADE = [
 # Envoy removes a Referer that it finds malformed, as with a fragment or a space, after the early header mutations have
 # run.
 NOTE_REFERER = syntax.header_replacements({syntax.REFERER: "%REQ(referer)%"})
-# Applied in the first filter.
+# The first HTTP filter applies this mutation, which puts the saved Referer back.
 RESTORE_REFERER = {"append": header("referer", f"%REQ({syntax.REFERER})%", "ADD_IF_ABSENT")}
 # The BODY header holds a number made of three parts: "1", the first digits of the body's length, and a duration if the
 # request ended with its headers (no HTTP/2 header shows that). So it is just "1" if a body of unknown length follows.
 STREAMED = "1"
 LENGTH_DIGITS_MAX = 5
 NOTE_BODY = {"append": header(syntax.BODY, f"{STREAMED}%REQ(content-length):{LENGTH_DIGITS_MAX}%%REQUEST_DURATION%")}
-# Envoy holds back everything after the headers until the server has switched protocols, so a server that waits for a
-# body would hang.
+# Refuses an upgrade request that has a body. Envoy holds back everything after the headers until the server has
+# switched protocols, so a server that waits for the body would hang.
 _NO_BODY = http_filter(
     "fault.v3.HTTPFault",
     abort={"http_status": 400, "percentage": share(0)},

@@ -1,4 +1,4 @@
-"""Defines the desired state of a host's proxy as plain values, which the daemon builds and the planners read.
+"""Defines the desired state of a host's proxy as plain values, from which Envoy's configuration is generated.
 
 A `Frontend` is a service. An `Import` is a service that another region (a "peer") exports to this one. A tunnel address
 is a host's address on the overlay.
@@ -40,7 +40,7 @@ class SecretName(NamedTuple):
 
 @dataclass(frozen=True)
 class ProxySettings:
-    """Holds the host's proxy settings. See daemon/node/config/sections.py."""
+    """Holds the host's proxy settings. They are documented in daemon/node/config/sections.py."""
 
     folder: Path  # on a memory file system, since the configuration holds keys
     log_folder: Path
@@ -83,7 +83,7 @@ class Remote(NamedTuple):
 
 
 class Crossing(NamedTuple):
-    """Describes calls of a service's tasks on this host to an import, or to a local service that fails over."""
+    """Describes calls of local tasks that may leave the region: to an import, or to a service that fails over."""
 
     caller: Frontend
     sources: tuple[str, ...]
@@ -129,7 +129,7 @@ class DesiredProxy:
     zone: str = ""
     tunnel_address: str = ""
     ipv6_prefix: str = ""
-    # Tunnel addresses of the hosts that count for cluster-wide limits, the preferred first.
+    # Tunnel addresses of the hosts that count requests for cluster-wide rate limits, in order of preference.
     counters: Sequence[str] = ()
     members: Mapping[str, Sequence[str]] = field(default_factory=dict)  # service id -> its tasks here, if in the mesh
     allowed_calls: frozenset[tuple[str, str]] = frozenset()  # (caller id, target id), as networks and policies allow
@@ -157,7 +157,7 @@ def spiffe_id(cluster_id: str, service: Frontend | None) -> str:
 
 
 def mesh_port(service: Frontend) -> int:
-    """Returns the port that only the mesh reaches; 0 where there is none."""
+    """Returns the service's port that can be reached only through the mesh, or 0 if it is not in the mesh."""
     return service.http.port if service.http.HasField("mesh") else 0
 
 

@@ -1,7 +1,7 @@
-"""Normalizes ambiguous paths (spec/http/paths.py), and sends them through the same routes again. Pure.
+"""Makes Envoy normalize ambiguous URL paths (spec/http/paths.py), and send them through the same routes again. Pure.
 
 Envoy normalizes either all paths of a listener or none, so the second pass has a listener of its own. It is a Unix
-socket that only the proxy can open, and the header `syntax.SOURCE` tells it the client's address.
+socket that only the proxy can open, and the header `syntax.SOURCE` carries the client's address to it.
 
 A `Spelling` describes one ambiguous way to write a path, by patterns that it must match (`like`) and must not
 (`unlike`).
@@ -29,7 +29,7 @@ _OPTIONS = "extensions.upstreams.http.v3.HttpProtocolOptions"
 
 def ambiguous_path_routes(builder: ConfigBuilder, routes: Sequence[Route]) -> list[Json]:
     """Returns the routes that normalize or refuse ambiguous paths. They must precede the host name's `routes`."""
-    normalizing = [
+    normalizing_routes = [
         {
             "match": _match(spelling, second_pass=False),
             "route": {"cluster": _cluster(builder), "timeout": "0s", "idle_timeout": "0s"},
@@ -39,7 +39,7 @@ def ambiguous_path_routes(builder: ConfigBuilder, routes: Sequence[Route]) -> li
         }
         for spelling in spellings_to_normalize(routes)
     ]
-    return normalizing + [
+    return normalizing_routes + [
         {"match": _match(spelling, second_pass=True), **answer(400, REFUSAL)} for spelling in refused_spellings(routes)
     ]
 

@@ -1,4 +1,4 @@
-"""Builds the route filters that redirect and rewrite by regular expression. Pure.
+"""Builds Envoy's route filters that redirect and rewrite by regular expression. Pure.
 
 RE2 replaces the matches in a copy of the URL and leaves the result in metadata. A short script then checks it, since
 only the result shows whether a crafted request has redirected to another site, or rewritten the path out of its folder.
@@ -108,9 +108,9 @@ def rewrite_filters(change: http.UrlChange) -> Iterator[Json]:
     if not change.pattern:
         return
     path, _, query = change.replacement.partition("?")
-    marked = _text(change.pattern, path) + " " + _text(change.pattern, query, delimiter="\t") + " "
+    marked_replacement = _text(change.pattern, path) + " " + _text(change.pattern, query, delimiter="\t") + " "
     yield with_headers({_PATH: f"%PATH(NQ:PATH):{URL_BYTES_MAX}%"})
-    yield _replacement_filter([(_PATH, change.pattern, marked)])
+    yield _replacement_filter([(_PATH, change.pattern, marked_replacement)])
     yield _script(_REWRITE)
 
 
@@ -136,9 +136,16 @@ def _replacement_filter(steps: Sequence[tuple[str, str, str]]) -> Json:
 
 
 def _table(rule: http.UrlPattern) -> str:
-    """Returns the rule as a Lua table. JSON strings of printable ASCII are valid Lua."""
-    get, other = ("301", "308") if rule.permanent else ("302", "307")
-    fields = vars(destinations(rule)) | {"get": get, "other": other, "path_only": sees_path_only(rule.pattern)}
+    """Returns a Lua table with the rule's statuses and the hosts that it may redirect to (`destinations`).
+
+    JSON strings of printable ASCII are valid Lua.
+    """
+    get_status, other_status = ("301", "308") if rule.permanent else ("302", "307")
+    fields = vars(destinations(rule)) | {
+        "get": get_status,
+        "other": other_status,
+        "path_only": sees_path_only(rule.pattern),
+    }
     return "{" + ", ".join(f"{key} = {json.dumps(value)}" for key, value in fields.items() if key != "group") + "}"
 
 

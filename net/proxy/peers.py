@@ -3,6 +3,8 @@
 A gateway is a proxy that accepts calls from other regions. A connection's TLS server name encodes who calls which
 exported service, so that a gateway can have a filter chain for each caller that it admits (gateway.py). The name proves
 nothing: the chain checks the certificate.
+
+A `Frontend` is a local service, an `Import` is one that another region exports, and a `Remote` is a port of an import.
 """
 
 from __future__ import annotations
@@ -35,7 +37,7 @@ GATEWAYS_MAX = 4  # how many of a region's gateways one host uses
 ATTEMPTS_MAX = 6  # for a call that may fail over
 HTTP2 = "h2"
 _WAN_S = 1  # added to the connect timeout, which includes the TLS handshake
-# An unresponsive region is given up within 6.5 s, and at once if its gateway reports that no task is left.
+# An unresponsive region is marked unhealthy within 6.5 s, and at once if its gateway reports that no task is left.
 _CHECKS = {
     "interval": "2s",
     "no_traffic_interval": "2s",

@@ -24,7 +24,7 @@ LISTENERS = "listeners"
 ADMIN_SOCKET = "sockets/admin"
 HANG_TIME_MAX = "120s"  # if a thread hangs this long, Envoy exits and the daemon restarts it
 LATENCY_BOUNDS_MS = (1, 2, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 30_000, 3_600_000)
-# Large patterns are safe, since RE2 takes linear time. The default size limit of 100 refuses a dozen addresses.
+# Large patterns are safe, since RE2 takes linear time. The default limit of 100 is too small for a dozen addresses.
 _FLAGS = {"re2.max_program_size.error_level": 32_768, CAN_COUNT: 100, **memory.RUNTIME}
 RUNTIME = {"layers": [{"name": "fixed", "static_layer": _FLAGS}]}
 
@@ -55,20 +55,23 @@ def plan(desired: DesiredProxy, settings: ProxySettings, host_cache: PlannedHost
         listeners += ingress_listeners(builder, table)
         tables.append(ingress_routes(builder, table, host_cache))
     entries = [*(entry for host_entries in table.values() for entry in host_entries), *map(calls_of, desired.services)]
-    limited = [entry for entry in entries if entry.route.HasField("rate_limit") and not entry.closed]
-    if desired.tunnel_address in desired.counters and (counter_hosts := cluster_wide_counters(builder, limited)):
+    rate_limited_entries = [entry for entry in entries if entry.route.HasField("rate_limit") and not entry.closed]
+    if desired.tunnel_address in desired.counters and (
+        counter_hosts := cluster_wide_counters(builder, rate_limited_entries)
+    ):
         listeners.append(listener(COUNTERS, [desired.tunnel_address], COUNTER_PORT, [http_chain(builder, COUNTERS)]))
         counter_table = routes.route_configuration(COUNTERS, counter_hosts, vhost_header=syntax.LIMIT)
         # Keep the proxy's private headers, since a rate limit reads its key from one.
         tables.append(counter_table | {"request_headers_to_remove": []})
     listeners += pause_listeners(builder)
-    listeners = limit_listeners(builder, limited) + listeners
+    listeners = limit_listeners(builder, rate_limited_entries) + listeners
     return Configuration(
-        listeners, tables, builder.clusters, builder.keys, builder.users, _of_regions(desired, settings)
+        listeners, tables, builder.clusters, builder.keys, builder.users, _plan_regions_envoy(desired, settings)
     )
 
 
-def _of_regions(desired: DesiredProxy, settings: ProxySettings) -> Configuration | None:
+def _plan_regions_envoy(desired: DesiredProxy, settings: ProxySettings) -> Configuration | None:
+    """Plans the second Envoy, for calls to other regions (`crossings`) and ports exported to them (`offers`)."""
     if not desired.crossings and not desired.offers:
         return None
     # Drop the fallbacks of routes. The gateway, which accepts calls from other regions, uses the same identity as
@@ -76,8 +79,8 @@ def _of_regions(desired: DesiredProxy, settings: ProxySettings) -> Configuration
     task_fallbacks = {key: remotes for key, remotes in desired.fallbacks.items() if key[0]}
     builder = ConfigBuilder(replace(desired, fallbacks=task_fallbacks), settings.of_regions())
     listeners, tables = (
-        of_crossings + of_gateway
-        for of_crossings, of_gateway in zip(plan_crossings(builder), plan_gateway(builder), strict=True)
+        crossing_resources + gateway_resources
+        for crossing_resources, gateway_resources in zip(plan_crossings(builder), plan_gateway(builder), strict=True)
     )
     return Configuration(listeners, tables, builder.clusters, builder.keys, {}) if listeners else None
 

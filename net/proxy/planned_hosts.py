@@ -1,4 +1,7 @@
-"""Caches the virtual hosts of one plan for the next, so that only those affected by a change are planned again."""
+"""Caches Envoy's virtual hosts between configurations, so that only those affected by a change are planned again.
+
+A `Fragment` is a planned virtual host with the clusters, keys and secrets that it uses. A `Frontend` is a service.
+"""
 
 from __future__ import annotations
 
@@ -31,10 +34,14 @@ class PlannedHosts:
     def begin(self, builder: ConfigBuilder) -> None:
         """Starts a new plan, and clears the cache if the shared inputs have changed."""
         desired = builder.desired
-        excluded = ("services", "endpoints", "abortable", "secret", "crossings", "offers", "closed_routes")
+        excluded_fields = ("services", "endpoints", "abortable", "secret", "crossings", "offers", "closed_routes")
         shared_inputs = [
             builder.settings,
-            *(getattr(desired, field.name) for field in dataclasses.fields(desired) if field.name not in excluded),
+            *(
+                getattr(desired, field.name)
+                for field in dataclasses.fields(desired)
+                if field.name not in excluded_fields
+            ),
         ]
         self._previous = self._current
         self._current = {}

@@ -91,7 +91,8 @@ class Envoy:
             self._record = _Record(**json.loads((settings.folder / "process").read_text()))
 
     def runs(self) -> bool:
-        return any(start_time(pid) == started for pid, started in self._record.processes[-1:])
+        """Returns whether the newest Envoy process is running."""
+        return any(start_time(pid) == start_ticks for pid, start_ticks in self._record.processes[-1:])
 
     def ensure(self) -> None:
         """Starts or replaces Envoy as needed. Keeps the old one if the new program cannot run. Raises NetworkError."""
@@ -122,13 +123,13 @@ class Envoy:
         self._checked = True
 
     def stop(self) -> None:
-        # Newest first, since a process waits for its predecessor's answers.
-        for pid, started in reversed(self._record.processes):
+        # Stop the newest first, since after a hot restart it blocks on replies from its predecessor.
+        for pid, start_ticks in reversed(self._record.processes):
             with contextlib.suppress(ProcessLookupError), os.fdopen(os.pidfd_open(pid), "rb", 0) as handle:
                 exit_poll = select.poll()
                 exit_poll.register(handle, select.POLLIN)
                 for signal_number in (signal.SIGTERM, signal.SIGKILL):
-                    if start_time(pid) == started:
+                    if start_time(pid) == start_ticks:
                         signal.pidfd_send_signal(handle.fileno(), signal_number)
                         exit_poll.poll(STOP_S_MAX * 1000)
         Path(f"/dev/shm/envoy_shared_memory_{self._record.base_id * 10}").unlink(missing_ok=True)  # noqa: S108

@@ -54,7 +54,7 @@ class Proxy:
 
     def __init__(self, settings: ProxySettings) -> None:
         self.envoy = Envoy(settings)
-        self.passwords = PasswordChecker(settings)
+        self.passwords = PasswordChecker(settings)  # the process that verifies basic authentication for Envoy
         self._settings = settings
         self._files: dict[str, Json] = {
             path.stem: json.loads(path.read_text()) for path in settings.folder.glob("*.json")
@@ -77,7 +77,7 @@ class Proxy:
         return self.envoy if self._files else None
 
     def stop(self) -> None:
-        """Stops its processes, and removes their files."""
+        """Stops Envoy and the password checker, and removes their files."""
         self.envoy.stop()
         self.passwords.keep_only({})
         self._remove_files_except(set())
@@ -98,18 +98,18 @@ class Proxy:
     def abort_connects(self, addresses: Collection[str]) -> None:
         """Makes requests that wait for a connection to one of these tasks go to another. Raises NetworkError."""
         with Netlink(NETLINK_SOCK_DIAG) as netlink:
-            connecting = (
+            connecting_sockets = (
                 connection for connection in tcp_sockets(netlink, 1 << SYN_SENT) if str(connection.peer) in addresses
             )
-            proxy_sockets = [connection for connection in connecting if connection.user_id == self._settings.user_id][
-                :ABORTS_MAX
-            ]
+            proxy_sockets = [
+                connection for connection in connecting_sockets if connection.user_id == self._settings.user_id
+            ][:ABORTS_MAX]
             for first in range(0, len(proxy_sockets), ABORTS_AT_ONCE_MAX):
                 time.sleep(BETWEEN_ABORTS_S if first else 0)
                 destroy_sockets(netlink, proxy_sockets[first : first + ABORTS_AT_ONCE_MAX])
 
     def refusal(self, configuration: Configuration) -> str:
-        """Returns why Envoy would refuse it, or "". Raises Inconclusive."""
+        """Returns why Envoy would reject the configuration, or "". Raises Inconclusive if the check cannot run."""
         try:
             return refusal_of(configuration, self._settings)
         except (NetworkError, OSError, subprocess.SubprocessError) as error:
@@ -133,10 +133,10 @@ class Proxy:
         for name, key in configuration.keys.items():
             self._write_resources(name, [key])
         # A route must never name a missing cluster, so the old clusters stay until the new routes are loaded.
-        before = {cluster["name"]: cluster for cluster in self._files.get(CLUSTERS, {}).get("resources", ())}
+        previous_clusters = {cluster["name"]: cluster for cluster in self._files.get(CLUSTERS, {}).get("resources", ())}
         if self._clusters_refused:  # a rejected cluster must not stay in the file
-            before = self._loaded_clusters
-        if self._write_clusters(before | configuration.clusters) and self.envoy.runs():
+            previous_clusters = self._loaded_clusters
+        if self._write_clusters(previous_clusters | configuration.clusters) and self.envoy.runs():
             with contextlib.suppress(NetworkError):  # checked again below
                 self._not_taken([CLUSTERS])
         self._add_internal_listeners(configuration.listeners)
@@ -144,12 +144,14 @@ class Proxy:
             self._write_resources(table["name"], [table])
         self._write_listeners(configuration.listeners)
         self.envoy.ensure()
-        refused = self._not_taken([CLUSTERS, LISTENERS, *tables])
-        self._clusters_refused = CLUSTERS in refused
+        rejected_files = self._not_taken([CLUSTERS, LISTENERS, *tables])
+        self._clusters_refused = CLUSTERS in rejected_files
         if not self._clusters_refused:
-            self._loaded_clusters = before | configuration.clusters if refused else configuration.clusters
-        if refused:
-            raise self._not_accepted(refused)
+            self._loaded_clusters = (
+                previous_clusters | configuration.clusters if rejected_files else configuration.clusters
+            )
+        if rejected_files:
+            raise self._not_accepted(rejected_files)
         self._write_clusters(configuration.clusters)
         self._remove_files_except({CLUSTERS, LISTENERS, *tables, *configuration.keys})
         self.passwords.keep_only(configuration.users)
@@ -162,23 +164,23 @@ class Proxy:
 
     def _add_internal_listeners(self, listeners: list[Json]) -> None:
         """Loads new internal listeners first, since no route may query one that does not exist."""
-        before = self._files.get(LISTENERS, {}).get("resources", [])
-        existing_names = {listener["name"] for listener in before}
-        new = [
+        previous_listeners = self._files.get(LISTENERS, {}).get("resources", [])
+        existing_names = {listener["name"] for listener in previous_listeners}
+        new_listeners = [
             listener
             for listener in listeners
             if "internal_listener" in listener and listener["name"] not in existing_names
         ]
-        if new and self.envoy.runs():
+        if new_listeners and self.envoy.runs():
             with contextlib.suppress(NetworkError):  # checked again later
                 self.envoy.ensure()  # an Envoy started by Fairway 0.5 has no internal listeners
-                self._write_resources(LISTENERS, new + before)
+                self._write_resources(LISTENERS, new_listeners + previous_listeners)
                 self._not_taken([LISTENERS])
 
-    def _not_accepted(self, refused: list[str]) -> NotAccepted:
+    def _not_accepted(self, rejected_files: list[str]) -> NotAccepted:
         log = f"see {self._settings.log_folder / OWN_LOG}"
-        message = f"the proxy has not accepted its configuration ({', '.join(refused)}); {log}"
-        if LISTENERS not in refused:
+        message = f"the proxy has not accepted its configuration ({', '.join(rejected_files)}); {log}"
+        if LISTENERS not in rejected_files:
             return NotAccepted(message, message)
         if time.monotonic() > self._listeners_retried_s + RETRY_LISTENERS_S:
             self._listeners_retried_s = time.monotonic()
@@ -212,7 +214,7 @@ class Proxy:
         return bool(differs)
 
     def _not_taken(self, names: Iterable[str]) -> list[str]:
-        """Returns the files that Envoy has not loaded.
+        """Waits for Envoy to load the files, and returns those that it has not loaded.
 
         It waits only for recently written files, so a rejected file blocks no others.
         """

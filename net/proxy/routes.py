@@ -1,4 +1,4 @@
-"""Builds Envoy's routes: which requests each matches, and where they go. Pure."""
+"""Builds Envoy's routes: which requests each matches, and which service (`Frontend`) they go to. Pure."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ NOT_READY = answer(503, "this route is not ready yet\n")
 # Retries GET and HEAD after a reset. A retry policy cannot limit one of its conditions to some methods, so this header
 # adds the condition per request. The router then removes the header.
 RETRY_READS = header("x-envoy-retry-on", "%CEL(request.method in ['GET', 'HEAD'] ? 'reset' : '')%")
-_NOT_SENT = "connect-failure,refused-stream,reset-before-request"
+_NOT_SENT = "connect-failure,refused-stream,reset-before-request"  # failures after which no server has the request
 _IDEMPOTENT = ("GET", "HEAD", "OPTIONS", "PUT", "DELETE")
 _REDIRECTS = {
     301: "MOVED_PERMANENTLY",
@@ -95,12 +95,12 @@ def route_handling(builder: ConfigBuilder, entry: RouteEntry, caller: Frontend |
 
 
 def _header_changes(side: str, changes: http.HeaderChanges) -> Json:
-    added = [
+    added_headers = [
         header(name, syntax.literal(value), action) | {"keep_empty_value": True}
         for pairs, action in ((changes.set, "OVERWRITE_IF_EXISTS_OR_ADD"), (changes.add, "APPEND_IF_EXISTS_OR_ADD"))
         for name, value in sorted(pairs.items())
     ]
-    return truthy_fields(**{f"{side}_headers_to_add": added, f"{side}_headers_to_remove": list(changes.remove)})
+    return truthy_fields(**{f"{side}_headers_to_add": added_headers, f"{side}_headers_to_remove": list(changes.remove)})
 
 
 def _new_path(route: http.Route, change: http.UrlChange) -> Json:
@@ -129,7 +129,7 @@ def _redirect(route: http.Route) -> Json:
 
 def _forward(builder: ConfigBuilder, entry: RouteEntry, targets: Sequence[Frontend], caller: Frontend | None) -> Json:
     route = entry.route
-    weighted = [
+    weighted_clusters = [
         {
             "name": _cluster(builder, target, None, backend),
             "weight": backend.weight,
@@ -147,8 +147,8 @@ def _forward(builder: ConfigBuilder, entry: RouteEntry, targets: Sequence[Fronte
         for mirror in route.mirrors
     ]
     return _new_path(route, route.rewrite) | truthy_fields(
-        cluster=not weighted and _cluster(builder, entry.service, caller, route),
-        weighted_clusters=truthy_fields(clusters=weighted),
+        cluster=not weighted_clusters and _cluster(builder, entry.service, caller, route),
+        weighted_clusters=truthy_fields(clusters=weighted_clusters),
         request_mirror_policies=mirrors,
         host_rewrite_literal=route.rewrite.host,
         timeout=seconds(route.timeout_ms),

@@ -1,4 +1,4 @@
-"""Sends each body of unknown length to an HTTP/1 server on a separate connection. Pure.
+"""Makes Envoy send each request body of unknown length to an HTTP/1 server on a separate connection. Pure.
 
 Once a server has answered in HTTP/1.0 and kept the connection, Envoy sends such bodies on it without chunked encoding.
 The server would read them as requests that no route has checked. A filter cannot tell which connections those are, so
@@ -27,26 +27,27 @@ def with_streamed(builder: ConfigBuilder, route: Json) -> list[Json]:
         return [route]
     if _drops_length(route):
         return [route | {"route": single_use_action}]
-    if (
-        "cluster" in single_use_action and "request_mirror_policies" not in single_use_action
-    ):  # a second route would double the time to load
-        pooled = dict(route["route"])
-        choice = _choose_by_body(pooled.pop("cluster"), single_use_action["cluster"])
-        return [route | {"route": pooled | choice}]
+    # Choose within one route if possible, since a second route would double the time that Envoy takes to load them.
+    if "cluster" in single_use_action and "request_mirror_policies" not in single_use_action:
+        pooled_action = dict(route["route"])
+        choice = _choose_by_body(pooled_action.pop("cluster"), single_use_action["cluster"])
+        return [route | {"route": pooled_action | choice}]
     headers = [syntax.header_is(syntax.BODY, [STREAMED]), *route["match"].get("headers", ())]
     return [route | {"match": route["match"] | {"headers": headers}, "route": single_use_action}, route]
 
 
 def _with_single_use_clusters(builder: ConfigBuilder, action: Json) -> Json:
-    def changed(config: Json, key: str) -> Json:
+    def to_single_use(config: Json, key: str) -> Json:
         single_use = single_use_name(config.get(key, ""))
         return config | {key: single_use} if single_use in builder.clusters else config
 
-    return changed(action, "cluster") | syntax.truthy_fields(
+    return to_single_use(action, "cluster") | syntax.truthy_fields(
         weighted_clusters=syntax.truthy_fields(
-            clusters=[changed(cluster, "name") for cluster in _weighted_clusters(action)]
+            clusters=[to_single_use(cluster, "name") for cluster in _weighted_clusters(action)]
         ),
-        request_mirror_policies=[changed(mirror, "cluster") for mirror in action.get("request_mirror_policies", ())],
+        request_mirror_policies=[
+            to_single_use(mirror, "cluster") for mirror in action.get("request_mirror_policies", ())
+        ],
     )
 
 

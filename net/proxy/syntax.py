@@ -1,4 +1,4 @@
-"""Builds small pieces of Envoy's configuration (API v3, as JSON) that all planners use. Pure."""
+"""Builds small pieces of Envoy's configuration (API v3, as JSON) for the rest of this package. Pure."""
 
 from __future__ import annotations
 
@@ -82,6 +82,7 @@ def header_replacements(headers: dict[str, str]) -> list[Json]:
 
 
 def answer(status: int, text: str = "") -> Json:
+    """Returns the route action with which Envoy responds by itself."""
     return {"direct_response": truthy_fields(status=status, body=text and {"inline_string": text})}
 
 

@@ -1,7 +1,7 @@
 """Lists the cluster's routes by host name, in the order in which they are tried. Pure.
 
 The order is that of the Gateway API: exact paths, patterns, the longest prefix; then methods, most headers, most query
-parameters.
+parameters. A `Frontend` is a service.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ def route_table(services: Iterable[Frontend], closed: Iterable[ClosedRoute] = ()
     for closed_route in closed:  # closed routes come first among those of equal precedence
         for host in hosts_of(closed_route.route):
             table.setdefault(host, []).append(RouteEntry(*closed_route, closed=True))
-    routed = (service for service in services if service.http.routes)
-    for service in sorted(routed, key=full_name):
+    services_with_routes = (service for service in services if service.http.routes)
+    for service in sorted(services_with_routes, key=full_name):
         for index, route in enumerate(service.http.routes):
             for host in hosts_of(route):
                 table.setdefault(host, []).append(RouteEntry(service, route, route_name(route, index)))
@@ -66,8 +66,8 @@ def certified_as(table: Mapping[str, Sequence[RouteEntry]], host: str) -> str:
         return ""
     names = (host,) if host.startswith("*") else (host, f"*.{host.partition('.')[2]}")
     tenants = {entry.service.tenant for entry in table[host]}
-    secured = (name for name in names if tls_of(table.get(name, ())) is not None)
-    return next((name for name in secured if table[name][0].service.tenant in tenants), "")
+    tls_names = (name for name in names if tls_of(table.get(name, ())) is not None)
+    return next((name for name in tls_names if table[name][0].service.tenant in tenants), "")
 
 
 def withheld_names(table: Mapping[str, Sequence[RouteEntry]], domains: Mapping[str, tuple[str, str]]) -> list[str]:

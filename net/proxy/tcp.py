@@ -1,4 +1,4 @@
-"""Builds TCP routes, which send connections on the HTTPS port to a service by their server name. Pure.
+"""Builds Envoy's TCP routes, which send connections on the HTTPS port to a service (`Frontend`) by their SNI. Pure.
 
 Envoy drains a filter chain that changes. So a chain names its clusters after the host name, and those clusters hold
 everything that can change with the service or with the route's position in the Compose file.
@@ -47,19 +47,23 @@ _ACCESS_LOG = extension("access_loggers.stream.v3.StdoutAccessLog", log_format={
 
 
 def tcp_chains(builder: ConfigBuilder, table: Table, served: Collection[str], certify: Certify) -> list[Json]:
-    """Returns the filter chains of TCP routes. `served` has the names that have an HTTPS chain."""
-    routed = {host: entry for host, entries in table.items() if (entry := tcp_of(entries)) is not None}
+    """Returns the filter chains of TCP routes. `served` lists the host names that have an HTTPS chain."""
+    tcp_routes = {host: entry for host, entries in table.items() if (entry := tcp_of(entries)) is not None}
     chains = []
-    for host, entry in routed.items():
+    for host, entry in tcp_routes.items():
         try:
             chains.append(_closing_chain(host) if entry.closed else _chain(builder, host, entry, certify))
         except NotAvailable:
             chains.append(_closing_chain(host))
-    return chains + [_closing_chain(name) for name in _names_to_block(builder, table, routed, served)] if routed else []
+    return (
+        chains + [_closing_chain(name) for name in _names_to_block(builder, table, tcp_routes, served)]
+        if tcp_routes
+        else []
+    )
 
 
 def _names_to_block(
-    builder: ConfigBuilder, table: Table, routed: Mapping[str, RouteEntry], served: Collection[str]
+    builder: ConfigBuilder, table: Table, tcp_routes: Mapping[str, RouteEntry], https_names: Collection[str]
 ) -> list[str]:
     """Returns the names that a TCP route's wildcard must not match.
 
@@ -70,11 +74,11 @@ def _names_to_block(
         host: {(entry.service.tenant, entry.service.app) for entry in entries} for host, entries in table.items()
     }
     names = []
-    for name in sorted(owners.keys() - routed.keys() - set(served)):
+    for name in sorted(owners.keys() - tcp_routes.keys() - set(https_names)):
         nearest = next(
-            (candidate for candidate in names_covering(name) if candidate in routed or candidate in served), ""
+            (candidate for candidate in names_covering(name) if candidate in tcp_routes or candidate in https_names), ""
         )
-        covering_service = routed[nearest].service if nearest in routed else None
+        covering_service = tcp_routes[nearest].service if nearest in tcp_routes else None
         if covering_service is not None and (
             owners[name] - {(covering_service.tenant, covering_service.app), (covering_service.tenant, "")}
             or tls_of(table.get(name, ())) is not None
@@ -115,7 +119,7 @@ def _ranges(allowed: Sequence[str]) -> list[Json]:
 
 def _clusters(builder: ConfigBuilder, entry: RouteEntry) -> list[Json]:
     route = entry.route
-    weighted = []
+    weighted_clusters = []
     destinations: list[tuple[Frontend, BackendSpec, int]] = [
         (builder.sibling(entry.service, backend.service), backend, backend.weight)
         for backend in route.backends
@@ -138,9 +142,13 @@ def _clusters(builder: ConfigBuilder, entry: RouteEntry) -> list[Json]:
         name = f"tcp>{min(route.hosts)}/{number}"
         metadata = {"metadata": {"filter_metadata": {_ROUTE: {"name": entry.name}}}}
         may_fail_over = tls is None and not route.tcp.proxy_protocol and fails_over(builder, target, port, None)
-        local = f"{name}/local" if may_fail_over else name
-        builder.clusters[local] = tcp_cluster(builder, local, target, port) | {"transport_socket": transport} | metadata
+        local_cluster = f"{name}/local" if may_fail_over else name
+        builder.clusters[local_cluster] = (
+            tcp_cluster(builder, local_cluster, target, port) | {"transport_socket": transport} | metadata
+        )
         if may_fail_over:
-            builder.clusters[failing_over(builder, local, target, port, None, requests=False, name=name)] |= metadata
-        weighted.append({"name": name, "weight": weight})
-    return weighted
+            builder.clusters[failing_over(builder, local_cluster, target, port, None, requests=False, name=name)] |= (
+                metadata
+            )
+        weighted_clusters.append({"name": name, "weight": weight})
+    return weighted_clusters

@@ -20,8 +20,8 @@ _PREFIX = "vhost.all.route."
 _STATS = "/stats?format=json&usedonly&histogram_buckets=cumulative&filter=upstream_rq_(.xx|time)$"
 _SUMS = "/stats?format=prometheus&usedonly&filter=upstream_rq_time$"  # the only format that includes sums
 _SUM = re.compile(r"^envoy_(\w+)_upstream_rq_time_sum\{\} (\S+)\n\w+_count\{\} (\d+)$", re.MULTILINE)
-_ANSWERS = f"/stats?format=json&usedonly&type=Counters&filter=^{ANSWERED}"
-_ANSWER = re.compile(rf"{ANSWERED}\.count\.status\.(\d+)\.route\.?(.*)")
+_LOCAL_REPLY_STATS = f"/stats?format=json&usedonly&type=Counters&filter=^{ANSWERED}"
+_LOCAL_REPLY_NAME = re.compile(rf"{ANSWERED}\.count\.status\.(\d+)\.route\.?(.*)")
 Flow = tuple[str, ...]  # service, route, caller
 
 
@@ -71,11 +71,14 @@ def read_sums(envoy: Envoy, counts: Mapping[Flow, Counts]) -> None:
 
 def read_answers(envoy: Envoy) -> dict[tuple[str, str], int]:
     """Counts the ingress's own responses by route ("" if none matched) and status. Raises NetworkError."""
-    matches = ((_ANSWER.fullmatch(stat.get("name", "")), stat) for stat in envoy.ask(_ANSWERS)["stats"])
+    matches = (
+        (_LOCAL_REPLY_NAME.fullmatch(stat.get("name", "")), stat) for stat in envoy.ask(_LOCAL_REPLY_STATS)["stats"]
+    )
     return {(match[2] if "/" in match[2] else "", match[1]): stat["value"] for match, stat in matches if match}
 
 
 def is_below(name: str, prefix: str) -> bool:
+    """Returns whether a route's name, such as APP/SERVICE/ROUTE, begins with the whole segments of `prefix`."""
     return not prefix or f"{name}/".startswith(f"{prefix}/")
 
 

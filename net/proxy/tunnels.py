@@ -1,7 +1,9 @@
-"""Carries each TCP connection to a mesh service with `transparent` through a CONNECT between the proxies. Pure.
+"""Builds the HTTP CONNECT tunnels between proxies, for mesh services that set `transparent`. Pure.
 
-The matcher that selects a connection's filter chain is separate from the chains, so that tasks can come and go without
-changing a chain, which would close its connections.
+Each TCP connection to such a service is tunnelled whole. A `Frontend` is a service, and a member is one in the mesh.
+
+The matcher that selects a connection's filter chain is separate from the chains, so that adding or removing a task
+changes no other chain. Envoy would close the connections of a chain that changes.
 """
 
 from __future__ import annotations

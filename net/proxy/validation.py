@@ -58,9 +58,9 @@ def static_bootstraps(configuration: Configuration) -> list[Json]:
     Envoy validates only its bootstrap file, so the resources that normally come from other files are put into it. Route
     tables get their own listener, since in the real listeners each would be repeated for every host name.
     """
-    others = static_bootstraps(configuration.regions) if configuration.regions is not None else []
+    regions_bootstraps = static_bootstraps(configuration.regions) if configuration.regions is not None else []
     if not configuration.listeners:
-        return others
+        return regions_bootstraps
     chains = [
         {"filter_chain_match": {"server_names": [table["name"]]}, "filters": [_manager(table)]}
         for table in configuration.tables
@@ -69,13 +69,17 @@ def static_bootstraps(configuration: Configuration) -> list[Json]:
         *(_without_files(_without_repeats(resource)) for resource in configuration.listeners),
         *([listener("all", ["127.0.0.1"], 1, chains)] if chains else []),
     ]
-    static = {
+    static_resources = {
         "listeners": [_untyped(resource) for resource in listeners],
         "clusters": [_untyped(_without_files(cluster)) for cluster in configuration.clusters.values()],
         "secrets": [_untyped(key) for key in configuration.keys.values()],
     }
-    bootstrap = {"static_resources": static, "layered_runtime": RUNTIME, "bootstrap_extensions": [INTERNAL_LISTENERS]}
-    return [bootstrap, *others]
+    bootstrap = {
+        "static_resources": static_resources,
+        "layered_runtime": RUNTIME,
+        "bootstrap_extensions": [INTERNAL_LISTENERS],
+    }
+    return [bootstrap, *regions_bootstraps]
 
 
 def _without_repeats(resource: Json) -> Json:
@@ -83,11 +87,11 @@ def _without_repeats(resource: Json) -> Json:
 
     A QUIC chain needs filters, so it is dropped instead. The TLS listener has the same match and key.
     """
-    seen: set[int] = set()
+    seen_filter_ids: set[int] = set()
     chains = []
     for chain in resource["filter_chains"]:
-        if "filters" not in chain or id(chain["filters"]) not in seen:
-            seen.add(id(chain.get("filters")))
+        if "filters" not in chain or id(chain["filters"]) not in seen_filter_ids:
+            seen_filter_ids.add(id(chain.get("filters")))
             chains.append(chain)
         elif "udp_listener_config" not in resource:
             chains.append(chain | {"filters": []})

@@ -1,4 +1,4 @@
-"""Presents Fairway's web page to the proxies as a service with one route, whose tasks are the voters. Pure."""
+"""Describes Fairway's web UI to the proxies as a service (`Frontend`) with one route and the voters as tasks. Pure."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ def page_frontends(cluster: objects.Cluster | None) -> list[objects.Frontend]:
     route = Route(hosts=[page.host], tls=RouteTls(issuer=page.issuer), allow_from=page.allow_from)
     route.idle_timeout_ms = DAY_MS  # a live log may send nothing for a long time
     route.access_log = True
-    # With HSTS, a browser that lacks the CA would not let the user accept the certificate.
+    # Omit HSTS with the cluster's own CA: a browser that lacks it would not let the user accept the certificate.
     if page.issuer != CLUSTER_ISSUER:
         route.response_headers.set["strict-transport-security"] = f"max-age={HSTS_S}"
-    # A login session exists on only one voter.
+    # The cookie is sticky because a login session exists on only one voter.
     http = Http(port=WEB_PAGE_PORT, routes=[route], sticky_cookie="fairway-voter")
     return [objects.Frontend(service_id=WEB_PAGE, tenant=DEFAULT_TENANT, app=WEB_PAGE_APP, service="ui", http=http)]
 

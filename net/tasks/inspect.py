@@ -1,6 +1,7 @@
 """Reads a task's network from the kernel: both ends of its interface, addresses, routes and listeners.
 
 The fields of `TaskEnd` that end in `_there` say whether an object exists, and those in `_right` whether it is correct.
+`prefix` starts the names of Fairway's interfaces.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ _OUTSIDE_ADDRESS = "192.0.2.1"  # a documentation address (RFC 5737), which take
 
 
 def namespace_of(run_folder: Path, task_id: str) -> Path:
-    """Returns the file that keeps a task's network namespace (net/tasks/interfaces.py)."""
+    """Returns the file on which a task's network namespace is bind-mounted (net/tasks/interfaces.py)."""
     return run_folder / _FOLDER / task_id
 
 

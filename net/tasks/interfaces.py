@@ -75,7 +75,10 @@ class TaskInterfaces:
     def create(
         self, task_id: str, address: str, settings: SharedSettings, make: Callable[[Path], None] | None = None
     ) -> Path:
-        """Creates the missing parts of a task's network. Raises NetworkError, and then removes a new namespace."""
+        """Creates the missing parts of a task's network. Raises NetworkError, and then removes a new namespace.
+
+        `make`, if given, creates the namespace at the path that it receives.
+        """
         path = self.path(task_id)
         self._folder.mkdir(parents=True, exist_ok=True)
         name = task_interface(self._prefix, task_id)
@@ -89,14 +92,14 @@ class TaskInterfaces:
             if is_new:
                 self._remove_link(name)
             if is_new and make is None:
-                inside = make_namespace(path, self._enter)
+                task_netlink = make_namespace(path, self._enter)
             else:
                 if is_new and make is not None:
                     make(path)
-                inside = within_namespace(path, self._enter)
-            with inside:
+                task_netlink = within_namespace(path, self._enter)
+            with task_netlink:
                 self._connect(path, name, address, settings.mtu_bytes)
-                self._set_up_inside(inside, address, settings.ipv6_prefix)
+                self._set_up_inside(task_netlink, address, settings.ipv6_prefix)
             self._set_up_host(name, task_id, address, settings)
         except BaseException:
             if is_new:
@@ -106,10 +109,10 @@ class TaskInterfaces:
 
     def prefer_ipv6(self, task_id: str, address: str, settings: SharedSettings) -> None:
         """Ends the deprecation of a task's IPv6 address, if it has one. Raises NetworkError, OSError."""
-        with within_namespace(self.path(task_id), lambda: Netlink(NETLINK_ROUTE)) as inside:
-            if settings.ipv6_prefix and (reply := inside.get(links.get_link("eth0"))) is not None:
+        with within_namespace(self.path(task_id), lambda: Netlink(NETLINK_ROUTE)) as task_netlink:
+            if settings.ipv6_prefix and (reply := task_netlink.get(links.get_link("eth0"))) is not None:
                 ipv6 = ipv6_of(settings.ipv6_prefix, address)
-                inside.execute(new_address(Address(ipv6, SCOPE_GLOBAL, links.read_link(reply).number)))
+                task_netlink.execute(new_address(Address(ipv6, SCOPE_GLOBAL, links.read_link(reply).number)))
 
     def delete(self, task_id: str) -> None:
         """Removes a task's network. Idempotent."""
@@ -130,45 +133,45 @@ class TaskInterfaces:
 
     def mend(self, tasks: Sequence[LocalTask], settings: SharedSettings) -> list[str]:
         """Recreates lost interfaces and routes of existing namespaces, and describes the repairs."""
-        present = self.addresses()
+        current_addresses = self.addresses()
         prefix = settings.ipv6_prefix
-        routed = {route.destination for route in self._task_routes(socket.AF_INET6)} if prefix else set()
-        lost = []
+        ipv6_destinations = {route.destination for route in self._task_routes(socket.AF_INET6)} if prefix else set()
+        repaired_tasks = []
         for task in tasks:
-            current_address = present.get(task.task_id)
-            lacks_ipv6_route = prefix and f"{ipv6_of(prefix, task.address)}/128" not in routed
+            current_address = current_addresses.get(task.task_id)
+            lacks_ipv6_route = prefix and f"{ipv6_of(prefix, task.address)}/128" not in ipv6_destinations
             if current_address is not None and (current_address != task.address or lacks_ipv6_route):
-                lost.append(task)
+                repaired_tasks.append(task)
                 self.create(task.task_id, task.address, settings)
         if not self._upgraded:
-            self._upgrade({task_id: address for task_id, address in present.items() if address})
-        return list(of_kind(INTERFACE, (f"lost interface of task {task.task_id}" for task in lost)))
+            self._upgrade({task_id: address for task_id, address in current_addresses.items() if address})
+        return list(of_kind(INTERFACE, (f"lost interface of task {task.task_id}" for task in repaired_tasks)))
 
     def _upgrade(self, addresses: dict[str, str]) -> None:
         """Adds the route to Docker's name server address, which tasks started by earlier versions of Fairway lack."""
         for task_id, address in addresses.items():
             try:
-                with within_namespace(self.path(task_id), lambda: Netlink(NETLINK_ROUTE)) as inside:
-                    reply = inside.get(links.get_link("eth0"))
+                with within_namespace(self.path(task_id), lambda: Netlink(NETLINK_ROUTE)) as task_netlink:
+                    reply = task_netlink.get(links.get_link("eth0"))
                     if reply is not None and (link := links.read_link(reply)).up:
-                        _execute_all(inside, _route_docker_dns(link.number, address))
+                        _execute_all(task_netlink, _route_docker_dns(link.number, address))
             except (NetworkError, OSError) as error:
                 log.warning("task %s gets no name server at %s: %s", task_id, DOCKER_DNS_ADDRESS, error)
         self._upgraded = True
 
     def clean(self) -> list[str]:
         """Removes interfaces and files that belong to no task, and describes the removed interfaces."""
-        stale = {link.name: link for link in self._links() if link.kind == "veth" and self._is_ours(link.name)}
-        removed: list[str] = []
+        stale_links = {link.name: link for link in self._links() if link.kind == "veth" and self._is_ours(link.name)}
+        descriptions: list[str] = []
         for path in self._files():
             if is_namespace(path):
-                stale.pop(task_interface(self._prefix, path.name), None)
+                stale_links.pop(task_interface(self._prefix, path.name), None)
             else:
                 path.unlink(missing_ok=True)
-        for name, link in stale.items():
+        for name, link in stale_links.items():
             self._netlink.execute(links.delete_link(link.number, name))
-            removed.append(Difference(INTERFACE, f"stale interface {name}"))
-        return removed
+            descriptions.append(Difference(INTERFACE, f"stale interface {name}"))
+        return descriptions
 
     def _is_ours(self, name: str) -> bool:
         return name.startswith(f"{self._prefix}t") and len(name) == 15
@@ -222,8 +225,8 @@ class TaskInterfaces:
         finally:
             os.close(descriptor)
 
-    def _set_up_inside(self, inside: Netlink, address: str, ipv6_prefix: str) -> None:
-        reply = inside.get(links.get_link("eth0"))
+    def _set_up_inside(self, task_netlink: Netlink, address: str, ipv6_prefix: str) -> None:
+        reply = task_netlink.get(links.get_link("eth0"))
         if reply is None:
             raise NetworkError(f"the task's end of the interface for {address} vanished while it was set up")
         number = links.read_link(reply).number
@@ -241,7 +244,7 @@ class TaskInterfaces:
                 routes.new_neighbour(Neighbour(number, GATEWAY_ADDRESS_IPV6, GATEWAY_MAC)),
                 routes.new_route(Route(TABLE_MAIN, _DEFAULT_IPV6, ROUTE_UNICAST, GATEWAY_ADDRESS_IPV6, number, "")),
             ]
-        _execute_all(inside, requests)
+        _execute_all(task_netlink, requests)
 
     def _set_up_host(self, name: str, task_id: str, address: str, settings: SharedSettings) -> None:
         number = socket.if_nametoindex(name)

@@ -27,7 +27,7 @@ class TaskNetworks:
         self._run_folder = run_folder
         self._prefix = prefix
         self._permits = trio.Semaphore(AT_ONCE_MAX, max_value=AT_ONCE_MAX)
-        self._idle: list[TaskInterfaces] = []
+        self._idle_interfaces: list[TaskInterfaces] = []
         self._all_permits_lock = trio.Lock()
         self._task_locks: dict[str, trio.Lock] = {}
         self._admitted: Collection[str] = ()
@@ -35,8 +35,8 @@ class TaskNetworks:
 
     def close(self) -> None:
         """Closes the idle netlink sockets. Idempotent, and the object stays usable."""
-        while self._idle:
-            self._idle.pop().close()
+        while self._idle_interfaces:
+            self._idle_interfaces.pop().close()
 
     def admit(self, task_ids: Collection[str]) -> None:
         """Records the complete set of tasks that this host's firewall now lets others reach."""
@@ -44,7 +44,7 @@ class TaskNetworks:
         self._admission.set()
 
     async def admitted(self, task_id: str) -> None:
-        """Waits until the firewall admits the task."""
+        """Waits until the firewall lets others reach the task."""
         while task_id not in self._admitted:
             await self._admission.next.wait()
 
@@ -73,8 +73,10 @@ class TaskNetworks:
                 self._task_locks.pop(task_id, None)
 
     async def _run(self, work: Callable[[TaskInterfaces], T]) -> T:
-        interfaces = self._idle.pop() if self._idle else TaskInterfaces(self._run_folder, self._prefix)
+        interfaces = (
+            self._idle_interfaces.pop() if self._idle_interfaces else TaskInterfaces(self._run_folder, self._prefix)
+        )
         try:
             return await trio.to_thread.run_sync(work, interfaces)
         finally:
-            self._idle.append(interfaces)
+            self._idle_interfaces.append(interfaces)

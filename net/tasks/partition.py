@@ -1,4 +1,4 @@
-"""Cuts a task off from the network with an nftables table in its namespace, which lasts until a descriptor closes."""
+"""Cuts a task off from the network with an nftables table in its namespace, to simulate a network partition."""
 
 from __future__ import annotations
 

@@ -26,12 +26,12 @@ def reset_clients(process_id: int, spared: Collection[str]) -> int:
     with netlink:
         sockets = tcp_sockets(netlink, 1 << ESTABLISHED | 1 << LISTEN)
         ports = {connection.port for connection in sockets if connection.state == LISTEN}
-        accepted = (
+        accepted_connections = (
             connection for connection in sockets if connection.state == ESTABLISHED and connection.port in ports
         )
         clients = [
             connection
-            for connection in accepted
+            for connection in accepted_connections
             if not connection.peer.is_loopback and str(connection.peer) not in spared
         ]
         destroy_sockets(netlink, clients)

@@ -86,8 +86,8 @@ class TaskSockets:
         """Returns the IP versions that each non-loopback port, such as "80/tcp", accepts."""
         by_protocol = {"tcp": self._sockets(1 << LISTEN)}
         with contextlib.suppress(NetworkError):  # the kernel lacks udp_diag
-            bound = self._sockets(1 << UNCONNECTED, socket.IPPROTO_UDP)
-            by_protocol["udp"] = [info for info in bound if info[0] not in _CLIENT_PORTS]
+            udp_sockets = self._sockets(1 << UNCONNECTED, socket.IPPROTO_UDP)
+            by_protocol["udp"] = [info for info in udp_sockets if info[0] not in _CLIENT_PORTS]
         ports: dict[str, set[int]] = {}
         for protocol, sockets in by_protocol.items():
             for port, address, _, attributes in sockets:
@@ -110,8 +110,8 @@ class TaskSockets:
 
     def client_count(self) -> int:
         """Counts the established connections to listening ports. Takes a few milliseconds."""
-        listening = self.listening()
-        return sum(count for port, count in self._ports(1 << ESTABLISHED).items() if port in listening)
+        listening_ports = self.listening()
+        return sum(count for port, count in self._ports(1 << ESTABLISHED).items() if port in listening_ports)
 
     def _ports(self, states: int) -> Counter[int]:
         """Counts the sockets in these states by local port."""
@@ -139,11 +139,13 @@ class TaskSockets:
                     return True
                 if kind == NLMSG_ERROR:
                     raise NetworkError("the kernel does not tell which ports are listened on: it lacks inet_diag")
-                ports = offset + _PORT_OFFSET
-                address = data[ports + 4 : ports + (8 if data[offset + _HEADER.size] == socket.AF_INET else 20)]
+                port_offset = offset + _PORT_OFFSET
+                address = data[
+                    port_offset + 4 : port_offset + (8 if data[offset + _HEADER.size] == socket.AF_INET else 20)
+                ]
                 (queue,) = struct.unpack_from("=I", data, offset + _QUEUE_OFFSET)
                 attributes = data[offset + _HEADER.size + MESSAGE_BYTES : offset + length]
-                results.append((struct.unpack_from(">H", data, ports)[0], address, queue, attributes))
+                results.append((struct.unpack_from(">H", data, port_offset)[0], address, queue, attributes))
             offset += length + 3 & ~3
         return False
 

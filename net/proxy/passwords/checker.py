@@ -1,4 +1,7 @@
-"""Verifies logins from a cache if possible, and otherwise queues them fairly by tenant, file and client."""
+"""Verifies the logins of HTTP basic authentication against a "users file" of password hashes.
+
+Results are cached. Hashing is slow, so the other logins are queued fairly by tenant, file and client.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +19,8 @@ import trio
 from net.proxy.checker_protocol import WAIT_S_MAX
 from spec.http.htpasswd import SHA1, sha1_of
 
-REMEMBERED_S = 300.0
-WRONG_REMEMBERED_MAX = 1024  # per users file
+REMEMBERED_S = 300.0  # how long a result is cached
+WRONG_REMEMBERED_MAX = 1024  # cached wrong logins per users file
 PASSWORD_BYTES_MAX = 1024  # SHA-crypt takes quadratic time in the length
 CHECKS_AT_ONCE_MAX = 4  # in addition, only one check per users file runs at a time
 TENANT_CHECKS_AT_ONCE_MAX = 2
@@ -86,8 +89,8 @@ class Checker:
         return check.status
 
     async def _check(self, file: UsersFile, client: str, user: bytes, password: bytes) -> HTTPStatus:
-        hashed = file.hashes.get(user, SHA1)
-        is_decoy = hashed.startswith(SHA1)
+        password_hash = file.hashes.get(user, SHA1)
+        is_decoy = password_hash.startswith(SHA1)
         with trio.move_on_after(WAIT_S_MAX) as scope:
             async with (
                 self._queue_slot((file, client), 1),
@@ -97,7 +100,7 @@ class Checker:
             ):
                 scope.deadline = float("inf")
                 try:
-                    matches = await self._compare(password, file.decoy if is_decoy else hashed)
+                    matches = await self._compare(password, file.decoy if is_decoy else password_hash)
                 except OSError:
                     return HTTPStatus.SERVICE_UNAVAILABLE
                 return HTTPStatus.OK if matches and not is_decoy else HTTPStatus.UNAUTHORIZED

@@ -1,4 +1,7 @@
-"""Keeps the password checker running while a route needs it. Like Envoy, it outlives the daemon. Blocking."""
+"""Keeps the password checker running while a route needs it. Like Envoy, it outlives the daemon. Blocking.
+
+The checker is a process that verifies basic authentication for Envoy, against "users files" of password hashes.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ from net.proxy.process import OWN_LOG, START_S_MAX, STOP_S_MAX, write
 from proto.process.child_program import SOURCE, python_command
 
 NAME = "fairway-passwords"
-_RECORD = "checker"
+_STATE_FILE = "checker"
 
 
 class PasswordChecker:
@@ -32,10 +35,10 @@ class PasswordChecker:
         self._processes: list[tuple[int, int]] = []  # (id, start time), the newest last
         self._running_build = ""
         with contextlib.suppress(FileNotFoundError):
-            self._running_build, self._processes = json.loads((settings.folder / _RECORD).read_text())
+            self._running_build, self._processes = json.loads((settings.folder / _STATE_FILE).read_text())
 
     def is_missing(self) -> bool:
-        return bool(self._files) and not self._runs()
+        return bool(self._files) and not self._is_running()
 
     def offer(self, files: Mapping[str, str]) -> None:
         """Writes the users files and starts the checker. Call this before Envoy gets the routes that name them.
@@ -45,7 +48,7 @@ class PasswordChecker:
         for name in files.keys() - self._files:
             write(self._settings, name, files[name])
             self._files.add(name)
-        if files and not (self._runs() and self._running_build == self._build):
+        if files and not (self._is_running() and self._running_build == self._build):
             self._start()
 
     def keep_only(self, files: Mapping[str, str]) -> None:
@@ -61,38 +64,40 @@ class PasswordChecker:
     def stop(self) -> None:
         if self._processes:
             self._signal(self._processes, signal.SIGKILL, STOP_S_MAX)
-            for name in (SOCKET, _RECORD):
+            for name in (SOCKET, _STATE_FILE):
                 (self._settings.folder / name).unlink(missing_ok=True)
             self._processes = []
 
-    def _runs(self) -> bool:
-        return any(start_time(pid) == started != 0 for pid, started in self._processes[-1:])
+    def _is_running(self) -> bool:
+        return any(start_time(pid) == start_ticks != 0 for pid, start_ticks in self._processes[-1:])
 
     def _start(self) -> None:
         """Starts a checker. The previous one keeps serving until the new one has the socket."""
         settings = self._settings
         new_socket = self._settings.folder / f".{SOCKET}"
-        old_processes = [(pid, started) for pid, started in self._processes if start_time(pid) == started != 0]
+        old_processes = [
+            (pid, start_ticks) for pid, start_ticks in self._processes if start_time(pid) == start_ticks != 0
+        ]
         settings.log_folder.mkdir(mode=0o750, parents=True, exist_ok=True)
         (settings.log_folder / OWN_LOG).touch(mode=0o600)
         new_socket.unlink(missing_ok=True)
-        with socket.socket(socket.AF_UNIX) as listening, (settings.log_folder / OWN_LOG).open("a") as log:
-            listening.bind(str(new_socket))
+        with socket.socket(socket.AF_UNIX) as listening_socket, (settings.log_folder / OWN_LOG).open("a") as log:
+            listening_socket.bind(str(new_socket))
             new_socket.chmod(0o600)
             os.chown(new_socket, settings.user_id, settings.user_id)
-            listening.listen(socket.SOMAXCONN)
+            listening_socket.listen(socket.SOMAXCONN)
             command = [
                 *("setsid", "--fork", "setpriv", "--no-new-privs", "--inh-caps=-all"),
                 "--bounding-set=-all,+setuid,+setgid,+dac_read_search",
                 *python_command(NAME, "net.proxy.passwords.server"),
-                *(settings.folder, settings.user_id, listening.fileno()),
+                *(settings.folder, settings.user_id, listening_socket.fileno()),
             ]
             with subprocess.Popen(
                 list(map(str, command)),
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,
-                pass_fds=[listening.fileno()],
+                pass_fds=[listening_socket.fileno()],
                 cwd="/",
                 env={"PATH": os.environ.get("PATH", os.defpath)},
             ) as launcher:
@@ -101,16 +106,16 @@ class PasswordChecker:
                     return
                 self._processes = [*old_processes, (int(line), start_time(int(line)))]
                 self._running_build = self._build
-                write(settings, _RECORD, json.dumps([self._running_build, self._processes]))
+                write(settings, _STATE_FILE, json.dumps([self._running_build, self._processes]))
                 new_socket.replace(settings.folder / SOCKET)
                 launcher.stdin.write(b"\n")
         self._signal(old_processes, signal.SIGTERM, 0)
 
     @staticmethod
     def _signal(processes: list[tuple[int, int]], signal_number: int, wait_s: float) -> None:
-        for pid, started in processes:
+        for pid, start_ticks in processes:
             with contextlib.suppress(ProcessLookupError), os.fdopen(os.pidfd_open(pid), "rb", 0) as handle:
-                if start_time(pid) == started != 0:
+                if start_time(pid) == start_ticks != 0:
                     signal.pidfd_send_signal(handle.fileno(), signal_number)
                     _is_readable(handle.fileno(), wait_s)
 

@@ -1,4 +1,7 @@
-"""Runs the password checker, which answers Envoy over HTTP on a Unix socket and logs no requests."""
+"""Runs the password checker, a process that verifies basic authentication for Envoy.
+
+It serves HTTP on a Unix socket and logs no requests. Each request names a "users file" of password hashes.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ from net.proxy.passwords.checker import Checker, UsersFile
 
 REQUEST_BYTES_MAX = 256 << 10
 NICENESS = 5  # for hashing, so that Envoy has priority
-# Exit statuses.
+# The exit statuses of the child process that hashes a password.
 _MATCHES = 10
 _DIFFERS = 11
 _FAILED = 12
@@ -89,11 +92,13 @@ class Server:
     def _file(self, tenant: str, name: str) -> UsersFile:
         """Loads a users file, and caches it by name, which changes with its content."""
         if name not in self._files:
-            present = {path.name: path for path in self._folder.glob(f"{FILE_PREFIX}*")}
-            if name not in present:
+            paths_by_name = {path.name: path for path in self._folder.glob(f"{FILE_PREFIX}*")}
+            if name not in paths_by_name:
                 raise FileNotFoundError(name)
-            self._files = {cached: file for cached, file in self._files.items() if cached in present}
-            self._files[name] = UsersFile(tenant, json.loads(present[name].read_bytes()))
+            self._files = {
+                cached_name: file for cached_name, file in self._files.items() if cached_name in paths_by_name
+            }
+            self._files[name] = UsersFile(tenant, json.loads(paths_by_name[name].read_bytes()))
         return self._files[name]
 
 
