@@ -16,8 +16,8 @@ from building import SOURCE, build_full_wheel, report_step, settings, wheel_of
 PACKAGE = "fairway_client"
 FOLDERS = ("cli", "connection", "spec", "proto", "web", "docs")
 LEFT_OUT = ("__pycache__", "node_modules", "src", "tools", "package*.json", "tsconfig*.json", "*.pyi", "development")
-LIBRARIES = ("grpcio", "protobuf", "cryptography", "ruamel.yaml", "trio", "hypercorn")  # as setup.cfg has them
-# RE2 has no build for musl, and a requirement cannot tell that from other Linux: there it is an extra.
+LIBRARIES = ("grpcio", "protobuf", "cryptography", "ruamel.yaml", "trio", "hypercorn")  # versions come from setup.cfg
+# RE2 has no wheel for musl, and environment markers cannot tell musl from glibc. So on Linux it is an optional extra.
 RE2 = "google-re2"
 
 
@@ -37,8 +37,8 @@ def main() -> None:
 def build_wheel(work: Path, full_wheel: Path) -> Path:
     """Builds the client's wheel.
 
-    The launcher's package holds the other folders, as in the full wheel, and the full wheel itself for `init` and
-    `upgrade`.
+    As in the full wheel, the source folders are nested inside the top-level package. That package also contains the
+    full wheel itself, which `fairway init` and `fairway upgrade` install on hosts.
     """
     report_step("building the wheel of the client")
     ignore = shutil.ignore_patterns(*LEFT_OUT)
@@ -56,8 +56,8 @@ def build_wheel(work: Path, full_wheel: Path) -> Path:
 def _settings() -> configparser.ConfigParser:
     full_settings = settings()
     client_settings = configparser.ConfigParser()
-    required = full_settings["options"]["install_requires"].splitlines()
-    re2 = next(line for line in required if _requirement_name(line) == RE2)
+    requirements = full_settings["options"]["install_requires"].splitlines()
+    re2 = next(line for line in requirements if _requirement_name(line) == RE2)
     client_settings["metadata"] = {
         **full_settings["metadata"],
         "name": PACKAGE.replace("_", "-"),
@@ -69,7 +69,7 @@ def _settings() -> configparser.ConfigParser:
         "python_requires": full_settings["options"]["python_requires"],
         "packages": PACKAGE,
         "install_requires": "\n".join(
-            ["", *(line for line in required if _requirement_name(line) in LIBRARIES), *platform_requirements]
+            ["", *(line for line in requirements if _requirement_name(line) in LIBRARIES), *platform_requirements]
         ),
     }
     client_settings["options.extras_require"] = {"re2": re2.partition(";")[0]}

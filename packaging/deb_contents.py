@@ -68,12 +68,12 @@ def build_package(work: Path, wheel: Path, wheels: Wheels, *, on_host: bool = Fa
     return package
 
 
-def _add_libraries(build: Path, fairway_wheel: Path, locked: Wheels) -> None:
-    wheels = {minor: locked.of(minor) | {fairway_wheel.name: fairway_wheel} for minor in locked.minors}
+def _add_libraries(build: Path, fairway_wheel: Path, locked_wheels: Wheels) -> None:
+    wheels = {minor: locked_wheels.of(minor) | {fairway_wheel.name: fairway_wheel} for minor in locked_wheels.minors}
     report_step("unpacking the libraries")
     shared_names = set.intersection(*(set(names) for names in wheels.values()))
     for name in sorted(shared_names):
-        _unzip(wheels[locked.minors[0]][name], build / "lib/shared")
+        _unzip(wheels[locked_wheels.minors[0]][name], build / "lib/shared")
     for minor, wheels_by_name in wheels.items():
         packages = build / f"lib/python3.{minor}/site-packages"
         _write(packages / "shared.pth", "../../shared\n")
@@ -96,7 +96,7 @@ def _unzip(wheel: Path, folder: Path) -> None:
 
 
 def _add_programs(root: Path, build: Path, version: str) -> None:
-    """Adds the launchers. They refer to the folder that a host copies the build to, which is named by content."""
+    """Adds the launchers. They refer to the folder to which a host copies this build, named after its content hash."""
     name = f"{version}-{hashlib.sha256(_listing(build, 'sha256').encode()).hexdigest()[:12]}"
     _write(build / "pyvenv.cfg", "home = /usr/bin\ninclude-system-site-packages = false\n")
     for program, destination in PROGRAMS.items():
