@@ -50,7 +50,7 @@ class BackupWriter:
     """
 
     def __init__(self, sealing_key: bytes = b"") -> None:
-        """Starts a backup. With `sealing_key` it gets an HMAC, so changing it undetected takes the passphrase."""
+        """Starts a backup. With `sealing_key` it gets an HMAC, which cannot be forged without the passphrase."""
         self._sealing_key = sealing_key
         self._digest = hashlib.sha256()
         self._compress = zlib.compressobj(COMPRESSION_LEVEL)
@@ -147,11 +147,11 @@ def verify(file: BinaryIO) -> BackupContents:
     contents = BackupContents(read_header(file))
     classes = {table: _message_class(table, name) for table, name in contents.header.tables.items()}
     file.seek(0)
-    finished = False
+    has_end_record = False
     for count, record in enumerate(read_stream(file), 1):
         contents.data_bytes += record.ByteSize() + _LENGTH.size
         record_kind = record.WhichOneof("record")
-        if (record_kind == "header") != (count == 1) or finished:
+        if (record_kind == "header") != (count == 1) or has_end_record:
             raise BackupBroken(f"record {count} of the state is out of place")
         if record_kind == "header":
             contents.snapshot = record.header
@@ -162,10 +162,10 @@ def verify(file: BinaryIO) -> BackupContents:
             _parse(classes[table], record.object.object, f"an object of {table}")
             contents.counts[table] = contents.counts.get(table, 0) + 1
         elif record_kind == "end":
-            finished = True
+            has_end_record = True
             if record.end.record_count != count:
                 raise BackupBroken(f"the state has {count} records, its end says {record.end.record_count}")
-    if not finished:
+    if not has_end_record:
         raise BackupBroken("the state in it ends early")
     file.seek(0)
     contents.files.extend(piece.name for piece in read_files(file) if piece.name)

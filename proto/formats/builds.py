@@ -1,4 +1,4 @@
-"""Tells which build of Fairway a package holds, and orders versions.
+"""Identifies which build of Fairway a package holds, and orders versions.
 
 A build is a version and the digest of Fairway's own files. So a wheel, the Debian packages that are made from it for
 any architecture, and a host that has installed one of them all name the same build.
@@ -60,7 +60,7 @@ def version_in_name(file_name: str) -> str:
 
 
 def identify(package: Path) -> BuildId:
-    """Returns the build in a wheel or Debian package. If the content does not tell, the file's name may."""
+    """Returns the build in a wheel or Debian package. Falls back to the version in the file's name."""
     with package.open("rb") as file:
         try:
             build = _identify_debian_package(file) if file.read(len(DEB_MAGIC)) == DEB_MAGIC else _identify_wheel(file)

@@ -1,8 +1,8 @@
 """Encrypts one request and its reply between a client and the holder of a known key: X25519, HKDF, AES-GCM.
 
-An "envelope" is one encrypted message. Clients send their token to a voter's join port, where they accept the TLS
-certificate of any host in the cluster. So a worker could impersonate that port. The encryption keeps it from reading
-the token, using the token to get a certificate for another key, or forging a reply.
+An "envelope" is one encrypted message. A new client exchanges its token for a certificate at a voter's "join port",
+where it accepts the TLS certificate of any host in the cluster. So a worker could impersonate that port. The encryption
+keeps the worker from reading the token, using it to get a certificate for another key, or forging a reply.
 """
 
 from __future__ import annotations
@@ -39,9 +39,9 @@ class Envelopes:
 
     def open(self, kind: type[M], envelope: bytes) -> M:
         nonce = envelope[:_NONCE_BYTES]
-        sealed = envelope[_NONCE_BYTES:]
+        ciphertext = envelope[_NONCE_BYTES:]
         try:
-            return kind.FromString(self._cipher.decrypt(nonce, sealed, kind.DESCRIPTOR.full_name.encode()))
+            return kind.FromString(self._cipher.decrypt(nonce, ciphertext, kind.DESCRIPTOR.full_name.encode()))
         except (InvalidTag, DecodeError) as error:
             raise ValueError("the envelope does not open") from error
 

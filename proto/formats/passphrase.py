@@ -28,7 +28,7 @@ _FORMAT = b"\x01"
 _NONCE_BYTES = 12  # NIST SP 800-38D, section 8.2
 _TAG_BYTES = 16
 # The nonce ends in these bytes if the backup also has an HMAC. Changing the nonce requires the key, so nobody can pass
-# the backup off as one from an earlier version, which has no HMAC. Earlier versions can still open it.
+# the backup off as one from an earlier version, which has no HMAC. Earlier versions can still decrypt the seal.
 _AUTHENTICATES = b"HMAC"
 
 

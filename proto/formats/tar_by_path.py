@@ -1,6 +1,7 @@
 """Packs and unpacks tar streams by path names, for `fairway cp` on macOS and Windows.
 
-tar_out.py and tar_in.py use descriptor calls that only Linux has, and are safe against concurrent changes to the tree.
+Linux uses tar_out.py and tar_in.py instead. Unlike this module, they are safe against concurrent changes to the tree,
+but they rely on descriptor-based calls that only Linux has.
 """
 
 from __future__ import annotations

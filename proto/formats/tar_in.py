@@ -40,8 +40,8 @@ class Unpacking:
 
     `owner` maps an entry's user and group to those of the new file, or to None for the current user.
 
-    `exact` is for a new destination. It also restores devices, extended attributes and ACLs, and requires a complete
-    archive. With `needs_attributes`, an attribute that the file system rejects is an error instead of a warning.
+    With `exact`, the destination must be new and the archive complete; devices, extended attributes and ACLs are then
+    restored too. With `needs_attributes`, an attribute that the file system rejects is an error, not a warning.
     """
 
     open_folder: Callable[[Sequence[str]], int]

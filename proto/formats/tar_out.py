@@ -19,7 +19,7 @@ from proto.rules.copy_rules import CopyRefused, printable
 
 CHUNK_BYTES = 128 << 10
 DEPTH_MAX = 200  # each level holds a descriptor
-HARD_LINKS_MAX = 1_000_000  # how many files with hard links still to come can be tracked
+HARD_LINKS_MAX = 1_000_000  # the most files that are tracked while some of their hard links are not packed yet
 REGIONS_MAX = 250_000  # data regions in a sparse file
 WARNINGS_MAX = 20
 _SUBVOLUME_INODE = 256  # the inode number of every btrfs subvolume's top folder

@@ -46,7 +46,7 @@ async def keep_running(name: str, run: Callable[[], Awaitable[None]]) -> None:
                     await run()
                     nursery.cancel_scope.cancel()
                 return
-            except* Exception as error:  # includes errors that are grouped with a cancellation
+            except* Exception as error:  # `except*` also catches errors that are grouped with a cancellation
                 message = kind_and_place(error)
                 if last_message:
                     _failing[name] = first_error_s, message

@@ -23,31 +23,31 @@ class FairSlots:
     @contextlib.asynccontextmanager
     async def taken(self, group: str) -> AsyncIterator[None]:
         """Waits for a slot, and holds it during the block."""
-        turn = trio.Event()
-        self._waiting.setdefault(group, {})[turn] = None
+        slot_granted = trio.Event()
+        self._waiting.setdefault(group, {})[slot_granted] = None
         self._assign_slots()
         try:
-            await turn.wait()
+            await slot_granted.wait()
             yield
         finally:
-            if turn.is_set():
+            if slot_granted.is_set():
                 self._free_count += 1
                 self._used_slots -= Counter([group])
             else:
-                self._dequeue(group, turn)
+                self._dequeue(group, slot_granted)
             self._assign_slots()
 
     def _assign_slots(self) -> None:
         while self._free_count and self._waiting:
             group = min(self._waiting, key=self._used_slots.__getitem__)
-            turn = next(iter(self._waiting[group]))
+            slot_granted = next(iter(self._waiting[group]))
             self._waiting[group] = self._waiting.pop(group)  # moves the group to the back
-            self._dequeue(group, turn)
+            self._dequeue(group, slot_granted)
             self._free_count -= 1
             self._used_slots[group] += 1
-            turn.set()
+            slot_granted.set()
 
-    def _dequeue(self, group: str, turn: trio.Event) -> None:
-        del self._waiting[group][turn]
+    def _dequeue(self, group: str, slot_granted: trio.Event) -> None:
+        del self._waiting[group][slot_granted]
         if not self._waiting[group]:
             del self._waiting[group]

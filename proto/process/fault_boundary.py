@@ -26,7 +26,7 @@ Arguments = TypeVarTuple("Arguments")
 
 ERROR_CHARACTERS_MAX = 300
 RETRY_INTERVAL_S_MIN = 15.0
-RETRY_TIME_SHARE_MAX = 0.05
+RETRY_TIME_SHARE_MAX = 0.05  # the share of time that retries may take, since they delay other changes
 
 
 class Rejected(Exception):
@@ -79,9 +79,11 @@ class FaultBoundary:
         self._record(owner_id, describe(error), error)
 
     def _record(self, owner_id: str, text: str, error: Exception) -> None:
-        expected = isinstance(innermost(error), Rejected)
+        is_rejection = isinstance(innermost(error), Rejected)
         if self.faults.get(owner_id) != text:
-            logger.warning("%s cannot plan %s: %s", self.planner, owner_id, text, exc_info=None if expected else error)
+            logger.warning(
+                "%s cannot plan %s: %s", self.planner, owner_id, text, exc_info=None if is_rejection else error
+            )
         self.faults[owner_id] = text
 
     def clear(self, owner_id: str) -> None:
@@ -118,18 +120,18 @@ class PartFaultBoundary(FaultBoundary, Generic[Input]):
         self._failed_parts: dict[Part, tuple[Input, Input | None, Exception]] = {}  # (input, substitute, error)
 
     def usable(self, parts: Mapping[Part, Input]) -> dict[Part, Input]:
-        """Replaces or drops the parts that have failed. One that has changed since gets another chance.
+        """Replaces or drops the parts that have failed. A part that has changed since its failure is used again.
 
         `parts` must include those of all objects in `faults` that still exist.
         """
         self._set_failed_parts(
             {part: failed_part for part, failed_part in self._failed_parts.items() if parts.get(part) == failed_part[0]}
         )
-        replaced = (
+        substituted_parts = (
             (part, self._failed_parts[part][1] if part in self._failed_parts else value)
             for part, value in parts.items()
         )
-        return {part: value for part, value in replaced if value is not None}
+        return {part: value for part, value in substituted_parts if value is not None}
 
     def search(self, parts: Mapping[Part, Input], attempt: Callable[[Mapping[Part, Input]], object]) -> bool:
         """Finds the parts that `attempt` fails with, and returns whether `usable` now has another result.
@@ -137,17 +139,17 @@ class PartFaultBoundary(FaultBoundary, Generic[Input]):
         It adds the parts in their order, by bisection, so a part must come after those that it depends on. If `attempt`
         fails even with no parts, or raises `Inconclusive`, that error propagates and nothing changes.
         """
-        accepted: dict[Part, Input] = {}
+        accepted_parts: dict[Part, Input] = {}
         failed_parts: dict[Part, tuple[Input, Input | None, Exception]] = {}
 
         def try_parts(candidates: Mapping[Part, Input]) -> Exception | None:
             try:
-                attempt({**accepted, **candidates})
+                attempt({**accepted_parts, **candidates})
             except Inconclusive:
                 raise
             except Exception as error:
                 return error
-            accepted.update(candidates)
+            accepted_parts.update(candidates)
             return None
 
         def bisect(batch: Sequence[Part]) -> None:
@@ -186,17 +188,17 @@ class PartFaultBoundary(FaultBoundary, Generic[Input]):
 
 
 class RetrySchedule:
-    """Decides when a planner retries its faulty objects. Slow retries run rarely, since they delay other changes."""
+    """Decides when a planner retries its faulty objects. The longer a retry takes, the less often it runs."""
 
     def __init__(self) -> None:
         self.due_s = math.inf
 
     def take(self, now_s: float) -> bool:
         """Returns whether the pass that begins now is a retry, and consumes that retry."""
-        due = now_s >= self.due_s
-        if due:
+        is_due = now_s >= self.due_s
+        if is_due:
             self.due_s = math.inf
-        return due
+        return is_due
 
     def passed(self, started_s: float, now_s: float, *, has_faults: bool) -> None:
         """Schedules the next retry after a planning pass that began at `started_s`."""
@@ -214,24 +216,24 @@ class RoundFaultBoundary(FaultBoundary):
 
     def __init__(self, planner: str) -> None:
         super().__init__(planner)
-        self._failed: set[str] = set()  # ids of the objects that have failed in this round
+        self._failed_ids: set[str] = set()  # ids of the objects that have failed in this round
 
     def record(self, owner_id: str, error: Exception) -> None:
-        if owner_id not in self._failed:
-            self._failed.add(owner_id)
+        if owner_id not in self._failed_ids:
+            self._failed_ids.add(owner_id)
             super().record(owner_id, error)
 
     def clear(self, owner_id: str) -> None:
         """Does nothing, because one successful step says nothing about the object's other steps."""
 
     def end_round(self) -> None:
-        for owner_id in self.faults.keys() - self._failed:
+        for owner_id in self.faults.keys() - self._failed_ids:
             super().clear(owner_id)
-        self._failed = set()
+        self._failed_ids = set()
 
     def reset(self) -> None:
         self.faults = {}
-        self._failed = set()
+        self._failed_ids = set()
 
 
 class _NoBoundary(RoundFaultBoundary):

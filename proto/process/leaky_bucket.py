@@ -12,7 +12,7 @@ class LeakyBucket:
 
     def __init__(self, burst_s: float) -> None:
         self._burst_s = burst_s
-        self.paid_until_s = -math.inf  # on trio's clock
+        self.paid_until_s = -math.inf  # when the work so far would end at the allowed rate, on trio's clock
 
     @property
     def is_idle(self) -> bool:
@@ -20,6 +20,6 @@ class LeakyBucket:
         return self.paid_until_s <= trio.current_time() - self._burst_s
 
     def charge(self, cost_s: float) -> float:
-        """Returns the time until which the caller should wait."""
+        """Records `cost_s` of work, and returns the time until which the caller should wait."""
         self.paid_until_s = max(self.paid_until_s, trio.current_time() - self._burst_s) + cost_s
         return self.paid_until_s

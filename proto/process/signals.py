@@ -6,7 +6,7 @@ import trio
 
 
 class Signal:
-    """Fires the event `next` on each `set`. Take `next` before you check the state, and then wait for it."""
+    """Fires the event `next` on each `set`. Read `next` before you check the state, and then wait for it."""
 
     def __init__(self) -> None:
         self.next = trio.Event()

@@ -70,22 +70,24 @@ class Sockets:
         """
         ether_type, udp_offset, protocol_offset = _IPV6 if ipv6 else _IPV4
         probe_offset = udp_offset + _UDP_HEADER_BYTES
-        arrived = set[bytes]()
+        arrived_probes = set[bytes]()
         tests = [
             (LOAD_BYTE, protocol_offset, socket.IPPROTO_UDP),
             (LOAD_HALF_WORD, udp_offset + 2, port),
             (LOAD_HALF_WORD, udp_offset + 4, _UDP_HEADER_BYTES + PROBE_BYTES),
         ]
-        with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, socket.htons(ether_type)) as tap:
-            accept_only(tap, tests, probe_offset + PROBE_BYTES)
+        with socket.socket(
+            socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, socket.htons(ether_type)
+        ) as packet_socket:
+            accept_only(packet_socket, tests, probe_offset + PROBE_BYTES)
             with contextlib.suppress(BlockingIOError):
-                while tap.recv(1):  # discards packets from before the filter
+                while packet_socket.recv(1):  # discards packets from before the filter
                     pass
             with trio.move_on_after(timeout_s):
-                while arrived != probes:
-                    await trio.lowlevel.wait_readable(tap)
-                    arrived |= {tap.recv(probe_offset + PROBE_BYTES)[probe_offset:]} & probes
-        return arrived
+                while arrived_probes != probes:
+                    await trio.lowlevel.wait_readable(packet_socket)
+                    arrived_probes |= {packet_socket.recv(probe_offset + PROBE_BYTES)[probe_offset:]} & probes
+        return arrived_probes
 
     def is_own_address(self, address: str) -> bool:
         """Returns whether a socket can be bound to `address`. With ip_nonlocal_bind, that is always true."""

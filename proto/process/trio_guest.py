@@ -1,4 +1,4 @@
-"""Lets asyncio wait for the epoll descriptor and the next deadline of its guest, trio.
+"""Speeds up trio's guest mode: the asyncio host loop waits directly on trio's epoll descriptor and next deadline.
 
 By default a guest hands every wait to a thread, which costs two thread switches and four system calls. Trio has no
 public way to avoid that. If its internals are not as expected, this module falls back to the default.
@@ -35,21 +35,21 @@ class _Guest:
         state = tick.__self__
         self._loop = loop
         self._runner = state.runner
-        self._done = state.done_callback
+        self._done_callback = state.done_callback
         self._step = state.unrolled_run_gen.send
         self._events = state.runner.io_manager.get_events
         self._descriptor = state.runner.io_manager._epoll.fileno()
         if not state.runner.guest_tick_scheduled or not state.unrolled_run_gen.gi_suspended:
             raise AttributeError("this trio begins a guest run in another way")
-        self._next: asyncio.Handle | None = None
+        self._next_tick: asyncio.Handle | None = None
 
     def start(self) -> None:
         self._loop.add_reader(self._descriptor, self._tick)
-        self._next = self._loop.call_soon(self._tick)
+        self._next_tick = self._loop.call_soon(self._tick)
 
     def _tick(self) -> None:
-        assert self._next is not None
-        self._next.cancel()
+        assert self._next_tick is not None
+        self._next_tick.cancel()
         self._runner.guest_tick_scheduled = True
         library = sniffio.thread_local.name
         sniffio.thread_local.name = "trio"
@@ -59,9 +59,9 @@ class _Guest:
                 if pause_s > 0:
                     # From now on, trio makes its descriptor readable when asyncio wakes one of its tasks.
                     self._runner.guest_tick_scheduled = False
-                    self._next = self._loop.call_later(pause_s, self._tick)
+                    self._next_tick = self._loop.call_later(pause_s, self._tick)
                     return
-            self._next = self._loop.call_soon(self._tick)
+            self._next_tick = self._loop.call_soon(self._tick)
         except StopIteration:
             self._end(self._runner.main_task_outcome)
         except (trio.TrioInternalError, OSError) as error:
@@ -71,4 +71,4 @@ class _Guest:
 
     def _end(self, result: outcome.Outcome[Any]) -> None:
         self._loop.remove_reader(self._descriptor)
-        self._done(result)
+        self._done_callback(result)

@@ -17,8 +17,8 @@ _libc = ctypes.CDLL(None, use_errno=True)
 def usual_umask() -> Iterator[None]:
     """Applies the usual umask to blocking code in this thread. Raises OSError.
 
-    Other threads keep theirs, because this one stops sharing it (unshare(2)). Unlike a later chmod, this follows no
-    link that a task has planted, and respects default ACLs.
+    Other threads keep their umask, because this thread unshares its own (unshare(2)). Unlike a later chmod, a umask
+    follows no symbolic link that a container has planted, and respects default ACLs.
     """
     if _libc.unshare(_CLONE_FS):
         raise OSError(ctypes.get_errno(), "the thread cannot have a umask of its own")

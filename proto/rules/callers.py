@@ -50,7 +50,7 @@ class Scope(enum.Enum):
 
 
 class ServedBy(enum.Enum):
-    """Says which voter serves a method of Control."""
+    """Says which voter serves a method of Control, the gRPC service for operators."""
 
     LEADER = enum.auto()
     CURRENT_VOTER = enum.auto()  # any up-to-date voter, so that a call such as Exec survives a change of leader

@@ -24,5 +24,5 @@ def client_addresses(node: objects.Node) -> list[str]:
     """
     labels = node.meta.labels
     entries = (labels.get(CLIENT_ADDRESS_LABEL) or labels.get(INGRESS_ADDRESS_LABEL, "")).replace(",", " ").split()
-    valid = [entry for entry in entries if _NAME.fullmatch(entry) or ("%" not in entry and address_in(entry))]
-    return list(dict.fromkeys([*valid[:1], own_address(node)]))
+    valid_entries = [entry for entry in entries if _NAME.fullmatch(entry) or ("%" not in entry and address_in(entry))]
+    return list(dict.fromkeys([*valid_entries[:1], own_address(node)]))

@@ -154,8 +154,8 @@ def seccomp_problem(text: str) -> str:
         return "the seccomp profile is nested too deeply"
     if not isinstance(profile, dict):
         return "the seccomp profile is not a JSON object"
-    if unknown := sorted(profile.keys() - _SECCOMP_KEYS):
-        return f"the seccomp profile has {unknown[0]!r}, which is not supported"
+    if unknown_keys := sorted(profile.keys() - _SECCOMP_KEYS):
+        return f"the seccomp profile has {unknown_keys[0]!r}, which is not supported"
     if profile.get("defaultAction") not in _SECCOMP_ACTIONS:
         return "the seccomp profile has no defaultAction such as SCMP_ACT_ERRNO"
     if not isinstance(profile.get("archMap", []), list) or not isinstance(profile.get("syscalls", []), list):

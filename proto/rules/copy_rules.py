@@ -58,15 +58,16 @@ def resolve_destination(
     if present is DestinationState.FOLDER:
         return ResolvedDestination(destination, "" if contents and folder else name)
     meant_as_folder = destination.endswith(("/", "/."))
-    stripped = destination.rstrip("/").removesuffix("/.") or "/"
+    destination_path = destination.rstrip("/").removesuffix("/.") or "/"
     if present is DestinationState.FILE and folder:
         raise CopyRefused(f"{destination} is a file, and a folder cannot be copied over it")
     if present is DestinationState.FILE and meant_as_folder:
-        raise CopyRefused(f"{stripped} is no folder; leave the slash out to replace it")
+        raise CopyRefused(f"{destination_path} is no folder; leave the slash out to replace it")
     if present is DestinationState.NOTHING and meant_as_folder and not folder:
-        raise CopyRefused(f"there is no folder {stripped}; make it first, or leave the slash out")
+        raise CopyRefused(f"there is no folder {destination_path}; make it first, or leave the slash out")
     return ResolvedDestination(
-        posixpath.dirname(stripped) or ("/" if stripped.startswith("/") else "."), posixpath.basename(stripped)
+        posixpath.dirname(destination_path) or ("/" if destination_path.startswith("/") else "."),
+        posixpath.basename(destination_path),
     )
 
 

@@ -83,17 +83,17 @@ class Cron:
     def last_before(self, unix_ms: int, since_unix_ms: int) -> int | None:
         """Returns the last run time that is after `since_unix_ms` and not after `unix_ms`."""
         for step in (timedelta(hours=1), timedelta(days=1), timedelta(days=32), timedelta(days=367)):
-            begin = unix_ms - int(step.total_seconds() * 1000)
-            if begin > since_unix_ms and (run_ms := self._last_run(begin, unix_ms)) is not None:
+            start_ms = unix_ms - int(step.total_seconds() * 1000)
+            if start_ms > since_unix_ms and (run_ms := self._last_run(start_ms, unix_ms)) is not None:
                 return run_ms
         return self._last_run(since_unix_ms, unix_ms)
 
     def _last_run(self, since_unix_ms: int, unix_ms: int) -> int | None:
         latest_ms = None
-        moment = self.next_after(since_unix_ms)
-        while moment is not None and moment <= unix_ms:
-            latest_ms = moment
-            moment = self.next_after(moment)
+        run_time_ms = self.next_after(since_unix_ms)
+        while run_time_ms is not None and run_time_ms <= unix_ms:
+            latest_ms = run_time_ms
+            run_time_ms = self.next_after(run_time_ms)
         return latest_ms
 
     def _matches(self, day: date) -> bool:
@@ -109,28 +109,30 @@ class Cron:
             return None
         midnight = datetime(day.year, day.month, day.day, tzinfo=self.zone)
         if (midnight - CHANGE_MAX).utcoffset() != (midnight + timedelta(days=1) + CHANGE_MAX).utcoffset():
-            return min((moment for moment in self._moments(midnight) if moment > after_ms), default=None)
-        begin = _unix_ms(midnight)
+            return min(
+                (run_time_ms for run_time_ms in self._run_times(midnight) if run_time_ms > after_ms), default=None
+            )
+        start_ms = _unix_ms(midnight)
         for hour in self.hours:  # the clock does not change on this day, so offsets from midnight are exact
-            if begin + (hour + 1) * 60 * MINUTE_MS <= after_ms:
+            if start_ms + (hour + 1) * 60 * MINUTE_MS <= after_ms:
                 continue
             for minute in self.minutes:
-                moment = begin + (hour * 60 + minute) * MINUTE_MS
-                if moment > after_ms:
-                    return moment
+                run_time_ms = start_ms + (hour * 60 + minute) * MINUTE_MS
+                if run_time_ms > after_ms:
+                    return run_time_ms
         return None
 
-    def _moments(self, midnight: datetime) -> Iterator[int]:
+    def _run_times(self, midnight: datetime) -> Iterator[int]:
         """Yields all run times of the day that begins at `midnight`, in no particular order."""
         for hour in self.hours:
             for minute in self.minutes:
-                first = midnight.replace(hour=hour, minute=minute)
-                moment = _unix_ms(first)
+                local_time = midnight.replace(hour=hour, minute=minute)
+                run_time_ms = _unix_ms(local_time)
                 if not self.by_time:
-                    yield moment
-                elif datetime.fromtimestamp(moment // 1000, self.zone).hour == hour:
-                    yield moment
-                    yield _unix_ms(first.replace(fold=1))
+                    yield run_time_ms
+                elif datetime.fromtimestamp(run_time_ms // 1000, self.zone).hour == hour:
+                    yield run_time_ms
+                    yield _unix_ms(local_time.replace(fold=1))
 
 
 def parse(text: str, zone: str = "") -> Cron:

@@ -1,4 +1,4 @@
-"""Says when new tasks count as started or as failed, for the command line and the leader alike. Pure."""
+"""Defines when a deploy's new tasks count as started or as failed. The command line and the leader share it. Pure."""
 
 from __future__ import annotations
 

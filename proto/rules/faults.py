@@ -1,4 +1,8 @@
-"""Formats the error that kept one object, such as a service, from being planned. All outputs use this wording."""
+"""Formats a "planner fault", in the wording that all outputs use.
+
+A planner is a controller that computes what should happen to stored objects, such as services. A fault is an error that
+makes it skip one object.
+"""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ _BASE_UNITS = {"cpu": "cores", "memory": "bytes", "network_in": "bytes/s", "netw
 _TASK_UNITS = {**_BASE_UNITS, "disk_read": "bytes/s", "disk_write": "bytes/s"}
 UNITS: dict[int, dict[str, str]] = {
     history.HISTORY_KIND_SERVICE: {**_TASK_UNITS, "tasks": ""},
-    history.HISTORY_KIND_SLOT: _TASK_UNITS,
+    history.HISTORY_KIND_SLOT: _TASK_UNITS,  # one replica of a service, across the tasks that replace each other
     history.HISTORY_KIND_HOST: {**_TASK_UNITS, "disk_full": "ratio"},
     history.HISTORY_KIND_ROUTE: {"requests": "1/s", "errors": "1/s"},
     history.HISTORY_KIND_VOLUME: {"used": "bytes"},

@@ -1,7 +1,7 @@
 """Defines the feature levels, which number the changes that older builds of Fairway cannot handle.
 
 A cluster uses a level's features only once every host supports that level. Each comment lists what its level added.
-raft/features.py explains when a change needs a new level.
+raft/features.py explains when a change needs a new level, and docs/concepts/glossary.md defines the features' names.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ ACCESS_LEVEL = 6  # accounts, isolated tenants, the audit log, rotation of the C
 MONITORING_LEVEL = 7  # alerts, summaries of past metrics, more route settings, hosts that know only some services
 SITES_LEVEL = 8  # public addresses, zones that may be cut off, floating addresses, regions, backups
 ISOLATION_LEVEL = 9  # a list of objects that cannot be planned, tasks that share their spec, storage quotas
-RECOVERY_LEVEL = 9  # rehearsals, verification of backup targets, restores of single files, drills
+RECOVERY_LEVEL = 9  # test restores of a cluster or a volume, verification of backup targets, restores of single files
 RELEASES_LEVEL = 10  # releases of apps, previews, encrypted variables, secrets as variables
 PRIMARY_LEVEL = 11  # probes that tell which task of a service is the primary
 TRACKING_LEVEL = 12  # copies of volumes that are stored as ext4 disk images
 SLOT_RUNS_LEVEL = 12  # one-off tasks on the volumes of a chosen slot
-TRASH_LEVEL = 13  # the trash, anonymous volumes that the cluster lists, renaming volumes
+TRASH_LEVEL = 13  # a trash for removed data, anonymous volumes that the cluster lists, renaming volumes
 LIFE_CYCLE_LEVEL = 14  # host names that outlast a task, ports on which a task need not listen, stopped services
 LAYER_LEVEL = 15  # a container's writable layer survives a restart of its task
 # Ordered rollout of a release's services, paused job schedules, grants limited to previews.

@@ -27,13 +27,13 @@ class LogPosition:
         self._of_tail = of_tail
         self._oldest_ns: dict[bool, int] = {}  # by stream (True is stderr): the first timestamp read
         self._newest: dict[bool, tuple[int, int]] = {}  # by stream: the newest timestamp and its line count
-        self._seen: dict[bool, tuple[int, int]] = {}  # the same, as of the last reconnection
-        # By stream: lines read again that have the timestamp in `_seen`.
+        self._newest_at_resume: dict[bool, tuple[int, int]] = {}  # the same, as of the last reconnection
+        # By stream: lines read again that have the timestamp in `_newest_at_resume`.
         self._repeated_counts: Counter[bool] = Counter()
 
     def prepare_resume(self) -> int | None:
         """Returns the Unix time in milliseconds from which to read the log again, or None if nothing was read."""
-        self._seen = {
+        self._newest_at_resume = {
             stream: (newest_ns, LINES_MAX if self._of_tail and newest_ns == self._oldest_ns[stream] else lines)
             for stream, (newest_ns, lines) in self._newest.items()
         }
@@ -46,7 +46,7 @@ class LogPosition:
     def is_new(self, line: LogLine) -> bool:
         """Returns whether the reader has not seen this line. Call it once for each line, in log order."""
         stream = line.standard_error
-        seen_ns, seen_lines = self._seen.get(stream, (-1, 0))
+        seen_ns, seen_lines = self._newest_at_resume.get(stream, (-1, 0))
         if line.unix_ns < seen_ns:
             return False
         if line.unix_ns == seen_ns:

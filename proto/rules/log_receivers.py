@@ -181,8 +181,8 @@ def option_problem(driver: str, name: str, value: str) -> str:
         return f"{value!r} is neither true nor false"
     if name.endswith(("-cert", "-key")) and not value.startswith("/"):
         return f"{value!r} is no absolute path on the task's host"
-    unknown = [word for word in _TEMPLATE.findall(value) if word not in TAG_FIELDS] if name == "tag" else []
-    if unknown or (name == "tag" and "{{" in _TEMPLATE.sub("", value)):
+    unknown_fields = [word for word in _TEMPLATE.findall(value) if word not in TAG_FIELDS] if name == "tag" else []
+    if unknown_fields or (name == "tag" and "{{" in _TEMPLATE.sub("", value)):
         return f"{value!r} has a template that Fairway does not know; there are " + ", ".join(
             f"{{{{.{word}}}}}" for word in sorted(TAG_FIELDS)
         )

@@ -1,12 +1,12 @@
-"""Defines the names and limits of regions. Pure."""
+"""Defines the names and limits of regions: independent clusters that are paired with each other as "peers". Pure."""
 
 from __future__ import annotations
 
 import re
 
 PEERS_MAX = 32
-REPORT_BYTES_MAX = 512 << 10
-GATEWAYS_MAX = 32
+REPORT_BYTES_MAX = 512 << 10  # for the report in which a region describes itself and its exports to a peer
+GATEWAYS_MAX = 32  # a region's hosts that accept calls from other regions
 INGRESS_ADDRESSES_MAX = 64
 
 _NAME = re.compile(r"[a-z](?:[a-z0-9-]{0,30}[a-z0-9])?")

@@ -1,7 +1,7 @@
 """Compiles users' regular expressions with RE2, which matches in linear time.
 
-RE2 has no build for musl or for macOS before 15. A client there checks and tries patterns with Python's module, and the
-cluster checks again.
+RE2 has no build for musl or for macOS before 15. A client on those systems falls back to Python's `re`, and the cluster
+validates the patterns again with RE2.
 """
 
 from __future__ import annotations

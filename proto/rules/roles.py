@@ -1,4 +1,8 @@
-"""Defines what each role may do. proto/rules/callers.py says which verb each method needs."""
+"""Defines what each role may do. proto/rules/callers.py says which verb each method needs.
+
+A `Grant` gives an account a role in the cluster, a tenant or an app. It may be limited to certain domains for routes,
+or to "previews", which are apps that are removed when they expire.
+"""
 
 from __future__ import annotations
 

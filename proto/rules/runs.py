@@ -1,4 +1,4 @@
-"""Tells which execution ("run") of a job, or of any other service that runs to completion, a task belongs to."""
+"""Determines which execution ("run") of a job, or of any other service that runs to completion, a task belongs to."""
 
 from __future__ import annotations
 

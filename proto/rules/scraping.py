@@ -20,15 +20,15 @@ def query_parameters(path: str) -> tuple[dict[str, str], list[str]]:
     Each parameter becomes a Prometheus label, so it can have only one value. One invalid label name makes Prometheus 2
     refuse the whole list of targets.
     """
-    passed = dict[str, str]()
-    dropped = dict[str, None]()
+    parameters = dict[str, str]()
+    dropped_names = dict[str, None]()
     for name, value in parse_qsl(path.partition("?")[2]):
         is_label = re.fullmatch("[A-Za-z0-9_]+", name)
-        if name in passed or not is_label:
-            dropped[name] = None
+        if name in parameters or not is_label:
+            dropped_names[name] = None
         if is_label:
-            passed[name] = value
-    return passed, list(dropped)
+            parameters[name] = value
+    return parameters, list(dropped_names)
 
 
 def without_query(path: str) -> str:

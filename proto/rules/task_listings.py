@@ -19,8 +19,8 @@ def changes_between(before: ListTasksReply, after: ListTasksReply) -> ListTasksR
     changes = ListTasksReply(partial=True, revision=after.revision, faults=after.faults)
     for name in _LISTS:
         versions = {item.meta.id: item.meta.version for item in getattr(before, name)}
-        changed = [item for item in getattr(after, name) if versions.pop(item.meta.id, None) != item.meta.version]
-        getattr(changes, name).extend(changed)
+        changed_items = [item for item in getattr(after, name) if versions.pop(item.meta.id, None) != item.meta.version]
+        getattr(changes, name).extend(changed_items)
         changes.removed_ids.extend(versions)
     return changes
 
