@@ -5,11 +5,11 @@ filter (the "guard", raft/guard.py) lets through, the leader's commit rule, and 
 that begin with `_SyncObj__` are private to it, which is why its version is pinned exactly.
 
 These parts are overridden:
-- Sending entries. It sends a lagging member the whole log at once, and splits large entries into chunks that its
+- Sending entries. PySyncObj sends a lagging member the whole log at once, and splits large entries into chunks that its
   receiver joins wrongly. raft/replication.py sends within a window instead.
-- Applying. It applies entries before they are on disk, and stops permanently at one that raises. raft/driver.py applies
-  them instead, once they are durable.
-- Dumps and membership. It pickles its own objects; see raft/snapshot.py and raft/entry.py instead.
+- Applying. PySyncObj applies entries before they are on disk, and stops permanently at one that raises. raft/driver.py
+  applies them instead, once they are durable.
+- Dumps (snapshots) and membership. PySyncObj pickles its own objects; see raft/snapshot.py and raft/entry.py instead.
 """
 
 from __future__ import annotations

@@ -23,8 +23,9 @@ def backup_of(
     """Yields a backup of `store` in chunks, some of them empty.
 
     The state is captured when iteration starts. Stored objects are immutable, so the store may change meanwhile. Sets
-    the format, revision and tables of `header`. `term` is the newest known Raft term. A `sealing_key` encrypts the
-    backup. A chunk takes a few milliseconds of CPU. `files` is called after the state has been written.
+    the format, revision and tables of `header`. `term` is the newest known Raft term. A chunk takes a few
+    milliseconds of CPU. `files` is called after the state has been written. With a `sealing_key`, which is derived from
+    the user's passphrase, the backup gets an HMAC.
     """
     snapshot = take(store, store.revision, term, ())
     header.revision = snapshot.revision
@@ -33,12 +34,12 @@ def backup_of(
         header.tables[kind.table] = kind.message.DESCRIPTOR.full_name
     writer = BackupWriter(sealing_key)
     yield writer.begin(header)
-    outgoing = Outgoing(snapshot, CHUNK_BYTES)
-    yield writer.add(outgoing.chunk.data)
-    while not outgoing.chunk.sha256:
-        has_advanced = outgoing.advance(outgoing.chunk.offset_bytes + len(outgoing.chunk.data))
+    snapshot_stream = Outgoing(snapshot, CHUNK_BYTES)
+    yield writer.add(snapshot_stream.chunk.data)
+    while not snapshot_stream.chunk.sha256:
+        has_advanced = snapshot_stream.advance(snapshot_stream.chunk.offset_bytes + len(snapshot_stream.chunk.data))
         assert has_advanced
-        yield writer.add(outgoing.chunk.data)
+        yield writer.add(snapshot_stream.chunk.data)
     yield writer.finish()
     if files is not None:
         for name, chunk in files():

@@ -1,4 +1,4 @@
-"""Encodes and decodes messages as protobuf frames with a four-byte, big-endian length prefix.
+"""Encodes and decodes Raft messages as protobuf frames with a four-byte, big-endian length prefix.
 
 `decode` returns only known messages: the sender can neither name a class nor run code. Numbers are bounded so that
 later arithmetic cannot overflow their fields.

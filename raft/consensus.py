@@ -77,7 +77,7 @@ class Consensus:
         self._silence_s_max = settings.election_ms_min / 1000
         self._membership: tuple[Peer, ...] | None = None
         self._voters: frozenset[str] = frozenset()
-        self.log_ids: dict[str, int] = {}  # voter -> id of the log to which its vote is tied
+        self.log_ids: dict[str, int] = {}  # voter -> id of the log that it must still have in order to vote
         self._has_vote = False
         self.learner_logs: dict[str, int] = {}  # learner -> id of the log that its acknowledgements refer to
         self.lost_logs: frozenset[str] = frozenset()  # voters that answered this leader with another log id
@@ -153,21 +153,21 @@ class Consensus:
         if not self.leads:
             if self._pre_vote_won:
                 return now
-            due = self.algorithm.election_at()
+            due_s = self.algorithm.election_at()
             if not self._has_vote and self.algorithm.leader_id() is None:
-                due += NON_VOTER_TICK_SECONDS  # the election timeout would have nothing to do
+                due_s += NON_VOTER_TICK_SECONDS  # the election timeout would have nothing to do
             if self.quorum(now):
-                due = min(due, self.leader_heard_at + self._silence_s_max)
-            return due + TIMER_GRAIN_SECONDS
+                due_s = min(due_s, self.leader_heard_at + self._silence_s_max)
+            return due_s + TIMER_GRAIN_SECONDS
         if self._voters == {self._node_id} and not self.learners:
             return float("inf")
-        due = self.algorithm.heartbeat_at() + TIMER_GRAIN_SECONDS
-        return min(due, self._notice_at) if self._notice_at is not None else due
+        due_s = self.algorithm.heartbeat_at() + TIMER_GRAIN_SECONDS
+        return min(due_s, self._notice_at) if self._notice_at is not None else due_s
 
     # ---- input --------------------------------------------------------------------------------
 
     def note_turn(self, due_s: float, ended_s: float) -> None:
-        """Scales the timeouts to how late this member's turns (iterations of the Raft loop) end."""
+        """Records when a turn (an iteration of the Raft loop) was due and ended. Late turns lengthen the timeouts."""
         previous_factor = self._slowness.stretch
         self._slowness.note_turn(due_s, ended_s)
         if (factor := self._slowness.stretch) != previous_factor:

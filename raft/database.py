@@ -29,7 +29,7 @@ FORMAT = 1
 WAL_PAGES = 1000  # the WAL is checkpointed after this many pages of 4 KiB
 ROWS_AT_ONCE = (64, 16, 4, 1)  # rows per statement; few sizes, since each statement is compiled and cached
 CACHE_KIB = 2048
-# How long to wait for another program's lock. The wait blocks sending, so it is below the election timeout.
+# How long to wait for another program's lock. No heartbeat is sent meanwhile, so this is below the election timeout.
 BUSY_SECONDS_MAX = 0.5
 _BUSY = (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED)
 _TRANSIENT_ERRORS = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EINTR, errno.EAGAIN)
@@ -120,7 +120,7 @@ def open_database(path: Path | str) -> sqlite3.Connection:
     """Opens or creates the database (or ":memory:") in autocommit mode, so transactions are explicit.
 
     Any thread may use the connection, one at a time. Raises NotWritten for a full disk or another transient error, and
-    MemberFault if the file is unusable.
+    MemberFault, which stops the Raft member, if the file is unusable.
     """
     try:
         if path == ":memory:":

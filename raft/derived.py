@@ -34,7 +34,8 @@ class Changed(Generic[M]):
     def __init__(self) -> None:
         self.before: dict[str, M | None] = {}
         self.lost = False
-        self.held: list[object] = []  # strong references to what the objects in `before` refer to
+        # Strong references that keep alive the deleted objects to which the objects in `before` still refer.
+        self.held: list[object] = []
         self.held_bytes = 0
         self._previously_held: list[object] = []
 

@@ -7,6 +7,7 @@ exception the driver must be discarded.
 
 A "ticket" is the object by which the caller matches an answer to its request. A "barrier" is a request that waits until
 a linearizable read is safe. A stored row's "text" is its object as JSON, which is filled in later for people to read.
+`rules` names the enabled safety checks (raft/rules.py); only tests disable any.
 """
 
 from __future__ import annotations
@@ -297,14 +298,14 @@ class Driver:
 
     def _answer_barriers(self, turn: Turn) -> None:
         applied_index = self.consensus.algorithm.applied_index()
-        pending: list[_Barrier] = []
+        unanswered_barriers: list[_Barrier] = []
         for barrier in self._pending_barriers:
             is_confirmed = "confirm-reads" not in self._rules or self.consensus.confirmed(barrier.round)
             if applied_index >= barrier.read_index and is_confirmed:
                 turn.answers.append((barrier.ticket, None))
             else:
-                pending.append(barrier)
-        self._pending_barriers = pending
+                unanswered_barriers.append(barrier)
+        self._pending_barriers = unanswered_barriers
 
     # ---- disk ---------------------------------------------------------------------------------
 
@@ -313,21 +314,21 @@ class Driver:
         text_due = not state_due and now >= self._text_due
         if not (self.journal.dirty or state_due or text_due or self._installed_snapshot):
             return
-        applied = (
+        applied_position = (
             self._applied_position() if state_due or self._installed_snapshot is not None else self._stored_position
         )
         with self._transaction():
             self.journal.flush(with_commit=state_due or text_due or self._installed_snapshot is not None)
             if self._installed_snapshot is not None:
-                self._state_file.replace(self.store, applied)
+                self._state_file.replace(self.store, applied_position)
             elif state_due:
-                self._state_file.flush(applied, self.store.revision)
+                self._state_file.flush(applied_position, self.store.revision)
             elif text_due:
                 self._state_file.write_texts()
         self.journal.flushed()
         if state_due or self._installed_snapshot is not None:
             self._state_file.flushed()
-            self._stored_position = applied
+            self._stored_position = applied_position
             self._compact()
             if now >= self._eraser.due_at(self.store, now):
                 self._erase(now)
@@ -384,8 +385,8 @@ class Driver:
         self.journal.setRaftCommitIndex(2)
 
     def _take_snapshot(self) -> Snapshot:
-        applied = self._applied_position()
-        return snapshots.take(self.store, applied.index, applied.term, applied.membership)
+        applied_position = self._applied_position()
+        return snapshots.take(self.store, applied_position.index, applied_position.term, applied_position.membership)
 
     def _install(self, snapshot: Snapshot) -> None:
         self.journal.restart(snapshot.index, snapshot.term, snapshot.membership)
@@ -420,10 +421,10 @@ class Driver:
             raise MemberFault(
                 f"log entry {index} is of kind {kind}, which this software does not know: start the newer software"
             )
-        waiting = self._pending_proposals.pop(index, None)
-        if waiting is not None:
-            outcome = result if waiting[0] == term else NotLeader(self.consensus.algorithm.leader_id())
-            turn.answers.append((waiting[1], outcome))
+        pending_proposal = self._pending_proposals.pop(index, None)
+        if pending_proposal is not None:
+            outcome = result if pending_proposal[0] == term else NotLeader(self.consensus.algorithm.leader_id())
+            turn.answers.append((pending_proposal[1], outcome))
 
     def _apply_transaction(self, turn: Turn, command: bytes, index: int) -> TransactionResult:
         try:

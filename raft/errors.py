@@ -1,4 +1,4 @@
-"""Defines the errors that fail a request, and the faults that stop a member."""
+"""Defines the errors that fail a request to a Raft member, and the fatal errors ("faults") that stop the member."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Checks feature levels, which say what commands and objects every build in a mixed cluster understands.
+"""Checks feature levels: version numbers of the log's commands and objects, for clusters that mix software builds.
 
 A build supports all levels up to FEATURE_LEVEL. The cluster's level is in its Cluster object. The leader raises it when
-every host supports a higher one, and it never falls. Each transaction states the level that it needs. An older member
+every host supports a higher one, and never lowers it. Each transaction states the level it needs. An older member
 stops before applying it, because its state would diverge. Plain data fields need no level, since protobuf preserves
 unknown fields.
 

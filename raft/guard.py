@@ -1,4 +1,4 @@
-"""Filters incoming messages before PySyncObj sees them, without side effects.
+"""Filters incoming Raft messages before the Raft library, PySyncObj, sees them. It has no side effects.
 
 PySyncObj 0.3.17 acts on any well-formed message. Unguarded, it counts duplicate votes and those of non-members, accepts
 acknowledgements from other terms, truncates matching entries when an old message arrives late, commits entries that it
@@ -9,14 +9,14 @@ old term, and a pre-vote (called "rehearsal" in names) for a term in which this 
 tests/raft/test_guard.py tests each invariant:
 - An entry that matches the leader's is never removed. The member stops rather than remove a committed entry.
 - The commit index never passes the newest entry that was compared with this term's leader.
-- Only entries so compared are acknowledged, and a leader accepts acknowledgements only from its own term.
+- Only compared entries are acknowledged, and a leader accepts acknowledgements only from its own term.
 - Each member has one vote per term, and only members' votes count.
 - A member that lost its log has forgotten its votes and acknowledgements, so it is ignored until it has been removed as
   a voter.
 - Candidates are ignored while the leader is alive, unless the leader asked for the election.
 
-A "log id" is a random number that tells a member's log from one that replaced it after a disk loss. A vote is tied to
-one log id. `View.rules` names the enabled checks; only tests disable any.
+A "log id" is a random number that tells a member's log from one that replaced it after a disk loss. A voter may vote
+only while it has the log id that the membership records. `View.rules` names the enabled checks; only tests disable any.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class View:
     term: int
     voted_for: str | None
     leader_id: str | None
-    leader_alive: bool  # it heard a leader within the shortest election timeout, or it leads with a majority
+    leader_alive: bool  # a leader's message came within the shortest election timeout, or it leads with a majority
     voters: Collection[str]
     learners: Collection[str]  # members without a vote that this leader replicates to
     votes: Collection[str]  # the members that voted for this one in this term
@@ -85,7 +85,7 @@ class Verdict:
     rehearsal_vote: bool = False
     reply_accepted: bool = False  # an answer to this leader in its own term
     newer_term: int = 0  # step down to this term
-    lost_log: bool = False  # the sender's log is not the one to which its vote is tied
+    lost_log: bool = False  # the sender's log id is not the one that the membership records
     dropped: str = ""  # why the message was dropped, for logging
 
 
@@ -124,7 +124,7 @@ def is_up_to_date(view: View, last_log_index: int, last_log_term: int) -> bool:
 
 
 def has_vote(view: View) -> bool:
-    """Returns whether the membership gives this member a vote that is tied to its current log."""
+    """Returns whether the membership lists this member as a voter, with the id of its current log."""
     return view.me in view.voters and _log_id_matches(view, view.log_ids.get(view.me, 0), view.log_id)
 
 
@@ -147,7 +147,7 @@ def _vote_request(view: View, sender: str, request: VoteRequest) -> Verdict:
     if request.rehearsal:
         if would_vote:
             return Verdict(replies=(Vote(request.term, rehearsal=True),))
-        # The sender is still in the previous term. If this term's vote is taken, say so, or it would retry forever.
+        # The sender is still in the previous term. If this term's vote is taken, send the term, or it retries forever.
         return Verdict(replies=() if is_vote_available else _stale_term_replies(view), dropped="would not vote for it")
     if request.term == view.term and view.voted_for == sender and "repeat-votes" in view.rules:
         return Verdict(replies=(Vote(request.term),))  # a repeated request: the first reply was lost

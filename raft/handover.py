@@ -64,34 +64,34 @@ class Handover:
         """Queues changes and answers. With `whole`, queues a copy of all tables of `source` instead of the changes."""
         with self._lock:
             was_empty = self._pending is None
-            pending = self._pending = self._pending or _PendingChanges()
+            pending_changes = self._pending = self._pending or _PendingChanges()
             added_count = sum(len(batch.changes) for batch in batches)
-            if whole or pending.change_count + added_count > self._changes_max:
-                pending.full_copy = (source.revision, source.tables())
-                pending.batches.clear()
-                pending.change_count = 0
+            if whole or pending_changes.change_count + added_count > self._changes_max:
+                pending_changes.full_copy = (source.revision, source.tables())
+                pending_changes.batches.clear()
+                pending_changes.change_count = 0
             else:
-                pending.batches.extend(batches)
-                pending.change_count += added_count
-            pending.answers.extend(answers)
+                pending_changes.batches.extend(batches)
+                pending_changes.change_count += added_count
+            pending_changes.answers.extend(answers)
         if was_empty:
             try:
                 self._token.run_sync_soon(self._deliver)
             except trio.RunFinishedError:
-                return  # the daemon has gone; nobody waits any more
+                return  # the main loop has ended, so nobody waits for the results
 
     def _deliver(self) -> None:
         with self._lock:
-            pending = self._pending
+            pending_changes = self._pending
             self._pending = None
-        if pending is None:
+        if pending_changes is None:
             return
-        if pending.full_copy is not None:
-            revision, tables = pending.full_copy
+        if pending_changes.full_copy is not None:
+            revision, tables = pending_changes.full_copy
             self._store.take_over(tables, (), revision)
-        for batch in pending.batches:
+        for batch in pending_changes.batches:
             self._store.absorb(batch.changes, batch.revision)
-        for ticket, outcome in pending.answers:
+        for ticket, outcome in pending_changes.answers:
             assert isinstance(ticket, Ticket)
             ticket.outcome = outcome
             ticket.answered.set()

@@ -1,4 +1,4 @@
-"""Keeps PySyncObj's log, term, vote and commit index in memory, and tracks what is not yet on disk.
+"""Holds the Raft log, term, vote and commit index in memory for the library PySyncObj, and tracks what is not on disk.
 
 The methods that PySyncObj calls never touch the disk. `flush` later writes all changes of one iteration of the Raft
 loop in the caller's SQLite transaction, so entries, term and vote become durable atomically. PySyncObj addresses
@@ -47,7 +47,9 @@ class Journal(PySyncObjJournal):  # type: ignore[misc]
         self._commit_index = 1
         self._state_dirty = False
         self._stored_commit = self._storing_commit = -COMMITS_UNSTORED_MAX  # no commit index is stored yet
-        self.log_id = 0  # fixed for the life of the file, to tell this log from a replacement
+        self.log_id = (
+            0  # a random number, fixed for the life of the file, that distinguishes this log from a replacement
+        )
         self._log_id_stored = False
         self._stored_from = 1  # the index of the first entry on disk
         self._stored_to = 0  # the entries on disk match those in memory up to this index

@@ -1,4 +1,4 @@
-"""Implements a TLS connection between two members, with frames of bounded size.
+"""Implements a TLS connection between two Raft members, with frames of bounded size.
 
 The socket is non-blocking. Sending a frame hands it straight to the kernel, so it is in flight while Raft writes to
 disk, and no trio task has to wake up. A task is needed only to send the rest when the kernel's buffer is full.

@@ -6,7 +6,7 @@
     member.store.get(objects_pb2.Node, node_id)
 
 Everything here runs in the main trio loop. Consensus itself has a thread and a trio loop of its own (raft/worker.py),
-so that nothing the daemon does delays a heartbeat. `Worker.seen` is the latest status that this thread has published. A
+so that nothing the daemon does delays a heartbeat. `Worker.seen` is the latest status that the Raft thread published. A
 "ticket" holds the answer to one request.
 """
 
@@ -91,12 +91,12 @@ class Member:
 
         A fault does not raise: it is in `status().error`, and requests raise Unavailable.
         """
-        loaded = trio.Event()
+        store_loaded = trio.Event()
         token = trio.lowlevel.current_trio_token()
 
         def on_started() -> None:
-            if not loaded.is_set():
-                token.run_sync_soon(loaded.set, idempotent=True)
+            if not store_loaded.is_set():
+                token.run_sync_soon(store_loaded.set, idempotent=True)
 
         handover = Handover(self.store, self.settings.handover_changes_max, self._notify)
         worker = self._worker = Worker(self.settings, self._peers, self._tls, self._system, handover, on_started)
@@ -106,7 +106,7 @@ class Member:
                 nursery.start_soon(self._system.run_thread, worker.run)
                 nursery.start_soon(self._expire_timeouts)
                 try:
-                    await loaded.wait()
+                    await store_loaded.wait()
                     task_status.started()
                     await trio.sleep_forever()
                 finally:
@@ -205,7 +205,7 @@ class Member:
     # ---- status -------------------------------------------------------------------------------
 
     def may_be_deposed(self) -> bool:
-        """Returns whether this leader has heard from no majority for longer than the configured limit.
+        """Returns whether this leader has had no replies from a majority for longer than the configured limit.
 
         It can still be the leader then, because an overloaded member lengthens its timeouts (raft/slowness.py).
         """
@@ -242,7 +242,7 @@ class Member:
         )
 
     def stalled_s(self) -> float:
-        """Returns the seconds since the Raft loop last ran, or 0 if it may rest (after a fault, or as only voter)."""
+        """Returns the seconds since the Raft loop last ran, or 0 if it need not run (it stopped, or votes alone)."""
         if self._worker is None or len((state := self._worker.seen).voters) <= 1:
             return 0.0
         return clock.monotonic_s() - state.at

@@ -1,9 +1,10 @@
-"""Defines the messages between members. The connection identifies the sender, never the message.
+"""Defines the messages between Raft members. The connection identifies the sender, never the message.
 
 `term` is the sender's term. In a pre-vote ("rehearsal") and its replies, it is the term that the election would have.
 
 `round` is a sequence number of the leader. Replies echo it, which confirms that the sender still leads. A "log id" is a
-random number that tells a member's log from one that replaced it after a disk loss. A vote is tied to one log id.
+random number that tells a member's log from one that replaced it after a disk loss. The membership records each voter's
+log id, and a voter whose log has another id may not vote.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ class VoteRequest:
     last_log_term: int
     rehearsal: bool = False
     handed_over: bool = False
-    log_id: int = 0  # the id of the log to which the receiver's vote is tied; 0 matches any
+    log_id: int = 0  # the log id that the membership records for the receiver; 0 matches any
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,7 +24,7 @@ class Waker:
 
     def __init__(self) -> None:
         self._descriptor = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
-        # Not sooner: the other thread may still write after the reader has ended.
+        # Close it only at garbage collection, since the other thread may still write after the reader has ended.
         weakref.finalize(self, os.close, self._descriptor)
 
     def fileno(self) -> int:
@@ -49,12 +49,12 @@ class Readiness:
 
     async def serve(self, descriptor: int, read: Callable[[], bool]) -> None:
         """Calls `read` whenever the descriptor is readable, until it returns False; raises what it raises."""
-        ended = trio.Event()
+        serving_ended = trio.Event()
         errors: list[Exception] = []
 
         def end() -> None:
-            if not ended.is_set():
-                ended.set()
+            if not serving_ended.is_set():
+                serving_ended.set()
                 del self._callbacks[descriptor]
                 self._epoll.unregister(descriptor)
 
@@ -69,7 +69,7 @@ class Readiness:
         self._epoll.register(descriptor, select.EPOLLIN)
         self._callbacks[descriptor] = call
         try:
-            await ended.wait()
+            await serving_ended.wait()
         finally:
             end()
         if errors:

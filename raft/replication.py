@@ -28,7 +28,7 @@ from raft.snapshot import Outgoing, Snapshot
 class _Progress:
     """Tracks the messages in flight to one member."""
 
-    sent: deque[tuple[int, int]] = field(default_factory=deque)  # (last index, bytes) of each message
+    sent: deque[tuple[int, int]] = field(default_factory=deque)  # (last index, bytes) of each unacknowledged Append
     sent_bytes: int = 0
     sent_entries: int = 0
     snapshot: Outgoing | None = None
@@ -150,7 +150,7 @@ class Replication:
         )
 
     def notice_needed(self) -> bool:
-        """Returns whether a connected member was not offered the newest entries, or not told the commit index."""
+        """Returns whether a connected member has not been sent the newest entries or the commit index."""
         return any(map(self._needs_update, filter(self._algorithm.is_connected, self._members)))
 
     def _due_members(self) -> list[str]:
@@ -171,9 +171,9 @@ class Replication:
     # ---- one member ---------------------------------------------------------------------------
 
     def _needs_update(self, member: str) -> bool:
-        """Returns whether entries were held back from the member, or it was not sent the commit index."""
-        held_back = self._broadcast_index < self._algorithm.next_index(member) <= self._journal.last_index
-        return held_back or self._progress_of(member).commit_sent < self._algorithm.commit_index()
+        """Returns whether sending entries to the member was deferred, or it was not sent the commit index."""
+        has_deferred_entries = self._broadcast_index < self._algorithm.next_index(member) <= self._journal.last_index
+        return has_deferred_entries or self._progress_of(member).commit_sent < self._algorithm.commit_index()
 
     def _progress_of(self, member: str) -> _Progress:
         return self._progress.get(member) or self._progress.setdefault(member, _Progress())

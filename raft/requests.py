@@ -3,8 +3,8 @@
 Each request carries a ticket: an object of the caller's choice that is returned with the answer.
 
 A "round" is a numbered broadcast of heartbeats. A reply to it proves that the sender was up after the round began. A
-"log id" is a random number that tells a member's log from one that replaced it after a disk loss. A vote is tied to one
-log id.
+"log id" is a random number that tells a member's log from one that replaced it after a disk loss. A voter whose log id
+has changed may not vote.
 """
 
 from __future__ import annotations
@@ -195,7 +195,10 @@ class Changes:
         return self._no_majority_left(change, now)
 
     def _no_majority_left(self, change: Change, now: float) -> Refused | None:
-        """Refuses a removal that would leave no majority up. A waiting removal is rechecked, as it blocks others."""
+        """Refuses a removal that would leave no majority up.
+
+        This is checked again while the removal waits, because a waiting removal blocks all other changes.
+        """
         if not isinstance(change, RemoveVoter) or change.node_id not in self._consensus.voters:
             return None
         remaining_voters = self._consensus.voters - {change.node_id}

@@ -69,9 +69,8 @@ class Reserve:
                 self._database.execute("create table if not exists reserve (filler blob not null) strict")
                 self._filler_rows = self._query_int("select count(*) from reserve")
             free_bytes = self._query_int("pragma freelist_count") * self._query_int("pragma page_size")
-            self._wal_reserved &= (
-                self._query_int("pragma schema_version") == self._schema_version
-            )  # a vacuum changes the schema version, and truncates the WAL
+            # A vacuum truncates the WAL, and can be detected because it changes the schema version.
+            self._wal_reserved &= self._query_int("pragma schema_version") == self._schema_version
             if self._wal_reserved and not self._filler_rows and free_bytes >= FREE_BYTES_MIN:
                 return
             disk = os.statvfs(self._path.parent)

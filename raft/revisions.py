@@ -1,4 +1,4 @@
-"""Finds the revision that a task refers to by its id alone, without a store.
+"""Looks up a `TaskRevision`, the version of a service's spec that its tasks share, by id alone and without a store.
 
 The id of a `TaskRevision` is a hash of its content, so one lookup table serves all stores of a process, and a function
 of a task remains pure. The table holds weak references. Each store and transaction that has a revision keeps it alive.
@@ -53,10 +53,10 @@ _lock = threading.Lock()  # the Raft thread has a store of its own
 def share(revision: TaskRevision) -> SharedRevision:
     """Keeps the revision in SHARED for as long as the caller holds the result."""
     with _lock:
-        shared = SHARED.get(revision.meta.id)
-        if shared is None:
-            shared = SHARED[revision.meta.id] = SharedRevision(revision)
-        return shared
+        shared_revision = SHARED.get(revision.meta.id)
+        if shared_revision is None:
+            shared_revision = SHARED[revision.meta.id] = SharedRevision(revision)
+        return shared_revision
 
 
 def retire(shared: SharedRevision) -> None:

@@ -1,4 +1,4 @@
-"""Names the safety rules that Fairway adds to PySyncObj, so that tests can disable them one at a time.
+"""Names the safety rules that Fairway adds to the Raft library PySyncObj, so that tests can disable each one.
 
 A daemon always enforces all of them. Only the simulator (raft/simulation) and the scenarios in tests/raft disable a
 rule, to prove that they would notice its absence.
@@ -13,6 +13,7 @@ Rules = Set[str]
 
 # The description of each rule, by its name. A "piece" is a chunk of a snapshot, and to "rehearse" is to hold a
 # pre-vote. "total-apply" means that applying an invalid command returns an error instead of stopping the member.
+# "who" stands for "a member that", a "current read" is a linearizable one, and a "build" is a version of the software.
 RULES: Final[dict[str, str]] = {
     "keep-matching-entries": "an entry that equals the leader's is never cut off the log",
     "commit-only-verified": "the commit index never passes what was compared with the leader's log",

@@ -98,11 +98,11 @@ M = TypeVar("M", bound=Message)
 
 def without_secrets(stored: M) -> M:
     """Returns a copy without the fields that only voters may have."""
-    public = type(stored)()
-    public.CopyFrom(stored)
+    public_copy = type(stored)()
+    public_copy.CopyFrom(stored)
     for name in kind_of_message(type(stored)).secret:
-        public.ClearField(name)
-    return public
+        public_copy.ClearField(name)
+    return public_copy
 
 
 def kind_of_message(message: type[Message]) -> Kind:
@@ -123,8 +123,9 @@ def _single_key(value: str) -> tuple[Key, ...]:
 
 
 def _settled_host_keys(volume: objects.Volume) -> tuple[Key, ...]:
-    """Indexes a volume that a task has claimed by its host, if the leader can ignore it while that host is healthy.
+    """Returns a volume's keys in the index "rests_on", which lets the leader skip volumes that need no work.
 
+    A volume that a task has claimed is indexed by its host, if the leader can ignore it while that host is healthy.
     A volume that needs the leader's attention gets the empty key.
     """
     if volume.HasField("search") or volume.HasField("conversion"):  # its data are missing, or being converted
@@ -212,7 +213,7 @@ KINDS: tuple[Kind, ...] = (
         "volumes",
         Owner.TENANT,
         indexes={
-            # These two leave out anonymous volumes and the trash, which do not block removing an app or host.
+            # These two leave out anonymous volumes and those in the trash, which do not block removing an app or host.
             "app": lambda volume: _app(volume) if is_named(volume) else (),
             "node": lambda volume: _single_key(volume.node_id) if is_named(volume) else (),
             "rests_on": _settled_host_keys,

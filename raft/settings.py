@@ -1,4 +1,4 @@
-"""Defines the limits and intervals of consensus. Names end with their units."""
+"""Defines the limits and intervals of a Raft member. Names end with their units."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class RaftSettings:
     heartbeat_ms: int = 100
     election_ms_min: int = 1000
     election_ms_max: int = 2000
-    leader_silence_ms_max: int = 1500  # a leader that hears no majority for so long steps down
+    leader_silence_ms_max: int = 1500  # a leader steps down after this long without replies from a majority
     notice_ms: int = 20  # the longest delay before every follower is sent a new entry or commit index
 
     transaction_bytes_max: int = 2 * 1024 * 1024
@@ -66,7 +66,7 @@ class RaftSettings:
     connection_silence_ms_max: int = 5000
     connections_max: int = 64
     newcomers_address_max: int = 8  # connections from one address that have not finished the TLS handshake
-    handover_changes_max: int = 50_000  # changes queued for the main thread
+    handover_changes_max: int = 50_000  # the most store changes that the Raft thread queues for the main thread
 
     @property
     def quiet_heartbeat_ms(self) -> float:

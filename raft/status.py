@@ -1,4 +1,4 @@
-"""Defines a member's status: its role, term, leader, progress and last contact with each peer."""
+"""Defines a Raft member's status: its role, term, leader, progress and last contact with each peer."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class PeerStatus:
     """Describes another member as this one sees it."""
 
     node_id: str
-    last_heard_ms: int  # milliseconds ago; -1: not since this member started
+    last_heard_ms: int  # milliseconds since its last message; -1: none since this member started
     lag_entries: int  # log entries it has not acknowledged; -1 where this member does not lead
     connected: bool
 
@@ -28,12 +28,12 @@ class RaftStatus:
     leader_id: str | None = None
     commit_index: int = 0
     applied_revision: int = 0
-    quorum: bool = False  # it leads and heard a majority recently, or it follows a live leader
+    quorum: bool = False  # it leads and a majority has replied recently, or it follows a live leader
     voters: tuple[str, ...] = ()
     peers: tuple[PeerStatus, ...] = ()
-    last_leader_heard: float = 0.0  # clock.monotonic_s() seconds; 0: never
+    last_leader_heard: float = 0.0  # when a leader's last message arrived, by clock.monotonic_s(); 0: never
     lost_logs: tuple[str, ...] = ()  # on a leader, the voters that lost their disk and must be removed and re-added
-    error: str = ""  # why it stopped taking part; empty while all is well
+    error: str = ""  # why it stopped taking part; empty while it is healthy
     disk_full: bool = False  # the cause is a full disk; it resumes by itself once there is space
     damaged: bool = False  # the cause is corrupt state; it needs a new log
 
@@ -47,13 +47,17 @@ class RaftStatus:
         return self.role == "leader" and len(self.voters) == 1 and not self.error
 
     def majority_silent_s(self) -> float:
-        """Returns how long ago a leader last heard from a majority, or 0 on other members.
+        """Returns how long ago a leader last had replies from a majority, or 0 on other members.
 
         A leader keeps its role for a while after it loses contact.
         """
-        heard_ms = (peer.last_heard_ms for peer in self.peers if peer.node_id in self.voters)
-        silences_s = [0.0, *sorted(age_ms / 1000 for age_ms in heard_ms if age_ms >= 0), *[math.inf] * len(self.voters)]
-        return silences_s[len(self.voters) // 2] if self.role == "leader" else 0.0
+        ages_ms = (peer.last_heard_ms for peer in self.peers if peer.node_id in self.voters)
+        sorted_ages_s = [
+            0.0,
+            *sorted(age_ms / 1000 for age_ms in ages_ms if age_ms >= 0),
+            *[math.inf] * len(self.voters),
+        ]
+        return sorted_ages_s[len(self.voters) // 2] if self.role == "leader" else 0.0
 
     def summary(self) -> tuple[object, ...]:
         """Returns the fields whose changes `Member.role_changes` reports."""

@@ -4,8 +4,8 @@
 input. It uses no clock, randomness or I/O, and returns errors as values. Objects are protobuf messages that are never
 modified once stored, so threads and watchers share them.
 
-A `TaskRevision` is stored exactly as long as a task refers to it: the transaction that removes its last task deletes
-it too, and one that would leave a task without its revision is refused.
+A `TaskRevision` is a version of a service's spec, which its tasks share. It is stored exactly as long as a task refers
+to it: the transaction that removes its last task deletes it too, and one that would leave a task without it is refused.
 
 The store's own "revision" is unrelated to those: it is the log index of the latest change. A "resync" tells a watcher
 to read the whole store again.
@@ -208,13 +208,13 @@ class Store:
     def _retain_task_revisions(self, changes: Iterable[Change]) -> None:
         """Keeps the stored task revisions alive, and deleted ones until the readers of these changes are done."""
         for change in [candidate for candidate in changes if candidate.table == TASK_REVISIONS]:
-            change.held = shared = share(cast(objects.TaskRevision, change.after or change.before))
+            change.held = shared_revision = share(cast(objects.TaskRevision, change.after or change.before))
             if change.id in self._tables[TASK_REVISIONS]:
-                self._task_revisions[change.id] = shared
+                self._task_revisions[change.id] = shared_revision
             else:
                 self._task_revisions.pop(change.id, None)
-                self.table(objects.Task).hold_for_followers(shared, shared.size_bytes)
-                retire(shared)
+                self.table(objects.Task).hold_for_followers(shared_revision, shared_revision.size_bytes)
+                retire(shared_revision)
 
     # ---- one transaction ----------------------------------------------------------------------
 

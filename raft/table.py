@@ -121,21 +121,21 @@ class Table(Generic[M]):
     def derived(self, make: Callable[..., D], *arguments: Hashable) -> D:
         """Returns the cached `make(*arguments)`, updated with all changes. The first call scans the table."""
         key = (make, *arguments)
-        cached = self._derived.get(key)
-        if cached is None or cached[1].lost:
+        cache_entry = self._derived.get(key)
+        if cache_entry is None or cache_entry[1].lost:
             new_data = make(*arguments)
             for identifier, stored in self.by_id().items():
                 new_data.change(identifier, None, stored)
-            if cached is None and len(self._derived) >= DERIVED_MAX:
+            if cache_entry is None and len(self._derived) >= DERIVED_MAX:
                 del self._derived[next(iter(self._derived))]
             self._derived[key] = (new_data, self.follow())
             return new_data
-        cached_data: D = cached[0]
-        if cached[1].before:
-            cached[1].lost = True  # forces a rebuild if the update fails halfway
-            for identifier, before in cached[1].take().items():
+        cached_data: D = cache_entry[0]
+        if cache_entry[1].before:
+            cache_entry[1].lost = True  # forces a rebuild if the update fails halfway
+            for identifier, before in cache_entry[1].take().items():
                 cached_data.change(identifier, before, self._objects.get(identifier))
-            cached[1].lost = False
+            cache_entry[1].lost = False
         return cached_data
 
     def follow(self) -> Changed[M]:
@@ -143,9 +143,9 @@ class Table(Generic[M]):
         if self._has_packed:
             self._unpack()
         self._packing_disabled.set()
-        changed = Changed[M]()
-        self._followers.append(weakref.ref(changed))
-        return changed
+        change_record = Changed[M]()
+        self._followers.append(weakref.ref(change_record))
+        return change_record
 
     # ---- only for the store -------------------------------------------------------------------
 
@@ -160,17 +160,17 @@ class Table(Generic[M]):
     def hold_for_followers(self, value: object, size_bytes: int) -> None:
         """Keeps something in memory until each follower has read the changes so far."""
         for follower in tuple(self._followers):
-            if (changed := follower()) is not None:
-                changed.held.append(value)
-                changed.held_bytes += size_bytes
-                if changed.held_bytes > HELD_BYTES_MAX:
-                    changed.before = {}
-                    changed.held = []
-                    changed.lost = True
+            if (change_record := follower()) is not None:
+                change_record.held.append(value)
+                change_record.held_bytes += size_bytes
+                if change_record.held_bytes > HELD_BYTES_MAX:
+                    change_record.before = {}
+                    change_record.held = []
+                    change_record.lost = True
                     self._followers.remove(follower)
 
     def held(self) -> list[M | bytes]:
-        """Returns all objects as they are held, parsed or packed."""
+        """Returns all objects in their stored form, parsed or packed."""
         return list(self._objects.values())
 
     def replace(self, identifier: str, after: Message | None, content: bytes = b"") -> M | None:
@@ -197,15 +197,15 @@ class Table(Generic[M]):
     def _notify_followers(self, identifier: str, before: M | None) -> None:
         changes_max = NOTED_MAX + len(self._objects) // 4
         for follower in tuple(self._followers):
-            changed = follower()
-            if changed is None:
+            change_record = follower()
+            if change_record is None:
                 self._followers.remove(follower)
-            elif len(previous_values := changed.before) < changes_max:
+            elif len(previous_values := change_record.before) < changes_max:
                 previous_values[identifier] = previous_values.pop(identifier, before)
             else:
-                changed.before = {}
-                changed.held = []
-                changed.lost = True
+                change_record.before = {}
+                change_record.held = []
+                change_record.lost = True
                 self._followers.remove(follower)
 
     def _unpack(self) -> None:

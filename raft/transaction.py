@@ -20,7 +20,7 @@ from raft.watch import Change
 
 ANY_VERSION = 2**64 - 1
 TRANSACTION_FORMAT = 1
-# Half of the size limit of a transaction. A planner that can resume its work stops adding writes at this size, and
+# Half of the size limit of a transaction. A controller that can resume its work stops adding writes at this size, and
 # leaves the rest to its next transaction.
 PLAN_BYTES_MAX = 1 << 20
 _CHAINED_VERSION = 2**63  # far above any log index, so an unresolved placeholder never matches
@@ -122,8 +122,8 @@ class TransactionBuilder:
 
     def _add(self, operation: store_pb2.Operation) -> None:
         key = (operation.table, operation.id)
-        existing = self._operations.get(key)
-        if existing is not None and not existing.check_only:
+        existing_operation = self._operations.get(key)
+        if existing_operation is not None and not existing_operation.check_only:
             raise ValueError(f"one transaction writes {operation.table}/{operation.id} twice")
         self._size_bytes += len(operation.object)
         self._operations[key] = operation

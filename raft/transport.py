@@ -1,4 +1,4 @@
-"""Carries frames between members over mutual TLS. The connection's certificate identifies the sender.
+"""Carries frames between Raft members over mutual TLS. The connection's certificate identifies the sender.
 
 Each member sends only on the connections that it dialled, and receives on those that others dialled. Each direction is
 thus one ordered stream, and a newer connection from a member replaces the older one. When a connection breaks, its
@@ -148,7 +148,7 @@ class Transport:
                 self._outgoing[peer.node_id].scope.cancel()
 
     def moved(self, address: str) -> None:
-        """Redials all members after this member's address or trusted CAs have changed, which informs them.
+        """Redials all members, so that they see this member's new address or trusted CAs.
 
         A connection is reported as broken only if redialling fails. Otherwise a follower would think that its leader is
         gone.
@@ -356,14 +356,14 @@ class Transport:
         return member != self._settings.node_id and (not known_ids or member in known_ids)
 
     async def _read(self, member: str, connection: TlsConnection, scope: trio.CancelScope) -> None:
-        has_hello = ended = False
+        has_hello = is_closed = False
         frames = Frames(self._settings.frame_bytes_max)
 
         def read() -> bool:
-            nonlocal has_hello, ended
+            nonlocal has_hello, is_closed
             # If cancelled, a newer connection has replaced this one, and older messages must not follow its messages.
             data = b"" if scope.cancel_called else connection.read()
-            ended = data == b""
+            is_closed = data == b""
             if data:
                 for content in frames.add(data):
                     if has_hello:
@@ -374,9 +374,9 @@ class Transport:
                         has_hello = True
             if self.inbox:
                 self._notify()
-            return not ended and self._inbox_bytes <= self._settings.inbox_bytes_max
+            return not is_closed and self._inbox_bytes <= self._settings.inbox_bytes_max
 
-        while not ended:
+        while not is_closed:
             while self._inbox_bytes > self._settings.inbox_bytes_max:
                 await self._inbox_waiters.park()
             await self._readiness.serve(connection.fileno(), read)

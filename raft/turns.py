@@ -41,25 +41,25 @@ class Turns:
             return
         if pause <= 0:
             self._waiter.unpark_all()
-        elif self._scope is not None and (due := trio.current_time() + pause) < self._scope.deadline:
+        elif self._scope is not None and (due_s := trio.current_time() + pause) < self._scope.deadline:
             # Never postpone the timer, since moving it costs as much as a turn. `run` rechecks when it fires.
-            self._scope.deadline = due
+            self._scope.deadline = due_s
 
     async def run(self) -> None:
         """Runs turns until cancelled, or until a turn raises."""
-        due = True
+        is_due = True
         while self._failure is None:
-            if due:
+            if is_due:
                 self._run_turn()
             pause = self._pause()
             if pause <= 0:
                 await trio.lowlevel.checkpoint()
-                due = True
+                is_due = True
                 continue
             with trio.move_on_after(max(pause, PAUSE_SECONDS_MIN)) as self._scope:
                 await self._waiter.park()
             self._scope = None
-            due = self._failure is None and self._pause() <= 0
+            is_due = self._failure is None and self._pause() <= 0
         raise self._failure
 
     def _run_turn(self) -> None:

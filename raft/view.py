@@ -19,7 +19,7 @@ class StoreView(Store):
     """Reads through to a store. It has no tables of its own, so inherited methods that need them fail."""
 
     def __init__(self, store: Store, show: Show, named: Store | None = None) -> None:
-        """`show` filters each object. `named` has the objects that a request may name, by default this view."""
+        """Filters each object with `show`. `named` has the objects that a request may refer to (default: this view)."""
         self.unfiltered = unfiltered(store)
         self.named = named or self
         self.show = show
@@ -41,9 +41,9 @@ def unfiltered(store: Store) -> Store:
 
 
 def caller_view(store: Store) -> Store:
-    """Returns a view of the objects that a request may name.
+    """Returns a view of the objects that an API request may refer to by name.
 
-    The view of the planner that handles the request can be wider: it has all objects that the change could affect.
+    `store`, with which the request is handled, can be wider: it has all objects that the change could affect.
     """
     return store.named if isinstance(store, StoreView) else store
 
@@ -81,10 +81,10 @@ class _TableView(Table[M]):
         return self._if_visible(self._table.unique(name, key))
 
     def by_id(self) -> dict[str, M]:
-        return {meta_of(visible).id: visible for visible in self}
+        return {meta_of(visible_object).id: visible_object for visible_object in self}
 
     def ids_by(self, index: str, key: Key) -> list[str]:
-        return [meta_of(visible).id for visible in self.by(index, key)]
+        return [meta_of(visible_object).id for visible_object in self.by(index, key)]
 
     def where(self, matches: Callable[[M], object]) -> list[M]:
         return self._only_visible(self._table.where(matches))
@@ -96,10 +96,14 @@ class _TableView(Table[M]):
         return [key for key in self._table.group_keys(keys_of) if self.grouped(keys_of, key)]
 
     def after(self, key_of: Callable[[M], str], key: str) -> Iterator[M]:
-        return (visible for visible in map(self._show, self._table.after(key_of, key)) if visible is not None)
+        return (
+            visible_object
+            for visible_object in map(self._show, self._table.after(key_of, key))
+            if visible_object is not None
+        )
 
     def _if_visible(self, stored: M | None) -> M | None:
         return None if stored is None else self._show(stored)
 
     def _only_visible(self, stored: Iterable[M]) -> list[M]:
-        return [visible for visible in map(self._show, stored) if visible is not None]
+        return [visible_object for visible_object in map(self._show, stored) if visible_object is not None]

@@ -32,17 +32,17 @@ def check_wal(database: Path) -> None:
         return  # the header is durable before the first frame is written
     magic, _, page_bytes, _, salt_1, salt_2, sum_1, sum_2 = _HEADER.unpack_from(content)
     byte_order = ">" if magic & 1 else "<"
-    valid = magic & ~1 == _MAGIC and page_bytes in _PAGE_BYTES and page_bytes & (page_bytes - 1) == 0
-    if not valid or _checksum(content[: _HEADER.size - 8], byte_order, (0, 0)) != (sum_1, sum_2):
+    is_valid = magic & ~1 == _MAGIC and page_bytes in _PAGE_BYTES and page_bytes & (page_bytes - 1) == 0
+    if not is_valid or _checksum(content[: _HEADER.size - 8], byte_order, (0, 0)) != (sum_1, sum_2):
         raise _damage_error(path, "its header")
-    step = _FRAME.size + page_bytes
-    frames = range(_HEADER.size, len(content) - step + 1, step)
+    frame_bytes = _FRAME.size + page_bytes
+    frames = range(_HEADER.size, len(content) - frame_bytes + 1, frame_bytes)
     sums = (sum_1, sum_2)
     for number, offset in enumerate(frames):
         _, _, frame_salt_1, frame_salt_2, sum_1, sum_2 = _FRAME.unpack_from(content, offset)
         if (frame_salt_1, frame_salt_2) == (salt_1, salt_2):
             sums = _checksum(content[offset : offset + 8], byte_order, sums)
-            sums = _checksum(content[offset + _FRAME.size : offset + step], byte_order, sums)
+            sums = _checksum(content[offset + _FRAME.size : offset + frame_bytes], byte_order, sums)
             if sums == (sum_1, sum_2):
                 continue
         if _later_transaction(content, frames[number:], (salt_1, salt_2)):
@@ -58,14 +58,14 @@ def empty_header(salts: bytes) -> bytes:
 
 def _later_transaction(content: bytes, frames: range, salts: tuple[int, int]) -> bool:
     """Returns whether a frame with these salts follows the transaction to which the first frame belongs."""
-    ended = False
+    has_committed = False
     for offset in frames:
         _, pages_after_commit, salt_1, salt_2, _, _ = _FRAME.unpack_from(content, offset)
         if (salt_1, salt_2) != salts:
             continue
-        if ended:
+        if has_committed:
             return True
-        ended = pages_after_commit != 0
+        has_committed = pages_after_commit != 0
     return False
 
 

@@ -26,7 +26,7 @@ class Change:
     unix_ms: int = field(default=0, compare=False)  # when it was proposed
     content: bytes = field(default=b"", compare=False, repr=False)  # `after` serialised, by `Store.apply`
     actor: str = field(default="", compare=False)  # who made the transaction
-    # A strong reference to a TaskRevision, which tasks in earlier changes may refer to.
+    # Keeps a TaskRevision (the spec that tasks share) alive, since tasks in earlier changes may still refer to it.
     held: object = field(default=None, compare=False, repr=False)
 
 
@@ -47,7 +47,7 @@ class Subscription:
     """
 
     def __init__(self, forget: Callable[[Subscription], None], changes_max: int) -> None:
-        self._forget = forget
+        self._unsubscribe = forget
         self._changes_max = changes_max
         self._batches: deque[ChangeBatch] = deque()
         self._change_count = 0
@@ -97,7 +97,7 @@ class Subscription:
 
     def close(self) -> None:
         """Ends the watch; safe to repeat."""
-        self._forget(self)
+        self._unsubscribe(self)
         self._batches.clear()
 
     def publish(self, batch: ChangeBatch) -> None:

@@ -6,7 +6,7 @@ from disk, as a restart would, after a bounded pause.
 
 A "driver" (raft/driver.py) holds a member's Raft state and runs its "turns": iterations of the Raft loop, each of which
 handles the queued input, writes to disk and sends. `Worker.seen` is the member's latest status, which the main thread
-reads.
+reads. `Handover.ship` passes changes and answers to the main thread, and wakes it.
 """
 
 from __future__ import annotations
@@ -121,7 +121,7 @@ class Worker:
         self._peers = {peer.node_id: peer for peer in peers}
         self._tls = tls
         self._handover = handover
-        self._started = started
+        self._on_started = started
         self._token: trio.lowlevel.TrioToken | None = None
         self._scheduler: Turns | None = None
         self._published_voters: frozenset[str] = frozenset()  # the voters when `seen` was last updated
@@ -209,16 +209,19 @@ class Worker:
         backoff = Backoff(RESTART_MS_MIN, RESTART_MS_MAX)
         while True:
             started_at = clock.monotonic_s()
-            end = await self._run_driver()
+            stop_reason = await self._run_driver()
             self.seen = MemberState(
-                at=clock.monotonic_s(), error=end.reason, disk_full=end.disk_full, damaged=end.damaged
+                at=clock.monotonic_s(),
+                error=stop_reason.reason,
+                disk_full=stop_reason.disk_full,
+                damaged=stop_reason.damaged,
             )
             self._handover.ship(Store(), (), ())
-            self._started()
-            if end.final:
-                log.critical("this host takes no part in consensus any more: %s", end.reason)
+            self._on_started()
+            if stop_reason.final:
+                log.critical("this host takes no part in consensus any more: %s", stop_reason.reason)
                 await trio.sleep_forever()
-            log.error("consensus starts again from disk: %s", end.reason)
+            log.error("consensus starts again from disk: %s", stop_reason.reason)
             if clock.monotonic_s() - started_at > STABLE_RUN_MS / 1000:
                 backoff.reset()
             await trio.sleep(backoff.next() / 1000)
@@ -244,7 +247,7 @@ class Worker:
                 database.close()
 
     async def _run_with_transport(self, driver: Driver, readiness: Readiness) -> _StopReason:
-        end = _StopReason("it ended without a reason", final=False)
+        stop_reason = _StopReason("it ended without a reason", final=False)
         async with trio.open_nursery() as nursery:
             transport = Transport(
                 self._settings, self._tls, self._system, self._peers.values(), self._trigger_turn, readiness
@@ -263,10 +266,10 @@ class Worker:
             nursery.start_soon(readiness.serve, self._waker.fileno(), self._on_wake)
             self._handover.ship(driver.store, (), (), whole=True)
             try:
-                end = await self._run_turns(driver, transport)
+                stop_reason = await self._run_turns(driver, transport)
             finally:
                 nursery.cancel_scope.cancel()
-        return end
+        return stop_reason
 
     async def _run_turns(self, driver: Driver, transport: Transport) -> _StopReason:
         is_driver_usable = True
@@ -339,7 +342,7 @@ class Worker:
             self._handover.ship(driver.store, self._pending_batches, turn.answers, whole=turn.restored)
             self._pending_batches = []
         if not status_fresh:
-            self._started()
+            self._on_started()
 
     def _state_is_fresh(self, driver: Driver, now: float) -> bool:
         """Returns whether `seen` is recent and accurate enough that this turn need not rebuild it."""

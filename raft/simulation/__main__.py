@@ -60,8 +60,8 @@ def _parser() -> argparse.ArgumentParser:
 
 def _classes(text: str) -> tuple[str, ...]:
     names = tuple(name for name in text.split(",") if name)
-    if unknown := [name for name in names if name not in CLASSES]:
-        raise argparse.ArgumentTypeError(f"no class {', '.join(unknown)}; there are: {', '.join(CLASSES)}")
+    if unknown_names := [name for name in names if name not in CLASSES]:
+        raise argparse.ArgumentTypeError(f"no class {', '.join(unknown_names)}; there are: {', '.join(CLASSES)}")
     return names
 
 
@@ -109,22 +109,22 @@ def _run_in_parallel(options: argparse.Namespace, rules: Rules) -> int:
     seed_results.close()
     elapsed_s = time.monotonic() - started_at
     print(table(counts))
-    if missing := missing_events(counts):
-        print(f"never happened in {runs} seeds: {', '.join(missing)}")
+    if missing_names := missing_events(counts):
+        print(f"never happened in {runs} seeds: {', '.join(missing_names)}")
     verdict = f"{len(failed_seeds)} broke a promise: {failed_seeds[:50]}" if failed_seeds else "no promise was broken"
     print(f"{runs} seeds in {elapsed_s:.0f} s, {operations} operations of clients: {verdict}")
     return 1 if failed_seeds else 0
 
 
 def _run_sequentially(options: argparse.Namespace, rules: Rules) -> int:
-    failed = False
+    has_violation = False
     for seed in _seeds(options):
         plan = plan_of(seed, options.without, options.only)
         print(_describe_plan(plan))
         result = run(plan, rules, options.show)
         print(f"seed {seed}: {result.violation or 'no promise was broken'}")
-        failed = failed or bool(result.violation)
-    return 1 if failed else 0
+        has_violation = has_violation or bool(result.violation)
+    return 1 if has_violation else 0
 
 
 def _explain(seed: int, result: Result, rules: Rules, guard_off: str | None) -> None:

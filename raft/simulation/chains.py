@@ -64,7 +64,7 @@ class ChainClient:
         member = self._leader if self._leader and rng.random() < 0.9 else rng.choice(self.plan.names)
         request = ProposeChain(tuple(Attempt(task, member) for task in chain), tuple(transactions))
         self.events.after(rng.uniform(0.0005, 0.02), self._arrive, member, request, chain)
-        self.events.after(PATIENCE_SECONDS, self._on_chain_done, chain)
+        self.events.after(PATIENCE_SECONDS, self._on_chain_done, chain)  # the client's timeout
 
     def answered(self, attempt: Attempt, outcome: object, _seen: object) -> None:
         """Handles the answer to one write of a chain, however late it is."""

@@ -3,7 +3,7 @@
 A "driver" (raft/driver.py) holds a member's Raft state and runs its "turns": iterations of the Raft loop, each of which
 handles the queued input, writes to disk and sends. A "log id" identifies a member's log, and changes when its disk is
 lost. A "ticket" identifies the request that an answer belongs to; a `Probe` is the ticket of a linearizable read.
-`rehearsal` marks a pre-vote.
+`rehearsal` marks a pre-vote. A member's `*_seen` fields hold its values as of the previous check.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class Checks:
     def after_failed_turn(self, member: SimulatedMember, driver: Driver) -> None:
         """Records the durable entries that a member had committed when a fault ended its turn.
 
-        The member has told nobody of them, but may report them after a restart, when the membership may have changed.
+        The member has not reported them yet, but may do so after a restart, when the membership may have changed.
         """
         journal = driver.journal
         commit_index = driver.consensus.algorithm.commit_index()
@@ -96,12 +96,14 @@ class Checks:
         if (level := feature_level_of(driver.store)) > member.settings.feature_level:
             raise Violation(f"{member.name} goes on at feature level {level} with a build that does not know it")
         self._replay()
-        expected = self._digests.get(index)
-        if expected is None:
+        expected_digest = self._digests.get(index)
+        if expected_digest is None:
             raise Violation(f"{member.name} applied entry {index}, which nobody had committed")
-        actual = _digest(driver.store)
-        if actual != expected:
-            raise Violation(f"{member.name} after entry {index} has {actual}, the committed log makes {expected}")
+        actual_digest = _digest(driver.store)
+        if actual_digest != expected_digest:
+            raise Violation(
+                f"{member.name} after entry {index} has {actual_digest}, the committed log makes {expected_digest}"
+            )
 
     # ---- invariants ---------------------------------------------------------------------------
 
@@ -146,10 +148,10 @@ class Checks:
         journal = driver.journal
         for index in range(max(member.commit_seen + 1, journal.first_index + 1), commit_index + 1):
             command, _, term = journal.entries(index, 1)[0]
-            recorded = self.committed.setdefault(index, (term, command))
-            if recorded != (term, command):
+            recorded_entry = self.committed.setdefault(index, (term, command))
+            if recorded_entry != (term, command):
                 raise Violation(
-                    f"{member.name} committed another entry {index} (term {term}) than term {recorded[0]}'s"
+                    f"{member.name} committed another entry {index} (term {term}) than term {recorded_entry[0]}'s"
                 )
         member.commit_seen = commit_index
         if commit_index <= self.commit_index:

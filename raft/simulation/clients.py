@@ -27,8 +27,8 @@ from raft.transaction import TransactionBuilder
 REGISTERS = ("r1", "r2", "r3")
 PATIENCE_SECONDS = 1.0  # how long a client waits for an answer
 THINK_SECONDS = 0.08  # mean pause between operations
-GIVES_UP_SHARE = 0.03  # probability of giving up after a failed attempt
-LARGE_CHARACTERS = 6000
+GIVES_UP_SHARE = 0.03  # probability of abandoning an operation after a failed attempt
+LARGE_CHARACTERS = 6000  # the padding of a large write
 POISON = bytes([TRANSACTION]) + b"\xff"  # prefix of an unparsable command
 
 
@@ -97,8 +97,8 @@ class Client:
     task: Task | None = None
     tasks: list[Task] = field(default_factory=list)
     _leader: str = ""
-    _seen: dict[str, tuple[str | None, int]] = field(default_factory=dict)  # value and version last seen
-    _attempts: int = 0
+    _register_states: dict[str, tuple[str | None, int]] = field(default_factory=dict)  # value and version last seen
+    _attempt_count: int = 0
 
     def begin(self) -> None:
         """Starts the next operation."""
@@ -109,7 +109,7 @@ class Client:
         register = rng.choice(REGISTERS)
         request_id = f"{self.name}-{number}"
         kind: Kind = rng.choice(("read", "write", "compare-and-set", "compare-and-set"))
-        last_value, version = self._seen.get(register, (None, 0))
+        last_value, version = self._register_states.get(register, (None, 0))
         value = None
         command = b""
         poison = False
@@ -143,17 +143,17 @@ class Client:
             self._leader = attempt.member
             task.succeeded = outcome.code == TransactionResult.OK
             if task.succeeded:
-                self._seen[task.register] = (task.value, outcome.revision)
+                self._register_states[task.register] = (task.value, outcome.revision)
             self._on_done(task)
         elif outcome is None:
             self._leader = attempt.member
             task.value = seen[0]
             task.succeeded = True
-            self._seen[task.register] = seen
+            self._register_states[task.register] = seen
             self._on_done(task)
         else:
             self._leader = (outcome.leader_id or "") if isinstance(outcome, NotLeader) else ""
-            self.events.after(self.rng.uniform(0.01, 0.15), self._retry, task, self._attempts)
+            self.events.after(self.rng.uniform(0.01, 0.15), self._retry, task, self._attempt_count)
 
     def history(self) -> list[tuple[str, Operation]]:
         """Returns the operations with their registers, except unanswered reads and unparsable commands."""
@@ -172,14 +172,14 @@ class Client:
         self.events.after(self.rng.expovariate(1 / THINK_SECONDS), self.begin)
 
     def _send_attempt(self, task: Task) -> None:
-        self._attempts += 1
+        self._attempt_count += 1
         send_twice = self.rng.random() < 0.05
         for _ in range(2 if send_twice else 1):
             member = self._leader if self._leader and self.rng.random() < 0.9 else self.rng.choice(self.plan.names)
             attempt = Attempt(task, member)
             request = ReadBarrier(attempt) if task.kind == "read" else Propose(attempt, task.command)
-            self.events.after(self.rng.uniform(0.0005, 0.02), self._arrive, member, request, task, self._attempts)
-        self.events.after(PATIENCE_SECONDS, self._retry, task, self._attempts)
+            self.events.after(self.rng.uniform(0.0005, 0.02), self._arrive, member, request, task, self._attempt_count)
+        self.events.after(PATIENCE_SECONDS, self._retry, task, self._attempt_count)
 
     def _arrive(self, member: str, request: Request, task: Task, attempts: int) -> None:
         if not self.hosts.ask(member, request):
@@ -187,7 +187,7 @@ class Client:
             self.events.after(self.rng.uniform(0.01, 0.1), self._retry, task, attempts)
 
     def _retry(self, task: Task, attempts: int) -> None:
-        if task is not self.task or attempts != self._attempts:
+        if task is not self.task or attempts != self._attempt_count:
             return
         if self.active and self.rng.random() < GIVES_UP_SHARE:
             # The abandoned operation may still take effect at any time.

@@ -101,10 +101,10 @@ class Cluster:
         self.note(f"{member.name} starts with term {driver.consensus.algorithm.term()}")
         self.checks.applied(member, driver)
         self.schedule(member)
-        for other in self.members.values():
-            if other is not member and other.driver is not None:
-                self.connect_soon(member.name, other.name)
-                self.connect_soon(other.name, member.name)
+        for other_member in self.members.values():
+            if other_member is not member and other_member.driver is not None:
+                self.connect_soon(member.name, other_member.name)
+                self.connect_soon(other_member.name, member.name)
 
     def connect_soon(self, sender: str, receiver: str) -> None:
         self.events.after(self.rng.uniform(*RECONNECT_SECONDS), self._connect, sender, receiver)
@@ -147,8 +147,12 @@ class Cluster:
 
     def lose_disk(self, member: SimulatedMember, seconds: float) -> bool:
         """Restarts a host with an empty disk. Returns False if it is down, or if no majority of logs would remain."""
-        for other in self.members.values():
-            membership = other.driver.journal.membership if other.driver is not None else other.membership_seen
+        for other_member in self.members.values():
+            membership = (
+                other_member.driver.journal.membership
+                if other_member.driver is not None
+                else other_member.membership_seen
+            )
             lost_voters = [peer for peer in membership if self.lost(peer) or peer.node_id == member.name]
             if membership and 2 * len(lost_voters) >= len(membership):
                 return False
@@ -167,10 +171,10 @@ class Cluster:
 
     def _take_down(self, member: SimulatedMember, seconds: float) -> None:
         member.stop()
-        for other in self.members.values():
-            if other is not member:
-                self.network.disconnect(member.name, other.name)
-                self.network.disconnect(other.name, member.name)
+        for other_member in self.members.values():
+            if other_member is not member:
+                self.network.disconnect(member.name, other_member.name)
+                self.network.disconnect(other_member.name, member.name)
         self.events.after(seconds, self.start, member)
 
     # ---- turns --------------------------------------------------------------------------------
@@ -180,18 +184,18 @@ class Cluster:
         if member.driver is None:
             return
         if member.inbox or member.requests or member.connection_changes:
-            at = self.events.now
+            turn_time = self.events.now
         else:
-            at = member.clock.when(member.driver.wake_at(member.clock.read(self.events.now))) + 1e-6
-        at = max(at, member.busy_until)
-        if at < member.turn_at and at != NEVER:
-            member.turn_at = at
-            self.events.at(at, self._turn, member, member.life, at)
+            turn_time = member.clock.when(member.driver.wake_at(member.clock.read(self.events.now))) + 1e-6
+        turn_time = max(turn_time, member.busy_until)
+        if turn_time < member.turn_at and turn_time != NEVER:
+            member.turn_at = turn_time
+            self.events.at(turn_time, self._turn, member, member.life, turn_time)
 
-    def _turn(self, member: SimulatedMember, life: int, at: float) -> None:
-        if member.life != life or member.turn_at != at:
+    def _turn(self, member: SimulatedMember, life: int, turn_time: float) -> None:
+        if member.life != life or member.turn_at != turn_time:
             return
-        if member.busy_until > at:
+        if member.busy_until > turn_time:
             member.turn_at = NEVER
             self.schedule(member)
             return

@@ -46,7 +46,7 @@ class Disk:
     kept: bool = False  # whether a commit that a fault interrupts still reaches the disk
     broken: bool = False  # an error was reported, so the member is allowed to stop
     writes: int = 0
-    torn: int = 0  # cuts that left some sectors of a write old and some new
+    torn: int = 0  # the number of power cuts that left some sectors of a write old and some new
     cut_at: str = ""  # the statement at which the power was cut
     _connection: sqlite3.Connection = field(init=False)
 
@@ -82,12 +82,12 @@ class Disk:
     def corrupted_copy(self, rng: random.Random, cut_off: bool) -> sqlite3.Connection | None:
         """Returns a copy with a corrupt row or, with `cut_off`, a truncated log. Returns None if it found no row."""
         copy = _in_memory(self._connection.serialize())
-        state = copy.execute("select commit_index from raft_state").fetchone()
-        applied = copy.execute("select applied_index from store_state").fetchone()
-        if state is not None and cut_off:
-            applied_index = applied[0] if applied is not None else 1
-            if applied_index < state[0]:
-                copy.execute("delete from raft_log where log_index > ?", (rng.randrange(applied_index, state[0]),))
+        commit_row = copy.execute("select commit_index from raft_state").fetchone()
+        applied_row = copy.execute("select applied_index from store_state").fetchone()
+        if commit_row is not None and cut_off:
+            applied_index = applied_row[0] if applied_row is not None else 1
+            if applied_index < commit_row[0]:
+                copy.execute("delete from raft_log where log_index > ?", (rng.randrange(applied_index, commit_row[0]),))
                 return copy
         table = rng.choice(sorted(CHECKSUMMED_COLUMNS))
         query = f"select rowid, crc from {table}" if table != "tenants" else "select id, crc from tenants"  # noqa: S608

@@ -1,7 +1,8 @@
 """Injects the faults of a plan at their scheduled times.
 
 plan.py lists the kinds of faults. To "echo" is to deliver old messages again, and a "probe" is a linearizable read. A
-`Follow` request makes the leader start or stop replicating to a member without a vote. `rehearsal` marks a pre-vote.
+`Follow` request makes the leader start or stop replicating to a member without a vote. `rehearsal` marks a pre-vote. A
+member's `driver` holds its Raft state, and is None while the member is down.
 """
 
 from __future__ import annotations
@@ -30,9 +31,9 @@ PROBES = 25  # linearizable reads sent to an isolated leader
 VOTERS_MIN = 3
 STATEMENTS_OF_WRITE = 8  # a leader's disk write rarely has more SQL statements
 FOLLOW_AFTER_SECONDS = 0.5
-REPAIR_SECONDS = (0.3, 3.0)
-REPAIR_AGAIN_SECONDS = 0.5
-LEVEL_AGAIN_SECONDS = 0.5
+REPAIR_SECONDS = (0.3, 3.0)  # the range of delays until a voter that lost its disk is removed and added again
+REPAIR_AGAIN_SECONDS = 0.5  # the retry interval of that repair
+LEVEL_AGAIN_SECONDS = 0.5  # the retry interval for raising the cluster's feature level
 FOLLOW_SHARE = 0.4  # share of Follow requests among the changes that concern a member without a vote
 
 
@@ -148,9 +149,9 @@ class Faults:
         """Partitions the member and `number` - 1 others from the rest."""
         names = list(self._cluster.plan.names)
         start = names.index(fault.member)
-        isolated = {names[(start + offset) % len(names)] for offset in range(min(fault.number, len(names) - 1))}
-        for name in isolated:
-            for other in set(names) - isolated:
+        isolated_names = {names[(start + offset) % len(names)] for offset in range(min(fault.number, len(names) - 1))}
+        for name in isolated_names:
+            for other in set(names) - isolated_names:
                 self._cluster.network.block(name, other, fault.seconds, fault.flag)
                 self._cluster.network.block(other, name, fault.seconds, fault.flag)
 
@@ -180,14 +181,14 @@ class Faults:
             return
         voters = sorted(leader.driver.consensus.voters - {leader.name})
         follower = self._rng.choice(voters)
-        isolated = {leader.name, follower} if len(voters) >= 4 else {leader.name}
-        for name in isolated:
-            for other in set(cluster.plan.names) - isolated:
+        isolated_names = {leader.name, follower} if len(voters) >= 4 else {leader.name}
+        for name in isolated_names:
+            for other in set(cluster.plan.names) - isolated_names:
                 cluster.network.block(name, other, fault.seconds, False)
                 cluster.network.block(other, name, fault.seconds, False)
         for number in range(PROBES):
             self._events.after(fault.seconds * number / PROBES, self._send_probe, leader.name)
-        if len(isolated) == 2:
+        if len(isolated_names) == 2:
             self._events.after(0.2, self._send_write_burst, leader)
         return_after_s = fault.seconds + 0.6
         self._events.after(return_after_s, self._ask_leader, HandOver("operator: come back", leader.name))

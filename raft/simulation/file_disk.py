@@ -18,7 +18,7 @@ from raft.simulation.disk import Disk, initial_database
 
 SECTOR_BYTES = 512
 WAL_HEADER_BYTES = 32
-MEMORY_FOLDER = Path("/dev/shm")  # noqa: S108 - only a place where syncs are quick
+MEMORY_FOLDER = Path("/dev/shm")  # noqa: S108 - chosen only because fsync is fast there
 
 
 class FileDisk(Disk):

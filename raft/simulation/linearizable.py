@@ -40,49 +40,49 @@ class TooComplex(Exception):
 
 def explain(operations: Sequence[Operation], steps_max: int = STEPS_MAX) -> list[Operation] | None:
     """Returns a valid linearization, or None if there is none. Raises TooComplex after `steps_max`."""
-    pending = sorted(operations, key=lambda operation: operation.invoked)
-    total = len(pending)
-    done = 0  # bit mask of the operations that are already ordered
+    sorted_operations = sorted(operations, key=lambda operation: operation.invoked)
+    total = len(sorted_operations)
+    done_mask = 0  # bit mask of the operations that are already ordered
     value = None
     visited: set[tuple[int, str | None]] = set()
     order: list[tuple[int, str | None, list[int]]] = []  # (position, value before it, untried choices)
-    choices = _next_candidates(pending, done)
+    choices = _next_candidates(sorted_operations, done_mask)
     for _ in range(steps_max):
         if len(order) == total:
-            return [pending[position] for position, _, _ in order]
+            return [sorted_operations[position] for position, _, _ in order]
         while choices:
             position = choices.pop()
-            is_legal, next_value = _step(pending[position], value)
-            if is_legal and (done | 1 << position, next_value) not in visited:
+            is_legal, next_value = _step(sorted_operations[position], value)
+            if is_legal and (done_mask | 1 << position, next_value) not in visited:
                 break
         else:
             if not order:
                 return None
             position, value, choices = order.pop()
-            done &= ~(1 << position)
+            done_mask &= ~(1 << position)
             continue
         order.append((position, value, choices))
-        done |= 1 << position
+        done_mask |= 1 << position
         value = next_value
-        visited.add((done, value))
-        choices = _next_candidates(pending, done)
+        visited.add((done_mask, value))
+        choices = _next_candidates(sorted_operations, done_mask)
     raise TooComplex(f"{total} operations on one register")
 
 
-def _next_candidates(pending: Sequence[Operation], done: int) -> list[int]:
+def _next_candidates(sorted_operations: Sequence[Operation], done_mask: int) -> list[int]:
     """Returns the remaining operations that began before any of them ended, with the earliest to end last."""
     first_end = FOREVER
     candidates: list[int] = []
-    start = ((done + 1) & ~done).bit_length() - 1  # the first operation that is not done
-    for position in range(start, len(pending)):
-        operation = pending[position]
+    start = ((done_mask + 1) & ~done_mask).bit_length() - 1  # the first operation that is not done
+    for position in range(start, len(sorted_operations)):
+        operation = sorted_operations[position]
         if operation.invoked > first_end:
             break
-        if not done >> position & 1:
+        if not done_mask >> position & 1:
             first_end = min(first_end, operation.returned)
             candidates.append(position)
-    candidates = [position for position in candidates if pending[position].invoked <= first_end]
-    candidates.sort(key=lambda position: pending[position].returned, reverse=True)
+    candidates = [position for position in candidates if sorted_operations[position].invoked <= first_end]
+    candidates.sort(key=lambda position: sorted_operations[position].returned, reverse=True)
     return candidates
 
 

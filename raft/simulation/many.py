@@ -1,4 +1,4 @@
-"""Runs seeds in several processes, and returns their results in order."""
+"""Runs the Raft simulator on many random seeds in several processes, and returns the results in order."""
 
 from __future__ import annotations
 

@@ -33,9 +33,7 @@ class SimulatedMember:
     driver: Driver | None = None
     life: int = 0  # incremented at every start and stop
     inbox: list[tuple[str, Message]] = field(default_factory=list)
-    connection_changes: list[tuple[str, bool]] = field(
-        default_factory=list
-    )  # pending connection changes, as (member, is up)
+    connection_changes: list[tuple[str, bool]] = field(default_factory=list)  # not handled yet: (member, is up)
     requests: list[AnyRequest] = field(default_factory=list)
     busy_until: float = 0.0
     turn_at: float = NEVER
@@ -46,11 +44,11 @@ class SimulatedMember:
     sent_early: int = 0  # messages that this turn sent before its disk write
     cut_in_send: int = -1  # messages until the power is cut; -1: never
     downtime_seconds: float = 0.5  # how long it stays down after a cut in a write
-    commit_seen: int = 1
-    applied_seen: int = 0
+    commit_seen: int = 1  # its commit index when the invariants were last checked
+    applied_seen: int = 0  # its applied index when the invariants were last checked
     membership_seen: tuple[Peer, ...] = ()  # the voters at the end of its last turn
     last_traced_state: object = None  # the last state printed by --show
-    log_id: int = 0  # the id of the log on its disk
+    log_id: int = 0  # the random id of the log on its disk; a new disk gets a new one
     lost_logs: dict[int, dict[int, int]] = field(default_factory=dict)  # lost disks' logs: log id -> index -> term
     _log: dict[int, int] = field(default_factory=dict)  # index -> term of the log on disk, while the host is down
 

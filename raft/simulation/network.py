@@ -48,7 +48,7 @@ class Network:
         self._rng = rng
         self._codec = codec
         self._arrive = arrive
-        self._changed = changed
+        self._on_connection_change = changed
         self._counts = counts
         self._links: dict[tuple[str, str], _LinkState] = {}
         self._history: deque[tuple[str, str, Message]] = deque(maxlen=PAST_MAX)
@@ -62,7 +62,7 @@ class Network:
         if not link.up:
             link.up = True
             link.last_at = self._events.now
-            self._changed(sender, receiver, True)
+            self._on_connection_change(sender, receiver, True)
 
     def disconnect(self, sender: str, receiver: str) -> None:
         """Breaks a connection and notifies its sender."""
@@ -71,7 +71,7 @@ class Network:
             link.up = False
             link.number += 1
             self._counts["connections broken"] += 1
-            self._changed(sender, receiver, False)
+            self._on_connection_change(sender, receiver, False)
 
     def block(self, sender: str, receiver: str, seconds: float, held: bool) -> None:
         """Silently blocks a connection for `seconds`."""
@@ -118,16 +118,16 @@ class Network:
             message = decode(encode(message))
         self._history.append((sender, receiver, message))
         shortest, longest = conditions.delay_seconds
-        at = max(now, link.blocked_until) + shortest + (longest - shortest) * rng.random()
-        counts["messages delayed by 50 ms and more"] += at - now >= 0.05
+        arrival_time = max(now, link.blocked_until) + shortest + (longest - shortest) * rng.random()
+        counts["messages delayed by 50 ms and more"] += arrival_time - now >= 0.05
         if not conditions.disorder or rng.random() > conditions.disorder:
-            at = link.last_at = max(link.last_at, at)
-        elif at < link.last_at:
+            arrival_time = link.last_at = max(link.last_at, arrival_time)
+        elif arrival_time < link.last_at:
             counts["messages that overtook others"] += 1
-        self._events.at(at, self._deliver, link, link.number, sender, receiver, message)
+        self._events.at(arrival_time, self._deliver, link, link.number, sender, receiver, message)
         if conditions.repetition and rng.random() < conditions.repetition:
             counts["messages repeated"] += 1
-            repeat_at = at + rng.random() * LATE_SECONDS_MAX * rng.random()
+            repeat_at = arrival_time + rng.random() * LATE_SECONDS_MAX * rng.random()
             self._events.at(repeat_at, self._deliver, link, link.number, sender, receiver, message)
 
     def _deliver(self, link: _LinkState, number: int, sender: str, receiver: str, message: Message) -> None:

@@ -1,4 +1,4 @@
-"""Derives a run's members, network conditions and fault schedule from a seed.
+"""Derives a simulated Raft run's members, network conditions and fault schedule from a seed.
 
 Each seed enables only some classes of faults, because together they would mask each other. Removing a class or a single
 fault leaves the rest unchanged, which shrink.py relies on to minimise a failure.
@@ -29,7 +29,7 @@ FAULTS = tuple(name for name in CLASSES[CLASSES.index("partition") :])  # the cl
 STORM_SECONDS = (5.0, 10.0)  # the range of lengths of the period with faults
 FAULTS_MAX = 24
 REAL_FILE_EVERY = 50  # every Nth seed keeps its state in real SQLite files, torn by power cuts
-CODEC_EVERY = 8  # every Nth seed sends its messages as bytes
+CODEC_EVERY = 8  # every Nth seed passes its messages through the real encoder and decoder
 
 
 @dataclass(frozen=True)
@@ -120,7 +120,7 @@ def plan_of(seed: int, without: Collection[str] = (), only: Collection[int] | No
     storm_seconds = rng.uniform(*STORM_SECONDS)
     drift = {name: rng.uniform(0.85, 1.2) for name in names}
     clients = rng.choice((2, 3, 5))
-    older = "".join(rng.sample(names, rng.randint(1, (member_count + 1) // 2)))
+    older_members = "".join(rng.sample(names, rng.randint(1, (member_count + 1) // 2)))
     newer_at = rng.uniform(0.5, storm_seconds)
     kinds = [name for name in CLASSES if name in drawn_classes and name in _DRAW]
     count = rng.randint(3, FAULTS_MAX) if kinds else 0
@@ -141,7 +141,7 @@ def plan_of(seed: int, without: Collection[str] = (), only: Collection[int] | No
         "stranger" in classes,
         storm_seconds,
         clients,
-        older if "versions" in classes else "",
+        older_members if "versions" in classes else "",
         newer_at,
         classes,
         tuple(

@@ -39,7 +39,7 @@ class Result:
     committed: int = 0
     terms: int = 0
     counts: Counter[str] = field(default_factory=Counter)  # occurrences by event name
-    undecided: int = 0  # registers whose history was too complex to judge
+    undecided: int = 0  # registers whose history was too complex to check for linearizability
 
 
 def run(plan: Plan, rules: Rules = ALL_RULES, show: bool = False) -> Result:
@@ -134,9 +134,8 @@ class _Scenario:
         """Checks that neither a campaigning non-member nor a returning member deposes the leader."""
         if not (self.plan.has_non_member or self.plan.seed % AWAY_EVERY == 0):
             return
-        # A member that waits to become a voter again may hear no leader, so a non-member can raise its term. That term
-        # would
-        # rightly depose the leader once replication to the member starts.
+        # First wait until every member that lost its disk is a voter again. Until then it may get no heartbeats, so a
+        # non-member can raise its term. That term would rightly depose the leader once replication to it starts.
         if not self.events.run_until(self.events.now + RECOVERY_SECONDS_MAX, self._is_repaired):
             self._check_majority_of_logs()
             raise Violation(f"votes of lost disks are not given anew: {self._repair_problem()}")
@@ -165,11 +164,11 @@ class _Scenario:
 
     def _isolate_follower(self, leader: SimulatedMember) -> None:
         assert leader.driver is not None
-        isolated = next(name for name in sorted(leader.driver.consensus.voters) if name != leader.name)
+        isolated_name = next(name for name in sorted(leader.driver.consensus.voters) if name != leader.name)
         for other in self.plan.names:
-            if other != isolated:
-                self.cluster.network.block(isolated, other, AWAY_SECONDS, False)
-                self.cluster.network.block(other, isolated, AWAY_SECONDS, False)
+            if other != isolated_name:
+                self.cluster.network.block(isolated_name, other, AWAY_SECONDS, False)
+                self.cluster.network.block(other, isolated_name, AWAY_SECONDS, False)
         self.events.run_until(self.events.now + AWAY_SECONDS + 3.0)
 
     def _check_majority_of_logs(self) -> None:

@@ -1,4 +1,7 @@
-"""Minimises a failing seed by removing classes of faults, then single faults, as long as it still fails."""
+"""Minimises a failing run of the Raft simulator by removing classes of faults, then single faults, while it fails.
+
+A run's "plan" is the schedule of faults that its random seed determines.
+"""
 
 from __future__ import annotations
 
