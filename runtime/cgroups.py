@@ -42,14 +42,14 @@ class Groups:
         return container_folders(self.host, self.parent, container_id)
 
     def reader(self, container_id: str) -> Read:
-        relative = f"{self.parent.strip('/')}/{container_id}"
+        relative_path = f"{self.parent.strip('/')}/{container_id}"
         if self.host.version == "v2":
-            return lambda name: kernel_text(f"{CGROUP_FOLDER}/{relative}/{name}")
+            return lambda name: kernel_text(f"{CGROUP_FOLDER}/{relative_path}/{name}")
 
         def read(name: str) -> str:
             """Reads a v1 file. Controllers that share a hierarchy, like cpu,cpuacct, each have a symlink to it."""
             hierarchy = "unified" if name.endswith(".pressure") else name.partition(".")[0]
-            return kernel_text(f"{CGROUP_FOLDER}/{hierarchy}/{relative}/{name}")
+            return kernel_text(f"{CGROUP_FOLDER}/{hierarchy}/{relative_path}/{name}")
 
         return read
 
@@ -154,11 +154,11 @@ def _cores() -> str:
 
 def container_folders(host: CgroupHost, parent: str, container_id: str) -> list[Path]:
     """Returns a container's cgroup folders, which may not exist."""
-    relative = f"{parent.strip('/')}/{container_id}"
+    relative_path = f"{parent.strip('/')}/{container_id}"
     if host.version == "v2":
-        return [CGROUP_FOLDER / relative]
+        return [CGROUP_FOLDER / relative_path]
     hierarchies = sorted(path for path in CGROUP_FOLDER.iterdir() if (path / "cgroup.procs").exists())
-    return [hierarchy / relative for hierarchy in hierarchies]
+    return [hierarchy / relative_path for hierarchy in hierarchies]
 
 
 def _remove_group(group: Path) -> bool:
@@ -197,7 +197,7 @@ def _members(folder: Path) -> Iterator[tuple[Path, list[int]]]:
 def init_pid(folders: Iterable[Path]) -> int:
     """Returns the PID of the container's oldest process, or 0 if there is none.
 
-    Ignores host processes that joined the cgroups, such as those of a chaos experiment.
+    Ignores host processes that joined the cgroups, such as those that inject faults for `fairway chaos`.
     """
     candidates: list[tuple[int, bool, int]] = []
     for process_id in process_ids(folders):

@@ -104,8 +104,8 @@ _RUNC_PREFIXES = (
 
 def from_status(method: str, status: grpc.StatusCode | None, details: str) -> RuntimeFailure:
     """Returns the error for a failed call to a method such as "tasks.v1.Tasks/Start"."""
-    lower = details.lower()
-    if any(phrase in lower for phrase in _NO_SPACE):
+    lower_details = details.lower()
+    if any(phrase in lower_details for phrase in _NO_SPACE):
         return NoSpace(f"the disk is full: {details}")
     if "OCI runtime" in details or "failed to create shim" in details:
         return CannotStart(_without_arguments(readable_runc_message(details)))
@@ -128,9 +128,9 @@ def readable_runc_message(details: str) -> str:
     """Strips the prefixes that containerd and the shim add to runc's message."""
     text = details
     while True:
-        shorter = text
+        stripped_text = text
         for prefix in _RUNC_PREFIXES:
-            shorter = shorter.removeprefix(prefix)
-        if shorter == text:
+            stripped_text = stripped_text.removeprefix(prefix)
+        if stripped_text == text:
             return text.removesuffix(": unknown")
-        text = shorter
+        text = stripped_text

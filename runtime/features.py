@@ -78,9 +78,9 @@ def ulimits_max(containerd_socket: Path) -> dict[str, int]:
     for process_id in {0, _listening_process(containerd_socket)}:
         for name in ULIMITS:
             with suppress(AttributeError, OSError):  # Python lacks some limits; containerd may have ended
-                hard = resource.prlimit(process_id, getattr(resource, f"RLIMIT_{name.upper()}"))[1]
-                if hard != resource.RLIM_INFINITY:
-                    limits[name] = min(hard, limits.get(name, hard))
+                hard_limit = resource.prlimit(process_id, getattr(resource, f"RLIMIT_{name.upper()}"))[1]
+                if hard_limit != resource.RLIM_INFINITY:
+                    limits[name] = min(hard_limit, limits.get(name, hard_limit))
     return limits
 
 
@@ -115,11 +115,11 @@ def missing_optional_features(user_ids_first: int, images: Path) -> tuple[str, .
     Blocks on the first call. `user_ids_first` is the first host ID that is reserved for user namespaces. `images` is a
     folder on the file system that holds images and volumes.
     """
-    missing = [] if has_apparmor() else [APPARMOR]
+    missing_features = [] if has_apparmor() else [APPARMOR]
     if problem := user_namespaces.check(user_ids_first, images):
         log.info("containers cannot have user namespaces here: %s", problem)
-        missing.append(USER_NAMESPACES)
-    return tuple(missing)
+        missing_features.append(USER_NAMESPACES)
+    return tuple(missing_features)
 
 
 def missing_controllers() -> list[str]:
@@ -137,16 +137,16 @@ def missing_controllers() -> list[str]:
 
 
 def _check(containerd_version: str) -> list[str]:
-    missing = []
+    problems = []
     if "overlay" not in Path("/proc/filesystems").read_text():
-        missing.append("the kernel has no overlay file system: load it (modprobe overlay)")
+        problems.append("the kernel has no overlay file system: load it (modprobe overlay)")
     if not has_seccomp():
-        missing.append("the kernel cannot filter system calls (CONFIG_SECCOMP_FILTER)")
-    missing += missing_controllers()
-    missing += _check_program("containerd", CONTAINERD_VERSION_MIN, containerd_version)
-    missing += _check_program("runc", RUNC_VERSION_MIN)
-    missing += _check_program("containerd-shim-runc-v2", None)
-    return missing
+        problems.append("the kernel cannot filter system calls (CONFIG_SECCOMP_FILTER)")
+    problems += missing_controllers()
+    problems += _check_program("containerd", CONTAINERD_VERSION_MIN, containerd_version)
+    problems += _check_program("runc", RUNC_VERSION_MIN)
+    problems += _check_program("containerd-shim-runc-v2", None)
+    return problems
 
 
 def _check_program(name: str, version_min: tuple[int, int] | None, known_version: str = "") -> list[str]:

@@ -29,7 +29,7 @@ def host_devices(
 
     `shared` lists the kinds and full names that the host's configuration lets tasks share.
     """
-    reported: list[devices_pb2.HostDevice] = []
+    reported_devices: list[devices_pb2.HostDevice] = []
     problems: list[str] = []
     total_bytes = 0
     by_kind: dict[str, list[CdiDevice]] = {}
@@ -51,9 +51,9 @@ def host_devices(
             total_bytes += host_device.ByteSize()
             if total_bytes > REPORTED_BYTES_MAX:
                 problems.append(f"{device.full_name} and what comes after it is left out: too much is said of devices")
-                return reported, problems
-            reported.append(host_device)
-    return reported, problems
+                return reported_devices, problems
+            reported_devices.append(host_device)
+    return reported_devices, problems
 
 
 def _apply_sharing(host_device: devices_pb2.HostDevice, annotation: str) -> bool:
@@ -76,13 +76,13 @@ def _units(devices: Iterable[CdiDevice]) -> dict[str, list[str]]:
     """Maps each device's name to its units. The devices must be of one kind."""
     files = {device.name: frozenset(node.host_path for node in device.edits.nodes) for device in devices}
     file_sets = sorted({paths for paths in files.values() if paths}, key=len)
-    minimal: list[frozenset[str]] = []  # the sets that contain no other set
+    minimal_sets: list[frozenset[str]] = []  # the sets that contain no other set
     for paths in file_sets:
-        if not any(smaller < paths for smaller in minimal):
-            minimal.append(paths)
+        if not any(smaller < paths for smaller in minimal_sets):
+            minimal_sets.append(paths)
     kind = next((device.kind for device in devices), "")
     return {
-        name: sorted(_unit_name(paths) for paths in minimal if paths <= device_files)
+        name: sorted(_unit_name(paths) for paths in minimal_sets if paths <= device_files)
         if device_files
         else [f"{kind}={name}"]
         for name, device_files in files.items()

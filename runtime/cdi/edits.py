@@ -50,10 +50,10 @@ def apply(oci: dict[str, Any], edits: CdiEdits) -> None:
     devices = tuple(_device(node, user["uid"], user["gid"]) for node in edits.nodes)
     if devices:
         by_target = {device.target: device for device in devices}  # a spec and its device may list the same file
-        others = [device for device in linux.get("devices", []) if device["path"] not in by_target]
-        linux["devices"] = others + device_nodes(tuple(by_target.values()))
-        allowed = tuple(device for device in by_target.values() if device.permissions and device.kind != "p")
-        linux["resources"]["devices"] += device_rules(allowed)
+        other_devices = [device for device in linux.get("devices", []) if device["path"] not in by_target]
+        linux["devices"] = other_devices + device_nodes(tuple(by_target.values()))
+        allowed_devices = tuple(device for device in by_target.values() if device.permissions and device.kind != "p")
+        linux["resources"]["devices"] += device_rules(allowed_devices)
     if edits.mounts:
         oci["mounts"] = _mounts(oci["mounts"], edits.mounts)
     for hook in edits.hooks:
@@ -62,9 +62,9 @@ def apply(oci: dict[str, Any], edits: CdiEdits) -> None:
 
 
 def _environment(lines: Iterable[str], added: Iterable[str]) -> list[str]:
-    merged = dict(line.split("=", 1) for line in lines)
-    merged |= dict(line.split("=", 1) for line in added)
-    return [f"{name}={value}" for name, value in merged.items()]
+    variables = dict(line.split("=", 1) for line in lines)
+    variables |= dict(line.split("=", 1) for line in added)
+    return [f"{name}={value}" for name, value in variables.items()]
 
 
 def _device(node: CdiNode, uid: int, gid: int) -> Device:
@@ -83,9 +83,9 @@ def _device(node: CdiNode, uid: int, gid: int) -> Device:
 def _mounts(existing: Iterable[dict[str, Any]], added: Iterable[CdiMount]) -> list[dict[str, Any]]:
     """Merges the mounts, with parents before the mounts nested in them."""
     new_mounts = {mount.container_path: _mount(mount) for mount in added}
-    remaining = [mount for mount in existing if mount["destination"] not in new_mounts]
+    remaining_mounts = [mount for mount in existing if mount["destination"] not in new_mounts]
     return sorted(
-        [*remaining, *new_mounts.values()], key=lambda mount: os.path.normpath(mount["destination"]).count("/")
+        [*remaining_mounts, *new_mounts.values()], key=lambda mount: os.path.normpath(mount["destination"]).count("/")
     )
 
 

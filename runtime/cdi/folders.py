@@ -1,4 +1,4 @@
-"""Loads this host's CDI specifications and reports those that are unusable.
+"""Loads this host's CDI (Container Device Interface) specifications and reports those that are unusable.
 
 As in the CDI library, a later folder overrides an earlier one, and a device defined twice in one folder is ignored.
 Hooks run as root and mounts expose host files, so a specification is trusted only if nobody but root can write to the
@@ -39,15 +39,15 @@ class CdiRegistry:
         Raises InvalidRequest if a device is missing.
         """
         all_edits: list[CdiEdits] = []
-        seen: set[Path] = set()
+        seen_paths: set[Path] = set()
         for name in names:
             device = self.devices.get(name)
             if device is None:
                 where = ", ".join(map(str, folders))
                 raise InvalidRequest(f"device {name} is not there any more: no CDI specification in {where} has it")
             spec = self.specs[name]
-            if spec.path not in seen:
-                seen.add(spec.path)
+            if spec.path not in seen_paths:
+                seen_paths.add(spec.path)
                 all_edits.append(spec.edits)
             all_edits.append(device.edits)
         return CdiEdits(
@@ -84,18 +84,18 @@ def read(folders: Sequence[Path]) -> CdiRegistry:
     spec_by_device: dict[str, CdiSpec] = {}
     clashes: list[str] = []
     for folder in folders:
-        in_folder: dict[str, CdiSpec] = {}
+        folder_specs: dict[str, CdiSpec] = {}
         duplicates: dict[str, CdiSpec] = {}
         for spec in _specs(folder, problems):
             for device in spec.devices:
-                if device.full_name in in_folder:
+                if device.full_name in folder_specs:
                     duplicates.setdefault(device.full_name, spec)
-                in_folder.setdefault(device.full_name, spec)
+                folder_specs.setdefault(device.full_name, spec)
         # A definition in this folder settles a clash in an earlier one.
-        clashes = [clash for clash in clashes if clash.partition(" ")[0] not in in_folder]
-        for name, other in duplicates.items():
-            clashes.append(f"{name} is both in {in_folder[name].path} and in {other.path}: neither counts")
-        spec_by_device.update(in_folder)
+        clashes = [clash for clash in clashes if clash.partition(" ")[0] not in folder_specs]
+        for name, other_spec in duplicates.items():
+            clashes.append(f"{name} is both in {folder_specs[name].path} and in {other_spec.path}: neither counts")
+        spec_by_device.update(folder_specs)
         for name in duplicates:
             del spec_by_device[name]
     if len(spec_by_device) > SPEC_DEVICES_MAX:
@@ -123,8 +123,8 @@ def _is_device(path: str) -> bool:
 
 def _specs(folder: Path, problems: list[str]) -> list[CdiSpec]:
     try:
-        real = Path(os.path.realpath(folder))
-        names = sorted(path.name for path in real.iterdir() if path.suffix in SUFFIXES)
+        real_path = Path(os.path.realpath(folder))
+        names = sorted(path.name for path in real_path.iterdir() if path.suffix in SUFFIXES)
     except FileNotFoundError:
         return []
     except OSError as error:
@@ -135,7 +135,7 @@ def _specs(folder: Path, problems: list[str]) -> list[CdiSpec]:
     specs = []
     for name in names[:FILES_MAX]:
         try:
-            specs.append(parse(_read_trusted(real / name), folder / name))
+            specs.append(parse(_read_trusted(real_path / name), folder / name))
         except CdiFault as error:
             problems.append(f"{folder / name}: {error}")
         except OSError as error:
@@ -147,14 +147,14 @@ def _specs(folder: Path, problems: list[str]) -> list[CdiSpec]:
 
 def _read_trusted(path: Path) -> bytes:
     """Reads a file, following symlinks. Raises CdiFault if anybody but root could have written it."""
-    real = Path(os.path.realpath(path))
-    for parent in real.parents:
+    real_path = Path(os.path.realpath(path))
+    for parent in real_path.parents:
         info = parent.stat()
         sticky = info.st_mode & stat.S_ISVTX and info.st_uid == 0  # others cannot replace root's entries
-        if not _only_root_can_write(info) and not (sticky and parent != real.parent):
+        if not _only_root_can_write(info) and not (sticky and parent != real_path.parent):
             raise CdiFault(f"others than root may write in {parent}: it does not count")
     flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK  # a FIFO would make it wait
-    with os.fdopen(os.open(real, flags), "rb") as file:
+    with os.fdopen(os.open(real_path, flags), "rb") as file:
         info = os.fstat(file.fileno())
         if not stat.S_ISREG(info.st_mode):
             raise CdiFault("it is not a file")

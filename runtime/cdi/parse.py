@@ -1,4 +1,4 @@
-"""Parses CDI specifications. Does no I/O.
+"""Parses CDI (Container Device Interface) specifications. Does no I/O.
 
 Like the CDI library, it rejects unknown keys and keys newer than the file's version, so that a specification is never
 applied in part. It also rejects intelRdt and netDevices, which Fairway does not support.

@@ -239,7 +239,7 @@ class Connection:
 
     @asynccontextmanager
     async def _channel_open(self) -> AsyncIterator[None]:
-        # A channel that connects before the socket listens backs off for a second: probe first.
+        # Test the socket first, since a gRPC channel that connects before containerd listens backs off for a second.
         if len(os.fsencode(self._socket)) > 107:
             raise errors.RuntimeFailure(f"the socket path {self._socket} is longer than 107 bytes")
         (await trio.open_unix_socket(self._socket)).socket.close()
@@ -268,10 +268,10 @@ class Connection:
         subscribe = self._method("unary_stream", "events.v1.Events/Subscribe", api.Envelope)
         stream = subscribe(api.SubscribeRequest(filters=filters), metadata=metadata)
         try:
-            first = await self._wait_subscribed(stream)
+            first_envelope = await self._wait_subscribed(stream)
             self.error = ""
             self._note(healthy=True)
-            yield first
+            yield first_envelope
             while True:
                 with _translate_errors("events.v1.Events/Subscribe"):
                     envelope = await call(stream.read())
@@ -358,8 +358,8 @@ class Connection:
                     await trio.sleep(HELLO_INTERVAL_MS / 1000)
         if not envelopes or envelopes[0] is aio.EOF:
             raise errors.Unavailable("containerd does not deliver events")
-        first: api.Envelope = envelopes[0]
-        return first
+        first_envelope: api.Envelope = envelopes[0]
+        return first_envelope
 
     async def _make_namespace(self) -> None:
         create = self._method("unary_unary", "namespaces.v1.Namespaces/Create", Empty)

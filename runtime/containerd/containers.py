@@ -152,7 +152,7 @@ class Containers:
         with suppress(NotFound):
             await self._connection.do("containers.v1.Containers/Delete", api.DeleteContainerRequest(id=container_id))
         self._process_specs.pop(container_id, None)
-        await self.layers.remove_unless_kept(container_id)
+        await self.layers.remove_unless_kept(container_id)  # a "kept" writable layer is reused after a restart
         for _ in range(CGROUP_REMOVE_TRIES_MAX):
             if await trio.to_thread.run_sync(self._groups.remove, container_id):
                 break
@@ -217,14 +217,14 @@ class Containers:
                 entry.id, labels, "stopped", exit_code=EXIT_CODE_UNKNOWN, started_unix_ms=started_ms
             )
         state = _STATES.get(process.status, "stopped")
-        ended = state == "stopped"
+        is_stopped = state == "stopped"
         return ObservedContainer(
             entry.id,
             labels,
             state,
-            0 if ended else process.pid,
-            process.exit_status if ended else 0,
+            0 if is_stopped else process.pid,
+            process.exit_status if is_stopped else 0,
             self._groups.killed_for_memory(entry.id),
             started_ms,
-            process.exited_at.ToMilliseconds() if ended else 0,
+            process.exited_at.ToMilliseconds() if is_stopped else 0,
         )

@@ -1,4 +1,4 @@
-"""Distributes containerd's events. A subscriber that falls behind is told to resync."""
+"""Distributes containerd's events. A subscriber that falls behind gets RESYNC, and must list the containers again."""
 
 from __future__ import annotations
 
@@ -32,23 +32,23 @@ class Subscription:
 
     def __init__(self) -> None:
         self._queue: list[ContainerEvent] = [ContainerEvent(EventKind.RESYNC)]
-        self._arrived = trio.Event()
-        self._arrived.set()
+        self._has_events = trio.Event()
+        self._has_events.set()
 
     def push(self, event: ContainerEvent) -> None:
         if len(self._queue) >= QUEUE_EVENTS_MAX or event.kind is EventKind.RESYNC:
             self._queue = [ContainerEvent(EventKind.RESYNC)]
         else:
             self._queue.append(event)
-        self._arrived.set()
+        self._has_events.set()
 
     def __aiter__(self) -> AsyncIterator[ContainerEvent]:
         return self
 
     async def __anext__(self) -> ContainerEvent:
         while not self._queue:
-            self._arrived = trio.Event()
-            await self._arrived.wait()
+            self._has_events = trio.Event()
+            await self._has_events.wait()
         await trio.lowlevel.checkpoint_if_cancelled()
         return self._queue.pop(0)
 

@@ -1,4 +1,4 @@
-"""Creates, reads and writes the FIFOs between the shim and the daemon."""
+"""Creates, reads and writes the FIFOs that carry a container's stdio between containerd's shim and the daemon."""
 
 from __future__ import annotations
 

@@ -137,6 +137,7 @@ class ExecSession(ProcessSession):
             await self._create()
             process_id = await self._containers.start(self._container_id, self._id)
             self._process = (process_id, start_time(process_id))
+            # Record the process on disk, so that the next daemon can kill it if this one dies.
             left_sessions.note_owner(self._folder, self._container_id, self._process)
             self._pumping = True
             nursery.start_soon(self._pump)
@@ -214,8 +215,8 @@ class ExecSession(ProcessSession):
                         nursery.start_soon(self._read, stream, reader, self._send.clone())
                     self._exit_code = await self._wait_process()
                     self._exited.set()
-                    # A background child may hold the output open forever, so silence now counts as EOF. Time spent
-                    # waiting for our own consumer does not count.
+                    # A background child may hold the output open forever, so a read timeout now counts as EOF. Time
+                    # spent waiting for our own consumer does not count towards it.
                     for scope in self._read_scopes.values():
                         scope.deadline = trio.current_time() + DRAIN_WAIT_MS_MAX / 1000
         except* Exception as group:

@@ -25,15 +25,15 @@ def kill_session(leader: int, leader_start_time: int) -> int:
     actual_start_time = start_time(leader)
     if leader <= 1 or actual_start_time not in (0, leader_start_time):
         return 0
-    killed: set[int] = set()
+    killed_pids: set[int] = set()
     for _ in range(ROUNDS_MAX):  # a process may have forked since the last round
-        members = [pid for pid in _process_ids() if pid not in killed and _session_of(pid) == leader]
+        members = [pid for pid in _process_ids() if pid not in killed_pids and _session_of(pid) == leader]
         if not members:
             break
         for process_id in members:
             _kill(process_id, leader)
-        killed.update(members)
-    return len(killed)
+        killed_pids.update(members)
+    return len(killed_pids)
 
 
 def _kill(process_id: int, leader: int) -> None:

@@ -1,4 +1,7 @@
-"""Probes one container for as long as it runs and reports each change of its health."""
+"""Runs a container's Docker-style health check for as long as it runs, and reports each change of its health.
+
+An "excuse" is a reason, supplied by the caller, not to restart a container whose check fails.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Schedules start, live, ready and primary probes and interprets their results, without I/O.
 
 The caller passes times in milliseconds, all from the same clock. Each time a task's readiness flaps again, it needs
-twice as many consecutive successes to get traffic, up to as many as take HOLD_MS_MAX.
+twice as many consecutive successes to get traffic. That delays its readiness by at most HOLD_MS_MAX.
 
 Start, live and ready probes work like Kubernetes' startup, liveness and readiness probes. A primary probe passes in the
 one task that is currently its service's primary, such as a database's.
@@ -96,8 +96,8 @@ def after_probe(kind: Kind, pace: Pace, state: ProbeState, passed: bool, now_ms:
         return replace(new_state, verdict=False)
     if state.verdict is None:
         return new_state  # the task has never been ready, so this is not a flap
-    steady = now_ms - state.passed_since_ms >= STEADY_MS
-    return replace(new_state, verdict=False, flaps=1 if steady else min(state.flaps + 1, FLAPS_MAX))
+    was_stable = now_ms - state.passed_since_ms >= STEADY_MS
+    return replace(new_state, verdict=False, flaps=1 if was_stable else min(state.flaps + 1, FLAPS_MAX))
 
 
 def is_over(kind: Kind, state: ProbeState) -> bool:

@@ -1,4 +1,4 @@
-"""Probes a task for as long as it runs.
+"""Runs a task's exec, HTTP, gRPC and TCP probes, which work like those of Kubernetes, for as long as the task runs.
 
 Probes are limited in duration, response size and concurrency per host.
 """
@@ -57,22 +57,22 @@ async def run_probe(
     With `holds`, a task whose readiness flaps needs more successes to become ready again. Returns when the verdict is
     final or the container is gone. Skips a probe if containerd is unavailable.
     """
-    pace = replace(probe_plan.pace_of(kind, probe), holds=holds)
+    timing = replace(probe_plan.pace_of(kind, probe), holds=holds)
     state = state or ProbeState()
     while True:
         try:
             async with target.limiter:
-                failure = await probe_once(probe, target, pace.timeout_ms)
+                failure = await probe_once(probe, target, timing.timeout_ms)
         except NotFound:
             return
         except Unavailable as error:
             log.debug("a probe is left out: %s", error)
         else:
-            state = probe_plan.after_probe(kind, pace, state, not failure, int(trio.current_time() * 1000))
+            state = probe_plan.after_probe(kind, timing, state, not failure, int(trio.current_time() * 1000))
             report(state, failure)
             if probe_plan.is_over(kind, state):
                 return
-        await trio.sleep(probe_plan.wait_ms(kind, pace, state) / 1000)
+        await trio.sleep(probe_plan.wait_ms(kind, timing, state) / 1000)
 
 
 async def probe_once(probe: Probe, target: ProbeTarget, timeout_ms: int) -> str:

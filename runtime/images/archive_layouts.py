@@ -120,8 +120,8 @@ def _image_of_entry(archive: Members, entry: dict[str, Any], architecture: str, 
         if depth_left == 0:
             raise InvalidImage(f"the archive's indexes are nested deeper than {INDEX_DEPTH_MAX}")
         entries = _image_entries(document.get("manifests") or [])
-        exported = [item for item in entries if _is_exported(archive, item)]
-        platform_entry = image_model.choose_platform(exported or entries, architecture)
+        exported_entries = [item for item in entries if _is_exported(archive, item)]
+        platform_entry = image_model.choose_platform(exported_entries or entries, architecture)
         return _image_of_entry(archive, platform_entry, architecture, depth_left - 1)
     manifest = image_model.parse_manifest(data, blob.media_type)
     documents = {manifest.digest: data, manifest.config.digest: _checked_document(archive, manifest.config)}

@@ -81,12 +81,12 @@ async def open_archive(
 
     `on_progress` receives the size so far and may raise to abort. Raises InvalidImage, or OSError on a full disk.
     """
-    with path.open("rb") as raw, tempfile.TemporaryFile(dir=_ensure_folder(folder)) as temporary:
-        file: IO[bytes] = raw
-        if raw.read(2) == GZIP_MAGIC:
+    with path.open("rb") as raw_file, tempfile.TemporaryFile(dir=_ensure_folder(folder)) as temporary:
+        file: IO[bytes] = raw_file
+        if raw_file.read(2) == GZIP_MAGIC:
             file = temporary
-            raw.seek(0)
-            source = gzip.GzipFile(fileobj=raw)
+            raw_file.seek(0)
+            source = gzip.GzipFile(fileobj=raw_file)
             while data := await trio.to_thread.run_sync(_read_decompressed, source):
                 if on_progress is not None:
                     on_progress(source.tell())
@@ -97,16 +97,16 @@ async def open_archive(
 def check(archive: Archive, name: str | None, architecture: str) -> list[archive_layouts.ArchiveImage]:
     """Verifies every blob and returns the images that this host can run."""
     images = archive_layouts.images(archive, name, architecture)
-    verified: set[tuple[str, Blob, str]] = set()
+    verified_layers: set[tuple[str, Blob, str]] = set()
     for image in images:
         config = image_model.parse_config(image.documents[image.manifest.config.digest])
         image_model.check_platform(config, architecture)
         image_model.check_layers(image.manifest, config)
         for layer, diff_id in zip(image.manifest.layers, config.diff_ids, strict=True):
             member = image.members[layer.digest]
-            if (member, layer, diff_id) not in verified:
+            if (member, layer, diff_id) not in verified_layers:
                 verify_layer(archive.chunks(archive.part(member)), layer, diff_id)
-                verified.add((member, layer, diff_id))
+                verified_layers.add((member, layer, diff_id))
     return images
 
 

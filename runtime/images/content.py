@@ -156,8 +156,8 @@ class ContentStore:
         batch = list[bytes]()
         batch_bytes = 0
         with file:
-            async with _read_ahead(chunks) as prefetched:
-                async for chunk in prefetched:
+            async with _read_ahead(chunks) as prefetched_chunks:
+                async for chunk in prefetched_chunks:
                     offset += len(chunk)
                     _check_size(blob, offset)
                     batch.append(chunk)
@@ -182,9 +182,9 @@ class ContentStore:
         fields: dict[str, Any] = {"ref": reference, "total": blob.size_bytes, "expected": blob.digest}
         async with (
             self._connection.exchange(_METHOD, api.WriteContentResponse, lease=lease) as send,
-            _read_ahead(chunks) as prefetched,
+            _read_ahead(chunks) as prefetched_chunks,
         ):
-            async for chunk in prefetched:
+            async for chunk in prefetched_chunks:
                 _check_size(blob, offset + len(chunk))
                 view = memoryview(chunk)
                 for start in range(0, len(chunk), CHUNK_BYTES_MAX):
@@ -209,9 +209,9 @@ class ContentStore:
 def _append(file: BinaryIO, chunks: list[bytes]) -> None:
     try:
         for chunk in chunks:
-            remaining = memoryview(chunk)
-            while remaining:
-                remaining = remaining[file.write(remaining) :]
+            unwritten_bytes = memoryview(chunk)
+            while unwritten_bytes:
+                unwritten_bytes = unwritten_bytes[file.write(unwritten_bytes) :]
     except OSError as error:
         message = f"containerd's content cannot be written: {error.strerror}"
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
@@ -256,12 +256,12 @@ class _ReadAhead:
 @contextlib.asynccontextmanager
 async def _read_ahead(chunks: AsyncIterator[bytes]) -> AsyncIterator[_ReadAhead]:
     """Prefetches chunks in the background. Errors from either side propagate unwrapped."""
-    ahead = _ReadAhead()
+    read_ahead = _ReadAhead()
     consumer_error: Exception | None = None
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(ahead.fetch, chunks)
+        nursery.start_soon(read_ahead.fetch, chunks)
         try:
-            yield ahead
+            yield read_ahead
         except Exception as error:
             consumer_error = error
         nursery.cancel_scope.cancel()

@@ -50,31 +50,31 @@ async def with_view(mounts: Sequence[ViewMount], work_folder: Path, function: Ca
 
 def read_text_in_root(root: Path, path: str) -> str:
     """Reads a small file, or returns "" if it is missing. Symlinks resolve within the root."""
-    resolved: list[str] = []
-    pending = [component for component in path.split("/") if component]
+    resolved_parts: list[str] = []
+    pending_parts = [component for component in path.split("/") if component]
     links = 0
-    while pending:
-        component = pending.pop(0)
+    while pending_parts:
+        component = pending_parts.pop(0)
         if component in ("", "."):
             continue
         if component == "..":
-            resolved = resolved[:-1]
+            resolved_parts = resolved_parts[:-1]
             continue
-        candidate = root.joinpath(*resolved, component)
+        candidate = root.joinpath(*resolved_parts, component)
         if candidate.is_symlink():
             links += 1
             if links > LINKS_MAX:
                 return ""
             target = str(candidate.readlink())
             if target.startswith("/"):
-                resolved = []
-            pending = target.split("/") + pending
+                resolved_parts = []
+            pending_parts = target.split("/") + pending_parts
         else:
-            resolved.append(component)
-    final = root.joinpath(*resolved)
-    if not final.is_file():
+            resolved_parts.append(component)
+    final_path = root.joinpath(*resolved_parts)
+    if not final_path.is_file():
         return ""
-    with final.open("rb") as file:
+    with final_path.open("rb") as file:
         return file.read(FILE_BYTES_MAX).decode(errors="replace")
 
 

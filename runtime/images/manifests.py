@@ -129,21 +129,23 @@ def choose_platform(entries: Sequence[dict[str, Any]], architecture: str) -> dic
 
     Entries without a platform rank next, and artifacts last. Raises WrongArchitecture.
     """
-    ranked: list[tuple[tuple[bool, bool, tuple[float, ...]], dict[str, Any]]] = []
+    ranked_entries: list[tuple[tuple[bool, bool, tuple[float, ...]], dict[str, Any]]] = []
     other_platforms = set()
     for entry in entries:
         entry_platform = entry.get("platform")
         artifact = entry.get("artifactType") not in (None, "", *_CONFIG_TYPES)
         if not isinstance(entry_platform, dict):
-            ranked.append(((artifact, True, (0.0,)), entry))
+            ranked_entries.append(((artifact, True, (0.0,)), entry))
         elif (entry_platform.get("os"), _architecture(entry_platform)) == ("linux", architecture):
-            ranked.append(((artifact, False, _variant_version(entry_platform.get("variant"), architecture)), entry))
+            ranked_entries.append(
+                ((artifact, False, _variant_version(entry_platform.get("variant"), architecture)), entry)
+            )
         else:
             other_platforms.add(f"{entry_platform.get('os')}/{entry_platform.get('architecture')}")
-    if not ranked:
+    if not ranked_entries:
         platform_list = ", ".join(sorted(other_platforms)) or "nothing"
         raise WrongArchitecture(f"the image is for {platform_list}; this host needs linux/{architecture}")
-    return min(ranked, key=lambda candidate: candidate[0])[1]
+    return min(ranked_entries, key=lambda candidate: candidate[0])[1]
 
 
 def _architecture(document: dict[str, Any]) -> str:
@@ -197,8 +199,8 @@ def check_layers(manifest: Manifest, config: ImageConfig) -> None:
         raise InvalidImage(f"the manifest has {len(manifest.layers)} layers, the configuration {len(config.diff_ids)}")
     if config.operating_system == shipped_files.OPERATING_SYSTEM:
         # A layer's label can name only one manifest, so the same files must always have the same manifest.
-        expected, _ = shipped_files.documents(manifest.layers[0].digest, manifest.layers[0].size_bytes)
-        if digest_of(expected) != manifest.digest:
+        expected_manifest, _ = shipped_files.documents(manifest.layers[0].digest, manifest.layers[0].size_bytes)
+        if digest_of(expected_manifest) != manifest.digest:
             raise InvalidImage("these project files were not packed by `fairway deploy`")
 
 

@@ -60,8 +60,8 @@ async def verified_download(
                         raise InvalidImage(f"layer {layer.digest} has more than {layer.size_bytes} bytes")
                     await trio.to_thread.run_sync(file.write, data)
             for claim in claims:
-                claimed = Blob(claim.digest, claim.size_bytes, layer.media_type)
-                await trio.to_thread.run_sync(verify_layer, iter(_from_start(file)), claimed, claim.diff_id)
+                claimed_blob = Blob(claim.digest, claim.size_bytes, layer.media_type)
+                await trio.to_thread.run_sync(verify_layer, iter(_from_start(file)), claimed_blob, claim.diff_id)
             yield _from_start(file)
     except OSError as error:
         raise NoSpace(f"layer {layer.digest} cannot be stored: {error.strerror or error}") from error

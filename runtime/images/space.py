@@ -91,15 +91,15 @@ class ImageSpaces:
         images = await self._stored_images(blobs, layers)
         container_layers = {layer_key(name) for name in _ancestors(snapshots)}
         image_keys = {key for image in images for key in (*image.blobs, *image.snapshots)}
-        loose = {digest: info.size for digest, info in blobs.items() if digest not in image_keys}
-        loose_since_ms = max((blobs[digest].created_at.ToMilliseconds() for digest in loose), default=0)
-        loose.update(
+        loose_sizes = {digest: info.size for digest, info in blobs.items() if digest not in image_keys}
+        loose_since_ms = max((blobs[digest].created_at.ToMilliseconds() for digest in loose_sizes), default=0)
+        loose_sizes.update(
             (name, size) for name, size in layers.items() if name not in image_keys and name not in container_layers
         )
         idle_leases = await self._idle_leases()
         return ImageSpace(
             images=images,
-            loose=loose,
+            loose=loose_sizes,
             loose_since_unix_ms=loose_since_ms,
             containers={name: size for name, size in layers.items() if name in container_layers},
             writing=bool(self._connection.leases),

@@ -127,13 +127,13 @@ class ImageStore:
             layers = list({layer.digest: layer for layer in manifest.layers}.values())
             ordered_layers = iter(layers) if order_layers is None else await order_layers(layers)
             arrivals = {layer.digest: trio.Event() for layer in layers}
-            unproven = claims_of(manifest, config).difference(proof.proven) if proof is not None else set()
+            unproven_claims = claims_of(manifest, config).difference(proof.proven) if proof is not None else set()
 
             async def import_layer(layer: Blob) -> None:
                 if proof is None:
                     await self._fetch_layer(layer, fetch, lease, labels)
                 else:
-                    claims = [claim for claim in unproven if claim.digest == layer.digest]
+                    claims = [claim for claim in unproven_claims if claim.digest == layer.digest]
                     await _retry_once(
                         partial(self._download_and_verify_layer, layer, claims, proof.folder, fetch, lease, labels)
                     )
@@ -264,9 +264,9 @@ class ImageStore:
 
     async def with_files(self, manifest_digest: str, function: Callable[[Path], T]) -> T:
         """Calls `function(root folder of the image)` in a thread of its own; see runtime/images/files.py."""
-        top = await self.unpack(manifest_digest)
+        top_snapshot = await self.unpack(manifest_digest)
         key = f"view-{random.getrandbits(64):016x}"
-        request = api.PrepareSnapshotRequest(snapshotter=self._snapshotter, key=key, parent=top)
+        request = api.PrepareSnapshotRequest(snapshotter=self._snapshotter, key=key, parent=top_snapshot)
         async with self._connection.lease() as lease:
             reply = await self._connection.unary(
                 "snapshots.v1.Snapshots/View", request, api.MountsResponse, lease=lease
