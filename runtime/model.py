@@ -103,8 +103,8 @@ class ContainerRequest:
     joined: Joins | None = None  # None if it shares no namespaces with another container
     confined: bool = False  # use Fairway's AppArmor profile, unless it is privileged or spec names another
     own_log_receiver: bool = True  # whether its logs may go to this host or the host's metadata service
-    closed_to_logs: tuple[str, ...] = ()  # further CIDRs that its logs must not go to if `own_log_receiver` is False
-    tenant: str = ""  # tenants take turns when many containers wait to be created
+    closed_to_logs: tuple[str, ...] = ()  # CIDRs that its logs must not go to either, if `own_log_receiver` is False
+    tenant: str = ""  # the tenant that owns it; tenants take turns when many containers wait to be created
     isolated: bool = False  # whether its tenant is isolated from other tenants
 
 

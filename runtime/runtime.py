@@ -210,6 +210,7 @@ class Runtime:
                 self._being_created.discard(request.id)
 
     def _cdi_edits(self, names: Sequence[str]) -> CdiEdits:
+        """Returns the changes to the OCI specification that these Container Device Interface (CDI) devices need."""
         return cdi_edits.with_host_devices(self.cdi.look().edits_of(names, self.cdi.folders))
 
     @contextmanager
@@ -248,7 +249,7 @@ class Runtime:
     async def written(self, layer: str, up_unix_ms: int) -> Written:
         """Returns whether a writable layer holds data, only scratch files or nothing.
 
-        `up_unix_ms` is when its container had started. Raises NotFound.
+        `up_unix_ms` is when its container finished starting. Raises NotFound.
         """
         if (folder := await self.layers.folder(layer)) is None:
             return objects_pb2.TaskStatus.WRITTEN_SCRATCH
@@ -399,8 +400,10 @@ class Runtime:
         spec = request.spec
         tty = request.spec.tty
         labels = {**request.labels, IMAGE_LABEL: request.image_digest, **log_policy.labels(spec, self._settings)}
-        owner = stage.first if stage is not None else 0
-        runtime = oci_runtimes.find(spec.isolation.runtime, self._settings.runtimes, self._settings.runc_root, owner)
+        root_host_id = stage.first if stage is not None else 0
+        runtime = oci_runtimes.find(
+            spec.isolation.runtime, self._settings.runtimes, self._settings.runc_root, root_host_id
+        )
         if stage is not None:
             stage.apply(oci, request.network_namespace)
         await self._containers.create(request, labels, oci, runtime)

@@ -21,7 +21,7 @@ _TEMPORARY = re.compile(
 )
 _MOUNT_POINT = re.compile(r"^/etc/(hosts|hostname|resolv\.conf)$|/docker-init$")
 
-Written: TypeAlias = TaskStatus.Written.ValueType
+Written: TypeAlias = TaskStatus.Written.ValueType  # what a layer holds: data, only scratch files or nothing
 
 
 class LayerEntry(NamedTuple):
@@ -34,7 +34,7 @@ class LayerEntry(NamedTuple):
 def classify(entries: Iterable[LayerEntry], up_unix_ms: int) -> Written:
     """Returns whether a layer holds data, only scratch files or nothing. Does no I/O.
 
-    A file counts as data if it has content, is not temporary, and changed after the container's start at `up_unix_ms`.
+    A file counts as data if it has content, is not temporary, and changed after `up_unix_ms`, the end of start-up.
     """
     verdict = TaskStatus.WRITTEN_NOTHING
     for count, entry in enumerate(entries):

@@ -45,12 +45,12 @@ class Unpacker:
     async def unpack(self, manifest: Manifest, config: ImageConfig) -> str:
         """Creates any missing snapshots and returns the top one's name (its chain ID)."""
         image_model.check_layers(manifest, config)
-        top = image_model.chain_ids(config.diff_ids)[-1]
-        if not await self.has(top):
+        top_snapshot = image_model.chain_ids(config.diff_ids)[-1]
+        if not await self.has(top_snapshot):
             async with self._connection.lease() as lease:
                 await self.apply(manifest, config, lease)
                 await self.keep(manifest, config)
-        return top
+        return top_snapshot
 
     async def apply(
         self,
@@ -59,7 +59,7 @@ class Unpacker:
         lease: str,
         ready: Callable[[Blob], Awaitable[None]] | None = None,
     ) -> None:
-        """Creates the missing snapshots under a lease. `ready` waits for a layer to arrive."""
+        """Creates the missing snapshots under a containerd lease. `ready` waits until a layer is downloaded."""
         parent = ""
         chain = image_model.chain_ids(config.diff_ids)
         for number, (layer, diff_id, name) in enumerate(zip(manifest.layers, config.diff_ids, chain, strict=True), 1):
@@ -75,8 +75,8 @@ class Unpacker:
     async def keep(self, manifest: Manifest, config: ImageConfig) -> None:
         """Protects the snapshots from garbage collection. The image's configuration must be stored already."""
         # The configuration refers to the snapshots, so they live as long as the image (containerd's rule).
-        top = image_model.chain_ids(config.diff_ids)[-1]
-        await self._content.label(manifest.config.digest, {root_label(self._snapshotter): top})
+        top_snapshot = image_model.chain_ids(config.diff_ids)[-1]
+        await self._content.label(manifest.config.digest, {root_label(self._snapshotter): top_snapshot})
 
     async def has(self, name: str) -> bool:
         request = api.SnapshotKeyRequest(snapshotter=self._snapshotter, key=name)
@@ -129,7 +129,7 @@ class Unpacker:
             with trio.move_on_after(CLEAN_WAIT_MS / 1000, shield=True):
                 if isinstance(error, NoSpace):
                     # Free some space, since containerd must write to its database to remove the snapshot.
-                    await trio.to_thread.run_sync(_empty, folders)
+                    await trio.to_thread.run_sync(_empty_folders, folders)
                 with contextlib.suppress(RuntimeFailure):  # on failure, it is removed when the lease ends
                     await self.remove(key)
             if not isinstance(error, AlreadyExists):  # another client of this containerd unpacked it first
@@ -159,7 +159,7 @@ def _written_folders(mounts: Iterable[api.Mount]) -> list[Path]:
     return [Path(folder) for folder in folders]
 
 
-def _empty(folders: Iterable[Path]) -> None:
+def _empty_folders(folders: Iterable[Path]) -> None:
     """Empties the folders, skipping entries that cannot be removed."""
     for folder in folders:
         if not folder.is_dir():

@@ -31,7 +31,7 @@ class ContainerFiles:
     """Packs and unpacks files under `root`, a descriptor of the container's root folder. Methods block."""
 
     root: int
-    users: IdMap
+    users: IdMap  # converts between the IDs in the container (`inside`) and those on the host (`outside`)
     groups: IdMap
     virtual_st_devs: frozenset[int]  # st_dev of the virtual file systems, which are skipped when a folder is copied
 
@@ -52,10 +52,10 @@ class ContainerFiles:
 
     def unpack(self, target: CopyTarget, incoming: Incoming) -> Unpacking:
         """Unpacks an archive at the target and returns the totals. Raises OSError or CopyRefused."""
-        goal = self._goal(target)
+        destination = self._destination(target)
 
         def open_folder(parts: Sequence[str]) -> int:
-            path = posixpath.join(goal.folder, *parts)
+            path = posixpath.join(destination.folder, *parts)
             return open_in_root(self.root, path, os.O_RDONLY | os.O_DIRECTORY)
 
         def owner(user: int, group: int) -> tuple[int, int]:
@@ -64,12 +64,12 @@ class ContainerFiles:
 
         os.close(open_folder([]))
         unpacking = Unpacking(open_folder, owner, keep_special_bits=True)
-        first = target.source.name if target.HasField("source") else None
+        top_entry_name = target.source.name if target.HasField("source") else None
         with usual_umask(), creating_as(*owner(0, 0)):
-            unpacking.unpack(incoming, first, goal.name)
+            unpacking.unpack(incoming, top_entry_name, destination.name)
         return unpacking
 
-    def _goal(self, target: CopyTarget) -> ResolvedDestination:
+    def _destination(self, target: CopyTarget) -> ResolvedDestination:
         """Returns the folder to unpack into, and the name that the archive's top entry gets there."""
         path, state = self._follow_links(_absolute(target.path))
         if not target.HasField("source"):

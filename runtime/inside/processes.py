@@ -45,20 +45,20 @@ async def processes_of(runtime: Runtime, container_id: str) -> ListProcessesRepl
     init_pid = await runtime.init_pid(container_id)
     cgroups = runtime.cgroups
 
-    def begin() -> tuple[list[int], CpuSample]:
+    def first_sample() -> tuple[list[int], CpuSample]:
         pids = process_ids(cgroups.of(container_id))
         pids += _zombies_of(set(pids))
         return pids, sample(pids[:PROCESSES_MAX])
 
-    pids, before = await trio.to_thread.run_sync(begin)
+    pids, before = await trio.to_thread.run_sync(first_sample)
     await trio.sleep(SAMPLE_MS / 1000)
 
-    def end() -> list[TaskProcess]:
+    def second_sample_and_describe() -> list[TaskProcess]:
         reported_pids = pids[:PROCESSES_MAX]
         return describe(reported_pids, before, sample(reported_pids), init_pid)
 
     try:
-        processes = await trio.to_thread.run_sync(end)
+        processes = await trio.to_thread.run_sync(second_sample_and_describe)
     except OSError as error:
         raise NotFound(f"container {container_id} is no longer running") from error
     return ListProcessesReply(processes=processes, more=len(pids) > PROCESSES_MAX)

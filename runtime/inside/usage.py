@@ -2,6 +2,8 @@
 
 Sources: the kernel's Documentation/admin-guide/cgroup-v2.rst, accounting/psi.rst, scheduler/sched-bwc.rst and
 cgroup-v1/{cpuacct,memory,pids,blkio-controller}.rst; proc_pid_net(5) for the interfaces' counters.
+
+`Groups` locates the cgroups of containers. A `Read` returns the text of one cgroup file, given the file's name.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ class Counters:
     throttled_periods: int = 0
     throttled_s: float = 0.0
     memory_bytes: int = 0  # the working set: usage without inactive file pages
-    memory_unreclaimable_bytes: int = 0  # without any file cache that the kernel can drop; tmpfs counts
+    memory_unreclaimable_bytes: int = 0  # usage without the file cache that the kernel can drop; includes tmpfs
     memory_anonymous_bytes: int = 0
     memory_cache_bytes: int = 0
     memory_limit_bytes: int = 0
@@ -108,16 +110,18 @@ def read_counters(groups: Groups, container_id: str, process_id: int) -> Counter
     external_traffic = [traffic for name, traffic in interfaces.items() if name != "lo"]
     working_set = _working_set(read, memory, v2)
     counters = Counters(
-        cpu_s=(_field(cpu, "usage_usec") * 1000 if v2 else _number(read("cpuacct.usage"))) / 1e9,
-        cpu_periods=_field(cpu, "nr_periods"),
-        throttled_periods=_field(cpu, "nr_throttled"),
-        throttled_s=_field(cpu, "throttled_usec") / 1e6 if v2 else _field(cpu, "throttled_time") / 1e9,
+        cpu_s=(_stat_value(cpu, "usage_usec") * 1000 if v2 else _number(read("cpuacct.usage"))) / 1e9,
+        cpu_periods=_stat_value(cpu, "nr_periods"),
+        throttled_periods=_stat_value(cpu, "nr_throttled"),
+        throttled_s=_stat_value(cpu, "throttled_usec") / 1e6 if v2 else _stat_value(cpu, "throttled_time") / 1e9,
         memory_bytes=working_set,
-        memory_unreclaimable_bytes=max(working_set - _field(memory, "active_file" if v2 else "total_active_file"), 0),
-        memory_anonymous_bytes=_field(memory, "anon" if v2 else "total_rss"),
-        memory_cache_bytes=_field(memory, "file" if v2 else "total_cache"),
+        memory_unreclaimable_bytes=max(
+            working_set - _stat_value(memory, "active_file" if v2 else "total_active_file"), 0
+        ),
+        memory_anonymous_bytes=_stat_value(memory, "anon" if v2 else "total_rss"),
+        memory_cache_bytes=_stat_value(memory, "file" if v2 else "total_cache"),
         memory_limit_bytes=limit if limit < UNLIMITED_BYTES_MIN else 0,
-        oom_kills=_field(read("memory.events" if v2 else "memory.oom_control"), "oom_kill"),
+        oom_kills=_stat_value(read("memory.events" if v2 else "memory.oom_control"), "oom_kill"),
         read_bytes=read_bytes,
         written_bytes=written_bytes,
         network=Traffic(*map(sum, zip(*external_traffic, strict=True))) if interfaces else None,
@@ -131,7 +135,7 @@ def cpu_ns(groups: Groups, container_id: str) -> int:
     """Returns the container's cumulative CPU time, or 0 if unknown."""
     read = groups.reader(container_id)
     if groups.host.version == "v2":
-        return _field(read("cpu.stat"), "usage_usec") * 1000
+        return _stat_value(read("cpu.stat"), "usage_usec") * 1000
     return _number(read("cpuacct.usage"))
 
 
@@ -164,7 +168,7 @@ def _working_set(read: Read, statistics: str, v2: bool) -> int:
     usage_file, inactive_field = (
         ("memory.current", "inactive_file") if v2 else ("memory.usage_in_bytes", "total_inactive_file")
     )
-    return max(_number(read(usage_file)) - _field(statistics, inactive_field), 0)
+    return max(_number(read(usage_file)) - _stat_value(statistics, inactive_field), 0)
 
 
 def _disk_v2(read: Read) -> tuple[int, int]:
@@ -184,7 +188,7 @@ def _disk_v1(read: Read) -> tuple[int, int]:
     return read_bytes, written_bytes
 
 
-def _field(text: str, name: str) -> int:
+def _stat_value(text: str, name: str) -> int:
     """Returns a value from lines of the form NAME NUMBER."""
     return _number(f"\n{text}".partition(f"\n{name} ")[2].partition("\n")[0])
 

@@ -1,6 +1,6 @@
-"""Compresses rotated log files in a seekable format. Blocks.
+"""Compresses rotated log files in a seekable format, with blocking I/O.
 
-The result is a multi-member gzip file (RFC 1952), which `zcat` can read. Each member holds whole records and has its
+The result is a multi-member gzip file (RFC 1952), which `zcat` can read. Each member holds whole log lines and has its
 compressed and uncompressed lengths in the extra field "FW", so a reader can seek by headers alone.
 """
 

@@ -24,7 +24,7 @@ class LogChoice:
     since_unix_ms: int = 0
     until_unix_ms: int = 0  # inclusive; 0 means no end
     stream: str = ""  # "stdout" or "stderr"; empty selects both
-    share: str = ""  # the rate-limit budget that the read is charged to, if any; see read_pace.py
+    share: str = ""  # the name of the rate-limit budget that the read is charged to, if any; see read_pace.py
 
     @property
     def counts_all(self) -> bool:
@@ -62,6 +62,7 @@ class LogChoice:
         return log_format.stamp(since_ns), log_format.stamp(until_ns)
 
     def has(self, line: LogLine) -> bool:
+        """Returns whether a parsed line is in the requested period and stream."""
         if line.unix_ns < self.since_unix_ms * 1_000_000:
             return False
         if self.stream and line.standard_error != (self.stream == "stderr"):

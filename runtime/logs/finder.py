@@ -23,9 +23,9 @@ SELECTIVE_LENGTH = 8  # a literal may be shortened to this length, so that it st
 FINDERS_KEPT = 4  # cache size; all tasks in one search share a Finder
 
 _RECORD_HEADER = rf"(?m:^)[^\n]{{{log_format.STAMP_LENGTH}}} (?:out|err|note) "
-_COMMON = 'ZTvhmgdlcp/-.9876543nisra1o2,0t:e" '  # frequent characters in logs, the most frequent last
-_NEVER = r"[^\x00-\x{10FFFF}]"
-_PLAIN = re.compile(r"[^\\.+*?()|\[\]{}^$]|\\[^0-9A-Za-z]")
+_COMMON_CHARACTERS = 'ZTvhmgdlcp/-.9876543nisra1o2,0t:e" '  # frequent characters in logs, the most frequent last
+_NEVER_MATCHES = r"[^\x00-\x{10FFFF}]"
+_LITERAL_CHARACTER = re.compile(r"[^\\.+*?()|\[\]{}^$]|\\[^0-9A-Za-z]")
 _REPEAT = re.compile(r"[*+?]|\{\d.*")
 
 
@@ -34,14 +34,14 @@ class Finder:
 
     def __init__(self, search: log_search.Search) -> None:
         self.search = search
-        self._value = _required_value(search.filters)
+        self._required_text = _required_value(search.filters)
         self._prefilter: Prefilter | None = None
         if search.pattern is not None and not search.invert:
             self._prefilter = Prefilter(search.pattern)
-            self._value = ""
-        elif self._value:
-            self._prefilter = Prefilter(LogPattern(self._value))
-            self._prefilter_with_escapes = Prefilter(LogPattern(rf"{self._value}|\\u|\x00"))
+            self._required_text = ""
+        elif self._required_text:
+            self._prefilter = Prefilter(LogPattern(self._required_text))
+            self._prefilter_with_escapes = Prefilter(LogPattern(rf"{self._required_text}|\\u|\x00"))
 
     def hits(self, records: bytes) -> list[tuple[bytes, LogLine]]:
         """Returns each matching record with its parsed line, in order. Split lines must be joined already."""
@@ -55,7 +55,7 @@ class Finder:
         if self._prefilter is None:
             for record in records.split(b"\n"):
                 is_hit(record)
-        elif self._value and (b"\0" in records or (b"\\" in records and b"\\u" in records)):
+        elif self._required_text and (b"\0" in records or (b"\\" in records and b"\\u" in records)):
             self._prefilter_with_escapes.sift(records, is_hit)
         else:
             self._prefilter.sift(records, is_hit)
@@ -78,10 +78,11 @@ class Prefilter:
 
     def __init__(self, pattern: LogPattern) -> None:
         at_line_start = _multiline_pattern(pattern.tokens, "(?:)")
-        mid_line = _multiline_pattern(pattern.tokens, _NEVER)
+        mid_line = _multiline_pattern(pattern.tokens, _NEVER_MATCHES)
         literal = _required_literal(pattern.tokens)
-        self._is_plain = bool(literal) and log_pattern.INVALID not in literal  # so invalid UTF-8 does not matter
-        # Readers see notes with a prefix that is not in the files. Adding it costs a pass over the block.
+        self._has_valid_literal = bool(literal) and log_pattern.INVALID not in literal  # invalid UTF-8 is irrelevant
+        # A "note" record is shown with the prefix "fairway: ", which is not in the files. Adding the prefix costs a
+        # pass over the block, so it is added only if the pattern could match it.
         self._may_match_note_prefix = "fairway" in pattern.source.lower()
         self._quick_re = self._header_skipping_re = log_pattern.compile_regex("", False)
         with contextlib.suppress(ValueError):  # if a regex is too large, the earlier and less selective one stays
@@ -95,7 +96,7 @@ class Prefilter:
     def sift(self, records: bytes, is_hit: Callable[[bytes], bool]) -> None:
         """Calls `is_hit` for each record that may match. It must return whether the record really does."""
         text = log_pattern.without_escapes(records)
-        if self._is_plain and not self._may_match_note_prefix and self._quick_re.search(text) is None:
+        if self._has_valid_literal and not self._may_match_note_prefix and self._quick_re.search(text) is None:
             return
         text = log_pattern.visible(records)
         if self._may_match_note_prefix:
@@ -141,7 +142,7 @@ def _required_literal(tokens: Sequence[str]) -> str:
         if sets_flags or element.startswith(r"\Q") or (element == "|" and not depth):
             return ""
         depth += element.startswith("(") - (element == ")")
-        if not depth and _PLAIN.fullmatch(element):
+        if not depth and _LITERAL_CHARACTER.fullmatch(element):
             runs[-1].append(element)
             continue
         if runs[-1] and _REPEAT.fullmatch(element):
@@ -152,7 +153,7 @@ def _required_literal(tokens: Sequence[str]) -> str:
         return ""
     # RE2 skips from one occurrence of the first byte to the next, so the text should begin with a rare one.
     starts = range(max(len(longest) - SELECTIVE_LENGTH, 0) + 1)
-    return "".join(longest[min(starts, key=lambda start: _COMMON.find(longest[start][-1])) :])
+    return "".join(longest[min(starts, key=lambda start: _COMMON_CHARACTERS.find(longest[start][-1])) :])
 
 
 def _required_value(filters: Sequence[Filter]) -> str:

@@ -1,10 +1,12 @@
 """Journals a task's output, so that killing the daemon neither loses nor duplicates a byte.
 
 The journals, out.pending and err.pending, hold a header followed by raw output. splice(2) moves data there from the
-FIFO, so it never exists only in the daemon's memory. The header has START, an offset in the journal, and the NUMBER of
-the log file and the OFFSET at which the log ended. Bytes from START onwards are pending (not yet logged), except those
-that the log has after that end: they were appended before the header could be updated. Each header update is one small
-write, which a signal cannot interrupt. Methods block and run in threads.
+FIFO, so it never exists only in the daemon's memory.
+
+The header holds START, the journal offset from which output is pending (not yet logged), and the position at which the
+log ended when the header was written, as a file NUMBER and an OFFSET. If the log extends past that position, the daemon
+died between appending to the log and updating the header, and the appended lines are not pending. Each header update is
+one small write, which a signal cannot interrupt. Methods block and run in threads.
 """
 
 from __future__ import annotations

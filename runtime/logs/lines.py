@@ -25,7 +25,7 @@ class LogLines:
         """Prepares to read. `change` returns an event for the log's next change, or None if the log has ended."""
         self.folder = folder
         self.follow = follow
-        self.choice = choice
+        self.choice = choice  # which lines to read; its `share` names the rate-limit budget that reads are charged to
         self.change = change
         self._pace = pace
         self._reader: LogReader | None = None

@@ -47,7 +47,7 @@ class LiveLog:
         self.readers = readers
         self.writers = writers
         self.compress = policy.compress
-        self.archiving = False
+        self.archiving = False  # rotated files are being compressed
         self.to_archive = False  # there may be rotated files to compress
         # For each client that is attached to the live output: its channel, and the seconds for which it may stall.
         self.taps: dict[Output, tuple[trio.MemorySendChannel[tuple[str, bytes]], float]] = {}
@@ -128,6 +128,7 @@ class LiveLog:
 
     @property
     def left_out_lines(self) -> int:
+        """Returns how many lines the rate limits have dropped."""
         return self._rate.left_out_lines
 
     @property

@@ -52,11 +52,11 @@ class TaskLogs:
         self._keeper = keeper or NoKeeper()
         self._nursery = nursery
         self._live: dict[str, LiveLog] = {}
-        self._held: dict[str, trio.Event] = {}  # by task on `hold`; set when one of its containers starts writing
+        self._held: dict[str, trio.Event] = {}  # by task id, see `hold`; set when a container starts writing
         self._ended_containers: set[str] = set()  # containers whose output has ended
         self._limiter = trio.CapacityLimiter(WRITER_THREADS_MAX)
         self._archivers = trio.CapacityLimiter(1)
-        self._left_out_lines = 0  # of logs that have ended
+        self._dropped_lines_of_ended_logs = 0
         self._shipping_resumed = False
         self.shipping = LogShipping(nursery, self.change_of, self._note)
         self.read_pace = ReadPace()
@@ -66,7 +66,7 @@ class TaskLogs:
     @property
     def left_out_lines(self) -> int:
         """Returns how many lines rate limits have dropped since the daemon started."""
-        return self._left_out_lines + sum(live.left_out_lines for live in self._live.values())
+        return self._dropped_lines_of_ended_logs + sum(live.left_out_lines for live in self._live.values())
 
     def folder(self, task_id: str) -> Path:
         return self._settings.log_folder / log_ids.task_of(task_id)
@@ -137,7 +137,7 @@ class TaskLogs:
         return self.shipping.shipments
 
     def is_sending(self, task_id: str) -> bool:
-        """Returns whether the log may have lines that its receiver has not taken yet."""
+        """Returns whether the log may have lines that have not been delivered to its receiver yet."""
         return log_receiver.load_saved(self.folder(task_id)) is not None
 
     def recover(self, task_id: str, policy: LogPolicy | None = None) -> None:
@@ -264,7 +264,7 @@ class TaskLogs:
             log.error("log of task %s stops: %s", task_id, group.exceptions[0])
         finally:
             self._live.pop(task_id, None)
-            self._left_out_lines += live.left_out_lines
+            self._dropped_lines_of_ended_logs += live.left_out_lines
             self._ended_containers.add(task_id)
             live.close()
             live.ended.set()
@@ -304,7 +304,7 @@ class TaskLogs:
             ):
                 await _send_to_taps(live, stream, chunk)
             data = await self._take(task_id, live, stream)
-            # The FIFO is held open, but nothing writes to it.
+            # Stop at EOF. Without writers, also stop if the FIFO is empty from the start: it is merely held open.
             if data == b"" or (data is None and is_first_read and not live.writers):
                 return
             # A FIFO opened without a writer never signals EOF to poll.

@@ -1,6 +1,6 @@
 """Limits a task's log lines and bytes per second with two token buckets. Does no I/O.
 
-Excess lines are dropped, and a periodic note in the log says how many.
+Excess lines are dropped, and a periodic message (a *note*) in the log says how many. A *record* is one encoded line.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ class LineRate:
         self.left_out_lines = 0  # total number of dropped lines
         self._rates = (lines_per_s, bytes_per_s)
         self._tokens = [float(lines_per_s * BURST_S), float(bytes_per_s * BURST_S)]
-        self._refilled_s = self._noted_s = 0.0
+        self._refilled_s = self._last_note_s = 0.0
         self._unreported = (0, 0)  # dropped lines and bytes not yet reported
 
     def admit(self, records: bytes, unix_ns: int) -> bytes:
@@ -37,7 +37,7 @@ class LineRate:
             else:
                 self._unreported = (self._unreported[0] + 1, self._unreported[1] + size)
                 self.left_out_lines += 1
-        note_is_due = unix_ns / 1e9 - self._noted_s >= NOTE_INTERVAL_S or self._unreported == unreported_before
+        note_is_due = unix_ns / 1e9 - self._last_note_s >= NOTE_INTERVAL_S or self._unreported == unreported_before
         return b"".join(admitted) + (self.finish(unix_ns) if note_is_due else b"")
 
     def finish(self, unix_ns: int) -> bytes:
@@ -46,7 +46,7 @@ class LineRate:
         if not lines:
             return b""
         self._unreported = (0, 0)
-        self._noted_s = unix_ns / 1e9
+        self._last_note_s = unix_ns / 1e9
         bounds = zip(self._rates, ("lines", "bytes"), strict=True)
         bound = " or ".join(f"{rate} {unit} a second" for rate, unit in bounds if rate)
         return note(f"{lines} lines ({size} bytes) were left out: the task may write {bound}", unix_ns)

@@ -1,7 +1,7 @@
 """Limits how fast a host reads logs for a tenant's rate-limited callers.
 
-Flow control is not enough. It holds a stream back only after megabytes, and hundreds of followers that each get a few
-lines at a time overload the daemon long before that.
+Flow control is not enough, since it applies backpressure only after megabytes. Hundreds of clients that follow logs and
+each get a few lines at a time overload the daemon long before that.
 
 A `share` is the name of the rate-limit budget that a read is charged to. An empty name means no limit.
 """

@@ -105,9 +105,9 @@ def _start_position(folder: Path, snapshot: Snapshot, choice: LogChoice) -> Posi
     """Returns where to start reading, according to `tail_lines` or `since_unix_ms`."""
     numbers = snapshot.numbers
     if choice.tail_lines > 0 and (not choice.counts_all or choice.tail_lines <= LOOKED_AT_MAX):
-        return _before_last_chosen(snapshot, choice)
+        return _filtered_tail_start(snapshot, choice)
     if choice.tail_lines >= 0:
-        return _before_last(snapshot, choice.tail_lines)
+        return _tail_start(snapshot, choice.tail_lines)
     for number in numbers:
         try:
             if log_files.changed_unix_ms(folder, number) < choice.since_unix_ms:
@@ -201,7 +201,7 @@ def _to_next_record(file: int, offset_bytes: int) -> int:
     return distance or os.pread(file, log_files.RECORD_BYTES_MAX, offset_bytes).find(b"\n") + 1
 
 
-def _before_last(snapshot: Snapshot, lines: int) -> Position:
+def _tail_start(snapshot: Snapshot, lines: int) -> Position:
     """Returns the position before the last `lines` records, found by counting newlines backwards."""
     numbers = snapshot.numbers
     if not numbers:
@@ -222,8 +222,8 @@ def _before_last(snapshot: Snapshot, lines: int) -> Position:
     return Position(numbers[0], 0)
 
 
-def _before_last_chosen(snapshot: Snapshot, choice: LogChoice) -> Position:
-    """Works like `_before_last`, but examines each record, to apply filters and count split lines once."""
+def _filtered_tail_start(snapshot: Snapshot, choice: LogChoice) -> Position:
+    """Works like `_tail_start`, but examines each record, to apply filters and count split lines once."""
     numbers = snapshot.numbers
     lines_needed = choice.tail_lines
     position = Position(0, 0)

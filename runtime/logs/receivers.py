@@ -31,7 +31,7 @@ class Receiver:
     # Values for the tag template, keyed by log_receivers.TAG_FIELDS. The field's name is a key in receiver.json.
     words: Mapping[str, str]
     own: bool = True  # whether the receiver may be on this host
-    closed: tuple[str, ...] = ()  # further CIDRs that are forbidden if `own` is False
+    closed: tuple[str, ...] = ()  # CIDRs that the receiver must not be in either, if `own` is False
 
     @functools.cached_property
     def address(self) -> log_receivers.Address:

@@ -89,7 +89,7 @@ class Rounds:
                 live.lock.acquire_nowait()
                 locked.add(live)
         try:
-            # No thread can be started: all streams go back to their own trio tasks.
+            # RuntimeError means that no thread can be started. All streams then go back to their own trio tasks.
             with contextlib.suppress(RuntimeError):
                 await trio.to_thread.run_sync(_drain, list(to_drain.values()), limiter=self._threads)
         finally:

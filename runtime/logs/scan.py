@@ -36,6 +36,8 @@ class Step:
 
 
 class Scan:
+    """Runs one search over one log. `choice` limits the period, the stream and the number of hits."""
+
     def __init__(self, folder: Path, choice: LogChoice, finder: Finder, follow: bool) -> None:
         self._folder = folder
         self._choice = choice
@@ -75,7 +77,7 @@ class Scan:
             if self._selection.is_complete:
                 return
             records = self._if_in_period(blocks.join_split_lines(block.records))
-            self._note_time(block.records)
+            self._record_progress(block.records)
             yield self._selection.feed(records)
 
     def _forwards(self) -> Generator[Groups | None, None, None]:
@@ -91,7 +93,7 @@ class Scan:
             if (records := reader.read_records()) is None:
                 yield None
                 continue
-            self._note_time(records[records.rfind(b"\n", 0, -1) + 1 :])
+            self._record_progress(records[records.rfind(b"\n", 0, -1) + 1 :])
             yield self._selection.feed(self._if_in_period(self._joiner.feed(records)))
 
     def _before_last_hits(self, snapshot: Snapshot) -> Iterator[Position]:
@@ -123,7 +125,7 @@ class Scan:
         sides = {self._choice.side_of(records[offset : offset + log_format.STAMP_LENGTH]) for offset in (0, last)}
         return b"" if sides in ({-1}, {1}) and not blocks.may_have_parts(records) else records
 
-    def _note_time(self, records: bytes) -> None:
+    def _record_progress(self, records: bytes) -> None:
         """Records the first record's time as the search's progress."""
         if (line := log_format.parse(records[: log_format.STREAM_AT + 5])) is not None:
             self._scanned_unix_ns = line.unix_ns

@@ -27,7 +27,7 @@ class Searches:
         self._slots = FairSlots(THREADS_MAX)
 
     async def run(self, log: LogLines, search: LogSearch, on_step: Callable[[Step], Awaitable[None]]) -> None:
-        """Searches what `log` would read. Raises OSError, or ValueError for an invalid search."""
+        """Searches the lines that `log` selects, in steps. Raises OSError, or ValueError for an invalid search."""
         share = log.choice.share
         finder = await self._run_in_slot(share, lambda: finder_of(search, follow=log.follow))
         with contextlib.closing(Scan(log.folder, log.choice, finder, log.follow)) as scan:

@@ -30,7 +30,7 @@ class Selection:
         self._backwards = finder.search.newest_first
         self._context_before: deque[bytes] = deque(maxlen=self._context_lines)  # records since the last selected one
         self._context_after_count = 0  # context lines still to select after the last hit
-        self._after_gap = True  # whether a line was left out since the last one that was chosen
+        self._after_gap = True  # whether a line was skipped since the last selected one
         self._group: list[LogLine] = []
         self._group_bytes = 0
         self._ready_groups: list[list[LogLine]] = []
@@ -51,14 +51,14 @@ class Selection:
         for record in self._records(records, only_last=not hits and not self._context_after_count):
             if record in by_record and self._count_hit():
                 while self._context_before:
-                    self._choose_context(self._context_before.popleft())
+                    self._select_context(self._context_before.popleft())
                 line = LogLine()
-                line.CopyFrom(by_record[record])  # equal records share one
-                self._choose(line)
+                line.CopyFrom(by_record[record])  # identical records share one parsed line, so copy it
+                self._select_line(line)
                 self._context_after_count = self._context_lines
             elif self._context_after_count:
                 self._context_after_count -= 1
-                self._choose_context(record)
+                self._select_context(record)
             else:
                 if not self._after_gap and len(self._context_before) == self._context_lines:
                     self._close_group()
@@ -90,7 +90,7 @@ class Selection:
     def _records(self, records: bytes, *, only_last: bool) -> list[bytes]:
         """Returns the requested records in search order.
 
-        With `only_last`, it may return just the last of them: as many as a context has, plus one.
+        With `only_last`, it may return just the last `context_lines` + 1 of them.
         """
         if only_last:
             count = self._context_lines + 1
@@ -100,12 +100,12 @@ class Selection:
         selected = list(filter(self._choice.has_whole_record, records.split(b"\n")))
         return selected[::-1] if self._backwards else selected
 
-    def _choose_context(self, record: bytes) -> None:
+    def _select_context(self, record: bytes) -> None:
         if (line := log_format.parse(record)) is not None:
             line.context = True
-            self._choose(line)
+            self._select_line(line)
 
-    def _choose(self, line: LogLine) -> None:
+    def _select_line(self, line: LogLine) -> None:
         if self._backwards:
             self._group.append(line)
             self._group_bytes += len(line.text) + log_format.STAMP_LENGTH

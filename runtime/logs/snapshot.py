@@ -1,4 +1,4 @@
-"""Holds a task's log files open, so that rotation cannot take them from a reader. Blocks."""
+"""Holds a task's log files open, so that a reader can still read them after rotation. Uses blocking I/O."""
 
 from __future__ import annotations
 

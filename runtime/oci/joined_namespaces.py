@@ -95,13 +95,13 @@ class Joined:
             raise CannotStart(f"namespaces of container {container_id} cannot be shared: {error}") from error
 
     def applied(self, oci: dict[str, Any]) -> dict[str, Any]:
-        """Puts the shared namespaces into `oci`. With a shared network, the other container's sysctls apply."""
+        """Adds the shared namespaces to an OCI specification. A shared network keeps the other container's sysctls."""
         if not self._kinds:
             return oci
         linux = oci["linux"]
-        others = [namespace for namespace in linux["namespaces"] if namespace["type"] not in self._kinds]
-        shared = [{"type": kind, "path": self.path(kind)} for kind in self._kinds]
-        linux["namespaces"] = [*others, *shared]
+        private_namespaces = [namespace for namespace in linux["namespaces"] if namespace["type"] not in self._kinds]
+        shared_namespaces = [{"type": kind, "path": self.path(kind)} for kind in self._kinds]
+        linux["namespaces"] = [*private_namespaces, *shared_namespaces]
         if NETWORK in self._kinds:
             linux["sysctl"] = {}
         if self._shm_mounted:
@@ -110,7 +110,7 @@ class Joined:
         return oci
 
     def checked(self, request: ContainerRequest) -> ContainerRequest:
-        """Adds the shared /dev/shm to the request, so that mount_checks.py verifies it too."""
+        """Returns the request with the shared /dev/shm added, so that mount_checks.py verifies it too."""
         if not self._shm_mounted or self._folder is None:
             return request
         info = self._folder.stat()

@@ -33,8 +33,8 @@ from runtime.oci import mount_trees as trees
 log = logging.getLogger(__name__)
 
 IDS = 65_536  # number of user and group IDs that a container has; `first` is the host ID of its ID 0
-_FOLDERS = "m"  # prefix of staged folders
-_FILES = "f"  # prefix of staged files
+_FOLDER_PREFIX = "m"  # prefix of staged folders
+_FILE_PREFIX = "f"  # prefix of staged files
 _FILE = "file"  # a file's mount point
 _OCTAL = re.compile(r"\\([0-7]{3})")  # how mountinfo writes spaces: proc_pid_mountinfo(5)
 _PING_SYSCTL = "net.ipv4.ping_group_range"
@@ -74,7 +74,7 @@ def check(first: int, folder: Path) -> str:
 
 
 class Staging:
-    """Prepares user namespaces for a host's containers. A `first` of 0 disables them."""
+    """Prepares user namespaces for a host's containers. `first` is the host ID of their root; 0 disables them."""
 
     def __init__(self, first: int, folder: Path) -> None:
         self._namespace = UserNamespace(first)
@@ -130,13 +130,13 @@ class Stage:
         self.first = namespace.first
         self._namespace = namespace
         self._folder = folder
-        self._owner: int | None = None
+        self._network_userns_fd: int | None = None
         self._count = 0
 
     def prepare(self, request: ContainerRequest) -> ContainerRequest:
         """Returns the request with ID-mapped bind mounts.
 
-        Its private files are chowned instead, since they may be on an in-memory file system that cannot map IDs.
+        `request.files`, such as /etc/hosts, are chowned instead, since they may be on a tmpfs that cannot map IDs.
         Blocks, and raises MissingFeature or OSError.
         """
         for file in request.files:
@@ -177,8 +177,8 @@ class Stage:
         linux = oci["linux"]
         user_namespace = {"type": "user"}
         if network_namespace is not None:
-            self._owner = _owner_of(network_namespace)
-            user_namespace["path"] = path_for_runtime(self._owner)
+            self._network_userns_fd = _owner_of(network_namespace)
+            user_namespace["path"] = path_for_runtime(self._network_userns_fd)
         # An existing entry is another container's namespace (joined_namespaces.py).
         if all(entry["type"] != "user" for entry in linux["namespaces"]):
             linux["namespaces"].append(user_namespace)
@@ -194,10 +194,10 @@ class Stage:
 
     def remove(self) -> None:
         """Removes the staged mounts without affecting the container's copies. Blocks, and is idempotent."""
-        owner = self._owner
-        self._owner = None
-        if owner is not None:
-            os.close(owner)
+        userns_fd = self._network_userns_fd
+        self._network_userns_fd = None
+        if userns_fd is not None:
+            os.close(userns_fd)
         try:
             _remove(self._folder)
         except OSError as error:  # this must not fail the container's creation
@@ -205,9 +205,9 @@ class Stage:
 
     def _mount_mapped(self, source: Path) -> Path:
         if source.is_dir():
-            target = self._new_folder(_FOLDERS)
+            target = self._new_folder(_FOLDER_PREFIX)
         else:
-            target = self._new_folder(_FILES) / _FILE
+            target = self._new_folder(_FILE_PREFIX) / _FILE
             target.touch()
         try:
             mapped.mount_mapped(source, target, self._namespace.descriptor())
@@ -265,7 +265,7 @@ def _remove(folder: Path) -> None:
         if mount_point.startswith(prefix):
             trees.unmount(Path(mount_point))
     for entry in folder.iterdir():
-        if entry.name.startswith(_FILES):
+        if entry.name.startswith(_FILE_PREFIX):
             (entry / _FILE).unlink(missing_ok=True)
         entry.rmdir()
     folder.rmdir()

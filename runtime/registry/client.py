@@ -160,7 +160,7 @@ class RegistryClient:
                 if len(data) > bytes_max:
                     raise InvalidImage(f"{what} is larger than a document may be")
         except httpx.HTTPError as error:
-            raise self._unreachable(error) from error
+            raise self._connection_error(error) from error
         return bytes(data)
 
     async def blob(self, repository: str, blob: Blob, start_bytes: int = 0) -> AsyncGenerator[bytes, None]:
@@ -181,7 +181,7 @@ class RegistryClient:
                     return
                 failure: Exception = Unavailable(f"registry {self.endpoint.name} sent {blob.digest} in part only")
             except httpx.HTTPError as error:
-                failure = self._unreachable(error)
+                failure = self._connection_error(error)
             stalled_attempts = 0 if offset > attempt_start else stalled_attempts + 1
             if stalled_attempts >= retry_plan.TRIES_MAX:
                 raise failure
@@ -239,11 +239,11 @@ class RegistryClient:
                 )
             except httpx.TransportError as error:
                 if attempt >= tries_max(error):
-                    raise self._unreachable(error) from error
+                    raise self._connection_error(error) from error
                 await trio.sleep(retry_plan.wait_s(attempt, _jitter()))
                 continue
             except (httpx.HTTPError, httpx.InvalidURL) as error:
-                raise self._unreachable(error) from error
+                raise self._connection_error(error) from error
             if response.status_code in (200, 206):
                 break
             message = await _read_error_text(response)
@@ -251,7 +251,7 @@ class RegistryClient:
                 response.status_code, response.headers.get("Retry-After", ""), attempt, _jitter(), time.time()
             )
             if wait_s is None:
-                raise self._refusal(response, what, message)
+                raise self._status_error(response, what, message)
             await trio.sleep(wait_s)
         return response
 
@@ -269,7 +269,8 @@ class RegistryClient:
                     break
                 challenges = parse_challenges(response.headers.get_list("WWW-Authenticate"))
                 if attempt == 0 and auth_headers and not find(challenges, "bearer") and auth.forget_token(scope):
-                    await _read_error_text(response)  # Harbor says where to get a token only to a request without one
+                    # Retry without the token: Harbor sends a Bearer challenge only if the request has no token.
+                    await _read_error_text(response)
                 elif auth.can_answer(challenges, auth_headers):
                     await _read_error_text(response)
                     await auth.ask(challenges, scope, auth_headers, redirected=hop > 0)
@@ -297,7 +298,7 @@ class RegistryClient:
         endpoint = self.endpoint if name == self.endpoint.name else self._endpoint_of(name)
         return endpoint if url.scheme == "https" or endpoint.plain_http else Endpoint(name, plain_http=True)
 
-    def _refusal(self, response: httpx.Response, what: str, message: str) -> Exception:
+    def _status_error(self, response: httpx.Response, what: str, message: str) -> Exception:
         name = self.endpoint.name
         status = response.status_code
         detail = f" ({message})" if message else ""
@@ -324,7 +325,7 @@ class RegistryClient:
             )
         return Unavailable(f"registry {name} answers {what} with HTTP status {status}{detail}")
 
-    def _unreachable(self, error: Exception) -> Exception:
+    def _connection_error(self, error: Exception) -> Exception:
         name = self.endpoint.name
         failure = tls_failure(error)
         if isinstance(failure, ssl.SSLCertVerificationError):

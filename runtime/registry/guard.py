@@ -20,7 +20,7 @@ BODY_BYTES_MAX = "fairway.body_bytes_max"  # request extension that limits a res
 
 
 def hooks(may_connect: MayConnect | None) -> dict[str, list[Callable[[Any], Awaitable[None]]]]:
-    """Returns the event hooks. `may_connect` is None for a registry that an admin chose."""
+    """Returns the event hooks. `may_connect` vets each address, and is None for a registry that an admin chose."""
     if may_connect is None:
         return {"response": [_limit_body]}
     return {"request": [partial(_check_target, may_connect)], "response": [_limit_body, _keep_compressed]}
@@ -72,7 +72,7 @@ async def _limit_body(response: httpx.Response) -> None:
 
 
 class _LimitedStream(httpx.AsyncByteStream):
-    """Limits a response body. It still yields the chunk that exceeds the limit, so that the reader can tell."""
+    """Limits a response body. It still yields the chunk that exceeds the limit, so the reader sees the excess."""
 
     def __init__(self, stream: httpx.AsyncByteStream, bytes_max: int) -> None:
         self._stream = stream

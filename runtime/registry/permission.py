@@ -53,7 +53,7 @@ class Permission:
         self._lock = trio.Lock()  # parallel downloads share one token
 
     def headers(self, scope: str) -> dict[str, str]:
-        """Returns the Authorization header, or {} if none was requested or the token has expired."""
+        """Returns the Authorization header, or {} if the registry has not demanded one or the token has expired."""
         if self._basic:
             return {"Authorization": self._basic_text()}
         token = self._tokens.get(scope)

@@ -99,9 +99,9 @@ class Puller:
     ) -> PullResult:
         """Stores the image and, with `unpack`, unpacks it during the download.
 
-        With a `proof`, layers that this host already stores are downloaded and verified too, unless the proof exempts
-        them. Raises RuntimeFailure. After a failure, complete layers are kept a while for a retry, except with a
-        `proof`, when a retry could not use them.
+        A `proof` demands that the registry really has the layers: even those that this host already stores are
+        downloaded and verified, unless the proof exempts them. Raises RuntimeFailure. After a failure, complete layers
+        are retained for a while for a retry, except with a `proof`, when a retry could not use them.
         """
         manifest = resolved.manifest
         blobs = {blob.digest: blob for blob in (manifest.config, *manifest.layers)}
