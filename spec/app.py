@@ -1,6 +1,10 @@
 """Converts a Compose project in long syntax into an `AppSpec`, and validates an `AppSpec` from any source.
 
 The `settle_` functions fill in or resolve values that depend on several keys, once all keys have been read.
+A network's or volume's `shared_name` is its Compose `name`, by which other apps refer to it.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `at` is the key being checked, and
+collects its errors.
 """
 
 from __future__ import annotations
@@ -198,24 +202,24 @@ def read_app(data: Mapping[str, Any], findings: Diagnostics, values: Mapping[Pat
         for name, definition in entries(data.get(section), root[section]).items():
             resource: Any = resources[name]
             resource.SetInParent()
-            place = root[section][name]
-            table.read(definition, resource, place)
+            key_path = root[section][name]
+            table.read(definition, resource, key_path)
             if table is VOLUME:
-                storage.take_driver_options(resource.driver_options, resource.storage, place["driver_opts"])
+                storage.take_driver_options(resource.driver_options, resource.storage, key_path["driver_opts"])
             if resource.external:
                 for key in _given_keys(definition) - {"name", "external"}:
-                    place[key].refuse("has no effect together with external; set it in the app that defines it")
+                    key_path[key].refuse("has no effect together with external; set it in the app that defines it")
             if not resource.external and resource.shared_name == f"{app.name}_{name}":
                 resource.ClearField("shared_name")  # this is the default name
     services = entries(data.get("services"), root["services"])
     for name, definition in services.items():
-        place = root["services"][name]
-        read_service(definition, app.services[name], place)
+        key_path = root["services"][name]
+        read_service(definition, app.services[name], key_path)
         if not app.services[name].container.image and "build" in _given_keys(definition):
             app.services[name].container.image = f"{app.name}-{name}"
-        labels = entries(entries(definition, place).get("deploy"), place["deploy"]).get("labels")
+        labels = entries(entries(definition, key_path).get("deploy"), key_path["deploy"]).get("labels")
         if labels:
-            Pairs().fill(labels, app.service_labels[name], "values", place["deploy"]["labels"])
+            Pairs().fill(labels, app.service_labels[name], "values", key_path["deploy"]["labels"])
         if _uses_bridge_mode(definition) and not app.services[name].networks:
             join_bridge(app, app.services[name])
         if DEFAULT_NETWORK in app.services[name].networks and DEFAULT_NETWORK not in app.networks:
@@ -308,12 +312,12 @@ def check_app(app: control.AppSpec, warnings: list[Problem] | None = None) -> li
             table.check(resources[name], root[section][name])
     app = settle_volume_options(app, root)
     for name in sorted(app.services):
-        place = root["services"][name]
+        key_path = root["services"][name]
         if _APP_NAME.fullmatch(name) is None:
-            place.refuse(f"{name!r} cannot be the name of a service: {NAME_RULE}")
-        check_service(ServiceContext(app, name, app.services[name]), place)
+            key_path.refuse(f"{name!r} cannot be the name of a service: {NAME_RULE}")
+        check_service(ServiceContext(app, name, app.services[name]), key_path)
         if (size := app.services[name].ByteSize()) > SERVICE_BYTES_MAX:
-            place.refuse(
+            key_path.refuse(
                 f"has {size >> 10} KiB of settings; the limit is {SERVICE_BYTES_MAX >> 10} KiB: {_SIZE_ADVICE}"
             )
     if (size := app.ByteSize()) > APP_BYTES_MAX:

@@ -1,4 +1,8 @@
-"""Defines `balance`, which picks the task for a connection, and `policy`, which allows or denies connections."""
+"""Defines `balance`, a service's load balancing, and `policy`, its network policy.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `Part` reads a nested mapping, `Parts` a
+list of them. With `restarts=False`, a change replaces no tasks. `at` is the key being checked, and collects its errors.
+"""
 
 from __future__ import annotations
 
@@ -174,14 +178,14 @@ def _read_ports(value: Any, rule: Any, at: KeyPath) -> None:
     port_entries = list(elements(value, at, single=True))
     if not port_entries:
         at.refuse("is empty; to allow all ports, remove it")
-    for place, entry in port_entries:
+    for key_path, entry in port_entries:
         text = text_of(entry).strip().lower()
         if text in PROTOCOLS:
             rule.ports.add(protocol=text)
             continue
         match = _PORT.fullmatch(text)
         if match is None or (match["before"] and match["after"]):
-            place.refuse(f"{text!r} is not a port; write 80, 53/udp, 8000-8100 or tcp")
+            key_path.refuse(f"{text!r} is not a port; write 80, 53/udp, 8000-8100 or tcp")
             continue
         first = int(match["first"])
         rule.ports.add(
@@ -207,26 +211,28 @@ def _rules_kind(peers_key: str) -> Custom:
     def fill(value: Any, policy: Any, at: KeyPath) -> None:
         rules = policy.ingress if peers_key == "from" else policy.egress
         rules.SetInParent()
-        for place, entry in elements(value, at):
+        for key_path, entry in elements(value, at):
             rule = rules.rules.add()
             settings = entry if isinstance(entry, dict) else {}
             if settings is not entry:
-                place.refuse(f"must have {peers_key} or ports; write {{}} to allow everything")
+                key_path.refuse(f"must have {peers_key} or ports; write {{}} to allow everything")
             for key in settings.keys() - {peers_key, "ports"}:
                 hint = (
                     f" ({'ingress' if peers_key == 'from' else 'egress'} has {peers_key})"
                     if key == opposite_key
                     else ""
                 )
-                place[key].refuse(f"is not supported by Fairway{hint}")
+                key_path[key].refuse(f"is not supported by Fairway{hint}")
             if peers_key in settings:
-                peers = list(elements(settings[peers_key], place[peers_key]))
+                peers = list(elements(settings[peers_key], key_path[peers_key]))
                 if not peers:
-                    place[peers_key].refuse("is empty; remove it to allow everyone, or remove the rule to allow nobody")
+                    key_path[peers_key].refuse(
+                        "is empty; remove it to allow everyone, or remove the rule to allow nobody"
+                    )
                 for peer_at, peer in peers:
                     _read_peer(peer, rule.peers.add(), peer_at)
             if "ports" in settings:
-                _read_ports(settings["ports"], rule, place["ports"])
+                _read_ports(settings["ports"], rule, key_path["ports"])
 
     def check(value: Any, at: KeyPath) -> None:
         if len(value.rules) > RULES_MAX:

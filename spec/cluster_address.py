@@ -2,6 +2,9 @@
 
 A "hook" is a program that the leader runs to set DNS records or to move a floating address. A "sealed" field is stored
 encrypted.
+
+A `Field` maps a command-line option to a protobuf field and a value type (spec/table.py). `at` is the option being
+checked, and collects its errors.
 """
 
 from __future__ import annotations
@@ -89,7 +92,7 @@ def _check(address: ClusterAddress, at: KeyPath) -> None:
 
 
 def check_hook_env(hook_name: str, env: bytes, at: KeyPath) -> None:
-    """Checks the variables of one of Fairway's hooks."""
+    """Checks the environment variables of a built-in hook."""
     hook = BUILTIN_HOOKS[hook_name]
     try:
         variables = parse_env_file(env.decode(errors="replace"))

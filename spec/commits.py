@@ -9,6 +9,6 @@ from proto.releases_pb2 import GitCommit, Loss
 
 
 def commit_loss(before: GitCommit, after: GitCommit) -> Loss:
-    """Returns the warning (a `Loss`) that the older commit `after` replaces `before`."""
+    """Returns a `Loss`, a warning about what a deploy would undo: the older commit `after` replaces `before`."""
     message = f"commit {after.id[:7]} is older than {before.id[:7]} ({before.subject}), which it replaces"
     return Loss(kind=Loss.KIND_COMMIT, name=before.id, message=message)

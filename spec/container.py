@@ -1,4 +1,8 @@
-"""Defines a service's container fields: the process, its user, its privileges and its kernel limits."""
+"""Defines a service's container fields: the process, its user, its privileges and its kernel limits.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). With `restarts=False`, a change replaces
+no tasks. `at` is the key being checked, and collects its errors.
+"""
 
 from __future__ import annotations
 
@@ -179,7 +183,7 @@ class Ulimits(Custom):
 
 
 def _read_security_opt(value: Any, container: Any, at: KeyPath) -> None:
-    for place, entry in elements(value, at):
+    for key_path, entry in elements(value, at):
         text = text_of(entry)
         separator = min((text.index(sign) for sign in "=:" if sign in text), default=len(text))
         name = text[:separator]
@@ -187,13 +191,13 @@ def _read_security_opt(value: Any, container: Any, at: KeyPath) -> None:
         if name == "no-new-privileges" and option in ("", "true", "false"):
             container.no_new_privileges = option != "false"
         elif name == "seccomp" and option:
-            container.seccomp_profile = _read_seccomp(option, place)
+            container.seccomp_profile = _read_seccomp(option, key_path)
         elif name == "apparmor" and option:
             container.apparmor_profile = option
         elif name == "label":
-            place.warn("has no effect: Fairway does not use SELinux labels")
+            key_path.warn("has no effect: Fairway does not use SELinux labels")
         else:
-            place.refuse(
+            key_path.refuse(
                 f"{text!r} is not supported by Fairway (no-new-privileges, seccomp=FILE or unconfined, and "
                 "apparmor=PROFILE are)"
             )
@@ -216,14 +220,14 @@ def _read_seccomp(name: str, at: KeyPath) -> str:
 def _read_devices(value: Any, spec: Any, at: KeyPath) -> None:
     from spec.devices import add_named, is_cdi_name  # imported late, since that module defines field tables of its own
 
-    for place, entry in elements(value, at):
+    for key_path, entry in elements(value, at):
         source = text_of(entry.get("source") if isinstance(entry, dict) else entry)
         if is_cdi_name(source):
             target = text_of(entry.get("target")) if isinstance(entry, dict) else ""
             # Compose treats a colon in a CDI name as the start of the target path.
-            add_named(source if target in ("", source) else f"{source}:{target}", spec.resources, place)
+            add_named(source if target in ("", source) else f"{source}:{target}", spec.resources, key_path)
             continue
-        spec.container.devices.append(_parse_device(entry, place))
+        spec.container.devices.append(_parse_device(entry, key_path))
 
 
 def _parse_device(value: Any, at: KeyPath) -> objects.DeviceMapping:
@@ -357,6 +361,7 @@ def _check_swap(value: Any, at: KeyPath) -> None:
         at.refuse("is negative")
 
 
+# The fields that say what the container runs, and how.
 RUNNING = (
     Field(
         "image",
@@ -418,6 +423,7 @@ RUNNING = (
     Field("annotations", "container.annotations", _annotations_type(), "As in Docker", label="annotation"),
 )
 
+# The fields for the container's privileges and isolation.
 RIGHTS = (
     Field("privileged", "container.privileged", Flag(), "Needs a [permission](permissions.md)"),
     Field("cap_add", "container.cap_add", TextList(Capability()), "As in Docker", label="capability"),
@@ -492,6 +498,7 @@ RIGHTS = (
     ),
 )
 
+# The fields for kernel limits. `container.shares` holds the CPU shares, CPU period, cpuset and swap.
 KERNEL = (
     Field(
         "ulimits",

@@ -2,6 +2,9 @@
 
 They come from `gpus`, `deploy.resources.reservations.devices`, names in `devices`, and `x-fairway.devices`. KINDS maps
 Compose's driver names to CDI device kinds.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `at` is the key being checked, and
+collects its errors.
 """
 
 from __future__ import annotations
@@ -60,15 +63,15 @@ def _add(request: objects.DeviceRequest, resources: Any, at: KeyPath) -> None:
 def _read_gpus(value: Any, spec: Any, at: KeyPath) -> None:
     """Parses `gpus`: "all", a number, or a list in the format of `reservations.devices`."""
     if isinstance(value, list):
-        for place, entry in elements(value, at):
-            _read_reserved_devices(entry, spec.resources, place, gpus=True)
+        for key_path, entry in elements(value, at):
+            _read_reserved_devices(entry, spec.resources, key_path, gpus=True)
         return
     _add(objects.DeviceRequest(kind=KIND_DEFAULT, count=_parse_count(value, at)), spec.resources, at)
 
 
 def _read_reservations(value: Any, spec: Any, at: KeyPath) -> None:
-    for place, entry in elements(value, at):
-        _read_reserved_devices(entry, spec.resources, place, gpus=False)
+    for key_path, entry in elements(value, at):
+        _read_reserved_devices(entry, spec.resources, key_path, gpus=False)
 
 
 def _read_reserved_devices(value: Any, resources: Any, at: KeyPath, *, gpus: bool) -> None:
@@ -128,31 +131,31 @@ def _parse_count(value: Any, at: KeyPath) -> int:
 
 def _read_devices(value: Any, spec: Any, at: KeyPath) -> None:
     """Parses `x-fairway.devices`."""
-    for place, entry in elements(value, at):
-        fields = entries(entry, place)
+    for key_path, entry in elements(value, at):
+        fields = entries(entry, key_path)
         for key in fields.keys() - {"kind", "count", "names", "properties"}:
-            place[key].refuse("is not supported by Fairway")
+            key_path[key].refuse("is not supported by Fairway")
         request = objects.DeviceRequest(kind=text_of(fields.get("kind")))
         if not request.kind:
-            place.refuse("needs a kind, such as nvidia.com/gpu")
+            key_path.refuse("needs a kind, such as nvidia.com/gpu")
             continue
         if "names" in fields:
-            request.names.extend(text_of(name) for _, name in elements(fields["names"], place["names"], single=True))
+            request.names.extend(text_of(name) for _, name in elements(fields["names"], key_path["names"], single=True))
             for key in ("count", "properties"):
                 if key in fields:
-                    place[key].refuse("has no effect together with names")
+                    key_path[key].refuse("has no effect together with names")
         else:
-            request.count = _parse_count(fields["count"], place["count"]) if "count" in fields else 1
-            request.properties.extend(_parse_properties(fields.get("properties"), place["properties"]))
-        _add(request, spec.resources, place)
+            request.count = _parse_count(fields["count"], key_path["count"]) if "count" in fields else 1
+            request.properties.extend(_parse_properties(fields.get("properties"), key_path["properties"]))
+        _add(request, spec.resources, key_path)
 
 
 def _parse_properties(value: Any, at: KeyPath) -> list[str]:
     conditions = []
     texts = [f"{name} == {text_of(expected)}" for name, expected in value.items()] if isinstance(value, dict) else value
-    for place, text in elements(texts, at):
+    for key_path, text in elements(texts, at):
         if (parsed := parse_property(text_of(text))) is None:
-            place.refuse(f'{text!r} is not a condition; write it like "model == A100"')
+            key_path.refuse(f'{text!r} is not a condition; write it like "model == A100"')
         else:
             conditions.append(f"{parsed[0]} {'==' if parsed[1] else '!='} {parsed[2]}")
     return conditions

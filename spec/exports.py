@@ -1,4 +1,11 @@
-"""Defines `x-fairway.export`, which lets other regions call a service and lets it fail over to them."""
+"""Defines `x-fairway.export`, which lets other regions call a service and lets it fail over to them.
+
+A "region" is one of several independent clusters that are linked.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `Part` reads a nested mapping; a bare
+value sets the key `short`. With `restarts=False`, a change replaces no tasks. `at` is the key being checked, and
+collects its errors.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Resolves the secrets and configs of a Compose file: their names in the cluster, and their content."""
+"""Resolves the secrets and configs of a Compose file: their names in the cluster, and their content.
+
+`at` is the key being checked, and collects its errors.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,7 @@ def content_problem(content: bytes) -> str:
 
 
 def settle_files(app: control.AppSpec, data: Mapping[str, Any], root: KeyPath, values: Mapping[Path, str]) -> None:
-    """Names the secrets and configs in use as the cluster does, and adds the content of non-external ones to `app`.
+    """Gives the secrets and configs in use their cluster-wide names, and adds those that are not external to `app`.
 
     `values` maps the path of a definition, such as ("secrets", "password"), to the value of its `environment` variable.
     """

@@ -44,7 +44,7 @@ def utc_text(unix_ms: int) -> str:
 
 
 def share_text(millionths: int) -> str:
-    """Formats a share as a percentage, such as "12.5%"."""
+    """Formats a fraction as a percentage, such as "12.5%"."""
     return f"{millionths / 10_000:g}%"
 
 
@@ -92,5 +92,5 @@ def program_text(command: Sequence[str]) -> str:
 
 
 def several_apps_text(name: str, apps: Iterable[str]) -> str:
-    """Says that a bare name of a service or task is ambiguous."""
+    """Returns the error message for a service or task name that exists in several apps."""
     return f"{name!r} is in several apps; choose one of {', '.join(f'{app}/{name}' for app in sorted(set(apps)))}"

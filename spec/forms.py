@@ -1,6 +1,9 @@
 """Defines forms: the fields of simple stored objects that operators create, list and remove.
 
 One table supplies both the options of `fairway KIND create` and the validation in the client and the daemon.
+
+A `Field` maps a command-line option to a protobuf field and a value type (spec/table.py). `at` is the option being
+checked, and collects its errors.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Defines the fields that check the health of tasks: `healthcheck` and `x-fairway.probes`.
 
-The "primary" probe selects the one task of a stateful service that gets the clients, such as a database's primary.
+The "primary" probe selects the one task of a stateful service that receives its traffic, such as a database's primary.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `Part` reads a nested mapping. `at` is
+the key being checked, and collects its errors.
 """
 
 from __future__ import annotations

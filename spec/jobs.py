@@ -1,4 +1,8 @@
-"""Defines the fields that make a service replicated, global, stateful, or a job."""
+"""Defines the fields that make a service replicated, global, stateful, or a job.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `Part` reads a nested mapping. With
+`restarts=False`, a change replaces no tasks. `at` is the key being checked, and collects its errors.
+"""
 
 from __future__ import annotations
 

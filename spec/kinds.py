@@ -2,7 +2,8 @@
 
 A kind reads what `docker-compose config` would print: strings, numbers, lists and mappings in their long forms. It
 writes the value into a protobuf field, and validates that field separately, since a message may not come from a file. A
-"plan" is the output of `fairway plan`, which lists what a deploy would change.
+"plan" is the output of `fairway plan`, which lists what a deploy would change. `at` is the key being read or checked,
+and `at.refuse` records an error for it.
 """
 
 from __future__ import annotations
@@ -198,10 +199,10 @@ class Size(Amount):
 
     def __init__(self, low: int = 0, high: int = values.SIZE_BYTES_MAX, *, zero: bool = False) -> None:
         super().__init__(low, high)
-        self._zero = zero
+        self._zero_means_unset = zero
 
     def parse(self, value: Any) -> int:
-        return 0 if self._zero and text_of(value).strip() == "0" else super().parse(value)
+        return 0 if self._zero_means_unset and text_of(value).strip() == "0" else super().parse(value)
 
     def number(self, text: str) -> int:
         return values.size_bytes(text)
@@ -271,11 +272,11 @@ class TextList(Kind):
     def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         target = getattr(message, name)
         seen = set(target)
-        for place, item in elements(value, at, single=True):
+        for key_path, item in elements(value, at, single=True):
             try:
                 parsed = self._item_kind.parse(item)
             except ValueError as error:
-                place.refuse(str(error))
+                key_path.refuse(str(error))
             else:
                 if parsed not in seen:
                     seen.add(parsed)
@@ -351,9 +352,9 @@ class Pairs(Kind):
 
     def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         target = getattr(message, name)
-        for place, key, text in pairs(value, at):
+        for key_path, key, text in pairs(value, at):
             if text is None and self._value_required:
-                place.refuse("has no value")
+                key_path.refuse("has no value")
             else:
                 target[key] = text or ""
 
@@ -412,7 +413,7 @@ class Custom(Kind):
         self._fill = fill
         self._check = check
         self._formatter = formatter
-        self._none = none
+        self._unset_text = none
         self.schema = schema if schema is not None else Kind.schema
 
     def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
@@ -429,7 +430,7 @@ class Custom(Kind):
         return super().changes(label, old, new) if self._formatter is not None else [f"{label} changed"]
 
     def _or_none(self, value: Any) -> str:
-        return self._none if value is None else self.format_value(value)
+        return self._unset_text if value is None else self.format_value(value)
 
 
 def ignored(reason: str) -> Custom:

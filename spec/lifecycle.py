@@ -1,4 +1,8 @@
-"""Defines the lifecycle fields: `post_start`, `pre_stop` and `x-fairway.init_tasks`."""
+"""Defines the lifecycle fields: `post_start`, `pre_stop` and `x-fairway.init_tasks`.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `Parts` reads a list of mappings. `at`
+is the key being checked, and collects its errors.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Defines `logging`, which sets how much task output is kept and where it is sent."""
+"""Defines `logging`, which sets how much task output is retained and where it is sent.
+
+A "receiver" is an external log service, such as syslog.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `Part` reads a nested mapping. `at` is
+the key being checked, and collects its errors.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Defines `x-fairway.metrics`, the endpoint at which a service's tasks serve their own metrics."""
+"""Defines `x-fairway.metrics`, the endpoint at which a service's tasks serve their own metrics.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `Part` reads a nested mapping. With
+`restarts=False`, a change replaces no tasks. `at` is the key being checked, and collects its errors.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Defines the network fields of a service: ports, networks and DNS."""
+"""Defines the network fields of a service: ports, networks and DNS.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). With `restarts=False`, a change replaces
+no tasks. `at` is the key being checked, and collects its errors.
+"""
 
 from __future__ import annotations
 
@@ -74,16 +78,16 @@ def address_problem(text: str) -> str:
 
 def _read_ports(value: Any, spec: Any, at: KeyPath) -> None:
     seen = {port.SerializeToString() for port in spec.ports}
-    for place, entry in elements(value, at):
+    for key_path, entry in elements(value, at):
         try:
-            ports = _parse_port(entry if isinstance(entry, dict) else {"target": entry}, place)
+            ports = _parse_port(entry if isinstance(entry, dict) else {"target": entry}, key_path)
         except ValueError as error:
-            place.refuse(str(error))
+            key_path.refuse(str(error))
             continue
         for port in ports:
             if (content := port.SerializeToString()) not in seen:
                 seen.add(content)
-                place.became("ports", len(spec.ports))
+                key_path.became("ports", len(spec.ports))
                 spec.ports.append(port)
 
 
@@ -129,18 +133,18 @@ def _parse_port(value: dict[str, Any], at: KeyPath) -> list[objects.PortSpec]:
 
 def _read_expose(value: Any, spec: Any, at: KeyPath) -> None:
     """Reads `expose`: ports that are load-balanced on the service's virtual IP but not published."""
-    for place, entry in elements(value, at):
+    for key_path, entry in elements(value, at):
         text, slash, protocol = text_of(entry).partition("/")
         protocol = protocol.lower() if slash else "tcp"
         existing_ports = {(port.protocol, port.target) for port in spec.ports}
         try:
             targets = port_range(text)
         except ValueError as error:
-            place.refuse(str(error))
+            key_path.refuse(str(error))
             continue
         for target in targets:
             if (protocol, target) not in existing_ports:
-                place.became("ports", len(spec.ports))
+                key_path.became("ports", len(spec.ports))
                 spec.ports.add(protocol=protocol, target=target)
 
 
@@ -161,26 +165,26 @@ def _check_ports(value: Any, at: KeyPath) -> None:
         return
     seen: dict[tuple[str, int], list[objects.PortSpec]] = {}
     for index, port in enumerate(value):
-        place = at[index]
+        key_path = at[index]
         if port.protocol not in PROTOCOLS:
-            place.refuse(f"{port.protocol!r} is not {one_of(PROTOCOLS)}")
+            key_path.refuse(f"{port.protocol!r} is not {one_of(PROTOCOLS)}")
         if port.published_last and not port.published <= port.published_last < 65_536:
-            place.refuse(f"{port.published}-{port.published_last} is not a range of ports")
+            key_path.refuse(f"{port.published}-{port.published_last} is not a range of ports")
         if not 0 < port.target < 65_536 or port.published >= 65_536:
-            place.refuse(f"{port.published}:{port.target} is not between 1 and 65535")
+            key_path.refuse(f"{port.published}:{port.target} is not between 1 and 65535")
         if port.name and _PORT_NAME.fullmatch(port.name) is None:
-            place.refuse(f"{port.name!r} is not the name of a port; use letters, digits and '-', at most 62")
+            key_path.refuse(f"{port.name!r} is not the name of a port; use letters, digits and '-', at most 62")
         if not port.published:
             continue
         same_number_ports = seen.setdefault((port.protocol, port.published), [])
         if any(clash(port, other) for other in same_number_ports):
-            place.refuse(f"publishes {port.published}/{port.protocol} a second time")
+            key_path.refuse(f"publishes {port.published}/{port.protocol} a second time")
         same_number_ports.append(port)
         address = address_of(port.host_ip) if port.host_ip else None
         if port.host_ip and address is None:
-            place.refuse(f"{port.host_ip!r} is not an IP address of hosts")
+            key_path.refuse(f"{port.host_ip!r} is not an IP address of hosts")
         elif address is not None and address.version == 6 and address.is_loopback:
-            place.refuse("hosts publish to themselves over IPv4 only; use 127.0.0.1")
+            key_path.refuse("hosts publish to themselves over IPv4 only; use 127.0.0.1")
 
 
 def _check_published(context: Any, at: KeyPath) -> None:

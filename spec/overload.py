@@ -1,7 +1,8 @@
 """Describes an overloaded leader for `fairway status`, `fairway doctor` and alerts.
 
-A leader that is `behind` with its work stops counting the silence of hosts, for at most `pause_left_ms`. A `busy` one
-has many changes waiting. When many hosts fall silent at once, it leaves their tasks alone for `hold_left_ms`.
+A leader that is `behind` lacks CPU, and suspends the heartbeat timeouts of hosts for at most `pause_left_ms` more. A
+`busy` one has many changes queued. When many hosts miss their heartbeats at once (`hosts_unheard`), the leader delays
+replacing their tasks for up to `hold_left_ms`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,10 @@
 """Defines the fields for replica counts, placement, start order and restarts.
 
-`precedence` is the protobuf field that holds a service's scheduling priority, preemption setting and start group.
+`precedence` is the protobuf field that holds a service's scheduling priority, preemption setting and group. The
+services of a group are gang-scheduled: they start together or not at all.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `Part` reads a nested mapping. With
+`restarts=False`, a change replaces no tasks. `at` is the key being checked, and collects its errors.
 """
 
 from __future__ import annotations
@@ -80,10 +84,10 @@ def _read_restart(value: Any, spec: Any, at: KeyPath) -> None:
 
 
 def _read_preferences(value: Any, placement: Any, at: KeyPath) -> None:
-    for place, entry in elements(value, at):
-        preference = entries(entry, place)
+    for key_path, entry in elements(value, at):
+        preference = entries(entry, key_path)
         if set(preference) != {"spread"}:
-            place.refuse("needs spread, like spread: node.labels.zone")
+            key_path.refuse("needs spread, like spread: node.labels.zone")
         else:
             placement.spread_over.append(text_of(preference["spread"]).strip())
 
@@ -112,9 +116,9 @@ _AFFINITY = Table(
 
 def _affinities_type(anti: bool) -> Any:
     def fill(value: Any, spec: Any, at: KeyPath) -> None:
-        for place, entry in elements(value, at):
+        for key_path, entry in elements(value, at):
             affinity = spec.placement.affinities.add(anti=anti)
-            _AFFINITY.read(entry, affinity, place)
+            _AFFINITY.read(entry, affinity, key_path)
             if affinity.same == "host":
                 affinity.ClearField("same")
 
@@ -165,11 +169,11 @@ def _read_depends_on(value: Any, spec: Any, at: KeyPath) -> None:
 
 def _check_dependencies(context: Any, at: KeyPath) -> None:
     for dependency in context.spec.depends_on:
-        place = at[dependency.service]
+        key_path = at[dependency.service]
         if dependency.service == context.name:
-            place.refuse("names the service itself")
+            key_path.refuse("names the service itself")
         elif dependency.service not in context.app.services:
-            place.refuse(f"names the service {dependency.service!r}, which the file does not define")
+            key_path.refuse(f"names the service {dependency.service!r}, which the file does not define")
 
 
 class _Dependencies(Custom):

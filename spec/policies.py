@@ -1,4 +1,8 @@
-"""Defines standalone network policy files, for `fairway network policy apply`."""
+"""Defines standalone network policy files, for `fairway network policy apply`.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `at` is the key being checked, and
+collects its errors.
+"""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ def path_text(path: Path) -> str:
 
 
 def no_file(path: str, bytes_max: int) -> bytes:
-    """Raises FileNotFoundError. This is the default reader where no project files exist, as in fairwayd."""
+    """Raises FileNotFoundError. This is the default `read_file` where the user's files are absent, as in fairwayd."""
     raise FileNotFoundError(path)
 
 
@@ -46,9 +46,10 @@ class Diagnostics:
     pattern_instructions: int = 0  # the total compiled size of the regular expressions (RE2) checked so far
     read_file: Callable[[str, int], bytes] = no_file  # (absolute path, byte limit) -> content; raises OSError
     variables: Mapping[str, str] = field(default_factory=dict)  # the deploying user's variables
-    binds: list[tuple[Path, Any]] = field(default_factory=list)  # bind mounts, which may refer to project files
+    binds: list[tuple[Path, Any]] = field(default_factory=list)  # bind mounts, whose sources a deploy may upload
     files: list[tuple[Path, Any]] = field(default_factory=list)  # secrets and configs, by their names in the file
-    origins: dict[Path, Path] = field(default_factory=dict)  # a list element's path in the message -> in the file
+    # Maps the path of a list element in the protobuf message to its path in the file.
+    origins: dict[Path, Path] = field(default_factory=dict)
 
     def written(self, problem: Problem) -> Problem:
         """Returns the problem with its path in the protobuf message translated to its path in the file."""

@@ -1,4 +1,7 @@
-"""Generates parts of docs/ from the field tables: `python -m spec.reference [--check]`."""
+"""Generates the reference tables in docs/ from the definitions in spec/: `python -m spec.reference [--check]`.
+
+A `Field` defines one Compose key or command-line option, and its `about` is the description.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +75,7 @@ def parts() -> dict[str, list[str]]:
 
 
 def _methods() -> list[str]:
-    """Returns a table of the API methods, with one row for each access right and scope."""
+    """Returns a table of the API methods, with a row for each access right (`Verb`) and scope."""
     scope_names = {Scope.OWN: "any grant", Scope.TENANT: "the tenant or app", Scope.CLUSTER: "the cluster"}
     rules = sorted(METHODS["fairway.v1.Control"].items())
     rows = ["| right | least role | needed for | gRPC methods |", "| --- | --- | --- | --- |"]

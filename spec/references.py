@@ -17,7 +17,7 @@ _TAG = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}")
 _DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
 
 
-@functools.lru_cache(NAMES_KEPT_MAX)  # planners ask several times for each service
+@functools.lru_cache(NAMES_KEPT_MAX)  # the leader parses each service's image name several times
 def normalise_reference(text: str) -> str:
     """Expands redis to docker.io/library/redis:latest. Raises ValueError if the reference is invalid.
 

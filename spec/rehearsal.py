@@ -1,6 +1,7 @@
 """Holds the messages about rehearsals (practice clusters restored from a backup) that the daemon and CLI share."""
 
-# A rehearsal "holds back" (does not do) whatever would affect the original cluster or the outside world.
+# A rehearsal suppresses ("holds back") every action that would affect the original cluster or the outside world.
+# HELD_THINGS lists those actions.
 END_COMMAND = "fairway cluster restore --end-rehearsal"
 HELD_BACK = "held back, since this cluster is a rehearsal"
 HELD_THINGS = (

@@ -1,4 +1,8 @@
-"""Defines the fields for resource limits and reservations."""
+"""Defines the fields for resource limits and reservations.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `at` is the key being checked, and
+collects its errors.
+"""
 
 from __future__ import annotations
 

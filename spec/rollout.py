@@ -1,4 +1,8 @@
-"""Defines how tasks are replaced: `deploy.update_config`, `deploy.rollback_config` and `x-fairway.rollout`."""
+"""Defines how tasks are replaced: `deploy.update_config`, `deploy.rollback_config` and `x-fairway.rollout`.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `Part` reads a nested mapping, `Parts` a
+list of them. With `restarts=False`, a change replaces no tasks. `at` is the key being checked, and collects its errors.
+"""
 
 from __future__ import annotations
 
@@ -163,12 +167,12 @@ def _read_metric_check(value: Any, rollout: Any, at: KeyPath) -> None:
 
 
 def _validate_metric_check(value: Any, at: KeyPath) -> None:
-    for metric, place in ((value.metric, at), (value.of if value.HasField("of") else None, at["of"])):
+    for metric, key_path in ((value.metric, at), (value.of if value.HasField("of") else None, at["of"])):
         if metric is None:
             continue
         if not metric.port or not metric.name:
-            place.refuse("needs port and name")
-        _METRIC.check(metric, place)
+            key_path.refuse("needs port and name")
+        _METRIC.check(metric, key_path)
 
 
 def _read_wait(value: Any, step: Any, at: KeyPath) -> None:

@@ -1,4 +1,8 @@
-"""Defines `x-fairway.autoscale` and `x-fairway.disruption_budget`, which adjust and bound the number of tasks."""
+"""Defines `x-fairway.autoscale` and `x-fairway.disruption_budget`, which adjust and bound the number of tasks.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `Part` reads a nested mapping. With
+`restarts=False`, a change replaces no tasks. `at` is the key being checked, and collects its errors.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Defines `x-fairway.secret_environment`, which sets environment variables from secrets."""
+"""Defines `x-fairway.secret_environment`, which sets environment variables from secrets.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `at` is the key being checked, and
+collects its errors.
+"""
 
 from __future__ import annotations
 
@@ -34,17 +38,17 @@ def variable_from(mount: objects.FileMount, content: bytes) -> str:
 
 
 def _read_secret_environment(value: Any, spec: objects.ServiceSpec, at: KeyPath) -> None:
-    for place, variable, text in pairs(value, at):
+    for key_path, variable, text in pairs(value, at):
         if not variable or not text:
-            place.refuse("needs the name of a variable and that of a secret")
+            key_path.refuse("needs the name of a variable and that of a secret")
             continue
         parts = PLACEHOLDER.split(text)
         if len(parts) > 3:
-            place.refuse("names several secrets; a variable can have one")
+            key_path.refuse("names several secrets; a variable can have one")
             continue
         file = spec.container.files.add(kind=objects.FILE_KIND_SECRET, variable=variable)
         file.prefix, file.name, file.suffix = parts if len(parts) == 3 else ("", text, "")
-        at.findings.files.append((place.path, file))
+        at.findings.files.append((key_path.path, file))
 
 
 def check_secret_variables(container: objects.ContainerSpec, service: KeyPath) -> None:

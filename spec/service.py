@@ -1,6 +1,9 @@
 """Lists all fields of a service, in the order in which they are read, compared and documented.
 
 The `settle_` functions fill in values that depend on several keys, once all keys have been read.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `at` is the key being checked, and
+collects its errors.
 """
 
 from __future__ import annotations
@@ -154,9 +157,9 @@ def _clear_global_replicas(
     if spec.kind not in GLOBAL_KINDS:
         return
     spec.replicas = 0
-    for count, place in ((settings.get("scale"), at["scale"]), (deploy.get("replicas"), at["deploy"]["replicas"])):
+    for count, key_path in ((settings.get("scale"), at["scale"]), (deploy.get("replicas"), at["deploy"]["replicas"])):
         if count is not None:
-            place.refuse("has no effect with a global mode, which runs one task on each host")
+            key_path.refuse("has no effect with a global mode, which runs one task on each host")
 
 
 def _drop_ports_on_host_network(spec: objects.ServiceSpec, at: KeyPath) -> None:

@@ -1,8 +1,11 @@
 """Defines `pid`, `ipc` and `network_mode`.
 
-With these, a task shares namespaces with its host, or with the task in the same slot of another service.
+With these, a task shares namespaces with its host, or with another service's task of the same replica number.
 
 The service whose namespaces are joined is called their "owner".
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `at` is the key being checked, and
+collects its errors.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Defines signers (`fairway signer`): public keys, one of which must have signed a package for `fairway upgrade`."""
+"""Defines signers (`fairway signer`): the public keys with which `fairway upgrade` verifies packages.
+
+A package must be signed by one of them. A `Field` maps a command-line option to a protobuf field and a value
+type (spec/table.py).
+"""
 
 from __future__ import annotations
 

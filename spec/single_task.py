@@ -1,4 +1,8 @@
-"""Defines links, and the container name and fixed addresses that only a single-task service can have."""
+"""Defines links, and the container name and fixed addresses that only a single-task service can have.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). With `restarts=False`, a change replaces
+no tasks. `at` is the key being checked, and collects its errors.
+"""
 
 from __future__ import annotations
 
@@ -42,11 +46,11 @@ def _check_addresses(value: Any, at: KeyPath) -> None:
     for network in sorted(value):
         for text in value[network].values:
             address = address_of(text)
-            place = at[network]["ipv6_address" if ":" in text else "ipv4_address"]
+            key_path = at[network]["ipv6_address" if ":" in text else "ipv4_address"]
             if address is None or str(address) != text:
-                place.refuse(f"{text!r} is not an IP address" + (f"; write it {address}" if address else ""))
+                key_path.refuse(f"{text!r} is not an IP address" + (f"; write it {address}" if address else ""))
             elif address.is_loopback or address.is_multicast or address.is_unspecified or address.is_link_local:
-                place.refuse(f"{text} cannot be the address of a container")
+                key_path.refuse(f"{text} cannot be the address of a container")
 
 
 def _check_address_conflicts(context: Any, at: KeyPath) -> None:

@@ -1,7 +1,7 @@
 """Lists the kinds of stored objects that operators can refer to by name.
 
-The list is used by `fairway inspect`, by shell completion, and to say what an event is about. Every command loads this
-module, so keep its imports light.
+The list is used by `fairway inspect`, by shell completion, and to name the subject of an event. Every command loads
+this module, so keep its imports light.
 """
 
 from __future__ import annotations

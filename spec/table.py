@@ -3,6 +3,8 @@
 A row gives the field's path in the file and in the protobuf message, its value type, and a one-line description. The
 table drives parsing (`read`), validation in the client and the daemon (`check`), the output of `fairway plan`
 (`changes`), the JSON schema (`schema`) and the reference documentation (`rows`).
+
+A `Kind` is a value type (spec/kinds.py). `at` is the key being read or checked, and `at.refuse` records an error there.
 """
 
 from __future__ import annotations
@@ -126,10 +128,10 @@ class Table:
             if isinstance(node, dict):
                 self._check(node, value, at, context)
             elif node is not None:
-                place = at.below(node.path)
-                node.kind.check(value, place)
+                key_path = at.below(node.path)
+                node.kind.check(value, key_path)
                 if node.rule is not None:
-                    node.rule(context, place)
+                    node.rule(context, key_path)
 
     def changes(self, before: Any, after: Any, *, restarts: bool = True) -> list[str]:
         """Describes the changes that replace tasks, or the other changes if `restarts` is false."""
@@ -177,7 +179,7 @@ class Part(Kind):
         super().__init__()
         self.table = table
         self._prepare = prepare
-        self._short = short
+        self._shorthand_key = short
         self.schema = table.schema()
         if short:
             self.schema = {"anyOf": [Kind.schema, self.schema]}
@@ -192,8 +194,8 @@ class Part(Kind):
     def read(self, value: Any, message: Any, at: KeyPath) -> None:
         if self._prepare is not None:
             self._prepare(message)
-        if self._short and not isinstance(value, dict):
-            value = {self._short: value}
+        if self._shorthand_key and not isinstance(value, dict):
+            value = {self._shorthand_key: value}
         self.table.read(value, message, at)
 
     def check(self, value: Any, at: KeyPath) -> None:
@@ -222,13 +224,13 @@ class Parts(Part):
     ) -> None:
         super().__init__(table, prepare=prepare, short=short)
         self._count_max = count_max
-        self._shown = shown
+        self._format_item = shown
         self._what = what
         self.schema = {"type": "array", "items": self.schema}
 
     def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
-        for place, item in elements(value, at):
-            self.read(item, getattr(message, name).add(), place)
+        for key_path, item in elements(value, at):
+            self.read(item, getattr(message, name).add(), key_path)
 
     def check(self, value: Any, at: KeyPath) -> None:
         if len(value) > self._count_max:
@@ -238,12 +240,14 @@ class Parts(Part):
             self.table.check(item, at[index])
 
     def format_value(self, value: Any) -> str:
-        return ", ".join(map(self._shown, value)) if self._shown is not None else super().format_value(value)
+        return (
+            ", ".join(map(self._format_item, value)) if self._format_item is not None else super().format_value(value)
+        )
 
     def changes(self, label: str, old: Any, new: Any) -> list[str]:
-        if self._shown is None:
+        if self._format_item is None:
             return [f"{label} changed"]
-        return set_changes(label, old, new, self._shown) or [f"{label} changed"]
+        return set_changes(label, old, new, self._format_item) or [f"{label} changed"]
 
 
 def why_unknown(key: str, known_keys: Iterable[str]) -> str:

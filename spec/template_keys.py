@@ -1,7 +1,7 @@
 """Expands Swarm templates in `hostname`, `environment` and the `name` of a volume.
 
 Hosts expand the first two when they create a container, so the stored spec keeps the text as written. A volume name
-that differs from task to task makes a replicated service stateful.
+that differs from task to task makes a replicated service stateful, which gives each task its own volumes.
 
 A `Subject` holds the values with which a template is expanded for one task. A volume's `shared_name` is its Compose
 `name`.
@@ -25,9 +25,9 @@ HOSTNAME_WORK_CHARACTERS_MAX = 4096  # limits the work for one host name, becaus
 _HOSTNAME = re.compile(
     r"(?=.{1,63}$)[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?(\.[A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?)*"
 )
-_BY_SERVICE = frozenset({".Service.ID", ".Service.Name", ".Task.ID", ".Task.Name"})
-_BY_TASK = frozenset({".Task.ID", ".Task.Name"})
-_BY_NODE = frozenset({".Node.ID", ".Node.Hostname"})
+_VARY_BY_SERVICE = frozenset({".Service.ID", ".Service.Name", ".Task.ID", ".Task.Name"})
+_VARY_BY_TASK = frozenset({".Task.ID", ".Task.Name"})
+_VARY_BY_NODE = frozenset({".Node.ID", ".Node.Hostname"})
 
 
 def hostname_problem(name: str) -> str:
@@ -47,14 +47,14 @@ def filled_container(container: objects.ContainerSpec, subject: Subject) -> obje
 
     A variable that cannot be expanded stays as written. Raises TemplateError if the host name cannot be expanded.
     """
-    filled = deepcopy(container)
+    expanded = deepcopy(container)
     budget = Budget()
-    filled.hostname = filled_hostname(container.hostname, subject) if container.hostname else ""
-    for variables in _environments(filled):
+    expanded.hostname = filled_hostname(container.hostname, subject) if container.hostname else ""
+    for variables in _environments(expanded):
         for name in sorted(variables):
             with contextlib.suppress(TemplateError):  # the deploy has already warned about it
                 variables[name] = fill(variables[name], subject, budget)
-    return filled
+    return expanded
 
 
 def _environments(container: objects.ContainerSpec) -> Iterator[Any]:
@@ -63,7 +63,7 @@ def _environments(container: objects.ContainerSpec) -> Iterator[Any]:
 
 
 def filled_hostname(text: str, subject: Subject) -> str:
-    """Fills in a host name. Raises TemplateError."""
+    """Expands the template of a host name. Raises TemplateError."""
     name = fill(text, subject, Budget(HOSTNAME_WORK_CHARACTERS_MAX))
     if problem := hostname_problem(name):
         raise TemplateError(problem)
@@ -88,7 +88,7 @@ def check_hostname(context: Any, at: KeyPath) -> None:
 def settle_templates(app: control.AppSpec, at: KeyPath) -> None:
     """Resolves volume names in place, and warns of templates that are not expanded. `at` is the file's root."""
     for name, spec in app.services.items():
-        place = at["services"][name]
+        key_path = at["services"][name]
         subject = _sample_subject(app, name)
         budget = Budget()
         for variable, text in sorted(spec.container.environment.items()):
@@ -96,21 +96,23 @@ def settle_templates(app: control.AppSpec, at: KeyPath) -> None:
                 if "{{" in text:
                     fill(text, subject, budget)
             except TemplateError as error:
-                place["environment"][variable].warn(f"is passed as written, not filled in as a Swarm template: {error}")
+                key_path["environment"][variable].warn(
+                    f"is passed as written, not filled in as a Swarm template: {error}"
+                )
         paths = (path for mount in spec.container.mounts for path in (mount.source, mount.target))
         if any(map(placeholders_in, paths)):
-            place["volumes"].warn("Swarm templates are not filled in for paths; use one in the name of a volume")
+            key_path["volumes"].warn("Swarm templates are not filled in for paths; use one in the name of a volume")
     per_task_volumes: set[str] = set()
     for key in sorted(app.volumes):
         volume = app.volumes[key]
-        place = at["volumes"][key]
+        key_path = at["volumes"][key]
         if any(map(placeholders_in, volume.driver_options.values())):
-            place["driver_opts"].warn("Swarm templates are not filled in here: all tasks mount the path as written")
+            key_path["driver_opts"].warn("Swarm templates are not filled in here: all tasks mount the path as written")
         if "{{" in volume.shared_name:
             try:
-                per_task_volumes.update(_resolve_volume_name(app, key, place["name"]))
+                per_task_volumes.update(_resolve_volume_name(app, key, key_path["name"]))
             except TemplateError as error:
-                place["name"].refuse(f"cannot be filled in as a Swarm template: {error}")
+                key_path["name"].refuse(f"cannot be filled in as a Swarm template: {error}")
     for name in app.services:
         if _volumes_of(app, name) & per_task_volumes:
             _give_each_task_its_volumes(app, name, per_task_volumes, at["services"][name]["volumes"])
@@ -128,22 +130,29 @@ def _resolve_volume_name(app: control.AppSpec, key: str, at: KeyPath) -> list[st
     volume = app.volumes[key]
     text = volume.shared_name
     placeholders = placeholders_in(volume.shared_name)
-    users = [name for name in sorted(app.services) if key in _volumes_of(app, name)]
-    names = {name: fill(text, _sample_subject(app, name)) for name in users}
+    mounting_services = [name for name in sorted(app.services) if key in _volumes_of(app, name)]
+    names = {name: fill(text, _sample_subject(app, name)) for name in mounting_services}
     if not placeholders:
         return []  # refused later, as a name with braces
     volume.ClearField("shared_name")
-    varies_by_task = bool(placeholders & {".Task.Slot", *_BY_TASK, *_BY_NODE})
+    varies_by_task = bool(placeholders & {".Task.Slot", *_VARY_BY_TASK, *_VARY_BY_NODE})
     if volume.external and (varies_by_task or placeholders - {".Service.Name", LABELS}):
         raise TemplateError("an external volume is the same for all tasks; remove `external` to get one for each task")
-    if not placeholders & _BY_SERVICE and len(set(names.values())) > 1:
-        raise TemplateError(f"it differs between {' and '.join(users)}; give each of them a volume of its own")
-    if placeholders & _BY_TASK:
+    if not placeholders & _VARY_BY_SERVICE and len(set(names.values())) > 1:
+        raise TemplateError(
+            f"it differs between {' and '.join(mounting_services)}; give each of them a volume of its own"
+        )
+    if placeholders & _VARY_BY_TASK:
         at.warn("each task has a volume of its own, which the task that replaces it keeps; Swarm starts with a new one")
-    elif placeholders & _BY_NODE and any(app.services[name].kind not in GLOBAL_KINDS for name in users):
+    elif placeholders & _VARY_BY_NODE and any(
+        app.services[name].kind not in GLOBAL_KINDS for name in mounting_services
+    ):
         at.warn("each task has a volume of its own and stays on its host; Swarm shares one between a host's tasks")
-    keys = {name: _copy_for_service(app, key, name) if placeholders & _BY_SERVICE else key for name in users}
-    if users and key not in keys.values():
+    keys = {
+        name: _copy_for_service(app, key, name) if placeholders & _VARY_BY_SERVICE else key
+        for name in mounting_services
+    }
+    if mounting_services and key not in keys.values():
         del app.volumes[key]
     if placeholders <= {".Service.Name", LABELS}:
         for name, volume_key in keys.items():

@@ -18,8 +18,8 @@ from typing import Any
 
 CHARACTERS_MAX = 128 << 10  # per expanded template
 WORK_CHARACTERS_MAX = 1 << 20  # total length of the function arguments in one container's templates
-_TOKEN_CHARACTERS = 16  # what one token costs of the work limit
-_SPELLING_CHARACTERS = 512  # what one check for a misspelled placeholder costs of the work limit
+_TOKEN_CHARACTERS = 16  # the charge against WORK_CHARACTERS_MAX for one token
+_SPELLING_CHARACTERS = 512  # the charge for one check for a misspelled placeholder
 NESTING_LEVELS_MAX = 16
 SPELLINGS_MAX = 4  # names per string that are checked for being misspelled placeholders
 LABELS = ".Service.Labels"

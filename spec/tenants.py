@@ -1,4 +1,7 @@
-"""Defines what a tenant may use and its quota, which are the options of `fairway tenant` and `fairway quota`."""
+"""Defines what a tenant may use and its quota, which are the options of `fairway tenant` and `fairway quota`.
+
+A `Field` maps a command-line option to a protobuf field and a value type (spec/table.py).
+"""
 
 from __future__ import annotations
 
@@ -203,8 +206,8 @@ QUOTA = Table(
 )
 
 SETTINGS = Table(*TENANT.fields, *(replace(field, target=f"quota.{field.target}") for field in QUOTA.fields))
-# These settings are only for an isolated tenant, whose tasks are kept apart from those of other tenants. They reserve
-# something for the tenant, or have no effect without isolation.
+# These settings are only for an isolated tenant, whose tasks are separated from those of other tenants. Each either
+# reserves something for the tenant or has no effect without isolation.
 _ISOLATED_ONLY_KEYS = (
     "domain app-domain port-range address issuer registry hosts exclusive-hosts "
     "max-processes max-rtprio max-memlock max-drain-wait"
@@ -212,10 +215,10 @@ _ISOLATED_ONLY_KEYS = (
 ISOLATED_ONLY_FIELDS = tuple(field for field in TENANT.fields if field.key in _ISOLATED_ONLY_KEYS.split())
 # A new tenant's quota. These resources are finite, and one tenant could otherwise take them all.
 INITIAL_QUOTA = {"tasks": 2000, "networks": 256, "services": 1024, "routes": 1000, "files": 1000}
-INITIAL_STORE_BYTES = 64 << 20  # applies once all hosts support this quota (feature level 9)
+INITIAL_STORE_BYTES = 64 << 20  # applies once all hosts run a version that supports this quota (feature level 9)
 INITIAL_WRITTEN_BYTES = 50 << 30  # for writable layers, logs, and anonymous and local volumes
-# Defaults for a new tenant in a strict cluster. Its tasks may use half of the hosts' memory, but no less than
-# STRICT_MEMORY_BYTES_MIN.
+# Defaults for a new tenant in a strict cluster (one with tighter security defaults). Its tasks may use half of the
+# hosts' memory, but no less than STRICT_MEMORY_BYTES_MIN.
 STRICT_TASK_MEMORY_BYTES = 512 << 20
 STRICT_MEMORY_BYTES_MIN = 1 << 30
 

@@ -2,6 +2,9 @@
 
 Fields that begin with `sealed_` are stored encrypted. A "heartbeat" webhook is called at regular intervals, so that an
 outside monitor notices when the calls stop.
+
+A `Field` maps a command-line option to a protobuf field and a value type (spec/table.py). `at` is the option being
+checked, and collects its errors.
 """
 
 from __future__ import annotations
@@ -39,16 +42,16 @@ TYPES = Choice({name.removeprefix("TYPE_").lower(): number for name, number in W
 
 _MAIL_ADDRESS = re.compile(r"[\w!#$%&'*+/=?^`{|}~-]+(\.[\w!#$%&'*+/=?^`{|}~-]+)*@[\w-]+(\.[\w-]+)*", re.ASCII)
 _CHAT = re.compile(r"(-?\d{1,20}|@\w{1,64})(:\d{1,10})?", re.ASCII)
-_HTTP = frozenset(Webhook.Type.values()) - {Webhook.TYPE_EMAIL}
-_TYPES_WITH = {  # options that only some types use
-    "secret": _HTTP - {Webhook.TYPE_HEARTBEAT},
-    "header": _HTTP,
+_HTTP_TYPES = frozenset(Webhook.Type.values()) - {Webhook.TYPE_EMAIL}
+_TYPES_BY_OPTION = {  # options that only some types use
+    "secret": _HTTP_TYPES - {Webhook.TYPE_HEARTBEAT},
+    "header": _HTTP_TYPES,
     "template": {Webhook.TYPE_TEMPLATE},
     "to": {Webhook.TYPE_EMAIL, Webhook.TYPE_TELEGRAM},
     "from": {Webhook.TYPE_EMAIL},
     "every": {Webhook.TYPE_HEARTBEAT},
 }
-_NEEDED_BY = {Webhook.TYPE_EMAIL: ("to", "from"), Webhook.TYPE_TEMPLATE: ("template",)}
+_REQUIRED_OPTIONS = {Webhook.TYPE_EMAIL: ("to", "from"), Webhook.TYPE_TEMPLATE: ("template",)}
 
 
 def address_problem(host: str) -> str:
@@ -128,11 +131,11 @@ def _check(webhook: Webhook, at: KeyPath) -> None:
 def _misplaced_options(webhook: Webhook) -> Iterator[tuple[str, str]]:
     type_name = TYPES.format_value(webhook.type)
     for field in WEBHOOK.fields:
-        if field.key in _TYPES_WITH:
+        if field.key in _TYPES_BY_OPTION:
             value = getattr(webhook, field.target)
-            if value and webhook.type not in _TYPES_WITH[field.key]:
+            if value and webhook.type not in _TYPES_BY_OPTION[field.key]:
                 yield field.key, f"has no effect with the type {type_name}"
-            elif not value and field.key in _NEEDED_BY.get(webhook.type, ()):
+            elif not value and field.key in _REQUIRED_OPTIONS.get(webhook.type, ()):
                 yield field.key, f"is missing; the type {type_name} needs it"
     if AUDIT in webhook.events and webhook.type != Webhook.TYPE_JSON:
         yield "event", f"{AUDIT} needs the type json"

@@ -1,4 +1,8 @@
-"""Defines the fields for multi-zone services: `x-fairway.on_disconnect` and `x-fairway.replicas_per_zone`."""
+"""Defines the fields for multi-zone services: `x-fairway.on_disconnect` and `x-fairway.replicas_per_zone`.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). With `restarts=False`, a change replaces
+no tasks. `at` is the key being checked, and collects its errors.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +36,7 @@ def _namespace_owner(spec: objects.ServiceSpec) -> str:
 def _check_on_disconnect(context: Any, at: KeyPath) -> None:
     """Validates `on_disconnect: keep`.
 
-    Volumes with leases are also not allowed. The leader checks that, since only it knows other apps' volumes.
+    Volumes that can fail over are not allowed either. The leader checks that, since only it knows other apps' volumes.
     """
     spec = context.spec
     if not stays_on_disconnect(spec):

@@ -1,4 +1,8 @@
-"""Defines the keys under a route's `auth`."""
+"""Defines the keys under an HTTP route's `auth`: basic, JWT and external authentication.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `Part` reads a nested mapping; a bare
+value sets the key `short`. `at` is the key being checked, and collects its errors.
+"""
 
 from __future__ import annotations
 
@@ -40,8 +44,8 @@ def key_set_name(auth: JwtAuth) -> str:
 def auth_needing_newer_build(route: Route, content_of: ContentOf) -> str:
     """Names the route's `auth` settings that older builds would misread, as a plural phrase, or returns "".
 
-    These need the cluster to be at feature level 7. It covers only new kinds of values under keys that older builds
-    already know.
+    These need feature level 7, a version of the cluster's data that all hosts must support. This function covers only
+    new kinds of values under keys that older builds already know.
     """
     if any(map(header_prefix, route.external_auth.headers)):
         return "header prefixes in auth.external"

@@ -1,4 +1,8 @@
-"""Defines the protocol and TLS settings of backends, and the routes that carry TCP instead of HTTP."""
+"""Defines the protocol and TLS settings of backends, and the routes that carry TCP instead of HTTP.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `Part` reads a nested mapping; a bare
+value sets the key `short`. `at` is the key being checked, and collects its errors.
+"""
 
 from __future__ import annotations
 
@@ -120,6 +124,7 @@ TCP = Field("tcp", "tcp", Part(_TCP, short="tls"), "Make it a [TCP route](tcp-ro
 
 
 def passes_through(route: Any) -> bool:
+    """Returns whether the route uses TLS passthrough."""
     return bool(route.tcp.tls == TcpRoute.TLS_PASSTHROUGH)
 
 
@@ -139,13 +144,13 @@ def check_tcp(table: CheckedTable, route: Any, at: KeyPath) -> None:
     termination_settings = [(at["tls"], route.HasField("tls")), (at["tcp"]["alpn"], route.tcp.alpn)]
     termination_settings.append((at["backend_tls"], route.HasField("backend_tls")))
     for index, backend in enumerate(route.backends):
-        place = at["backends"][index]
-        termination_settings.append((place["backend_tls"], backend.HasField("backend_tls")))
+        key_path = at["backends"][index]
+        termination_settings.append((key_path["backend_tls"], backend.HasField("backend_tls")))
         for key in _http_only_keys(backend):
-            place[key].refuse("has no effect on a TCP route")
-    for place, is_set in termination_settings:
+            key_path[key].refuse("has no effect on a TCP route")
+    for key_path, is_set in termination_settings:
         if is_set and passes_through(route):
-            place.refuse("has no effect with passthrough, where the service ends TLS")
+            key_path.refuse("has no effect with passthrough, where the service ends TLS")
     if route.tcp.tls == TcpRoute.TLS_TERMINATE and not route.HasField("tls"):
         at["tcp"].refuse("needs tls, for the certificate with which the proxy ends TLS")
 

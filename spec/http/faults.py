@@ -1,4 +1,8 @@
-"""Defines timed experiments in which the proxies delay, fail or slow down requests (`fairway chaos fault`)."""
+"""Defines timed experiments in which the proxies delay, fail or slow down requests (`fairway chaos fault`).
+
+A `Field` maps a command-line option to a protobuf field and a value type (spec/table.py). `at` is the option being
+checked, and collects its errors.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Defines the value types that route keys share."""
+"""Defines the value types and the table class that the settings of HTTP routes share.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `at` is the key being checked, and
+collects its errors.
+"""
 
 from __future__ import annotations
 
@@ -79,7 +83,7 @@ def _set_fields(message: Any) -> set[str]:
 
 
 class FileName(Kind):
-    """Reads the name of a secret or config in the Compose file that is for the proxy rather than for tasks."""
+    """Reads the name of a secret or config that the proxy uses, as opposed to one that tasks mount."""
 
     def __init__(self, kind: objects.FileKind.ValueType) -> None:
         super().__init__()

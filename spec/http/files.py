@@ -1,4 +1,7 @@
-"""Lists and validates the secrets and configs that routes use. Error messages never quote their content."""
+"""Lists and validates the secrets and configs that routes use. Error messages never quote their content.
+
+`at` is the key being checked, and collects its errors.
+"""
 
 from __future__ import annotations
 
@@ -71,13 +74,13 @@ def check_contents(route: Route, content_of: ContentOf, at: KeyPath) -> None:
     for key in ("backends", "mirrors"):
         for index, backend in enumerate(getattr(route, key)):
             check_authorities(backend, content_of, at[key][index])
-    for place, check, files in checks:
+    for key_path, check, files in checks:
         contents = [content_of(file) for file in files if file.name]
         if contents and all(contents):
             try:
                 check(*contents)
             except ValueError as error:
-                place.refuse(f"{files[0].name}: {error}")
+                key_path.refuse(f"{files[0].name}: {error}")
 
 
 def check_authorities(target: Http | Route | RouteBackend | RouteMirror, content_of: ContentOf, at: KeyPath) -> None:

@@ -53,7 +53,7 @@ class Users:
     """Holds a parsed htpasswd file.
 
     `hashes` maps each user to a hash in one of SCHEMES. `needs_newer_build` is true if older builds of Fairway (below
-    feature level 7) would misread the file.
+    feature level 7, a version of the cluster's data) would misread the file.
     """
 
     hashes: dict[str, str] = field(default_factory=dict)
@@ -118,7 +118,7 @@ def _hash_in(rest: str, line_label: str, users: Users) -> str:
             f"{_IF_PASSWORD}"
         )
         return ""
-    # Also returned as a password below, since a file that is already stored may rely on that.
+    # A value that looks like a hash is still treated as a password below, since a stored file may rely on that.
     if _DES_LIKE.fullmatch(first_field):
         users.problems.append(f"{line_label} looks like a hash of crypt(3) (`htpasswd -d`); {_ADVICE}. {_IF_PASSWORD}")
     elif _DIGEST_LIKE.fullmatch(first_field):

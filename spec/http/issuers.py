@@ -1,4 +1,10 @@
-"""Defines issuers, the ACME servers from which routes get their certificates (`fairway issuer`)."""
+"""Defines issuers, the ACME servers from which routes get their certificates (`fairway issuer`).
+
+A DNS "hook" is a program that sets the TXT records for a challenge. A "sealed" field is stored encrypted.
+
+A `Field` maps a command-line option to a protobuf field and a value type (spec/table.py). `at` is the option being
+checked, and collects its errors.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +57,7 @@ def _binding_key_problem(text: str) -> str:
 def _level(issuer: http.Issuer) -> int:
     """Returns the feature level (version of the cluster's data) that the issuer needs.
 
-    An older leader would store the "sealed" fields, which must be encrypted, in plaintext.
+    An older leader would store the sealed fields in plaintext.
     """
     return RELEASES_LEVEL if issuer.sealed_env else MONITORING_LEVEL if issuer.sealed_eab_key else 0
 

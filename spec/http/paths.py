@@ -30,7 +30,7 @@ _QUERY = r"(?:\?.*)?"
 _UNPRINTABLE = r"[^?]*[^!-~].*"  # URL parsers drop tabs, for example
 # These paths can escape their prefix. URL parsers read the text after // as a host name.
 _PARENT_SEGMENT = rf"[^?]*{_SLASH}{_DOT}{_DOT}{_SEGMENT_END}"
-_LEAVES_PREFIX = rf"{_PARENT_SEGMENT}|{_SLASH}{_SLASH}.*"
+_ESCAPES_PREFIX = rf"{_PARENT_SEGMENT}|{_SLASH}{_SLASH}.*"
 LEAVING = f"{_PARENT_SEGMENT}|{_UNPRINTABLE}"  # paths that a server may resolve to outside their prefix
 _UNRESERVED = "%(?:2[dDeE]|3[0-9]|[46][1-9a-fA-F]|[57][0-9aA]|5[fF]|7[eE])"
 _DOT_SEGMENT_OR_BACKSLASH = rf"[^?]*(?:\\.*|/{_DOT}{_DOT}?(?:[/?;].*)?)"
@@ -65,7 +65,7 @@ def normal_path(path: str) -> str:
 def spellings_to_normalize(routes: Sequence[Route]) -> list[Spelling]:
     """Returns the path spellings that must be normalized, given all routes of a host name."""
     spellings = [*_traversal_spellings(routes), *_non_literal_spellings(routes), *_auth_bypass_spellings(routes)]
-    is_unrestricted = _takes_every_path(routes) and not any(map(_may_refuse, routes))
+    is_unrestricted = _has_catch_all(routes) and not any(map(_may_refuse, routes))
     for route in routes:
         prefix_regex = f"{_loose_path_regex(_literal_prefix(route))}.*"
         if route.pass_path == Route.PASS_PATH_NORMALIZED or (route.external_auth.service and not route.pass_path):
@@ -83,7 +83,7 @@ def spellings_to_normalize(routes: Sequence[Route]) -> list[Spelling]:
 def refused_spellings(routes: Sequence[Route]) -> list[Spelling]:
     """Returns the path spellings that are rejected if they remain after normalization."""
     if len(routes) < 2 or not any(map(_restricts_access, routes)):
-        return [*(() if _takes_every_path(routes) else _traversal_spellings(routes)), *_auth_bypass_spellings(routes)]
+        return [*(() if _has_catch_all(routes) else _traversal_spellings(routes)), *_auth_bypass_spellings(routes)]
     pattern_routes = (route for route in routes if route.path_pattern)
     ambiguous_spellings = [
         Spelling((_ambiguous_for(route), f"{_loose_path_regex(_literal_prefix(route))}.*")) for route in pattern_routes
@@ -122,7 +122,7 @@ def _has_path(route: Route) -> bool:
     return bool(route.path.rstrip("/") or route.exact_path or route.path_pattern)
 
 
-def _takes_every_path(routes: Sequence[Route]) -> bool:
+def _has_catch_all(routes: Sequence[Route]) -> bool:
     return any(not (_has_path(route) or route.methods or route.headers or route.query) for route in routes)
 
 
@@ -147,10 +147,10 @@ def _traversal_spellings(routes: Sequence[Route]) -> Iterator[Spelling]:
     prefixed_routes = [route for route in routes if _has_path(route) or _rewrites_path(route)]
     first_segments = sorted({"".join(_literal_prefix(route).split("/")[1:2]) for route in prefixed_routes})
     if "" in first_segments or sum(map(len, first_segments)) > CHARACTERS_AT_ONCE_MAX:
-        yield Spelling((f"{_LEAVES_PREFIX}|{_UNPRINTABLE}",))
+        yield Spelling((f"{_ESCAPES_PREFIX}|{_UNPRINTABLE}",))
     elif first_segments:
         segments_regex = "|".join(map(_segment_regex, first_segments))
-        yield Spelling((f"{_LEAVES_PREFIX}|{_UNPRINTABLE}", f"[^?]*(?:{segments_regex}|[^!-~]).*"))
+        yield Spelling((f"{_ESCAPES_PREFIX}|{_UNPRINTABLE}", f"[^?]*(?:{segments_regex}|[^!-~]).*"))
 
 
 def _auth_bypass_spellings(routes: Sequence[Route]) -> Iterator[Spelling]:
@@ -158,10 +158,10 @@ def _auth_bypass_spellings(routes: Sequence[Route]) -> Iterator[Spelling]:
 
     The auth service may let everybody into /free, and mistake /free/..%2Fadmin for a path below it.
     """
-    protected = (
+    auth_routes = (
         route for route in routes if route.external_auth.service and route.pass_path != Route.PASS_PATH_AS_SENT
     )
-    for prefix in sorted(set(map(_literal_prefix, protected))):
+    for prefix in sorted(set(map(_literal_prefix, auth_routes))):
         yield Spelling((_PARENT_SEGMENT, f"{_loose_path_regex(prefix)}.*"))
 
 
@@ -184,7 +184,7 @@ def _non_literal_spellings(routes: Sequence[Route]) -> Iterator[Spelling]:
                 groups.append([])
             groups[-1].append(path)
     for (exact, _), groups in groups_by_depth.items():
-        ends = (
+        suffix_regexes = (
             (f"(?:{_SEPARATOR}{_DOT}?)?{_PARAMETERS}{_QUERY}", f"/?{_QUERY}")
             if exact
             else (_SEGMENT_END, "(?:[/?].*)?")
@@ -192,7 +192,10 @@ def _non_literal_spellings(routes: Sequence[Route]) -> Iterator[Spelling]:
         for paths in groups:
             alternatives = "|".join(_loose_path_regex(prefix).removeprefix(_SEPARATOR) for prefix in paths)
             start = _SEPARATOR if paths != [""] else ""
-            yield Spelling((f"{start}(?:{alternatives}){ends[0]}",), f"(?:{'|'.join(map(re.escape, paths))}){ends[1]}")
+            yield Spelling(
+                (f"{start}(?:{alternatives}){suffix_regexes[0]}",),
+                f"(?:{'|'.join(map(re.escape, paths))}){suffix_regexes[1]}",
+            )
 
 
 def _ambiguous_for(route: Route) -> str:

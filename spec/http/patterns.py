@@ -1,4 +1,10 @@
-"""Validates the regular expressions (RE2) of routes, and their replacements in redirects and rewrites."""
+"""Validates the regular expressions (RE2) of routes, and their replacements in redirects and rewrites.
+
+A pattern's cost is the number of instructions in its compiled RE2 program, which is charged to a budget per app.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `Parts` reads a list of mappings. `at`
+is the key being checked, and collects its errors.
+"""
 
 from __future__ import annotations
 
@@ -17,8 +23,8 @@ PATTERN_CHARACTERS_MAX = 512
 MATCH_INSTRUCTIONS_MAX = 32_768  # for a pattern without a replacement
 REPLACE_INSTRUCTIONS_MAX = 1_000  # lower, since a match with capture groups can cost this many steps per input byte
 APP_INSTRUCTIONS_MAX = 500_000  # for all patterns of an app, since the leader compiles them on its event loop
-_COUNTED_INSTRUCTIONS_MIN = 100  # the least that a pattern counts for, since smaller ones compile no faster
-# What a pattern that fails to compile counts for, since RE2 gives up on a huge one only at its memory limit.
+_COUNTED_INSTRUCTIONS_MIN = 100  # the minimum charge per pattern, since smaller ones compile no faster
+# The charge for a pattern that fails to compile. It is high because RE2 aborts a huge one only at its memory limit.
 _FAILURE_INSTRUCTIONS = 200_000
 REDIRECTS_MAX = 16
 GROUP_NUMBER_MAX = 9
@@ -108,14 +114,16 @@ def destinations(rule: UrlPattern) -> Destinations:
     text = "".join(part.lower() if isinstance(part, str) else "\0" for part in parts)
     start = _ABSOLUTE.match(text)
     rest = text[start.end() :] if start else text
-    first, *others = re.split(r"[/?#]|:[\d\0]*(?:[/?#]|$)", rest)[0].split("\0")
+    literal_start, *later_literals = re.split(r"[/?#]|:[\d\0]*(?:[/?#]|$)", rest)[0].split("\0")
     scheme_groups = start[0].count("\0") if start else 0
-    group = [part for part in parts if isinstance(part, int)][scheme_groups] if others else None
-    last = next((part for part in reversed(others) if part), "")
-    if not last and (first[-1:].isalnum() or first.endswith("]")):  # only a port or a path may follow
-        return Destinations(bool(start), first, "", "/", "/", group)
-    domain = re.fullmatch(rf"(?:-[\w-]*\.|\.)?({_DOMAIN})", last)
-    return Destinations(bool(start), "", domain[1] if domain else "", first, last, group)
+    group = [part for part in parts if isinstance(part, int)][scheme_groups] if later_literals else None
+    literal_end = next((part for part in reversed(later_literals) if part), "")
+    if not literal_end and (
+        literal_start[-1:].isalnum() or literal_start.endswith("]")
+    ):  # only a port or a path may follow
+        return Destinations(bool(start), literal_start, "", "/", "/", group)
+    domain = re.fullmatch(rf"(?:-[\w-]*\.|\.)?({_DOMAIN})", literal_end)
+    return Destinations(bool(start), "", domain[1] if domain else "", literal_start, literal_end, group)
 
 
 def _is_in_path(pattern: str, group: int) -> bool:

@@ -1,4 +1,8 @@
-"""Defines the fields of an HTTP route: which requests it matches, and how it handles them."""
+"""Defines the fields of an HTTP route: which requests it matches, and how it handles them.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `Part` reads a nested mapping, `Parts` a
+list of them; a bare value sets the key `short`. `at` is the key being checked, and collects its errors.
+"""
 
 from __future__ import annotations
 

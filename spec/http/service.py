@@ -1,4 +1,9 @@
-"""Defines `x-fairway.http`: how the hosts' proxies reach a service, its routes and its mesh settings."""
+"""Defines `x-fairway.http`: how the hosts' proxies reach a service, its routes and its mesh settings.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `Part` reads a nested mapping, `Parts` a
+list of them; a bare value sets the key `short`. With `restarts=False`, a change replaces no tasks. `at` is the key
+being checked, and collects its errors.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +27,7 @@ HTTPS_PORT = 443
 INGRESS_PORTS = (("tcp", HTTP_PORT), ("tcp", HTTPS_PORT), ("udp", HTTPS_PORT))
 INGRESS_LABEL = "ingress"  # a host label; with "false", the host serves no routes and gets none of their private keys
 WEB_PAGE_APP = "(fairway)"  # owns the route to Fairway's web page; not a valid name for a real app
-WEB_PAGE_CONDITION = "web page"  # the condition that a voter reports if it cannot serve the web page
+WEB_PAGE_CONDITION = "web page"  # the name of the problem that a voter reports if it cannot serve the web page
 PROXY_PROGRAM = "fairway-proxy"  # the name of Envoy's process
 ANY_HOST = "*"
 HASHING = (Http.BALANCE_RING_HASH, Http.BALANCE_MAGLEV)
@@ -191,12 +196,12 @@ def _check_in_app(context: Any, at: KeyPath) -> None:
     names: set[str] = set()
     check_authorities(http, lambda file: contents.get((file.kind, file.name)), at)
     for index, route in enumerate(http.routes[:ROUTES_MAX]):
-        place = at["routes"][index]
+        key_path = at["routes"][index]
         if (name := route_name(route, index)) in names:
-            place.refuse(f"has the name {name} of another route")
+            key_path.refuse(f"has the name {name} of another route")
         names.add(name)
-        _check_targets(context, route, place)
-        check_contents(route, lambda file: contents.get((file.kind, file.name)), place)
+        _check_targets(context, route, key_path)
+        check_contents(route, lambda file: contents.get((file.kind, file.name)), key_path)
 
 
 def _check_targets(context: Any, route: Route, at: KeyPath) -> None:
@@ -264,15 +269,15 @@ def check_routes_together(app: control.AppSpec, at: KeyPath) -> None:
     _check_no_auth_bypass(app, at)
     for name in sorted(app.services):
         for index, route in enumerate(app.services[name].http.routes[:ROUTES_MAX]):
-            place = at[name]["x-fairway"]["http"]["routes"][index]
+            key_path = at[name]["x-fairway"]["http"]["routes"][index]
             route_label = f"{name}/{route_name(route, index)}"
             for host in hosts_of(route):
                 if (other_label := matches.setdefault((host, *match_of(route)), route_label)) != route_label:
-                    place.refuse(f"takes the same requests for {host} as route {other_label}")
+                    key_path.refuse(f"takes the same requests for {host} as route {other_label}")
                 if problem := https_conflict(is_tcp_by_host, route, host):
-                    place.refuse(problem)
+                    key_path.refuse(problem)
                 elif route.HasField("tls") and tls_sources.setdefault(host, tls_source(route)) != tls_source(route):
-                    place["tls"].refuse(f"differs from that of another route for {host}")
+                    key_path["tls"].refuse(f"differs from that of another route for {host}")
     if matches:
         for name in sorted(app.services):
             for index, port in enumerate(app.services[name].ports):

@@ -2,6 +2,8 @@
 
 A "run" takes hosts through maintenance a few at a time: it drains each, runs an action there (updates, a command, a
 script or an upgrade of Fairway) and may reboot it. A schedule starts runs in recurring time windows.
+
+A `Field` maps a command-line option to a protobuf field and a value type (spec/table.py).
 """
 
 from __future__ import annotations
@@ -129,7 +131,7 @@ def run_problems(spec: MaintenanceSpec, script: bytes) -> list[str]:
 
 
 def schedule_problems(schedule: MaintenanceSchedule) -> list[str]:
-    """Returns the errors in a schedule. Its `sealed_script` must not be encrypted yet."""
+    """Returns the errors in a schedule. Its `sealed_script`, which is stored encrypted, must still be plaintext."""
     if schedule.spec.HasField("package"):
         return ["a schedule cannot upgrade Fairway"]
     return [*map(str, SCHEDULE.problems(schedule)), *_conflicts(schedule.spec, schedule.sealed_script)]

@@ -3,7 +3,8 @@
 The client and the leader both apply these rules, because the leader of a cluster that is being upgraded may run a build
 that lacks them.
 
-A "run" is a maintenance run, which installs a package on one host after another.
+A "run" is a maintenance run, which installs a package on one host after another. A host's `programs_ended` counts the
+programs that the run has finished there. `node.life.upgrading` is set while a new build may still be rolled back.
 """
 
 from __future__ import annotations

@@ -1,4 +1,12 @@
-"""Defines `x-fairway.backup` for volumes and services, and validates the access settings of backup targets."""
+"""Defines `x-fairway.backup` for volumes and services, and validates the access settings of backup targets.
+
+A "target" is a restic repository. A "recipe" is a built-in pair of dump and load scripts for one kind of database. A
+"drill" is a test that starts a service on a restored backup.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `Part` reads a nested mapping; a bare
+value sets the key `short`. With `restarts=False`, a change replaces no tasks. `at` is the key being checked, and
+collects its errors.
+"""
 
 from __future__ import annotations
 
@@ -33,9 +41,9 @@ KIND_LABELS = {
     DUMP: "dump",
     STATE: "cluster state",
 }
-ORIGINAL = "original"  # labels the backups of a cluster that was never restored
+ORIGINAL = "original"  # names the backup history of a cluster that was never restored from a backup
 ID_CHARACTERS = 8  # the length of restic's short snapshot ids
-# The password also encrypts backups of the cluster's state, like their passphrase, so it has the same minimum.
+# A target's password also encrypts backups of the cluster's state, so it has the same minimum as their passphrase.
 PASSWORD_BYTES_MIN = 12
 ACCESS_BYTES_MAX = 128 << 10
 

@@ -2,6 +2,8 @@
 
 "Project files" are files from the Compose project's folder. A deploy uploads ("ships") them to the cluster, and a
 mount's `shipped` field identifies them. They are either mounted, or copied into a new volume to "seed" it.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py).
 """
 
 from __future__ import annotations
@@ -58,12 +60,12 @@ def target_path(text: str) -> str:
 
 
 def _read_volumes(value: Any, container: Any, at: KeyPath) -> None:
-    for place, entry in elements(value, at):
-        mount = _parse_mount(entry, place) if isinstance(entry, dict) else None
+    for key_path, entry in elements(value, at):
+        mount = _parse_mount(entry, key_path) if isinstance(entry, dict) else None
         if mount is not None:
-            added = _add(mount, container, place)
+            added = _add(mount, container, key_path)
             if added is not None and added.kind == objects.Mount.KIND_BIND:
-                at.findings.binds.append((place.path, added))
+                at.findings.binds.append((key_path.path, added))
 
 
 def _parse_mount(value: dict[str, Any], at: KeyPath) -> objects.Mount | None:
@@ -152,7 +154,7 @@ def _check_known_keys(options: Any, known_keys: set[str], hints: dict[str, str],
 
 def _read_tmpfs(value: Any, container: Any, at: KeyPath) -> None:
     """Reads tmpfs mounts of the form PATH or PATH:size=64m,mode=1777."""
-    for place, entry in elements(value, at, single=True):
+    for key_path, entry in elements(value, at, single=True):
         target, _, options = text_of(entry).partition(":")
         mount = objects.Mount(kind=objects.Mount.KIND_TMPFS)
         try:
@@ -160,9 +162,9 @@ def _read_tmpfs(value: Any, container: Any, at: KeyPath) -> None:
             for option in filter(None, map(str.strip, options.split(","))):
                 tmpfs_option(mount, option)
         except ValueError as error:
-            place.refuse(str(error))
+            key_path.refuse(str(error))
         else:
-            _add(mount, container, place)
+            _add(mount, container, key_path)
 
 
 def tmpfs_option(mount: objects.Mount, option: str) -> None:
@@ -236,25 +238,25 @@ def _check_mounts(value: Any, at: KeyPath) -> None:
         return
     targets = set()
     for index, mount in enumerate(value):
-        place = at[index]
+        key_path = at[index]
         if not mount.target.startswith("/") or "\0" in mount.target:
-            place.refuse(f"{mount.target!r} is not an absolute path in the container")
+            key_path.refuse(f"{mount.target!r} is not an absolute path in the container")
         elif mount.target in targets:
-            place.refuse(f"has two mounts at {mount.target}")
+            key_path.refuse(f"has two mounts at {mount.target}")
         elif mount.subpath and (mount.subpath.startswith("/") or ".." in mount.subpath.split("/")):
-            place.refuse(f"{mount.subpath!r} is not a path within the volume")
+            key_path.refuse(f"{mount.subpath!r} is not a path within the volume")
         elif mount.kind == objects.Mount.KIND_VOLUME and "/" in mount.source:
-            place.refuse(f"{mount.source!r} is not the name of a volume")
+            key_path.refuse(f"{mount.source!r} is not the name of a volume")
         elif mount.kind == objects.Mount.KIND_BIND and not _is_absolute(mount.source):
-            place.refuse(f"{mount.source!r} is not an absolute path on the host")
+            key_path.refuse(f"{mount.source!r} is not an absolute path on the host")
         elif 0 < mount.tmpfs_size_bytes < TMPFS_BYTES_MIN:
-            place.refuse(f"must have a size of at least {formatting.bytes_text(TMPFS_BYTES_MIN)}")
+            key_path.refuse(f"must have a size of at least {formatting.bytes_text(TMPFS_BYTES_MIN)}")
         elif mount.tmpfs_mode > _TMPFS_MODE_MAX:
-            place.refuse(f"{mount.tmpfs_mode:o} is not an octal mode between 1 and {_TMPFS_MODE_MAX:o}")
+            key_path.refuse(f"{mount.tmpfs_mode:o} is not an octal mode between 1 and {_TMPFS_MODE_MAX:o}")
         elif mount.propagation and mount.propagation not in PROPAGATIONS:
-            place.refuse(f"{mount.propagation!r} is not {one_of(PROPAGATIONS)}")
+            key_path.refuse(f"{mount.propagation!r} is not {one_of(PROPAGATIONS)}")
         elif problem := _options_problem(mount) or _shipped_problem(mount):
-            place.refuse(problem)
+            key_path.refuse(problem)
         targets.add(mount.target)
 
 
@@ -276,11 +278,11 @@ def _file_reader(section: str) -> Callable[[Any, Any, KeyPath], None]:
     kind = FILE_KINDS[section]
 
     def fill(value: Any, spec: Any, at: KeyPath) -> None:
-        for place, entry in elements(value, at):
+        for key_path, entry in elements(value, at):
             settings = entry if isinstance(entry, dict) else {"source": entry}
             file = objects.FileMount(kind=kind, name=text_of(settings.get("source")))
             if not file.name:
-                place.refuse("needs source")
+                key_path.refuse("needs source")
                 continue
             base = "/run/secrets" if section == "secrets" else "/"
             path = posixpath.normpath(posixpath.join(base, text_of(settings.get("target")) or file.name))
@@ -292,9 +294,9 @@ def _file_reader(section: str) -> Callable[[Any, Any, KeyPath], None]:
                 if settings.get("mode") is not None:
                     file.mode = _parse_mode(settings["mode"], _FILE_MODE_MAX)
             except ValueError as error:
-                place.refuse(str(error))
+                key_path.refuse(str(error))
             spec.container.files.append(file)
-            at.findings.files.append((place.path, spec.container.files[-1]))
+            at.findings.files.append((key_path.path, spec.container.files[-1]))
 
     return fill
 

@@ -77,7 +77,7 @@ def volume_options_problem(driver_options: Mapping[str, str]) -> str:
 def settle_volume_options(app: control.AppSpec, at: KeyPath) -> control.AppSpec:
     """Returns a copy of the app with its `driver_opts` volumes replaced by mounts, or the app itself if it has none.
 
-    Volumes with invalid options stay. Invalid uses of a volume are reported under `at`, the root of the file.
+    Volumes with invalid options are not replaced. Invalid uses are reported under `at`, the root of the file.
     """
     replacements = {
         name: mount_of(volume.driver_options)
@@ -86,10 +86,10 @@ def settle_volume_options(app: control.AppSpec, at: KeyPath) -> control.AppSpec:
     }
     if not replacements:
         return app
-    settled = deepcopy(app)
+    converted_app = deepcopy(app)
     use_counts = dict.fromkeys(replacements, 0)
-    for service in sorted(settled.services):
-        for index, mount in enumerate(settled.services[service].container.mounts):
+    for service in sorted(converted_app.services):
+        for index, mount in enumerate(converted_app.services[service].container.mounts):
             if mount.kind != objects.Mount.KIND_VOLUME or mount.source not in replacements:
                 continue
             use_counts[mount.source] += 1
@@ -100,8 +100,8 @@ def settle_volume_options(app: control.AppSpec, at: KeyPath) -> control.AppSpec:
     for name, mount in replacements.items():
         if mount.kind == objects.Mount.KIND_TMPFS and use_counts[name] > 1:
             at["volumes"][name].refuse("is a tmpfs, which cannot be shared; mount a tmpfs in each service")
-        del settled.volumes[name]
-    return settled
+        del converted_app.volumes[name]
+    return converted_app
 
 
 def _replace(mount: objects.Mount, replacement: objects.Mount) -> None:

@@ -1,6 +1,7 @@
 """Determines which servers and which folder a network mount reaches.
 
-Permissions are granted for these, so this module must parse sources and options exactly as the file system client does.
+An admin grants permission to mount by server and folder, so this module must parse sources and options exactly as the
+file system client does.
 """
 
 from __future__ import annotations

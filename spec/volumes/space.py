@@ -8,7 +8,10 @@ from spec.volumes.storage import DEFAULT_POOL, DriverCapability, capabilities, f
 
 
 def what_is_full(volume: Volume) -> str:
-    """Says what is full and how to fix it. A volume without a size limit is full when its disk pool is."""
+    """Returns a message that says what is full and how to fix it.
+
+    A volume without a size limit is full when its pool is, the folder on the host's disk that holds volumes.
+    """
     if DriverCapability.GROW in capabilities(volume.storage):
         size = bytes_text(volume.size_bytes or volume.storage.size_bytes)
         return f"the volume is full at {size}; enlarge it with `fairway volume grow {full_name(volume)} SIZE`"

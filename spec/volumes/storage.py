@@ -1,7 +1,11 @@
 """Defines volume options and driver capabilities, and describes a volume's state.
 
 A "pool" is a folder on a host's disk that holds volumes. The driver `image` keeps a volume in a file system image file.
-A volume's "claim" is the right of one host to use it.
+A volume's "claim" is the right of one host to use it. A "copy" is a replica of a volume on another host. A "slot" is
+a task's replica number; a stateful service has a volume for each.
+
+A `Field` maps a YAML key to a protobuf field and a value type (spec/table.py). `at` is the key being checked, and
+collects its errors.
 """
 
 from __future__ import annotations
@@ -47,14 +51,14 @@ class DriverCapability(enum.Flag):
     GROW = enum.auto()
     SNAPSHOT = enum.auto()  # with restore and clone
     MOVE = enum.auto()
-    REPLICATE = enum.auto()
-    ATTACH = enum.auto()  # another host reaches the same data
-    SHARE = enum.auto()
+    REPLICATE = enum.auto()  # it can have copies
+    ATTACH = enum.auto()  # it can be detached and attached to another host without copying data
+    SHARE = enum.auto()  # several hosts can mount it at once
 
 
 @dataclass(frozen=True)
 class DriverKind:
-    """Describes a driver. `takes` lists its optional STORAGE keys, and `needs` its required ones."""
+    """Holds a driver's capabilities (`can`), its optional STORAGE keys (`takes`) and its required ones (`needs`)."""
 
     can: DriverCapability
     takes: tuple[str, ...] = ()

@@ -1,4 +1,4 @@
-"""Defines the entries of the trash: what they hold, how long they stay, and which go first when space is needed.
+"""Defines the trash of removed volume data: its entries, their retention, and their eviction order.
 
 An entry is a whole volume under a hidden name, a snapshot, or a volume's earlier content that is kept within its own
 file system. A "removal" is one operation that puts one or more entries into the trash.
@@ -25,14 +25,14 @@ PART_CHARACTERS = 6  # length of the part after the dash, which identifies the v
 class Eviction(enum.IntEnum):
     """Says how readily an entry is deleted early to free space."""
 
-    FIRST = 0  # removed on purpose
+    FIRST = 0  # the data was removed on purpose
     LAST = 1  # evicted only to meet its own tenant's quota or limit, since nobody asked to remove it
     NEVER = 2
 
 
 @dataclass(frozen=True)
 class Terms:
-    """Says why an entry is in the trash and how long it stays."""
+    """Holds the retention policy for one cause of removal, and the cause's display text."""
 
     reason: str
     kept_days: int = KEPT_DAYS  # 0: until an operator deletes it
@@ -115,7 +115,7 @@ def in_trash(volume: Volume) -> bool:
 
 
 def is_listed(volume: Volume) -> bool:
-    """Returns whether the `volume` commands show it. Data set aside by a failover is listed as NAME@lost-TIME."""
+    """Returns whether the `volume` commands show it. A failover's old data is listed as NAME@lost-TIME."""
     return not in_trash(volume) or volume.trash.cause == Trashed.CAUSE_FAILOVER
 
 
@@ -171,7 +171,7 @@ def is_evictable(volume: Volume) -> bool:
 
 
 def is_left_behind(volume: Volume) -> bool:
-    """Returns whether a new task has started in the volume's slot without it, and no operator has reviewed that."""
+    """Returns whether the volume's task was replaced by one that started without it, and nobody has reviewed that."""
     record = volume.trash
     return record.cause == Trashed.CAUSE_LEFT_BEHIND and not (record.reviewed or record.foreign or volume.removing)
 

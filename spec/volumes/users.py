@@ -1,4 +1,9 @@
-"""Checks that the services of an app suit the volumes that they mount."""
+"""Checks that the settings of an app's services are compatible with the volumes that they mount.
+
+A backup "recipe" is a built-in pair of dump and load scripts for one kind of database.
+
+`at` is the key being checked, and collects its errors.
+"""
 
 from __future__ import annotations
 
@@ -30,6 +35,7 @@ def check_volume_users(app: AppSpec, at: KeyPath) -> None:
 
 
 def why_not_kept(volume: str) -> str:
+    """Returns the error for `on_disconnect: keep` on a service whose volume can fail over to another host."""
     return (
         f"cannot be keep with volume {volume}, which another host takes over when its lease runs out. "
         "Use a volume without copies that is not from a CSI driver"
