@@ -2,7 +2,7 @@
 
 The files are copied to POOL/.converting-ID, which is renamed when the copy is complete. The old data stay intact until
 the cluster has stored the new storage settings. Only then does the new folder replace them. Every step may be
-interrupted and repeated.
+interrupted and repeated. A *pool* is a folder that holds volumes, and a `Replica` manages one volume's data in it.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ async def copy_into(source: Driver, target: Driver, conversion_id: str) -> None:
 
 
 async def discard(target: Driver) -> None:
-    """Deletes what earlier conversions have left, and points `target` at the place for the next one."""
+    """Deletes what earlier conversions have left, and points `target` at the staging folder for the next one."""
     folder = target.folder
     for leftover in await trio.Path(folder.parent).glob(_converted_folder(folder, "*").name):
         await trio.to_thread.run_sync(erase.remove_discarded, Path(leftover))
@@ -77,7 +77,7 @@ async def discard(target: Driver) -> None:
 async def replace_old(old_folder: Path, target: Driver, conversion_id: str, note: FoundVolume | None = None) -> None:
     """Moves the converted data into place for the new driver `target`.
 
-    If `note` is given, the old data go to the trash, and the note describes them there. Otherwise they are deleted.
+    If `note` is given, the old data are moved to the trash with it as their description. Otherwise they are deleted.
     """
     await target.unmount()
 

@@ -1,7 +1,7 @@
 """Deletes volume data permanently. `./run check` enforces that no other module does.
 
-Each function stands for one reason why nothing is lost. Data that fit none of them go to the trash (storage/trash.py).
-All but `subvolumes` block.
+Each function is named after the kind of data that it may safely delete. Any other data must be moved to the trash
+(storage/trash.py). All functions except `subvolumes` block. A *copy* is a replica of a volume on another host.
 """
 
 from __future__ import annotations
@@ -54,12 +54,12 @@ def unwritten(folder: Path) -> None:
 
 
 def unwritten_file(folder: int, name: bytes) -> None:
-    """Removes a file of a project that no task has changed."""
+    """Removes a file that came from a Compose project and that no task has changed."""
     os.unlink(name, dir_fd=folder)
 
 
 def record(path: Path) -> None:
-    """Removes one of Fairway's own files beside the data."""
+    """Removes one of Fairway's own metadata files beside the data."""
     path.unlink(missing_ok=True)
 
 

@@ -110,7 +110,7 @@ def clone(image: str, target: str, mount: str = "") -> None:
 
 def send(image: str, parent: str = "") -> None:
     file = os.open(image, os.O_RDONLY)
-    out = sys.stdout.buffer
+    stdout = sys.stdout.buffer
     size = os.fstat(file).st_size
     ranges = differences(_extents(file), _extents(os.open(parent, os.O_RDONLY))) if parent else [*data_ranges(file)]
     for start, end, has_data in ranges:
@@ -119,9 +119,9 @@ def send(image: str, parent: str = "") -> None:
             data = os.pread(file, length, offset) if has_data else b""
             if has_data and len(data) != length:
                 raise OSError(f"{image} cannot be read at byte {offset}")
-            out.write(RANGE.pack(offset, length, has_data) + data)
-    out.write(RANGE.pack(size, 0, False))
-    out.flush()
+            stdout.write(RANGE.pack(offset, length, has_data) + data)
+    stdout.write(RANGE.pack(size, 0, False))
+    stdout.flush()
 
 
 def receive(image: str, bytes_max: str, parent: str = "") -> None:

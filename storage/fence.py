@@ -61,12 +61,12 @@ def read_leases(folder: Path) -> dict[str, Any]:
     return {name: hold for name, hold in holds.items() if hold["until_s"] is not None}
 
 
-def _kill(parent: str, task_id: str) -> bool:
+def _kill(cgroup_parent: str, task_id: str) -> bool:
     """Kills the processes of a task and its init containers, and returns whether there were any."""
     had_processes = False
     for root in (_CGROUPS, _CGROUPS / "freezer", _CGROUPS / "pids"):
-        for top in (root / parent.strip("/")).glob(f"{task_id}*"):
-            for group, _, _ in os.walk(top):
+        for task_cgroup in (root / cgroup_parent.strip("/")).glob(f"{task_id}*"):
+            for group, _, _ in os.walk(task_cgroup):
                 with contextlib.suppress(OSError):
                     Path(group, "cgroup.kill").write_text("1")
                 with contextlib.suppress(OSError):
@@ -100,7 +100,7 @@ def _open_watchdog(path: str) -> int:
     try:
         timeout_s = struct.unpack("i", fcntl.ioctl(device, _WDIOC_SETTIMEOUT, struct.pack("i", WATCHDOG_S)))[0]
     except OSError as error:
-        # ENOTTY: a FIFO to a program that owns the watchdog.
+        # ENOTTY means that the path is not a device, but a FIFO to a program that owns the watchdog.
         timeout_s = WATCHDOG_S if error.errno == errno.ENOTTY else 0
     if not 0 < timeout_s <= WATCHDOG_S:
         os.write(device, b"V")
@@ -129,7 +129,7 @@ def enforce(
     return tasks_gone, next_s
 
 
-def _watch(folder: Path, parent: str, watchdog: int | None) -> None:
+def _watch(folder: Path, cgroup_parent: str, watchdog: int | None) -> None:
     """Enforces leases until none is left. Unmounts run in threads, because they may hang."""
     unmounting: dict[str, threading.Thread] = {}
 
@@ -142,7 +142,7 @@ def _watch(folder: Path, parent: str, watchdog: int | None) -> None:
     while leases := read_leases(folder):
         unmounting = {name: thread for name, thread in unmounting.items() if thread.is_alive()}
         unmounts_done = not unmounting
-        tasks_gone, next_s = enforce(folder, leases, now_s, partial(_kill, parent), unmount)
+        tasks_gone, next_s = enforce(folder, leases, now_s, partial(_kill, cgroup_parent), unmount)
         if watchdog is not None and tasks_gone and unmounts_done:
             os.write(watchdog, b".")
         time.sleep(max(next_s - now_s(), 0))

@@ -1,4 +1,4 @@
-"""Merges the files of a dump into a volume's other restored files, before any task uses them. All functions block.
+"""Merges the files of a database dump into a volume's other restored files, before any task uses them. Blocking.
 
 The dump is a tar archive of the folder `files`, followed by the empty file `end` (spec/volumes/backup_recipes.py).
 """
@@ -25,7 +25,7 @@ _UNPACKED = "dump-files"
 def put_files(dump: Path, top: Path, subpath: str, names: Sequence[str]) -> None:
     """Moves the entries that match the patterns `names` from `dump` to `subpath` below `top`, and deletes `dump`.
 
-    Does not follow symlinks. Raises StorageFailure or OSError.
+    `top` is the root folder of the restored files. Does not follow symlinks. Raises StorageFailure or OSError.
     """
     unpacked = dump.with_name(_UNPACKED)
     unpacked.mkdir(mode=0o700)

@@ -1,7 +1,8 @@
 """Records which tasks hold which volumes on this host and until when, for the fence and the next daemon.
 
 A *hold* is that record for one volume. A *claim* is the cluster's numbered assignment of a volume to one host. The
-*feature level* is the version of the data formats that all hosts of the cluster understand.
+*fence* is a separate process that kills a volume's tasks and unmounts it when its lease expires. The *feature level* is
+the version of the data formats that all hosts of the cluster understand.
 """
 
 from __future__ import annotations
@@ -130,7 +131,7 @@ class Holds(dict[str, Hold]):
             return not fence.try_lock(file)
 
     async def drop(self, volume_id: str) -> None:
-        """Unmounts a volume that no task has any more. Raises StorageFailure."""
+        """Unmounts a volume that no task uses any more. Raises StorageFailure."""
         if volume_id in self:
             for path in self[volume_id].mounts:
                 await self._unmount(Path(path))

@@ -1,4 +1,4 @@
-"""Records the files with which a volume was first filled, to tell later whether a task has written to it.
+"""Records the files with which a volume was first filled, to detect later whether a task has written to it.
 
 The files come from a container image or a Compose project. All functions block.
 """
@@ -30,7 +30,7 @@ class InitialFiles:
 def note(data: Path, source: str) -> None:
     """Records the volume's current files. A volume without this record counts as written."""
     with contextlib.suppress(OSError):
-        if (initial := _observe(data, source, MEASURED_FILES_MAX)).count:
+        if (initial := _fingerprint_tree(data, source, MEASURED_FILES_MAX)).count:
             durable.write(data.with_name(RECORD), json.dumps(asdict(initial)).encode())
 
 
@@ -45,12 +45,12 @@ def is_unwritten(data: Path) -> bool:
     """Returns whether the volume is known to be empty or unchanged since it was filled."""
     initial = read(data)
     try:
-        return is_empty(data) or _observe(data, initial.source, initial.count + 1) == initial
+        return is_empty(data) or _fingerprint_tree(data, initial.source, initial.count + 1) == initial
     except OSError:
         return False
 
 
-def _observe(data: Path, source: str, count_max: int) -> InitialFiles:
+def _fingerprint_tree(data: Path, source: str, count_max: int) -> InitialFiles:
     count = fingerprint = 0
     has_files = False
     for path, info in itertools.islice(walk(data), count_max):

@@ -21,7 +21,7 @@ from storage.errors import InvalidMount
 class VolumeNeed:
     """Requests a volume by its name in the app.
 
-    An empty name means an anonymous volume, which the next task in the same slot inherits.
+    An empty name means an anonymous volume, which the task's replacement inherits.
     """
 
     name: str

@@ -1,4 +1,4 @@
-"""Checks every path that is mounted or read from a volume or from project files.
+"""Checks every path that is mounted or read from a volume, or from the uploaded files of a Compose project.
 
 Their content comes from archives, other hosts and storage servers. A link where the folder should be would give a task
 any path of the host.
@@ -24,12 +24,12 @@ def checked_source(trusted: Path, *names: str, file: bool = False) -> CheckedSou
     Raises NotFound, InvalidMount, OSError.
     """
     path = trusted
-    top = None
+    trusted_fd = None
     try:
-        top = os.open(trusted, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+        trusted_fd = os.open(trusted, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         for count, name in enumerate(names):
             path /= name
-            with opened_folder(top, [*map(os.fsencode, names[:count])]) as folder:
+            with opened_folder(trusted_fd, [*map(os.fsencode, names[:count])]) as folder:
                 info = os.stat(name, dir_fd=folder, follow_symlinks=False)
             expected_kind = stat.S_IFREG if file and count == len(names) - 1 else stat.S_IFDIR
             if (kind := stat.S_IFMT(info.st_mode)) != expected_kind:
@@ -39,8 +39,8 @@ def checked_source(trusted: Path, *names: str, file: bool = False) -> CheckedSou
     except FileNotFoundError:
         raise NotFound(f"{path} is missing") from None
     finally:
-        if top is not None:
-            os.close(top)
+        if trusted_fd is not None:
+            os.close(trusted_fd)
     return CheckedSource(path, info.st_dev, info.st_ino)
 
 

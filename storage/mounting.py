@@ -58,8 +58,8 @@ async def unmount(target: Path) -> None:
         try:
             target.rmdir()
         except OSError as error:
-            # Files that were written to the bare mount point after the fence unmounted it are moved aside, so that they
-            # do not keep this host from releasing the volume.
+            # Files may have been written to the bare mount point after an expired lease forced an unmount. They are
+            # moved aside, so that they do not keep this host from releasing the volume.
             if error.errno == errno.ENOTEMPTY:
                 target.rename(target.with_name(f".left-{time.time_ns()}"))
             elif error.errno != errno.ENOENT:

@@ -39,31 +39,31 @@ def populate(volume_path: Path, image_root: Path, inside: str) -> bool:
     are moved in once it is complete. Raises VolumeFull or OSError, in which case the volume stays empty.
     """
     source = _in_root(image_root, inside)
-    filling = volume_path.with_name(FILLING)
+    partial_copy = volume_path.with_name(FILLING)
     with _lock_of(volume_path):
-        _move_in(volume_path)
+        _move_into_volume(volume_path)
         if source is None or not is_empty(volume_path):
             return False
-        erase.scratch(filling)
+        erase.scratch(partial_copy)
         try:
-            _copy_folder(source, filling)
+            _copy_folder(source, partial_copy)
             if not is_empty(volume_path):
                 return False  # a running task has written to the volume meanwhile
-            durable.replace(filling, volume_path.with_name(FILLED))
+            durable.replace(partial_copy, volume_path.with_name(FILLED))
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
                 raise VolumeFull(volume_path) from None
             raise
         finally:
-            erase.scratch(filling)
-        _move_in(volume_path)
+            erase.scratch(partial_copy)
+        _move_into_volume(volume_path)
     return True
 
 
 def finish(volume_path: Path) -> None:
     """Waits for a `populate` that is under way, or completes one that was interrupted. Raises OSError."""
     with _lock_of(volume_path):
-        _move_in(volume_path)
+        _move_into_volume(volume_path)
 
 
 def _lock_of(volume_path: Path) -> threading.Lock:
@@ -71,25 +71,25 @@ def _lock_of(volume_path: Path) -> threading.Lock:
         return _locks.setdefault(volume_path, threading.Lock())
 
 
-def _move_in(volume_path: Path) -> None:
-    filled = volume_path.with_name(FILLED)
-    if not os.path.lexists(filled):
+def _move_into_volume(volume_path: Path) -> None:
+    complete_copy = volume_path.with_name(FILLED)
+    if not os.path.lexists(complete_copy):
         return
-    if stat.S_ISDIR((info := filled.lstat()).st_mode):
-        with opened_top(filled) as source, opened_top(volume_path) as target:
+    if stat.S_ISDIR((info := complete_copy.lstat()).st_mode):
+        with opened_top(complete_copy) as source, opened_top(volume_path) as target:
             os.fchown(target, info.st_uid, info.st_gid)
             shutil.copystat(f"/proc/self/fd/{source}", f"/proc/self/fd/{target}")
             for name in map(os.fsencode, os.listdir(source)):  # noqa: PTH208 a descriptor
                 with contextlib.suppress(FileExistsError):  # keep whatever a task has written under this name
-                    if not rename_with(RENAME_NOREPLACE, source, name, target, name) and not _has(target, name):
+                    if not rename_with(RENAME_NOREPLACE, source, name, target, name) and not _exists(target, name):
                         os.rename(name, name, src_dir_fd=source, dst_dir_fd=target)
             os.utime(target, ns=(info.st_atime_ns, info.st_mtime_ns))
         durable.sync(volume_path)
-    erase.scratch(filled)
+    erase.scratch(complete_copy)
     durable.sync(volume_path.parent)
 
 
-def _has(folder: int, name: bytes) -> bool:
+def _exists(folder: int, name: bytes) -> bool:
     return os.access(name, os.F_OK, dir_fd=folder, follow_symlinks=False)
 
 

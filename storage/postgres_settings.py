@@ -1,7 +1,8 @@
 """Preserves PostgreSQL's configuration files across a restore, even to another folder or version. Blocking.
 
 `hold_back` moves the files aside while the server initialises its folder and loads the dump, and `put_back` returns
-them. No task runs during either call, but tasks have written the files, so no link is followed.
+them. No task runs during either call, but tasks have written the files, so no link is followed. `top` is the root
+folder of the restored files.
 """
 
 from __future__ import annotations
@@ -25,9 +26,11 @@ NAME_CHARACTERS_MAX = 100
 _VERSION = "PG_VERSION"
 _MAIN = "postgresql.conf"
 _LEFTOVERS = "leftovers"
-_RULES = ("pg_hba.conf", "pg_ident.conf")
+_AUTH_FILES = ("pg_hba.conf", "pg_ident.conf")
 _LOCATIONS = ("data_directory", "hba_file", "ident_file", "external_pid_file")
-_LISTED = re.compile(r"^#?(\w+) *=", re.MULTILINE | re.ASCII)  # initdb's file has each parameter, most as comments
+_PARAMETER_NAME = re.compile(
+    r"^#?(\w+) *=", re.MULTILINE | re.ASCII
+)  # initdb's file has each parameter, most as comments
 _SETTING = re.compile(r"\s*([\w.]+)\s*=?\s*(?:'(/[^']*)')?", re.ASCII)  # the name, and a value that is a path
 
 
@@ -35,8 +38,8 @@ _SETTING = re.compile(r"\s*([\w.]+)\s*=?\s*(?:'(/[^']*)')?", re.ASCII)  # the na
 class HeldSettings:
     """Lists the PostgreSQL folders in the restored files.
 
-    `folders` had only settings, which are held back. The `whole` ones were backed up with all their data, and are left
-    in place.
+    `folders` had only settings, which were moved aside. Those in `whole` were backed up with all their data, and are
+    left in place.
     """
 
     folders: list[PurePosixPath]
@@ -53,8 +56,8 @@ def hold_back(top: Path, is_postgres: bool = False) -> HeldSettings:
         (saved_folder := top.with_name(_LEFTOVERS)).mkdir()
         for path in [*top.iterdir()]:
             path.rename(saved_folder / path.name)
-    whole = [path for path in server_folders if os.path.lexists(top / path / "global")]
-    folders = [path for path in server_folders if path not in whole]
+    complete_folders = [path for path in server_folders if os.path.lexists(top / path / "global")]
+    folders = [path for path in server_folders if path not in complete_folders]
     for number, folder in enumerate(folders):
         (saved_folder := _saved_settings_path(top, number)).mkdir()
         for path in [*(top / folder).iterdir()]:
@@ -62,26 +65,27 @@ def hold_back(top: Path, is_postgres: bool = False) -> HeldSettings:
         if folder.parts:  # some images initialise only a folder that does not exist
             (top / folder).rmdir()
         if folder.parent.name and folder.parent.name == _read(saved_folder / _VERSION).strip():
-            # Remove the "18" of 18/docker too, or another image could not initialise the top folder.
+            # Also remove a parent that is named after the version, such as the 18 in 18/docker. Otherwise another
+            # image could not initialise the volume's root.
             with contextlib.suppress(OSError):
                 (top / folder.parent).rmdir()
-    return HeldSettings(folders, whole)
+    return HeldSettings(folders, complete_folders)
 
 
 def put_back(top: Path, settings: HeldSettings) -> list[str]:
-    """Replaces the server's new settings with the held ones. Returns a warning if some could not be put back."""
-    created = [path for path in postgres_folders(top) if path not in settings.whole]
+    """Replaces the server's new settings with the saved ones. Returns a warning if some could not be put back."""
+    new_folders = [path for path in postgres_folders(top) if path not in settings.whole]
     skipped = list[str]()
     for number, folder in enumerate(settings.folders):
         saved_folder = _saved_settings_path(top, number)
-        target = created[0] if len(created) == len(settings.folders) == 1 else folder
+        target = new_folders[0] if len(new_folders) == len(settings.folders) == 1 else folder
         names = sorted({path.name for path in saved_folder.iterdir()} - {_VERSION})
-        if target not in created:
+        if target not in new_folders:
             skipped += (str(folder / name) for name in names)
             continue
         upgraded = _read(saved_folder / _VERSION) != _read(top / target / _VERSION)
         if upgraded or target != folder:
-            supported_names = {*_LISTED.findall(_read(top / target / _MAIN).lower())} if upgraded else set()
+            supported_names = {*_PARAMETER_NAME.findall(_read(top / target / _MAIN).lower())} if upgraded else set()
             skipped += _adapt(saved_folder, names, supported_names)
         skipped += _move(saved_folder, names, top, target)
     if (saved_folder := top.with_name(_LEFTOVERS)).exists():
@@ -105,11 +109,11 @@ def _is_leftover(path: Path) -> bool:
 def _adapt(saved_folder: Path, names: Collection[str], supported_names: Collection[str]) -> Iterator[str]:
     """Comments out the parameters that would keep the new server from starting, and yields their names.
 
-    `supported_names` are the parameters of the new version, or empty to accept all. Paths to the held-back files are
+    `supported_names` are the parameters of the new version, or empty to accept all. Paths to the saved files are
     made relative, so that they point into the new folder.
     """
     for file in _files_below(saved_folder):
-        if file.suffix != ".conf" or file.name in _RULES:
+        if file.suffix != ".conf" or file.name in _AUTH_FILES:
             continue
         lines = (text := _read(file)).split("\n")
         for index, line in enumerate(lines):

@@ -33,7 +33,7 @@ KEPT_REPORTED_MAX = 100
 
 
 def compare(data: Path, tree: ShippedTree) -> list[KeptFile]:
-    """Returns the files that the volume would keep although they differ in `tree`."""
+    """Returns the conflicts that an update to the files in `tree` would have."""
     last_tree = _recorded_tree(data)
     if last_tree.digest == tree.digest or not data.is_dir():
         return []
@@ -62,8 +62,8 @@ def update_from_project(data: Path, files: Path, digest: str, mounted: Collectio
                 _record(data, while_rewriting(last_tree, update.rewrite))
             for entry in update.remove:
                 _remove(root, entry)
-            blocked = [entry for entry in update.write if not _write(root, source, entry)]
-            blocked += [entry for entry in update.rewrite if not _write(root, source, entry, in_place=True)]
+            obstructed_entries = [entry for entry in update.write if not _write(root, source, entry)]
+            obstructed_entries += [entry for entry in update.rewrite if not _write(root, source, entry, in_place=True)]
             changed = (*update.remove, *update.write)
             for folders in {(), *(tuple(split(entry.path)[0]) for entry in changed)}:
                 with suppress(FileNotFoundError, NotADirectoryError), opened_folder(root, folders) as folder:
@@ -73,7 +73,7 @@ def update_from_project(data: Path, files: Path, digest: str, mounted: Collectio
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             raise VolumeFull(data) from None
         raise
-    return update.kept + [KeptFile(path=entry.path, reason=KeptFile.REASON_CHANGED) for entry in blocked]
+    return update.kept + [KeptFile(path=entry.path, reason=KeptFile.REASON_CHANGED) for entry in obstructed_entries]
 
 
 def last_shipped_tree(data: Path) -> ShippedTree:

@@ -23,7 +23,7 @@ class Update:
     remove: list[ShippedEntry] = field(default_factory=list)
     write: list[ShippedEntry] = field(default_factory=list)
     rewrite: list[ShippedEntry] = field(default_factory=list)  # files that must keep their inode
-    kept: list[KeptFile] = field(default_factory=list)
+    kept: list[KeptFile] = field(default_factory=list)  # conflicts, which are left as they are
 
 
 def entries_of(tree: ShippedTree) -> dict[bytes, ShippedEntry]:
@@ -37,14 +37,14 @@ def plan_update(before: Entries, present: Entries, after: Entries) -> Update:
     Special files in `present` have an unspecified kind.
     """
     update = Update()
-    blocked: set[bytes] = set()  # project folders that the app has removed or replaced
+    conflicting_folders: set[bytes] = set()  # project folders that the app has removed or replaced
     for path in sorted(before.keys() | after.keys()):
         old = before.get(path)
         current = present.get(path)
         new = after.get(path)
         if old is not None and current is not None and old.content == _REWRITING.encode() and old.kind == current.kind:
             old = current  # an interrupted update changed it, not the app
-        if any(parent in blocked for parent in _parent_paths(path)):
+        if any(parent in conflicting_folders for parent in _parent_paths(path)):
             if new is not None and (old is None or not same_content(old, new)):
                 update.kept.append(KeptFile(path=path, reason=KeptFile.REASON_REMOVED_BY_APP))
             continue
@@ -52,9 +52,9 @@ def plan_update(before: Entries, present: Entries, after: Entries) -> Update:
             if current is not None and old is not None:
                 _remove(update, old, current)
             continue
-        keeps_other = _write(update, old, current, new)
-        if keeps_other and new.kind == ShippedEntry.KIND_FOLDER:
-            blocked.add(path)
+        keeps_app_version = _write(update, old, current, new)
+        if keeps_app_version and new.kind == ShippedEntry.KIND_FOLDER:
+            conflicting_folders.add(path)
     update.remove.sort(key=lambda entry: entry.path, reverse=True)
     return update
 
@@ -62,10 +62,10 @@ def plan_update(before: Entries, present: Entries, after: Entries) -> Update:
 def spare_paths(update: Update, mounted: Collection[bytes]) -> Update:
     """Returns an update that neither removes nor replaces these existing paths or their parents."""
     pinned = {*mounted, *(parent for path in mounted for parent in _parent_paths(path))}
-    spared = {entry.path for entry in update.remove} & pinned
-    result = Update([entry for entry in update.remove if entry.path not in spared], kept=[*update.kept])
+    spared_paths = {entry.path for entry in update.remove} & pinned
+    result = Update([entry for entry in update.remove if entry.path not in spared_paths], kept=[*update.kept])
     for entry in update.write:
-        if entry.path in spared or (entry.path in pinned and entry.kind == ShippedEntry.KIND_LINK):
+        if entry.path in spared_paths or (entry.path in pinned and entry.kind == ShippedEntry.KIND_LINK):
             result.kept.append(KeptFile(path=entry.path, reason=KeptFile.REASON_CHANGED))
         elif entry.path in pinned and entry.kind == ShippedEntry.KIND_FILE:
             result.rewrite.append(entry)

@@ -90,10 +90,10 @@ def find_in(folder: Path) -> VolumeFind:
     record = _read_record(folder)
     if not record.primary or not has_data(folder):
         return VolumeFind()
-    find = VolumeFind(kind=VolumeFind.KIND_RELEASED if record.released else VolumeFind.KIND_DATA, claim=record.claim)
+    result = VolumeFind(kind=VolumeFind.KIND_RELEASED if record.released else VolumeFind.KIND_DATA, claim=record.claim)
     with contextlib.suppress(FileNotFoundError, DecodeError):
-        find.storage.CopyFrom(Storage.FromString((folder / STORAGE).read_bytes() if record.claim else b""))
-    return find
+        result.storage.CopyFrom(Storage.FromString((folder / STORAGE).read_bytes() if record.claim else b""))
+    return result
 
 
 def set_aside(folder: Path, note: FoundVolume) -> Path:
@@ -161,7 +161,7 @@ class Replica:
         return csi_volume
 
     async def newest(self) -> str:
-        """Returns the copy's newest point, even if the host stopped between a full transfer and recording it."""
+        """Returns the copy's newest point, even if the host stopped after receiving it but before recording it."""
         point = (await self.record()).point
         points = await self.driver.points()
         if not point or point in points:
@@ -178,6 +178,7 @@ class Replica:
                 log.warning("%s has not got its full size: %s", self.driver.folder, error)
 
     async def release(self, point: str) -> None:
+        """Unmounts the volume, and records that the next host has received all its data, as `point`."""
         await self.driver.unmount()
         await self._write(replace(await self.record(), released=True, point=point))
 

@@ -1,7 +1,8 @@
 """Finds the data folders of database servers in a volume that is backed up with a database dump. All functions block.
 
 A copy of such a folder that is made while the server runs is of no use, and a server that finds one does not initialise
-the volume. Only PostgreSQL keeps settings there that its dump lacks (postgres_settings.py).
+the volume. Only PostgreSQL keeps settings there that its dump lacks (postgres_settings.py). `top` is the volume's root
+folder.
 """
 
 from __future__ import annotations

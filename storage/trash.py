@@ -2,7 +2,8 @@
 
 An entry is a folder with the data and a *note*, a file that describes them. In a pool (a folder in which a host keeps
 volumes) the entry is POOL/ID, which the cluster stores as a volume once the host has reported the note. Within a disk
-image or a CSI volume it is an *inner* entry, .trash/NAME beside the volume's data.
+image or a CSI volume it is an *inner* entry, .trash/NAME beside the volume's data. `top` is the folder that contains a
+volume's `data` folder.
 """
 
 from __future__ import annotations
@@ -72,7 +73,7 @@ def put_beside(folder: Path, note: FoundVolume) -> None:
 
 
 def inner(top: Path) -> dict[str, tuple[Path, Trashed]]:
-    """Returns the folder and record of each entry within a volume, by id. `top` is the folder above its data."""
+    """Returns the folder and record of each entry within a volume, by id."""
     if not os.path.lexists(top / INNER):
         return {}
     entries = {}
@@ -131,7 +132,7 @@ def _current_note(folder: Path) -> FoundVolume | None:
 
 
 def take_in_old_folders(top: Path, new_note: Callable[[], FoundVolume]) -> bool:
-    """Moves the data that restores by older versions kept to the trash, and returns whether there were any."""
+    """Moves the data that an older version's restore left behind to the trash. Returns whether there were any."""
     times = {path.name.removeprefix(_LEGACY_PREFIX).partition(".")[0] for path in top.glob(f"{_LEGACY_PREFIX}*")}
     for unix_ms in sorted(filter(str.isdecimal, times)):
         old = top / f"{_LEGACY_PREFIX}{unix_ms}"

@@ -18,12 +18,12 @@ from storage.project_sync_plan import entries_of, same_content
 from storage.trees import read_all
 
 CHANGED_AGAIN_S = 60.0  # between checks of a changed volume, since many never change back
-Signature = tuple[tuple[bytes, int, int, int], ...]
+Signature = tuple[tuple[bytes, int, int, int], ...]  # the path, inode, ctime and size of each entry
 
 
 @dataclass
 class _CachedRecord:
-    record_version: tuple[int, int]  # inode and mtime of following.RECORD
+    record_version: tuple[int, int]  # inode and mtime of project_sync.RECORD
     expected: dict[bytes, ShippedEntry]
     signature: Signature | None = None
     unchanged: bool = False

@@ -32,13 +32,13 @@ def unused_in(pool: Path, known_ids: Collection[str]) -> list[UnusedData]:
         description = read_description(folder) or LocalVolume(folder.name, "", "")
         if not (folder.name.isalnum() or description.name):  # an anonymous volume
             continue
-        find = find_in(folder)
-        if find.kind != VolumeFind.KIND_DATA or ((folder / "data").is_dir() and is_empty(folder / "data")):
+        found_data = find_in(folder)
+        if found_data.kind != VolumeFind.KIND_DATA or ((folder / "data").is_dir() and is_empty(folder / "data")):
             continue
-        find.volume_id = folder.name
+        found_data.volume_id = folder.name
         app, name = (str(text)[:NAME_CHARACTERS_MAX] for text in (description.app, description.name))
         unused.append(
-            UnusedData(find=find, path=str(folder), app=app, name=name, written_unix_ms=_written_unix_ms(folder))
+            UnusedData(find=found_data, path=str(folder), app=app, name=name, written_unix_ms=_written_unix_ms(folder))
         )
     return unused + [UnusedData(path=str(folder), set_aside_of=origin) for folder, origin in old_aside_folders(pool)]
 
@@ -59,6 +59,6 @@ def unknown_folders(pool: Path, known_ids: Collection[str]) -> list[Path]:
 def old_aside_folders(pool: Path) -> list[tuple[Path, str]]:
     """Returns the folders that were set aside by older versions of Fairway, each with the id of its volume.
 
-    This concerns versions below feature level 13.
+    Those are the versions from before the trash was introduced (feature level 13).
     """
     return [(path, path.name.split("-")[1]) for path in sorted(pool.glob(".aside-*-*"))]

@@ -1,4 +1,7 @@
-"""Fills a volume from a tar archive atomically, by unpacking beside its data and then swapping the two."""
+"""Fills a volume from a tar archive atomically, by unpacking beside its data and then swapping the two.
+
+`path` is the volume's data folder. A *note* is the metadata file with which replaced data are moved to the trash.
+"""
 
 from __future__ import annotations
 
@@ -113,8 +116,8 @@ def put_in_place(path: Path, replace: bool) -> None:
 def put_path_in_place(path: Path, relative: str, replace: bool) -> int:
     """Moves one unpacked file or folder into the volume's data, which tasks may be using. Blocking.
 
-    Without `replace`, a folder gets only the files that it lacks. Returns the number of existing entries that were left
-    alone. Raises StorageFailure or OSError.
+    Without `replace`, a folder gets only the files that it lacks. Returns the number of existing entries that were
+    skipped. Raises StorageFailure or OSError.
     """
     names = [*map(os.fsencode, relative.split("/"))]
     if not _inode(_staging_path(path) / _ROOT, relative):
@@ -163,11 +166,11 @@ def _add_missing(new: int, old: int, name: bytes) -> tuple[int, int]:
     return sum(added for added, _ in counts), sum(existing for _, existing in counts)
 
 
-def _inode(top: Path, relative: str) -> int:
-    """Returns the inode of a path below `top`, or 0 if it is missing. Symlinks are not followed."""
+def _inode(root_folder: Path, relative: str) -> int:
+    """Returns the inode of a path below `root_folder`, or 0 if it is missing. Symlinks are not followed."""
     *folders, name = map(os.fsencode, (relative or ".").split("/"))
     try:
-        with opened_top(top) as root, opened_folder(root, folders) as folder:
+        with opened_top(root_folder) as root, opened_folder(root, folders) as folder:
             return os.lstat(name, dir_fd=folder).st_ino
     except (FileNotFoundError, NotADirectoryError):
         return 0

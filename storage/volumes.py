@@ -63,7 +63,7 @@ class PreparedMount:
     wants_image_content: bool = False
     # The (device, inode) of the checked source, to be compared with the container's mount.
     identity: tuple[int, int] | None = None
-    exposed: bool = False  # tasks or users of the host could put something else at `source`
+    exposed: bool = False  # a task or a user of the host could replace `source` after it was checked
     propagation: str = ""  # only for a bind mount of a host path
     tmpfs_options: tuple[str, ...] = ()
     flags: tuple[str, ...] = ()  # mount(8) flags that the mount must keep in the container
@@ -83,10 +83,10 @@ class LocalVolumes:
 
     def __init__(self, folder: Path, allowed_bind_mounts: tuple[Path, ...] = ()) -> None:
         self._folder = folder
-        self._allowed = allowed_bind_mounts
+        self._allowed_bind_mounts = allowed_bind_mounts
         self._create_lock = trio.Lock()  # tasks that share a volume are prepared concurrently
         self._project_files_lock = trio.Lock()  # for the same reason
-        self._unchanged = Unchanged()
+        self._change_detector = Unchanged()
 
     async def ensure(self, volume_id: str, app: str, name: str) -> Path:
         """Creates the volume if it is missing, and returns the folder that tasks mount."""
@@ -108,7 +108,7 @@ class LocalVolumes:
         paths = {self.path(volume_id): volume_id for volume_id in volume_ids}
         async with self._project_files_lock:
             return await trio.to_thread.run_sync(
-                lambda: [paths[path] for path in paths if self._unchanged.is_unchanged(path)]
+                lambda: [paths[path] for path in paths if self._change_detector.is_unchanged(path)]
             )
 
     async def remove(self, volume_id: str) -> None:
@@ -120,7 +120,7 @@ class LocalVolumes:
         await trio.to_thread.run_sync(unmount_remotes, self._folder / _REMOTE, task_id)
 
     def forget_imports(self) -> None:
-        """Sets aside the leftovers of imports that a daemon stop interrupted. `list` deletes them."""
+        """Renames the staging folders of imports that a daemon stop interrupted, so that `list` deletes them."""
         try:
             for leftover in [*self._folder.glob(f"*/{volume_import.STAGING_NAME}")]:
                 volume_import.recover(leftover.with_name("data"))
@@ -205,7 +205,7 @@ class LocalVolumes:
 
         Returns None if an optional source, such as /etc/timezone, is unavailable; the task then sees the image's file.
         """
-        writable = (*(self._allowed if allowed.configured else ()), *allowed.writable)
+        writable = (*(self._allowed_bind_mounts if allowed.configured else ()), *allowed.writable)
         read_only = (*map(Path, HARMLESS), *allowed.read_only)
         harmless = is_harmless(need.source)
         try:
@@ -354,9 +354,9 @@ def _mount_of(
 
 def _check_subpath(path: Path, need: mount_plan.VolumeNeed) -> CheckedSource:
     try:
-        top = path.parent.resolve() / path.name
-        source = allowed_source(str(top / need.subpath), (top,))
-        if not source.path.is_relative_to(top):  # the volume's folder has become a link since it was checked
+        volume_root = path.parent.resolve() / path.name
+        source = allowed_source(str(volume_root / need.subpath), (volume_root,))
+        if not source.path.is_relative_to(volume_root):  # the volume's folder has become a link since it was checked
             raise NotFound(str(source.path))
         return source
     except (NotAllowed, NotFound):

@@ -43,7 +43,8 @@ class Service:
     name: str  # Identity, Controller or Node
     socket: str
     secrets_file: str
-    leased: Callable[[], bool] = lambda: True  # whether the host's lease is valid; checked before each attempt
+    # Returns whether this host's lease on the volume is still valid. It is checked before each attempt.
+    leased: Callable[[], bool] = lambda: True
 
     async def ask(self, request: Any, reply: type[Reply]) -> Reply:
         """Calls the method that the request is named after, and returns its reply. Retries while the driver is busy."""

@@ -1,7 +1,9 @@
 """Manages the life cycle of a CSI volume. The host keeps no record of it, because CSI calls are idempotent.
 
 `volume.claim` is the cluster's assignment of the volume to one host. In STATE_GRANTED, that host is just taking the
-volume over.
+volume over. The *fence* is the process that unmounts a volume when this host's lease on it expires. A `Plugin` holds a
+CSI driver's capabilities and clients: `ask` returns a call's reply, `do` discards it, and `undo` ignores NOT_FOUND.
+`Declined` means that the driver refused a call.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ class Csi(Driver):
         super().__init__(volume, folder, mount_point)
         self._plugin = plugin
         self._staging = mount_point.with_name(f"{mount_point.name}.staging")
-        self._created = CsiVolume()  # a new volume's identity, until the cluster has stored it
+        self._new_disk = CsiVolume()  # a new volume's identity, until the cluster has stored it
         self._deleting = False
 
     @property
@@ -46,7 +48,7 @@ class Csi(Driver):
 
     @property
     def _disk(self) -> CsiVolume:
-        return self.volume.csi if self.volume.csi.handle else self._created
+        return self.volume.csi if self.volume.csi.handle else self._new_disk
 
     @property
     def _capacity(self) -> csi.CapacityRange:
@@ -79,8 +81,8 @@ class Csi(Driver):
         if not created.volume_id:
             raise StorageFailure("its CSI driver gave it no id")
         topologies = [Topology(segments=topology.segments) for topology in created.accessible_topology]
-        self._created = CsiVolume(handle=created.volume_id, context=created.volume_context, reachable_from=topologies)
-        return self._created
+        self._new_disk = CsiVolume(handle=created.volume_id, context=created.volume_context, reachable_from=topologies)
+        return self._new_disk
 
     async def mount(self) -> None:
         if not await self._is_mounted():
@@ -96,7 +98,7 @@ class Csi(Driver):
                 if self.volume.claim.state == Claim.STATE_GRANTED:
                     raise
             await self._publish(plugin, await self._attach(plugin))
-            if not await self._is_mounted():  # tasks would write to memory
+            if not await self._is_mounted():  # tasks would write to the bare mount point, which is in memory
                 raise StorageFailure(
                     f"its CSI driver has mounted nothing that this host sees; it must share its mounts below "
                     f"{self.mount_point.parent} with the host"

@@ -37,11 +37,11 @@ class Plugin:
     description: CsiPlugin
     controller: Service
     node: Service
-    attaches: bool
-    stages: bool
-    controller_grows: bool
-    node_grows: bool
-    grows_offline: bool
+    attaches: bool  # it supports ControllerPublishVolume
+    stages: bool  # it supports NodeStageVolume
+    controller_grows: bool  # it supports ControllerExpandVolume
+    node_grows: bool  # it supports NodeExpandVolume
+    grows_offline: bool  # it can expand a volume only while that is not in use
 
 
 async def probe(endpoint: Endpoint) -> None:

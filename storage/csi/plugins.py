@@ -27,7 +27,7 @@ class Plugins:
         self._endpoints = list(endpoints)
         # Each plugin with the ctimes of its sockets, which change when the driver restarts.
         self._discovered: dict[Endpoint, tuple[list[int], Plugin]] = {}
-        self._ready: dict[str, Plugin] = {}
+        self._ready_plugins: dict[str, Plugin] = {}
 
     async def describe(self) -> tuple[list[CsiPlugin], list[str]]:
         """Returns the ready drivers and the problems of the others, within ANSWER_S_MAX."""
@@ -39,27 +39,27 @@ class Plugins:
         async with trio.open_nursery() as nursery:
             for endpoint in self._endpoints:
                 nursery.start_soon(query, endpoint)
-        self._ready = {}
+        self._ready_plugins = {}
         problems = []
         for endpoint in self._endpoints:
             plugin = results[endpoint]
             if isinstance(plugin, str):
                 problems.append(plugin)
-            elif self._ready.setdefault(plugin.description.name, plugin) is not plugin:
+            elif self._ready_plugins.setdefault(plugin.description.name, plugin) is not plugin:
                 problems.append(
                     f"the CSI driver at {endpoint.socket} is a second {plugin.description.name}; remove one"
                 )
-        return [plugin.description for plugin in self._ready.values()], problems
+        return [plugin.description for plugin in self._ready_plugins.values()], problems
 
     def driver(self, volume: Volume, folder: Path, mount_point: Path) -> Driver:
         return Csi(volume, folder, mount_point, lambda: self._ready_plugin(volume.storage.plugin))
 
     async def _ready_plugin(self, name: str) -> Plugin:
-        if name not in self._ready:
+        if name not in self._ready_plugins:
             _, problems = await self.describe()
-            if name not in self._ready:
+            if name not in self._ready_plugins:
                 raise StorageFailure("; ".join([f"this host has no working CSI driver {name}", *problems]))
-        return self._ready[name]
+        return self._ready_plugins[name]
 
     async def _discover(self, endpoint: Endpoint) -> Plugin | str:
         """Returns the plugin or an error message.

@@ -1,7 +1,8 @@
 """Implements the `image` driver for btrfs, with a top-level subvolume `live` and one for each point.
 
 A *point* is a named, immutable state of the volume, here a read-only btrfs snapshot. It is valid only once the file
-NAME.point exists beside it, because `btrfs receive` may accept a truncated stream.
+NAME.point exists beside it, because `btrfs receive` may accept a truncated stream. The *fence* is the process that
+unmounts a volume when this host's lease on it expires.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ class Btrfs(Image):
     def _new_mount_point(self) -> Path:
         """Returns the mount point of the new image that receives a full stream.
 
-        The old image must stay intact meanwhile, and has no room for both.
+        The old image must stay intact meanwhile, and is too small for both the old and the new data.
         """
         return self.mount_point.with_suffix(".incoming")
 
@@ -80,7 +81,7 @@ class Btrfs(Image):
 
     async def restore(self, point: str, keeps_trash: bool = False) -> None:
         await self._attach(self._image, self.mount_point)
-        top = trio.Path(self.mount_point)
+        mount_root = trio.Path(self.mount_point)
         await self._refuse_nested_subvolumes(_LIVE, "a restore would delete them")
         await self._delete(_NEXT, _OLD)
         await run(["btrfs", "subvolume", "snapshot", self._subvolume(point), self.mount_point / _NEXT])
@@ -89,9 +90,9 @@ class Btrfs(Image):
             await trio.to_thread.run_sync(erase.remove_superseded, next_trash)
             if current_trash.exists():
                 await run(["cp", "--archive", "--reflink=auto", "--no-target-directory", current_trash, next_trash])
-        if await (top / _LIVE).exists():
-            await (top / _LIVE).rename(top / _OLD)
-        await (top / _NEXT).rename(top / _LIVE)
+        if await (mount_root / _LIVE).exists():
+            await (mount_root / _LIVE).rename(mount_root / _OLD)
+        await (mount_root / _NEXT).rename(mount_root / _LIVE)
         await self._delete(_OLD)
         await _commit(self.mount_point)
 
@@ -133,10 +134,10 @@ class Btrfs(Image):
         return ["btrfs", "-q", "receive", "--chroot", self.mount_point if parent else self._new_mount_point]
 
     async def received(self, point: str) -> None:
-        top = self._new_mount_point if self._new_mount_point.exists() else self.mount_point
-        await _commit(checked_source(top, point, "data").path)
-        await _write_point_marker(top, point)
-        if top == self._new_mount_point:
+        mount_root = self._new_mount_point if self._new_mount_point.exists() else self.mount_point
+        await _commit(checked_source(mount_root, point, "data").path)
+        await _write_point_marker(mount_root, point)
+        if mount_root == self._new_mount_point:
             await self.unmount()
             await self._settle(self._incoming, self._image)
 
@@ -146,9 +147,9 @@ class Btrfs(Image):
             return
         listing = await run(["btrfs", "subvolume", "list", "-o", self._subvolume(name)])
         if nested := re.findall(rf"^ID .*? path (?:{name}/)?(?:data(?=/))?(.*)$", listing, re.MULTILINE):
-            more = f" and {len(nested) - INNER_NAMED_MAX} more" if len(nested) > INNER_NAMED_MAX else ""
+            suffix = f" and {len(nested) - INNER_NAMED_MAX} more" if len(nested) > INNER_NAMED_MAX else ""
             raise StorageFailure(
-                f"it contains btrfs subvolumes, and {consequence}: {', '.join(nested[:INNER_NAMED_MAX])}{more}; "
+                f"it contains btrfs subvolumes, and {consequence}: {', '.join(nested[:INNER_NAMED_MAX])}{suffix}; "
                 "replace them with plain folders, or export the volume and import it into one with xfs"
             )
 
@@ -164,8 +165,8 @@ async def _commit(path: Path) -> None:
     await run(["btrfs", "filesystem", "sync", path])
 
 
-async def _write_point_marker(top: Path, point: str) -> None:
+async def _write_point_marker(mount_root: Path, point: str) -> None:
     # The path goes through the subvolume, so that it fails once the fence has unmounted the volume.
-    marker = top / point / ".." / f"{point}{POINT}"
+    marker = mount_root / point / ".." / f"{point}{POINT}"
     await trio.Path(marker).touch(exist_ok=False)
     await trio.to_thread.run_sync(durable.sync, marker)

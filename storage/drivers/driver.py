@@ -1,4 +1,8 @@
-"""Defines the interface of volume drivers. Their capabilities are declared in spec/volumes/storage.py."""
+"""Defines the interface of volume drivers. Their capabilities are declared in spec/volumes/storage.py.
+
+A *pool* is a folder that holds volumes. A *copy* is a replica of a volume on another host. The *fence* is the process
+that unmounts a volume when this host's lease on it expires.
+"""
 
 from __future__ import annotations
 
@@ -26,8 +30,8 @@ class Driver:
     state of the volume, which hosts send each other.
     """
 
-    # If set, a host that takes the volume over can use a point as the base of later transfers only if its name has this
-    # suffix. `mark` unmounts the volume to make such a point.
+    # If set, only a point whose name has this suffix can be the base of incremental transfers after another host has
+    # taken the volume over. `mark` unmounts the volume to make such a point.
     final_suffix = ""
 
     def __init__(self, volume: Volume, folder: Path, mount_point: Path) -> None:
@@ -104,7 +108,7 @@ class Driver:
         return ()
 
     async def is_whole(self) -> bool:
-        """Returns False for a copy that an update has left unusable."""
+        """Returns whether the data are intact. An interrupted update can leave a copy unusable."""
         return True
 
     async def keep_points(self, names: Collection[str]) -> None:
@@ -136,19 +140,19 @@ class Driver:
         """Creates `data` if it is missing, but never in a bare mount point: the fence may unmount at any moment."""
 
         def blocking() -> None:
-            top = os.open(self.data.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+            parent_fd = os.open(self.data.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             try:
-                if self.mounts and os.fstat(top).st_dev == self.mount_point.parent.stat().st_dev:
+                if self.mounts and os.fstat(parent_fd).st_dev == self.mount_point.parent.stat().st_dev:
                     raise StorageFailure("it is no longer mounted")
                 volume_import.recover(self.data)
                 with contextlib.suppress(FileExistsError):
-                    os.mkdir(self.data.name, dir_fd=top)
-                    os.chmod(self.data.name, 0o755, dir_fd=top)  # noqa: S103 as in Docker
+                    os.mkdir(self.data.name, dir_fd=parent_fd)
+                    os.chmod(self.data.name, 0o755, dir_fd=parent_fd)  # noqa: S103 as in Docker
                     durable.sync_tree(self.data)
                     durable.sync(self.data.parent)
                 checked_folder(self.data)
             finally:
-                os.close(top)
+                os.close(parent_fd)
 
         await trio.to_thread.run_sync(blocking)
 

@@ -197,7 +197,8 @@ async def make_file_system(file_system: str, image: Path) -> None:
     except StorageFailure as failure:
         if file_system != BTRFS:
             raise
-        # mkfs.btrfs looks at the file behind every mounted btrfs image, and gives up if one is on a failed disk.
+        # mkfs.btrfs checks the backing file of every mounted btrfs image, and fails if one is on a failed disk.
+        # The retry hides the mount table from it.
         try:
             await run([*_WITHOUT_MOUNTS, *command])
         except StorageFailure:

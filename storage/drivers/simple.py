@@ -33,6 +33,8 @@ _EXTRACT = (
 _WARNINGS_FAIL = ("sh", "-c", 'said=$("$@" 2>&1) && test -z "$said" || { echo "$said" >&2; exit 1; }', "sh")
 _INCOMING = ".incoming"
 _RECEIVED = ".received"
+# The entries of a volume's folder that move with it: the data, the list of files that a deploy uploaded into it, and a
+# pending copy of the image's files.
 CONTENT = ("data", project_sync.RECORD, population.FILLED)
 
 

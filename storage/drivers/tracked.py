@@ -66,7 +66,7 @@ class Tracked(Image):
         return await self._edit_points() if await self.is_whole() else []
 
     async def is_whole(self) -> bool:
-        """Finishes an interrupted update. If that fails, the copy has no points, and a full transfer replaces it."""
+        """Finishes an interrupted update, and returns whether the image is intact. If not, it must be sent in full."""
         if receiver.is_patching(self.folder):
             try:
                 await run(self._receiver("recover"))
@@ -78,7 +78,7 @@ class Tracked(Image):
         await self._edit_points(keep=[*names])
 
     async def restore(self, point: str) -> None:
-        if not self._image.exists() and self._point(point).exists():  # copies were turned on during a move
+        if not self._image.exists() and self._point(point).exists():  # replication was enabled during a move
             await self._settle(self._point(point), self._image)
         await run(self._receiver("recover"))
         await self.keep_points([point] if point.endswith(marks.FINAL) else [])
@@ -124,16 +124,16 @@ class Tracked(Image):
     async def _edit_points(self, add: str = "", keep: list[str] | None = None) -> list[str]:
         """Adds a point, or removes all except those in `keep`. Returns the names of the remaining points."""
 
-        def ask_tracker() -> list[str]:
+        def edit_in_tracker() -> list[str]:
             with client.connected(self._image, self.mount_point) as tracker:
                 return [*tracker("edit", add=add, keep=keep)]
 
         def blocking() -> list[str]:
             if device := device_at(self.mount_point):
                 with contextlib.suppress(NoTracker):
-                    return ask_tracker()
+                    return edit_in_tracker()
                 with client.starting(self._image, self.mount_point, device):
-                    return ask_tracker()
+                    return edit_in_tracker()
             if not add and not self._image.exists():
                 return []
             with marks.editing(self._image) as points:

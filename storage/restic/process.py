@@ -33,14 +33,14 @@ STDERR_LINES_MAX = 20
 MESSAGE_CHARACTERS_MAX = 300
 PIPE_BYTES = 1 << 20
 STOP_S_MAX = 15.0
-_GUARD = Path(__file__).with_name("guard.py")
+_GUARD = Path(__file__).with_name("guard.py")  # runs restic, and stops it when the `lifeline` pipe from here closes
 _SSH_PREFIX = "subprocess "  # restic's prefix for the output of ssh
 _ID = re.compile(rb"\b[0-9a-f]{64}\b")
 _GO_STACK_FRAME = re.compile(rb"\t\S+\.(go|s):\d+|(main|runtime|[\w.]+\.(com|org)/[\w./-]+)\.[\w.(*)]+")
 _PROXIES = ("http_proxy", "https_proxy", "no_proxy")
 
 Write = Callable[[bytes], Awaitable[None]]
-Feed = Callable[[Write], Awaitable[None]]
+Feed = Callable[[Write], Awaitable[None]]  # produces restic's standard input
 
 
 class ResticFailure(StorageFailure):

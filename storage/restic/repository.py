@@ -72,17 +72,17 @@ class Repository:
         raise ResticFailure(f"{path} does not answer")
 
     async def identify(self) -> str:
-        """Returns the repository's id. It also serves as the reachability probe, so it gives up quickly."""
+        """Returns the repository's id. It also serves as the reachability probe, so it times out quickly."""
         outcome = Outcome()
 
-        async def give_up() -> None:
+        async def abort_retries() -> None:
             await outcome.error_seen.wait()
             await trio.sleep(RETRY_S_MAX)
             retry_scope.cancel()
 
         with trio.CancelScope() as retry_scope:
             config = await _run_watched(
-                give_up, lambda: self._json("cat", "config", seconds_max=PROBE_S_MAX, outcome=outcome)
+                abort_retries, lambda: self._json("cat", "config", seconds_max=PROBE_S_MAX, outcome=outcome)
             )
             return str(config["id"])
         raise outcome.failure(self._access)  # restic has ended, so the outcome has the log of ssh
@@ -125,9 +125,8 @@ class Repository:
         listed_ids = await self._list("snapshots")
         readable = await self._json("snapshots", "--no-cache", seconds_max=STALL_S_MAX)
         unreadable_ids = listed_ids - {snapshot["id"] for snapshot in readable or ()}
-        return sorted(
-            unreadable_ids and unreadable_ids & await self._list("snapshots")
-        )  # ids that are no longer listed were removed meanwhile
+        # List the snapshots again, to leave out those that were removed meanwhile.
+        return sorted(unreadable_ids and unreadable_ids & await self._list("snapshots"))
 
     async def back_up_folder(
         self,
@@ -143,8 +142,8 @@ class Repository:
         `labels` supplies the snapshot's tags, and `zone` is its time zone. `exclude` has patterns of paths in the
         folder. `reread` also reads the files that seem unchanged.
         """
-        top = literal_pattern(str(await trio.Path(folder).resolve()))
-        options = [*(f"--exclude={top}/{pattern}" for pattern in exclude), *["--force"] * reread]
+        folder_pattern = literal_pattern(str(await trio.Path(folder).resolve()))
+        options = [*(f"--exclude={folder_pattern}/{pattern}" for pattern in exclude), *["--force"] * reread]
         stall = trio.move_on_after(STALL_S_MAX)
         return await self._back_up([*options, folder.name], labels, zone, on_progress, stall, folder=folder)
 
@@ -291,7 +290,7 @@ class Repository:
         await self._maintain("prune")
 
     async def check(self, share: str = "") -> None:
-        """Checks the structure and a share of the data, such as "5%" or "3/100" (the third of a hundred parts).
+        """Checks the structure and a fraction of the data, such as "5%" or "3/100" (the third of a hundred parts).
 
         Backups may run meanwhile, but a prune makes the check fail.
         """
@@ -380,8 +379,8 @@ class Repository:
     ) -> Outcome:
         """Runs a command that may take hours.
 
-        Fails if `progress` stops changing and the repository cannot be reached, because restic would wait forever for a
-        silent server.
+        Fails if `progress` stops changing and the repository cannot be reached, because restic would wait forever for
+        an unresponsive server.
         """
 
         async def probe() -> None:
@@ -462,8 +461,12 @@ def _judge_errors(outcome: Outcome, folder: Path, started_ms: int, result: Backu
             return error.errno in (errno.ENOENT, errno.ENOTDIR)
         return code is None and created_ns is not None and created_ns // 10**6 > started_ms
 
-    unread = [str(report.get("item", "")) for report in outcome.errors if not vanished(report)]
-    if unread or outcome.errors_dropped or not outcome.errors:
-        example = f", such as {unread[0].removeprefix(str(folder)).removeprefix(folder.name)[:200]!r}" if unread else ""
+    unreadable_files = [str(report.get("item", "")) for report in outcome.errors if not vanished(report)]
+    if unreadable_files or outcome.errors_dropped or not outcome.errors:
+        example = (
+            f", such as {unreadable_files[0].removeprefix(str(folder)).removeprefix(folder.name)[:200]!r}"
+            if unreadable_files
+            else ""
+        )
         result.error = f"some files could not be read{example}"
         result.snapshot.incomplete = True

@@ -1,6 +1,8 @@
 """Converts between snapshot metadata and restic tags.
 
 A database's backup can be two snapshots: its dump, and the volume's other files. They share the same `link` tag.
+Retention is applied to each `series` separately. `history` identifies the restore from which the cluster descends, if
+any. `stamp` increases before each backup, and reveals if the cluster's state has since been rolled back.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from spec.volumes.backups import FILES
 OURS = "fairway"  # the tag of every snapshot that Fairway makes
 INCOMPLETE = "incomplete"
 MANUAL = "manual"
-BEHIND = "behind"  # the volume's data had gone back in time, so a restore takes this snapshot only on request
+BEHIND = "behind"  # the volume had reverted to older data, so a restore uses this snapshot only on request
 _NUMBERS = {"stamp": "stamp_unix_ms", "disk": "disk_bytes"}
 _DIGITS_MAX = 18  # decimal digits that always fit into 64 bits
 _FIELDS = {"cluster": "cluster_id"} | {name: name for name in ("kind", "tenant", "volume", "series", "history", "link")}

@@ -1,4 +1,4 @@
-"""Copies an image that is in use without copy-on-write, by tracking which of its blocks change.
+"""Replicates a volume's disk image while it is in use, by tracking changed blocks instead of using copy-on-write.
 
 These modules run as separate programs, so they import only what loads quickly.
 docs/development/volumes.md explains the design.

@@ -1,4 +1,4 @@
-"""Implements a sparse bitmap of an image's blocks."""
+"""Implements a sparse bitmap of a disk image's blocks, stored as one integer for each region of the image."""
 
 from __future__ import annotations
 

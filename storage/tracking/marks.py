@@ -2,7 +2,7 @@
 
 A *point* is a named moment that serves as the base of an incremental transfer. It holds no data. While the image is
 mounted, the tracker (the process that records writes) has the points in memory. Otherwise they are in a file beside the
-image. Losing them costs a full transfer, so they are dropped whenever there is a doubt.
+image. Losing them costs only a full transfer, so they are dropped whenever they might be inaccurate.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from storage.image_files import lock_detached
 from storage.tracking.blocks import Blocks
 
 # The suffix of a point that is made and sent while the image is unmounted. Only such a point has the same content on
-# every host. Any other stands for whatever state the image had when its transfer ended.
+# every host. Any other point refers to whatever state the image had when its transfer ended.
 FINAL = "-final"
 LOST = "the list of its changed blocks was lost, so it is sent in full"
 _FILE = "changes.json"

@@ -51,7 +51,7 @@ def receive(folder: Path, size_bytes: str, parent: str) -> None:
 
 
 def _write_journal(image: int, journal: stream.Spool, is_full: bool) -> None:
-    """Journals the stream. For a full one it keeps only the differences, so the pool needs no room for two images."""
+    """Journals the stream. A full stream is reduced to its differences, so the disk need not hold two images."""
     journal.write(stream.MAGIC)
     journal_end = 0  # below this offset, the journal may already differ from the image
     for offset, length, data in stream.ranges(sys.stdin.buffer, os.fstat(image).st_size):

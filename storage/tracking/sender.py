@@ -126,57 +126,59 @@ class LiveCopy:
     def __init__(self, reader: Reader, tracker: client.Call) -> None:
         self._reader = reader
         self._tracker = tracker
-        self._unsent = Blocks()
+        self._unsent_blocks = Blocks()
 
     def catch_up(self, write: Write) -> bool:
         """Copies in rounds, as long as the backlog keeps shrinking."""
         previous_bytes = math.inf
         while True:
             self._tracker("sync")
-            if self._collect():
+            if self._collect_changes():
                 return True
-            size_bytes = self._unsent.size_bytes
+            size_bytes = self._unsent_blocks.size_bytes
             if previous_bytes <= LAST_ROUND_BYTES or size_bytes > SHRINKING * previous_bytes:
                 return False
             previous_bytes = size_bytes
-            self._reader.copy(self._unsent, write)
+            self._reader.copy(self._unsent_blocks, write)
 
     def finish(self, write: Write) -> bool:
         """Copies the rest with the file system frozen, thawing it briefly after each second."""
         for _ in range(PAUSES_MAX):
-            if self._unsent.size_bytes > LAST_ROUND_BYTES_MAX:
+            if self._unsent_blocks.size_bytes > LAST_ROUND_BYTES_MAX:
                 break
             self._tracker("freeze")
-            self._collect()
-            self._reader.copy(self._unsent, write, time.monotonic() + PAUSE_S_MAX)
-            is_consistent = self._collect()
+            self._collect_changes()
+            self._reader.copy(self._unsent_blocks, write, time.monotonic() + PAUSE_S_MAX)
+            is_consistent = self._collect_changes()
             self._tracker("thaw")
             if is_consistent:
                 return True
             time.sleep(BETWEEN_PAUSES_S)
         return False
 
-    def _collect(self) -> bool:
+    def _collect_changes(self) -> bool:
         changes = self._tracker("changes")
-        self._unsent.update(Blocks(changes))
-        return changes is None and not self._unsent
+        self._unsent_blocks.update(Blocks(changes))
+        return changes is None and not self._unsent_blocks
 
 
 def _send_mounted(reader: Reader, image: Path, mount_point: Path, point: str, parent: str) -> None:
-    out = sys.stdout.buffer
+    stdout = sys.stdout.buffer
     with tempfile.SpooledTemporaryFile(stream.UNCHECKED_BYTES_MAX, dir=str(image.parent)) as spool_file:
         with client.connected(image, mount_point) as tracker:
             tracker("begin", point=point, parent=parent)
             if not parent:
                 tracker("sync")
                 tracker("changes")  # the full copy includes them
-                reader.copy_all(out.write)
-            live = LiveCopy(reader, tracker)
+                reader.copy_all(stdout.write)
+            live_copy = LiveCopy(reader, tracker)
             spool = stream.Spool(spool_file, image.parent)
-            if not (live.catch_up(out.write) or live.catch_up(spool.write) or live.finish(spool.write)):
+            if not (
+                live_copy.catch_up(stdout.write) or live_copy.catch_up(spool.write) or live_copy.finish(spool.write)
+            ):
                 raise StorageFailure("it changes faster than its disk can copy it")
         spool_file.seek(0)
-        shutil.copyfileobj(spool_file, out, CHUNK_BYTES)
+        shutil.copyfileobj(spool_file, stdout, CHUNK_BYTES)
 
 
 def _send_unmounted(reader: Reader, image: Path, point: str, parent: str) -> None:

@@ -16,11 +16,11 @@ from storage.errors import NoSpace, StorageFailure
 from storage.extents import read_exactly, read_ranges
 
 MAGIC = b"fairway tracked 1"
-# The smaller of these two stays free on the disk.
+# `Spool` leaves this much of the disk free: RESERVE_BYTES or the fraction RESERVE_SHARE, whichever is smaller.
 RESERVE_BYTES = 1 << 30
 RESERVE_SHARE = 0.02
 
-UNCHECKED_BYTES_MAX = 8 << 20
+UNCHECKED_BYTES_MAX = 8 << 20  # written between two checks of the free space
 
 
 def ranges(source: IO[bytes], size_bytes_max: int) -> Iterator[tuple[int, int, bytes]]:

@@ -62,7 +62,7 @@ class Mount:
             try:
                 yield
             finally:
-                with contextlib.suppress(OSError):  # the fence has thawed it
+                with contextlib.suppress(OSError):  # storage/fence.py may have thawed it already
                     fcntl.ioctl(root, FITHAW)
 
     @contextlib.contextmanager
@@ -191,7 +191,7 @@ def _listen(stack: contextlib.ExitStack, image: Path, mount_point: Path) -> sock
 
 
 def _track(image: Path, mount_point: Path, device: str) -> None:
-    # `tracing` closes last, so that nobody has to wait for it.
+    # `tracing` closes last, so that removing the trace buffer does not delay the release of the device.
     with contextlib.ExitStack() as tracing, contextlib.ExitStack() as stack:
         device_number = os.fstat(stack.enter_context(Path(device).open("rb", 0)).fileno()).st_rdev
         file = stack.enter_context(image.open("rb", 0)).fileno()
