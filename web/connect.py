@@ -1,4 +1,7 @@
-"""Serves calls by the Connect protocol (https://connectrpc.com/docs/protocol/), and streams as JSON lines for curl."""
+"""Serves calls by the Connect protocol (https://connectrpc.com/docs/protocol/), and streams as JSON lines for curl.
+
+An `Upstream` is the signed-in user's connection to the cluster's gRPC API, to which the calls are forwarded.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from web.methods import REQUEST_BYTES_MAX, Method
 from web.request import COMPRESSED_BYTES_MIN, JSON, Request, compressed, compressor, decompressed
 from web.upstream import Call, Upstream, in_thread
 
-UNARY_S_DEFAULT = 600.0  # long, because the call of `fairway stop` returns only when the task has ended
+UNARY_S_DEFAULT = 600.0  # a long timeout, because the call behind `fairway stop` returns only when the task has ended
 ON_LOOP_BYTES_MAX = 16 << 10  # larger messages are converted in a thread
 _PROTO = "application/proto"
 _STREAM_PROTO = "application/connect+proto"
@@ -42,23 +45,25 @@ async def serve_call(request: Request, method: Method, upstream: Upstream) -> No
         raise Failure(StatusCode.UNIMPLEMENTED, "this method takes a stream; call it through a WebSocket")
     if request.method != "POST":
         raise invalid("call methods with POST", status=405)
-    streams = method.descriptor.server_streaming
+    is_streaming = method.descriptor.server_streaming
     reply_classes = (
-        {JSON: _JsonLines, _STREAM_JSON: _Stream, _STREAM_PROTO: _Stream} if streams else {JSON: _Reply, _PROTO: _Reply}
+        {JSON: _JsonLines, _STREAM_JSON: _Stream, _STREAM_PROTO: _Stream}
+        if is_streaming
+        else {JSON: _Reply, _PROTO: _Reply}
     )
     if request.content_type not in reply_classes:
         raise invalid(f"set Content-Type to {' or '.join(reply_classes)}", status=415)
     reply = reply_classes[request.content_type](request, method)
     body = await request.body(REQUEST_BYTES_MAX)
 
-    async def cancel_when_gone() -> None:
+    async def cancel_on_disconnect() -> None:
         await request.receive()
         nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(cancel_when_gone)
+        nursery.start_soon(cancel_on_disconnect)
         try:
-            timeout_s = _timeout_s(request) or (None if streams else UNARY_S_DEFAULT)
+            timeout_s = _timeout_s(request) or (None if is_streaming else UNARY_S_DEFAULT)
             message = reply.unpack(body) if len(body) < ON_LOOP_BYTES_MAX else await in_thread(reply.unpack, body)
             await reply.begin()
             await upstream.call(Call(method, request.header("fairway-tenant"), timeout_s), message, reply.add)

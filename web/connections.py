@@ -1,4 +1,8 @@
-"""Provides the web page's server (the gateway) with cluster connections for a context, a token or a login."""
+"""Provides the web page's server (the gateway) with connections to the cluster's API.
+
+A connection authenticates with a CLI context (saved addresses and credentials), a token or an OIDC login. A `ticket` is
+a decoded token, which also holds the addresses of the cluster's voters.
+"""
 
 from __future__ import annotations
 

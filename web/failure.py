@@ -30,7 +30,8 @@ _STATUSES = {
 class Failure(Exception):
     """Reports a failed request.
 
-    `refusal` is the daemon's own code, if a daemon refused. `status` overrides the HTTP status that `code` implies.
+    `refusal` is Fairway's own error code, if a daemon rejected the call. `status` overrides the HTTP status that `code`
+    implies.
     """
 
     def __init__(self, code: StatusCode, message: str, *, refusal: str = "", status: int = 0) -> None:
@@ -43,7 +44,7 @@ class Failure(Exception):
     def of(cls, error: grpc.RpcError) -> Failure:
         call: Any = error  # grpcio's errors are also calls, but its type hints omit that
         refusal = next((str(value) for key, value in call.trailing_metadata() or () if key == REFUSAL_CODE), "")
-        if call.code() == StatusCode.CANCELLED:  # the daemon cancelled it; a client that did would not get this
+        if call.code() == StatusCode.CANCELLED:  # by the daemon, since a client that cancels reads no error
             return cls(StatusCode.UNAVAILABLE, "the connection to the cluster was lost")
         code = StatusCode.UNAUTHENTICATED if refusal in (REVOKED, EXPIRED) else call.code()
         return cls(code, call.details() or code.value[1], refusal=refusal)

@@ -1,4 +1,8 @@
-"""Logs a user of the web page in at an OIDC provider. The key, certificate and refresh token stay in memory."""
+"""Logs a user of the web page in at an OIDC provider. The key, certificate and refresh token stay in memory.
+
+The login is a device flow (RFC 8628), and the cluster answers it with a client certificate. `take_step` sends one
+request of that flow to the cluster.
+"""
 
 from __future__ import annotations
 
@@ -30,20 +34,20 @@ class BrowserLogin:
         self._link = link
         self._key = keys.new_private_key()
         with as_failures():
-            device, self._poll = device_flow.begin("", link(), self._key)
+            device, self._poll_step = device_flow.begin("", link(), self._key)
         self.url = device.verification_uri_complete or device.verification_uri
         self.code = device.user_code
         self.interval_s = device.interval_s
         self.addresses: list[str] = []
         self._answer: Answer | None = None  # the cluster's reply with the certificate, once the user has logged in
-        self._answered_s = 0.0
+        self._issued_s = 0.0
         self._session: OidcSession | None = None
         self._lock = threading.Lock()
 
     def poll(self) -> ClusterConnection | None:
         with as_failures():
             try:
-                self._run_step(self._poll)
+                self._run_step(self._poll_step)
             except CommandFailed as failure:
                 if failure.exit_code != EXIT_UNREACHABLE:
                     raise
@@ -56,14 +60,14 @@ class BrowserLogin:
         """
         with self._lock:
             assert self._answer is not None
-            used_share = (time.time_ns() / 1e9 - self._answered_s) * 1000 / self._answer.reply.credential.valid_ms
-            if outdated or used_share > 0.5:
+            used_lifetime = (time.time_ns() / 1e9 - self._issued_s) * 1000 / self._answer.reply.credential.valid_ms
+            if outdated or used_lifetime > 0.5:
                 try:
                     if self._session is None:
                         raise CommandFailed("", "the login has expired, and its provider gave no refresh token")
                     self._run_step(OidcStep(refresh=self._session))
                 except CommandFailed:
-                    if outdated or used_share >= 1:
+                    if outdated or used_lifetime >= 1:
                         raise
             return self._answer.addresses, self._answer.pem(self._key)
 
@@ -80,5 +84,5 @@ class BrowserLogin:
             self.interval_s += device_flow.SLOW_DOWN_SECONDS
         elif result.reply.outcome != OidcReply.OUTCOME_PENDING:
             self._answer = result.require_done("").answer
-            self._answered_s = time.time_ns() / 1e9
+            self._issued_s = time.time_ns() / 1e9
             self.addresses = self._answer.addresses

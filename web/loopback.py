@@ -1,4 +1,4 @@
-"""Serves the page on the user's own machine. A one-time link signs a browser in with that user's credentials.
+"""Serves the web UI on the user's own machine. A one-time link signs a browser in with that user's credentials.
 
 Other users of the machine can connect to the port too. They can also read the arguments of the browser's process, and
 get the cookie if the browser visits a port of theirs. So the link that is passed to a browser works only for this user,

@@ -1,11 +1,13 @@
-"""Runs the process that a voter starts for `fairway ui enable`; see daemon/server/web_page/process.py.
+"""Runs the web UI's server, which a voter starts after `fairway ui enable`; see daemon/server/web_page/process.py.
 
-The daemon writes the settings to standard input as WebPageOrder messages, one per line in hexadecimal.
+The daemon writes the settings to standard input as WebPageOrder messages, one per line in hexadecimal. A `Ticket`
+holds what an OIDC login needs: the voters' addresses, the hash of the cluster's CA and the provider.
 """
 
 from __future__ import annotations
 
-import encodings.idna  # noqa: F401 - this and the next are loaded on first use, when the files may be out of reach
+# The two unused imports would otherwise load lazily, after dropping root, when their files may be unreadable.
+import encodings.idna  # noqa: F401
 import logging
 import os
 import socket
@@ -63,7 +65,7 @@ def main() -> None:
     files = Files()
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.minimum_version = ssl.TLSVersion.TLSv1_3
-    _give_up_root(settings.user_id)
+    _drop_root(settings.user_id)
     _load_identity(tls, settings.identity_pem)
     listener = socket.socket()
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -92,7 +94,7 @@ def _read_settings() -> WebPageOrder:
     return WebPageOrder.FromString(bytes.fromhex(line))
 
 
-def _give_up_root(user_id: int) -> None:
+def _drop_root(user_id: int) -> None:
     """Drops root privileges. The process then dumps no core, and its new user cannot trace it."""
     import resource  # Windows lacks this module, and only hosts run this code
 

@@ -1,4 +1,4 @@
-"""Lists the methods that the gateway serves, from the descriptor of the Control service. Pure."""
+"""Lists the methods that the web UI's HTTP gateway serves, from the descriptor of the Control service. Pure."""
 
 from __future__ import annotations
 
@@ -25,6 +25,7 @@ class Method:
 
     @property
     def changes(self) -> bool:
+        """Returns whether the method changes the cluster's state."""
         return rule_of(self.path).mutates
 
     def request_from_json(self, text: bytes) -> bytes:

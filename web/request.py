@@ -104,7 +104,7 @@ class Request:
     async def end(self, last_event: Event) -> None:
         """Sends the last event while discarding the client's input.
 
-        hypercorn waits for room in its receive queue, even if the request was refused unread.
+        Otherwise hypercorn would block on its full receive queue if the request was refused without being read.
         """
 
         async def discard() -> None:

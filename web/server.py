@@ -1,4 +1,4 @@
-"""Defines the ASGI application, and runs it with hypercorn."""
+"""Defines the web UI's ASGI application, and runs it with hypercorn. A `Site` authenticates its requests."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ logger = logging.getLogger(__name__)
 
 EXPIRY_INTERVAL_S = 30.0
 KEEP_ALIVE_S = 330.0  # longer than the proxies keep a connection
-PING_INTERVAL_S = 25.0  # for WebSockets; proxies and balancers drop silent connections after a minute
+PING_INTERVAL_S = 25.0  # for WebSockets; proxies and balancers drop idle connections after a minute
 HEADER_BYTES_MAX = 128 << 10  # browsers also send the cookies of all other programs on localhost
 CONNECTIONS_MAX = 4096
 BACKLOG_CONNECTIONS = 512

@@ -23,7 +23,7 @@ def now_s() -> float:
 class Session:
     upstream: Upstream  # the session's connection to the cluster
     owner: str = ""  # the account
-    key: str = field(default="", repr=False)  # the page must send it with the cookie
+    key: str = field(default="", repr=False)  # if set, a second secret that must accompany the cookie
     log_out: Callable[[], None] = lambda: None  # logs out at the provider; blocks
     began_s: float = field(default_factory=now_s)
     used_s: float = field(default_factory=now_s)

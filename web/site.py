@@ -1,4 +1,8 @@
-"""Handles cookies, bearer tokens and signing out, both for the page on loopback and for the page behind a route."""
+"""Authenticates requests to the web UI: handles cookies, bearer tokens and signing out.
+
+`Site` is the base class both for the UI on the user's own machine and for the one behind the cluster's ingress proxy.
+An `Upstream` is a session's connection to the cluster.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +48,7 @@ class Site(abc.ABC):
         self._with_token = with_token
         self._bearer_sessions = Sessions(BEARER_S_MAX, BEARER_IDLE_S_MAX)
         self._sign_in_slots = FairSlots(SIGN_INS_AT_ONCE_MAX)
-        self._waiting: Counter[str] = Counter()  # queued or running sign-ins, by client
+        self._sign_in_counts: Counter[str] = Counter()  # queued or running sign-ins, by client
         self._first_calls: dict[str, trio.Event] = {}  # by token; set when its first call has ended
 
     @abc.abstractmethod
@@ -79,8 +83,8 @@ class Site(abc.ABC):
         if scheme.lower() == "bearer":
             return await self._bearer(request, token.strip())
         session = self._sessions.find(request.cookie(self.cookie_name))
-        offered = (protocol for protocol in request.subprotocols if protocol.startswith(_KEY_PROTOCOL))
-        key = next(offered, "").removeprefix(_KEY_PROTOCOL) or request.header("fairway-key")
+        key_protocols = (protocol for protocol in request.subprotocols if protocol.startswith(_KEY_PROTOCOL))
+        key = next(key_protocols, "").removeprefix(_KEY_PROTOCOL) or request.header("fairway-key")
         if session is None or (session.key and not hmac.compare_digest(key.encode(), session.key.encode())):
             raise unauthenticated("sign in, or send a token as 'Authorization: Bearer TOKEN'")
         return session
@@ -122,14 +126,14 @@ class Site(abc.ABC):
     async def _sign_in_slot(self, request: Request) -> AsyncIterator[None]:
         """Waits for a sign-in slot, which limits the cluster calls of anonymous clients. Raises Failure."""
         client = self.client_of(request)
-        if self._waiting.total() >= WAITING_MAX or self._waiting[client] >= CLIENT_WAITING_MAX:
+        if self._sign_in_counts.total() >= WAITING_MAX or self._sign_in_counts[client] >= CLIENT_WAITING_MAX:
             raise exhausted("too many sign-ins at once; try again")
-        self._waiting[client] += 1
+        self._sign_in_counts[client] += 1
         try:
             async with self._sign_in_slots.taken(client):
                 yield
         finally:
-            self._waiting -= Counter([client])
+            self._sign_in_counts -= Counter([client])
 
     async def _verified(self, request: Request, connection: Connection) -> Session:
         """Returns a session for the account that the cluster reports for the connection. Raises Failure."""

@@ -1,4 +1,4 @@
-"""Serves the page to a team, behind a route of the cluster's proxy.
+"""Serves the web UI to a team, behind a route of the cluster's ingress proxy.
 
 People sign in with a token or by OIDC. The process has no rights of its own.
 """
@@ -73,7 +73,7 @@ class TeamSite(Site):
         super().__init__(Sessions(SESSION_S_MAX, IDLE_S_MAX), credentials.with_token)
         self._host = host
         self._credentials = credentials
-        self._pending: dict[str, _PendingLogin] = {}
+        self._pending_logins: dict[str, _PendingLogin] = {}
 
     def origin(self, host: str) -> str:
         if host.partition(":")[0] != self._host:  # a balancer in front may have another port
@@ -112,19 +112,19 @@ class TeamSite(Site):
             return
         provider = form["provider"]
         secret = request.cookie(_LOGIN_COOKIE)
-        self._make_room()
+        self._evict_logins()
         # Reuse a login that another tab has started with this provider.
-        if secret not in self._pending or self._pending[secret].provider != provider:
+        if secret not in self._pending_logins or self._pending_logins[secret].provider != provider:
             async with self._sign_in_slot(request):
                 login = await in_thread(self._credentials.begin_login, provider)
-            self._pending[secret := new_secret()] = _PendingLogin(login, provider, self.client_of(request))
+            self._pending_logins[secret := new_secret()] = _PendingLogin(login, provider, self.client_of(request))
         location = f"{_WAIT_PATH}?{urlencode({'next': next_path})}"
         await request.respond(303, {"location": location, **self.cookie(secret, _LOGIN_COOKIE)})
 
     async def _wait(self, request: Request, next_path: str) -> None:
         """Serves the waiting page, which reloads itself. The provider is polled only during these requests."""
         secret = request.cookie(_LOGIN_COOKIE)
-        pending = self._pending.get(secret)
+        pending = self._pending_logins.get(secret)
         if pending is None and self._sessions.find(request.cookie(self.cookie_name)) is not None:
             await request.respond(303, {"location": next_path})  # another tab has finished
             return
@@ -147,15 +147,17 @@ class TeamSite(Site):
                 pending.is_polling = False
                 pending.polled_s = now_s()
                 if not still_pending:
-                    self._pending.pop(secret, None)
+                    self._pending_logins.pop(secret, None)
         wait_s = max(1, math.ceil(pending.polled_s + login.interval_s - now_s()))
         await pages.show(request, pages.confirmation(login.url, login.code), headers={"refresh": str(wait_s)})
 
-    def _make_room(self) -> None:
+    def _evict_logins(self) -> None:
         """Drops expired logins. At the limit, also drops one from the address that has the most pending."""
-        self._pending = {
-            key: pending for key, pending in self._pending.items() if now_s() - pending.began_s < LOGIN_S_MAX
+        self._pending_logins = {
+            key: pending for key, pending in self._pending_logins.items() if now_s() - pending.began_s < LOGIN_S_MAX
         }
-        if len(self._pending) >= LOGINS_MAX:
-            counts = Counter(pending.client for pending in self._pending.values())
-            del self._pending[max(self._pending, key=lambda key: counts[self._pending[key].client])]
+        if len(self._pending_logins) >= LOGINS_MAX:
+            counts = Counter(pending.client for pending in self._pending_logins.values())
+            del self._pending_logins[
+                max(self._pending_logins, key=lambda key: counts[self._pending_logins[key].client])
+            ]

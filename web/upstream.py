@@ -1,4 +1,4 @@
-"""Sends one identity's calls to the cluster, over a shared connection that fails over between voters."""
+"""Forwards one web UI user's API calls to the cluster, over a shared connection that fails over between voters."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ class Upstream:
         """Stores the connection without opening it. `tenant` is the default for calls that name none."""
         self._connection = connection
         self._tenant = tenant
-        self._active: _OpenConnection | None = None
+        self._open_connection: _OpenConnection | None = None
         self._connect_lock = trio.Lock()
         self._failure: tuple[float, Failure] | None = None  # the latest failure to connect
         self._calls: set[trio.CancelScope] = set()
@@ -119,15 +119,17 @@ class Upstream:
                     failure = await self._attempt(active, call, request, deliver_and_record)
                 if failure is None:
                     return
-                is_lost = failure.code == StatusCode.UNAVAILABLE
-                is_outdated = failure.refusal in (EXPIRED, CA_REPLACED)
-                if is_outdated or (is_lost and not (failure.refusal and active.connection.is_tunnel)):
+                is_unavailable = failure.code == StatusCode.UNAVAILABLE
+                has_stale_credentials = failure.refusal in (EXPIRED, CA_REPLACED)
+                if has_stale_credentials or (is_unavailable and not (failure.refusal and active.connection.is_tunnel)):
                     active.failed = True
-                if failure.refusal == TOO_FAST:  # the daemon pauses before this refusal
+                if failure.refusal == TOO_FAST:  # no backoff is needed, since the daemon delays this refusal
                     should_retry = trio.current_time() < rate_limit_deadline_s
                 else:
                     attempts += 1
-                    should_retry = attempts < ATTEMPTS_MAX and (is_outdated or (is_lost and not call.method.changes))
+                    should_retry = attempts < ATTEMPTS_MAX and (
+                        has_stale_credentials or (is_unavailable and not call.method.changes)
+                    )
                 if not should_retry or delivered or not isinstance(request, bytes):
                     raise failure
 
@@ -178,7 +180,7 @@ class Upstream:
         while True:
             await trio.sleep(WATCH_INTERVAL_S)
             await self._check(active, WATCH_INTERVAL_S)
-            if active is not self._active or self._is_old(active):
+            if active is not self._open_connection or self._is_old(active):
                 with contextlib.suppress(Failure):
                     await self._current()  # reconnecting refreshes an OIDC login, whose expiry would end the stream
 
@@ -200,7 +202,7 @@ class Upstream:
             yield active
         finally:
             active.calls -= 1
-            if active is not self._active and not active.calls:
+            if active is not self._open_connection and not active.calls:
                 active.connection.close()
 
     async def _current(self) -> _OpenConnection:
@@ -208,17 +210,17 @@ class Upstream:
         async with self._connect_lock:
             if self._failure is not None and self._failure[0] > requested_s:  # waiting callers share one failure
                 raise self._failure[1]
-            if (active := self._active) is not None and not active.failed:
+            if (active := self._open_connection) is not None and not active.failed:
                 await self._check(active, UNCHECKED_S_MAX)
             if active is not None and (active.failed or self._is_old(active)):
                 self._stop_using_connection()
-            if self._active is None and not self._closed:
+            if self._open_connection is None and not self._closed:
                 await self._open()
             if self._closed:
                 self._stop_using_connection()
-            if self._active is None:
+            if self._open_connection is None:
                 raise _session_ended()
-            return self._active
+            return self._open_connection
 
     async def _open(self) -> None:
         try:
@@ -227,15 +229,15 @@ class Upstream:
         except Failure as failure:
             self._failure = trio.current_time(), failure
             raise
-        self._active = _OpenConnection(self._connection, channel, trio.current_time(), trio.current_time())
+        self._open_connection = _OpenConnection(self._connection, channel, trio.current_time(), trio.current_time())
 
     def _is_old(self, active: _OpenConnection) -> bool:
         return not active.connection.is_tunnel and trio.current_time() - active.opened_s > CONNECTION_S_MAX
 
     def _stop_using_connection(self) -> None:
         """Stops using the connection for new calls. Its open calls continue."""
-        active = self._active
-        self._active = None
+        active = self._open_connection
+        self._open_connection = None
         if active is not None:
             self._connection = active.connection.successor(failed=active.failed)
             if not active.calls:

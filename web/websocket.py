@@ -1,7 +1,8 @@
 """Serves client-streaming calls through a WebSocket, because browsers cannot stream a request over HTTP.
 
 Each binary message is one serialized message of the call. A text message from the client ends its stream. The server's
-last message is text, the same JSON that ends a stream of the Connect protocol.
+last message is text, the same JSON that ends a stream of the Connect protocol. An `Upstream` is the signed-in user's
+connection to the cluster's gRPC API.
 """
 
 from __future__ import annotations
