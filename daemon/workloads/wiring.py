@@ -1,4 +1,7 @@
-"""Declares the loops and handlers of deploys, releases, the trash, secrets and images."""
+"""Declares the background loops and RPC handlers of deploys, releases, the volume trash, secrets and images.
+
+Each function gets the daemon's shared components (`Parts`), and yields `Feature`s, which list what the daemon must run.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checks that the cluster lets an app export services. Pure."""
+"""Checks that the cluster lets an app export services, that is, offer them to linked clusters (regions). Pure."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ def check_exports(store: Store, app: control.AppSpec, tenant: str) -> None:
                 with refusals_at(("services", name, "ports")):
                     raise Refused(f"service {name} publishes port {GATEWAY_PORT}, which exports need", Kind.CONFLICT)
     if names and any(
-        (service.meta.tenant, service.app) != (tenant, app.name) for service in services.where(_publishes)
+        (service.meta.tenant, service.app) != (tenant, app.name) for service in services.where(_publishes_gateway_port)
     ):
         raise Refused(f"exports need port {GATEWAY_PORT}, but another app publishes it", Kind.CONFLICT)
 
 
-def _publishes(service: objects.Service) -> bool:
+def _publishes_gateway_port(service: objects.Service) -> bool:
     return _takes_gateway_port(service.spec)
 
 

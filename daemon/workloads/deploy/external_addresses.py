@@ -1,4 +1,7 @@
-"""Checks an app's floating and fixed addresses against the cluster's own. Pure."""
+"""Checks that an app may use the IP addresses that it names. Pure.
+
+A *floating* address moves to a healthy host. A *fixed* address is a service's static address on one of its networks.
+"""
 
 from __future__ import annotations
 

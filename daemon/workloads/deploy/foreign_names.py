@@ -1,4 +1,7 @@
-"""Warns when an app begins to rely on a name that another app has taken first. Pure."""
+"""Warns when an app begins to use another app's secret, config, volume or network. Pure.
+
+It also warns when a *preview* (a temporary app that expires) already serves one of the app's domains.
+"""
 
 from __future__ import annotations
 
@@ -23,8 +26,8 @@ def foreign_name_warnings(store: Store, tenant: str, app: control.AppSpec) -> It
         before = store.table(objects.Service).by("app", (tenant, app.name))
         externals.difference_update(_external_objects(store, (service.spec for service in before)))
     for kind_name, name, owner in sorted(externals):
-        names_owner = name.startswith(f"{owner}_") and not name.startswith(f"{app.name}_")
-        if owner in ("", app.name) or names_owner:
+        is_prefixed_with_owner = name.startswith(f"{owner}_") and not name.startswith(f"{app.name}_")
+        if owner in ("", app.name) or is_prefixed_with_owner:
             continue
         if kind_name in ("secret", "config") or _has_own_grant(store, tenant, owner):
             yield f"the external {kind_name} {name} belongs to app {owner}, so whoever deploys that app controls it"
@@ -43,6 +46,7 @@ def _external_objects(store: Store, specs: Iterable[objects.ServiceSpec]) -> Ite
 
 
 def _has_own_grant(store: Store, tenant: str, app: str) -> bool:
+    """Returns whether some account has a role that is limited to apps, and covers this one."""
     grants = (grant for account_grants in grants_in(store) for grant in account_grants)
     return any(grant.app and grant.tenant == tenant and covers_app(grant.app, app) for grant in grants)
 

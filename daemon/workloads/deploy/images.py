@@ -1,4 +1,7 @@
-"""Resolves and checks an app's images, and reports which ones are missing or will be pulled. Pure."""
+"""Resolves and checks an app's images, and reports which ones are missing or will be pulled. Pure.
+
+A *scope* is a namespace of image names. An app looks a name up in its own scope first, then in its tenant's.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,7 @@ It gets such access by joining another service's namespaces, by high resource li
 a host's address.
 
 Only a deploy checks these, not the start of a task: an upgrade must not stop services that ran without the permission.
+A *strict* cluster or tenant has tighter security defaults, and makes no exception for such services.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ Specs = Mapping[str, objects.ServiceSpec]
 
 @dataclass(frozen=True)
 class MissingPermission:
-    ask: HostAccess
+    ask: HostAccess  # the access that the service needs
     tolerated: bool  # the deployed service has it already, and the cluster is not strict
 
 
@@ -92,7 +93,7 @@ def check_debug(store: Store, task: objects.Task) -> None:
     container = spec_of(task).container
     deployed = deployed_specs(store, requester)
     required = (
-        [*_reachable(container), *_access_by_joining(container, deployed)]
+        [*_access_from_inside(container), *_access_by_joining(container, deployed)]
         if is_strict(store) or requester.is_strict
         else []
     )
@@ -145,12 +146,12 @@ def _access_by_joining(container: objects.ContainerSpec, others: Specs) -> Itera
         (container.network_of, HOST_NETWORK),
     ):
         if owner in others:
-            for access in _reachable(others[owner].container):
+            for access in _access_from_inside(others[owner].container):
                 if kind in (None, access.kind):
                     yield replace(access, why=f"by joining {owner}")
 
 
-def _reachable(container: objects.ContainerSpec) -> list[HostAccess]:
+def _access_from_inside(container: objects.ContainerSpec) -> list[HostAccess]:
     """Returns the access usable from inside the container.
 
     That excludes the log server, to which the daemon connects.

@@ -44,8 +44,8 @@ from spec.http.service import INGRESS_PORTS
 class Order:
     """Orders the steps of a deploy.
 
-    `app` is the draft's editable copy. `named` are the services that the deploy has, and `dropped` those that it
-    removes.
+    `draft` collects the uncommitted changes to the store, and `app` is its editable copy of the app. `named` are the
+    services that the deploy includes, and `dropped` those that it removes.
     """
 
     draft: Draft
@@ -56,43 +56,47 @@ class Order:
 
     def __post_init__(self) -> None:
         stored = self.draft.store.table(Service).by("app", key_of(self.app))
-        self._before = {
+        self._previous_services = {
             service.meta.name: service for service in stored if not (service.removing or service.spec.job.once)
         }
-        drafted = self._before | {
+        drafted = self._previous_services | {
             service.meta.name: service for service in filter(None, self.draft.changed(Service).values())
         }
-        self._staying = {
+        self._staying_services = {
             name: service for name, service in drafted.items() if is_released(service) and name not in self.dropped
         }
-        self._leaving = {name: service for name, service in self._before.items() if name not in self._staying}
-        self._dependencies = needs_of((name, service.spec) for name, service in self._staying.items())
-        self._migrations = migrations_of(self._staying)
-        self._unfinished_migrations = unfinished_migrations(self._staying, self.draft.tasks_of)
+        self._leaving_services = {
+            name: service for name, service in self._previous_services.items() if name not in self._staying_services
+        }
+        self._dependencies = needs_of((name, service.spec) for name, service in self._staying_services.items())
+        self._migrations = migrations_of(self._staying_services)
+        self._unfinished_migrations = unfinished_migrations(self._staying_services, self.draft.tasks_of)
         self._needed_to_migrate = self._migrations.union(
             *(dependencies_of(migration, self._dependencies) for migration in self._migrations)
         )
         self._releases = releases_of(self.draft.store, self.app)
         has_served = any(release.state == Release.STATE_DONE for release in self._releases) or any(
-            has_completed(self._before[name], self.draft.tasks_of(self._before[name].meta.id))
-            for name in migrations_of(self._before)
+            has_completed(self._previous_services[name], self.draft.tasks_of(self._previous_services[name].meta.id))
+            for name in migrations_of(self._previous_services)
         )
         self._delays_new_code = not self.is_rollback and (has_served or bool(self.app.starting))
-        self._starting = {name for name, service in self._staying.items() if self._is_starting(service)}
+        self._starting = {name for name, service in self._staying_services.items() if self._is_starting(service)}
 
     def plan(self) -> None:
         draft = self.draft
-        for before in self._before.values():
+        for before in self._previous_services.values():
             self._let_finish(before)
-        retiring = {name: self._retire(service) for name, service in self._leaving.items() if self._must_stay(service)}
-        mark_removing(draft, [service for name, service in self._leaving.items() if name not in retiring])
-        staying = {name: draft.edit(service) for name, service in sorted(self._staying.items())}
+        retiring = {
+            name: self._retire(service) for name, service in self._leaving_services.items() if self._must_stay(service)
+        }
+        mark_removing(draft, [service for name, service in self._leaving_services.items() if name not in retiring])
+        staying = {name: draft.edit(service) for name, service in sorted(self._staying_services.items())}
         for name, service in staying.items():
             if name in self.named:
                 self._keep_version(service)
                 self._wait_for_migrations(service)
                 self._wait_for_predecessors(service)
-        published = {name: as_published(service) for name, service in self._before.items()}
+        published = {name: as_published(service) for name, service in self._previous_services.items()}
         hold_ports(published, staying | retiring, self._starting)
         for old_owner, new_owner in hold_routes(published, staying | retiring, self._starting):
             self._start_after(staying[old_owner], new_owner)
@@ -102,11 +106,11 @@ class Order:
         self.app.starting[:] = sorted(self._starting) if retiring or any(map(in_transition, staying.values())) else ()
 
     def _has_new_version(self, service: Service) -> bool:
-        before = self._before.get(service.meta.name)
+        before = self._previous_services.get(service.meta.name)
         return before is None or before.generation != service.generation
 
     def _is_starting(self, service: Service) -> bool:
-        """Returns whether the service has a version that has yet to run, from this deploy or one that it follows."""
+        """Returns whether the service has a version that has yet to run, from this deploy or an unfinished one."""
         name = service.meta.name
         if service.spec.HasField("schedule") or service.skipped or service.stopped:
             return False
@@ -115,15 +119,17 @@ class Order:
             return True
         if release.state == Release.STATE_DONE or name not in self.named or name not in release.changed:
             return False
-        current = (task for task in self.draft.tasks_of(service.meta.id) if task.generation == service.generation)
-        return name in self._unfinished_migrations or not any(serving(task) or is_completed(task) for task in current)
+        current_tasks = (task for task in self.draft.tasks_of(service.meta.id) if task.generation == service.generation)
+        return name in self._unfinished_migrations or not any(
+            serving(task) or is_completed(task) for task in current_tasks
+        )
 
     def _has_active_task(self, service: Service) -> bool:
         return any(assigned(task) and not ended(task) for task in self.draft.tasks_of(service.meta.id))
 
     def _let_finish(self, before: Service) -> None:
         """Lets a running one-time task of a replaced or removed service finish, by marking it as a migration."""
-        after = self._staying.get(before.meta.name)
+        after = self._staying_services.get(before.meta.name)
         if (
             (after is None or self._has_new_version(after))
             and self._has_active_task(before)
@@ -133,12 +139,12 @@ class Order:
 
     def _must_stay(self, service: Service) -> bool:
         """Returns whether a service that the release lacks is still needed."""
-        if service.stopped or any(_conflicts(service.spec, other.spec) for other in self._staying.values()):
+        if service.stopped or any(_conflicts(service.spec, other.spec) for other in self._staying_services.values()):
             return False
         tasks = self.draft.tasks_of(service.meta.id)
         if runs_once(self.draft, service) or service.skipped:
             has_failed = any(wanted(task) and ended(task) and not is_completed(task) for task in tasks)
-            # a failed one stays so that its log can be read
+            # A rollback retains a failed job, so that its log can be read.
             return self._has_active_task(service) or (self.is_rollback and has_failed)
         if service.spec.HasField("schedule"):
             return bool(self._starting) or (
@@ -170,10 +176,10 @@ class Order:
         have succeeded."""
         name = service.meta.name
         transition = service.transition
-        before = self._before.get(name, Service())
+        before = self._previous_services.get(name, Service())
         is_scheduled = service.spec.HasField("schedule")
-        waits = self._starting if is_scheduled else self._unfinished_migrations and not is_job(service.spec)
-        if not (self._delays_new_code and waits) or name in self._needed_to_migrate:
+        must_wait = self._starting if is_scheduled else self._unfinished_migrations and not is_job(service.spec)
+        if not (self._delays_new_code and must_wait) or name in self._needed_to_migrate:
             drop_previous_job_version(service)
         elif before.generation and before.spec.HasField("schedule") != is_scheduled:
             drop_previous_job_version(service)
@@ -194,7 +200,7 @@ class Order:
             return
         is_new = transition.HasField("kept_generation") and not transition.kept_generation
         for migration in (
-            self._staying[service_name]
+            self._staying_services[service_name]
             for service_name in sorted(self._unfinished_migrations - self._dependencies[name])
         ):
             if _has_same_image(service, migration) and (not is_new or self._had_image(migration)):
@@ -214,19 +220,21 @@ class Order:
         """
         name = service.meta.name
         predecessors = service.transition.predecessors
-        before = self._before.get(name, Service())
-        gained = _exclusive_resources(service.spec) - _exclusive_resources(before.spec)
+        before = self._previous_services.get(name, Service())
+        new_resources = _exclusive_resources(service.spec) - _exclusive_resources(before.spec)
         if is_job(service.spec) or name in self._migrations:
-            gained = set()
+            new_resources = set()
         servers = (
-            other for other in self._leaving.values() if not (is_job(other.spec) or runs_once(self.draft, other))
+            other
+            for other in self._leaving_services.values()
+            if not (is_job(other.spec) or runs_once(self.draft, other))
         )
-        replaced = {server.meta.name for server in servers if gained & _exclusive_resources(server.spec)}
-        for old in self._leaving.values():
-            if name not in self._before and _is_same_job(old.spec, service.spec):
+        replaced = {server.meta.name for server in servers if new_resources & _exclusive_resources(server.spec)}
+        for old in self._leaving_services.values():
+            if name not in self._previous_services and _is_same_job(old.spec, service.spec):
                 replaced.add(old.meta.name)
                 service.schedule_paused |= old.schedule_paused
-        predecessors[:] = sorted(replaced.union(predecessors) - self._staying.keys())
+        predecessors[:] = sorted(replaced.union(predecessors) - self._staying_services.keys())
 
     def _start_after(self, old_owner: Service, new_owner: str) -> None:
         """Delays the update of a service that gives up a route until the route's new owner is healthy."""

@@ -3,7 +3,7 @@
 People deploy the same project from a laptop, from CI and from a colleague's clone: these share a Git remote. Two
 different projects get the same app name by accident if neither sets a name and their folders have the same name. They
 can be told apart by their Git repositories, or by their paths if they are on one machine. An `Origin` holds
-fingerprints of these.
+fingerprints of these, and `named`, which is true if the app's name was set explicitly.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Refuses a deploy that needs host access which no operator has allowed, and says how to allow it. Pure."""
+"""Refuses a deploy that needs host access which no operator has allowed, and says how to allow it. Pure.
+
+A `HostAccess` is one such need, for example a bind mount or a capability. A `Requester` is the service that has it.
+"""
 
 from __future__ import annotations
 

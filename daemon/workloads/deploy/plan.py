@@ -1,6 +1,7 @@
 """Plans a deploy: compares the requested app with the store, drafts the changes and describes them. Pure.
 
-services.py and networks.py plan the services and networks, also for a rollback. Volumes outlive their services.
+A `Draft` collects changes to the store that are not committed yet. services.py and networks.py plan the services and
+networks, also for a rollback. Volumes outlive their services.
 """
 
 from __future__ import annotations
@@ -160,7 +161,7 @@ def _check_ipv6(store: Store, app: control.AppSpec) -> None:
             )
 
 
-def _has_outside_data(app: control.AppSpec) -> bool:
+def _has_data_outliving_app(app: control.AppSpec) -> bool:
     """Returns whether the app keeps data that its removal would not delete."""
     mounts = (mount for spec in app.services.values() for mount in spec.container.mounts if not mount.read_only)
     on_hosts = any(mount.kind in (objects.Mount.KIND_BIND, objects.Mount.KIND_REMOTE) for mount in mounts)
@@ -217,7 +218,9 @@ class _Deploy:
             original = self.app
             self.app = control.AppSpec()
             self.app.CopyFrom(original)
-            app_files = AppFiles(self.draft, self.tenant, self.app.name, self.files, _has_outside_data(self.whole))
+            app_files = AppFiles(
+                self.draft, self.tenant, self.app.name, self.files, _has_data_outliving_app(self.whole)
+            )
             for name in sorted(self.app.services):
                 app_files.settle(self.app.services[name])
             self.reply.warnings.extend(app_files.warnings(self.app.services))
@@ -290,7 +293,7 @@ class _Deploy:
                 self.reply.warnings.append(f"volume {name} exists already and keeps the options that it has")
             volume = draft.edit(before)
             volume.shared_name = spec.shared_name
-            volume.seeded = before.seeded or spec.seeded
+            volume.seeded = before.seeded or spec.seeded  # seeded: filled with files from the project's folder
             if spec.HasField("storage") or before.HasField("storage"):
                 self._change_storage(draft, before)
             change_policy(draft, before, self.app, self.reply)

@@ -1,4 +1,7 @@
-"""Picks a published port from a range such as "8000-8009:80". A service keeps the port that it has. Pure."""
+"""Picks a published port from a range such as "8000-8009:80". A service keeps the port that it has. Pure.
+
+In a `PortSpec`, a range runs from `published` to `published_last`.
+"""
 
 from __future__ import annotations
 
@@ -25,11 +28,11 @@ def resolve_port_ranges(store: Store, app: control.AppSpec, tenant: str) -> cont
         service.meta.name: service for service in store.table(objects.Service).by("app", (tenant, app.name))
     }
     service_ids = {service.meta.id for service in existing_services.values()}
-    taken: dict[tuple[str, int], list[HostPort]] = {}
+    used_ports: dict[tuple[str, int], list[HostPort]] = {}
     nodes = list(store.table(objects.Node))
     grants = PortGrants(store, tenant)
     for used_port in (*_fixed_ports(resolved), *_taken_ports(store, service_ids)):
-        taken.setdefault(used_port[:2], []).append(used_port)
+        used_ports.setdefault(used_port[:2], []).append(used_port)
     # First pass: services keep the ports that they have, so that no other service is given them.
     for reusing in (True, False):
         for name in sorted(resolved.services):
@@ -37,11 +40,13 @@ def resolve_port_ranges(store: Store, app: control.AppSpec, tenant: str) -> cont
             for port in resolved.services[name].ports:
                 if port.published_last:
                     choices = grants.choices(port)
-                    previous_numbers = [existing.published for existing in before if _is_like(existing, port, choices)]
+                    previous_numbers = [
+                        existing.published for existing in before if _satisfies_range(existing, port, choices)
+                    ]
                     _assign_port(
                         port,
                         grants.allowed(port.protocol, [previous_numbers] if reusing else choices),
-                        taken,
+                        used_ports,
                         nodes,
                         reusing,
                     )
@@ -73,23 +78,23 @@ def chosen_ports(requested: control.AppSpec, resolved: control.AppSpec) -> Itera
 def _assign_port(
     port: objects.PortSpec,
     numbers: Iterable[int],
-    taken: dict[tuple[str, int], list[HostPort]],
+    used_ports: dict[tuple[str, int], list[HostPort]],
     nodes: list[objects.Node],
     reusing: bool,
 ) -> None:
     """Gives `port` the first free one of `numbers`. `reusing` means that the service already has those."""
     for number in numbers:
         candidate = (port.protocol, number, port.host_ip)
-        if any(clash(candidate, other) for other in taken.get(candidate[:2], ())):
+        if any(clash(candidate, other) for other in used_ports.get(candidate[:2], ())):
             continue
         if reusing or not any(listener_at(node, candidate) for node in nodes):
             port.published = number
             port.ClearField("published_last")
-            taken.setdefault(candidate[:2], []).append(candidate)
+            used_ports.setdefault(candidate[:2], []).append(candidate)
             return
 
 
-def _is_like(before: objects.PortSpec, port: objects.PortSpec, choices: list[range]) -> bool:
+def _satisfies_range(before: objects.PortSpec, port: objects.PortSpec, choices: list[range]) -> bool:
     same = (before.protocol, before.target, before.host_ip) == (port.protocol, port.target, port.host_ip)
     return same and any(before.published in choice for choice in choices)
 

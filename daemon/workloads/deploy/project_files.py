@@ -20,10 +20,13 @@ def check_project_files_stored(store: Store, app: control.AppSpec) -> None:
     tenant = app.tenant or DEFAULT_TENANT
     scopes = app_scopes(store, tenant, app.name)
     services = store.table(objects.Service).by("app", (tenant, app.name))
-    mounted = {digest for service in services for digest in project_file_digests(service.spec.container)}
+    mounted_digests = {digest for service in services for digest in project_file_digests(service.spec.container)}
     for name in sorted(app.services):
         for mount in app.services[name].container.mounts:
             digest = mount.shipped.digest
-            if digest and image_of_digest(store if digest in mounted else caller_view(store), scopes, digest) is None:
+            if (
+                digest
+                and image_of_digest(store if digest in mounted_digests else caller_view(store), scopes, digest) is None
+            ):
                 source = mount.shipped.source
                 raise Refused(f"service {name}: the cluster does not have {source}: deploy again", Kind.NOT_FOUND)

@@ -22,7 +22,7 @@ def original_reply(
     stored = store.get(objects.App, app.meta.id)
     if stored is None:
         return planned, app.generation
-    if stored.meta.version != revision:  # a later deploy has followed, which the waiting caller must notice
+    if stored.meta.version != revision:  # an older generation shows the caller that a later deploy has superseded it
         return planned, max(stored.generation - 1, 1)
     deployed = {
         service.meta.name: service

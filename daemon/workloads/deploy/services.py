@@ -5,7 +5,9 @@ replicas, labels, balancing and floating addresses do not. Services that are no 
 removed when order.py allows it; the orchestrator then stops their tasks and deletes them.
 
 A *generation* is the number of a service's version. A *skipped* service is a job or migration that a rollback restores
-without running it. A *retiring* service is one that the newest release lacks, and that has not been removed yet.
+without running it. A *retiring* service is one that the newest release lacks, and that has not been removed yet. The
+field `deployed` is the app's generation at the service's last change. Setting `spec.restarted` forces new tasks. To
+*seal* a spec is to encrypt its variables.
 """
 
 from __future__ import annotations
@@ -109,9 +111,9 @@ class ServiceChanges:
             return ["a rollback has skipped it"]
         if not before.removing and (reasons := rerun_reasons(before, tasks)):
             return reasons
-        if other := restarted_with(after.spec, self._replaced):
+        if restarted_dependency := restarted_with(after.spec, self._replaced):
             after.spec.restarted = before.generation + 1
-            return [f"restarted with {other}, which it depends on"]
+            return [f"restarted with {restarted_dependency}, which it depends on"]
         return []
 
     def start_rollout(self, before: objects.Service, after: objects.Service, reasons: list[str]) -> None:
@@ -162,7 +164,7 @@ class ServiceChanges:
         after.image_digest = self.digest(name, before)
         other_reasons = completion_changes(before.spec, spec)
         other_reasons += image_change(before.spec, before.image_digest, spec, after.image_digest)
-        if renews := self.renews_volumes and bool(of_service(self.draft, before)):
+        if renews_anonymous_volumes := self.renews_volumes and bool(of_service(self.draft, before)):
             after.spec.restarted = before.generation + 1
             other_reasons.append("its anonymous volumes are renewed")
         elif name in self.recreated:
@@ -182,10 +184,10 @@ class ServiceChanges:
                 self.start_rollout(
                     before, after, [*(_without_values(before.spec, spec) if spec_reasons else ()), *other_reasons]
                 )
-                if renews or name in self.recreated:
+                if renews_anonymous_volumes or name in self.recreated:
                     after.rollout.restart_of = 0
             replaced_count = min(self._task_count(before.spec), self._task_count(spec))
-        if renews:
+        if renews_anonymous_volumes:
             after.renewed_generation = after.generation
         settle_vip(self.store, self.draft.leases, self.draft, after)
         self._ports.want(after)

@@ -71,7 +71,7 @@ def check_app_serving(
         (reply.errors if fault.blocking else reply.warnings).append(fault_message(fault))
     if reply.errors:
         reply.state = CheckServingReply.STATE_FAILED
-    elif primary_problems := [
+    elif primary_problems := [  # the primary is the task that accepts writes, as in a replicated database
         f"{service.meta.name}: {reason}" for service in services if (reason := why_without_primary(store, service))
     ]:
         reply.state = CheckServingReply.STATE_WAITING
@@ -100,8 +100,10 @@ def _still_running_warnings(store: Store, services: Sequence[objects.Service]) -
 
 
 def _ipv6_only_servers(store: Store, services: Sequence[objects.Service]) -> list[str]:
-    """Warns of IPv6-only servers whose names resolve to both an IPv4 and an IPv6 address for nginx, although the
-    Compose file does not ask for IPv6."""
+    """Warns of IPv6-only servers that share a network with nginx, unless the Compose file sets `enable_ipv6`.
+
+    nginx resolves the name of such a server to both an IPv4 and an IPv6 address, and only one of them works.
+    """
     table = store.table(objects.Task)
     tasks = [task for service in services for task in table.by("service", service.meta.id) if serving(task)]
     networks = (
@@ -130,18 +132,20 @@ def _check_hosts(
     has_any_routes = any(map(has_routes, services))
     live_nodes = [node for node in unfiltered(store).table(objects.Node) if node.state != objects.NODE_STATE_DOWN]
     serving_nodes = [node for node in live_nodes if serves_ingress(node) or not has_any_routes]
-    broken = [node for node in serving_nodes if has_any_routes and proxy_fails(node) and node.meta.id in confirmed]
-    lagging = [node.meta.name for node in live_nodes if node.meta.id not in confirmed]
+    broken_nodes = [
+        node for node in serving_nodes if has_any_routes and proxy_fails(node) and node.meta.id in confirmed
+    ]
+    lagging_names = [node.meta.name for node in live_nodes if node.meta.id not in confirmed]
     notes = []
-    if broken:
-        notes.append(_proxy_failure(store, broken))
-    if lagging:
-        notes.append(f"{names_text(sorted(lagging), 'hosts')} did not confirm the app's routes and ports")
-    if len(broken) == len(serving_nodes):
+    if broken_nodes:
+        notes.append(_proxy_failure(store, broken_nodes))
+    if lagging_names:
+        notes.append(f"{names_text(sorted(lagging_names), 'hosts')} did not confirm the app's routes and ports")
+    if len(broken_nodes) == len(serving_nodes):
         reply.state = CheckServingReply.STATE_FAILED
         no_ingress_message = f"no host that is up serves routes: each has the label {INGRESS_LABEL}=false"
-        reply.errors.append(notes[0] if broken else no_ingress_message)
-    elif sum(node.meta.id in confirmed for node in serving_nodes) == len(broken):
+        reply.errors.append(notes[0] if broken_nodes else no_ingress_message)
+    elif sum(node.meta.id in confirmed for node in serving_nodes) == len(broken_nodes):
         reply.state = CheckServingReply.STATE_WAITING
         reply.errors.extend(notes)
     else:

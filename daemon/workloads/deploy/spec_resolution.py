@@ -17,7 +17,7 @@ from proto import objects_pb2 as objects
 from raft.store import Store
 from spec.tenants import PROCESSES_DEFAULT
 
-_NUMBER = re.compile(r"[-_.][0-9]+$")
+_REPLICA_SUFFIX = re.compile(r"[-_.][0-9]+$")
 # The fields of a service that only the leader fills in. Fields that it overwrites at every deploy anyway, such as the
 # ids of secrets, are not listed.
 LEADER_FIELDS = (
@@ -107,7 +107,7 @@ def resolve_external_links(store: Store, tenant: str, app: control.AppSpec) -> N
 
 def _linked_service(store: Store, tenant: str, name: str, container: str) -> str:
     """Returns SERVICE.APP for a Docker container name."""
-    base_name = _NUMBER.sub("", container)
+    base_name = _REPLICA_SUFFIX.sub("", container)
     for service in store.table(objects.Service):
         names = {f"{service.app}-{service.meta.name}", f"{service.app}_{service.meta.name}"}
         if service.meta.tenant == tenant and (service.spec.container_name == container or base_name in names):
@@ -134,8 +134,8 @@ def resolve_init_images(
 
 
 def settle_network_sharing(app: control.AppSpec, full_app: control.AppSpec) -> None:
-    """Marks the services whose network others share, in place: those others start later, and may be the ones that
-    listen on its ports. `full_app` also has the services that are not deployed now."""
+    """Marks, in place, each service whose network namespace other services join. They start after it, and may be the
+    ones that listen on its ports. `full_app` also has the services that are not deployed now."""
     owners = {spec.container.network_of for spec in full_app.services.values()}
     for name in app.services:
         app.services[name].container.network_shared = name in owners

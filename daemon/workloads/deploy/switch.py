@@ -31,7 +31,7 @@ def hold_ports(published: Services, services: Services, starting: Set[str]) -> N
     new_ports = {
         host_port(port): (service, port) for service in staying for port in service.spec.ports if is_balanced(port)
     }
-    numbers = {key[:2] for key in new_ports}
+    new_port_numbers = {key[:2] for key in new_ports}
     for name in sorted(published.keys() & services.keys()):
         transition = services[name].transition
         for port in filter(is_balanced, published[name].spec.ports):
@@ -40,12 +40,12 @@ def hold_ports(published: Services, services: Services, starting: Set[str]) -> N
                 if new_owner.meta.name in starting and (new_owner.meta.name, new_port.target) != (name, port.target):
                     transition.kept_ports.append(port)
                     new_owner.transition.awaited_ports.append(new_port)
-            elif transition.retiring and host_port(port)[:2] not in numbers:
+            elif transition.retiring and host_port(port)[:2] not in new_port_numbers:
                 transition.kept_ports.append(port)
 
 
 def hold_routes(published: Services, services: Services, starting: Set[str]) -> list[tuple[str, str]]:
-    """Holds all routes of the app together, so that no two take the same requests.
+    """Holds either all of the app's changed routes or none, so that no two routes match the same requests.
 
     Returns pairs of names: a starting service that gives up a route, and the starting service that takes it over.
     """
@@ -93,7 +93,7 @@ def protections_of(route: Route) -> set[str]:
 
 
 def _guarding_routes(http: Http) -> set[bytes]:
-    """Returns the routes that keep some requests from the tasks."""
+    """Returns the routes that stop some requests from reaching the tasks."""
     guarded = (route for route in http.routes if protections_of(route) - {"tls"} or route.HasField("respond"))
     return {route.SerializeToString(deterministic=True) for route in guarded}
 

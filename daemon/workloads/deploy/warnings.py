@@ -47,26 +47,26 @@ def _new_volume_warnings(store: Store, app: control.AppSpec, only_once_modified:
     their tasks only once they are modified. Otherwise it covers all other services.
     """
     tenant = app.tenant or DEFAULT_TENANT
-    movable = {
+    movable_volumes = {
         name for name, volume in app.volumes.items() if fails_over(volume.storage) or volume.storage.driver == MEMORY
     }
     new_volumes = {
         name: [
             volume
             for volume in named_volumes(spec)
-            if volume_of(store, tenant, app.name, spec, volume) is None and volume not in movable
+            if volume_of(store, tenant, app.name, spec, volume) is None and volume not in movable_volumes
         ]
         for name, spec in sorted(app.services.items())
         if not is_global(spec)
     }
-    pinning = {
+    pinning_volumes = {
         name: volumes
         for name, volumes in new_volumes.items()
         if volumes and _is_recreatable(app.services[name]) == only_once_modified
     }
-    if not pinning:
+    if not pinning_volumes:
         return
-    services = [f"{name} ({names_text(volumes, 'volumes')})" for name, volumes in pinning.items()]
+    services = [f"{name} ({names_text(volumes, 'volumes')})" for name, volumes in pinning_volumes.items()]
     if len(services) > SERVICES_SHOWN_MAX:
         services[SERVICES_SHOWN_MAX:] = [f"and {len(services) - SERVICES_SHOWN_MAX} more"]
     yield (
@@ -95,9 +95,9 @@ def _service_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator
     if placement and not any(constraints.first_refusal(placement, node) is None for node in nodes):
         yield f"no host matches {' and '.join(str(constraint) for constraint in placement)}"
     before = store.table(objects.Service).unique("name", (app.tenant or DEFAULT_TENANT, app.name, name))
-    if (unnamed := _anonymous_targets(spec)) and (before is None or _anonymous_targets(before.spec) != unnamed):
+    if (paths := _anonymous_targets(spec)) and (before is None or _anonymous_targets(before.spec) != paths):
         yield (
-            f"what it keeps in {names_text(unnamed, 'volumes')} outlives restarts and updates, and is left behind when "
+            f"what it keeps in {names_text(paths, 'volumes')} outlives restarts and updates, and is left behind when "
             "its task moves to another host: give the volume a name to keep it"
         )
     if spec.policy.HasField("ingress") and any(not route.allow_from for route in spec.http.routes):
@@ -111,7 +111,7 @@ def _service_warnings(store: Store, app: control.AppSpec, name: str) -> Iterator
 
 
 def _database_warnings(store: Store, app: control.AppSpec, spec: objects.ServiceSpec) -> Iterator[str]:
-    """Warns when a database gets a new volume with copies on the default file system."""
+    """Warns when a database gets a new volume that has `copies` (replicas) and the default file system."""
     for name in named_volumes(spec) if is_database(spec.container.image) else ():
         storage = app.volumes.get(name, control.VolumeSpec()).storage
         is_new = volume_of(store, app.tenant or DEFAULT_TENANT, app.name, spec, name) is None
@@ -130,7 +130,7 @@ def _anonymous_targets(spec: objects.ServiceSpec) -> list[str]:
 
 
 def _is_recreatable(spec: objects.ServiceSpec) -> bool:
-    """Returns whether all of the service's volumes can be recreated from project files."""
+    """Returns whether all of the service's volumes can be recreated from the files that a deploy uploads."""
     named_mounts = [
         mount for mount in spec.container.mounts if mount.kind == objects.Mount.KIND_VOLUME and mount.source
     ]

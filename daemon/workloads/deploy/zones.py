@@ -1,4 +1,7 @@
-"""Resolves and checks `replicas_per_zone` and `on_disconnect` in a deploy. Pure."""
+"""Resolves and checks `replicas_per_zone` and `on_disconnect` in a deploy. Pure.
+
+`on_disconnect` says what happens to a task whose host is cut off. A *slot* is a task's number within its service.
+"""
 
 from __future__ import annotations
 
@@ -24,14 +27,14 @@ def zones_of_slots(counts: Mapping[str, int], before: Mapping[int, str]) -> list
 
     A slot keeps its zone from `before` as long as that zone's count allows.
     """
-    room = Counter(counts)
+    unassigned_counts = Counter(counts)
     zones = []
     for slot in range(1, sum(counts.values()) + 1):
         zone = before.get(slot, "")
-        zones.append(zone if room[zone] > 0 else "")
-        room[zones[-1]] -= 1
-    free = (zone for zone in sorted(counts) for _ in range(room[zone]))
-    return [zone or next(free) for zone in zones]
+        zones.append(zone if unassigned_counts[zone] > 0 else "")
+        unassigned_counts[zones[-1]] -= 1
+    unassigned_zones = (zone for zone in sorted(counts) for _ in range(unassigned_counts[zone]))
+    return [zone or next(unassigned_zones) for zone in zones]
 
 
 def settle_slots(store: Store, name: str, before: objects.Service | None, spec: objects.ServiceSpec) -> None:

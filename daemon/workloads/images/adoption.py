@@ -1,4 +1,7 @@
-"""Copies the shared images that a tenant uses into that tenant, when `fairway tenant create` isolates it. Pure."""
+"""Copies the cluster-wide images that a tenant uses into that tenant's own namespace of images. Pure.
+
+This happens when `fairway tenant create` isolates the tenant, which can then no longer use the cluster-wide images.
+"""
 
 from __future__ import annotations
 

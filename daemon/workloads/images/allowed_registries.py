@@ -22,20 +22,20 @@ def origin_of(image: objects.Image) -> str:
 
 
 def allows(store: Store, tenant: str, origin: str) -> bool:
-    stored = isolated_tenant(store, tenant)
-    if stored is None or not stored.registries:
+    stored_tenant = isolated_tenant(store, tenant)
+    if stored_tenant is None or not stored_tenant.registries:
         return True
-    return any(_canonical(origin).startswith(_canonical(entry)) for entry in stored.registries)
+    return any(_canonical(origin).startswith(_canonical(entry)) for entry in stored_tenant.registries)
 
 
 def check_origin(store: Store, tenant: str, description: str, origin: str) -> None:
     """Checks that the tenant may use images from `origin`. `description` names the image. Raises Refused."""
-    stored = isolated_tenant(store, tenant)
-    if stored is None or allows(store, tenant, origin):
+    stored_tenant = isolated_tenant(store, tenant)
+    if stored_tenant is None or allows(store, tenant, origin):
         return
     source = "is loaded or built, not pulled" if origin == LOCAL_REGISTRY else f"comes from {origin}"
     raise Refused(
-        f"{description} {source}, and tenant {tenant} may only use images from {', '.join(stored.registries)}; "
+        f"{description} {source}, and tenant {tenant} may only use images from {', '.join(stored_tenant.registries)}; "
         f"{grant_hint(tenant, 'registry', origin)}",
         Kind.NOT_POSSIBLE,
     )

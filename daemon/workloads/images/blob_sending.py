@@ -1,5 +1,8 @@
-"""Sends blobs to other hosts, a few at a time and within the configured bandwidth. Any host may read images; only
-authorised hosts may read project files."""
+"""Sends image blobs to other hosts, a few at a time and within the configured bandwidth.
+
+Any host may read images. Only authorised hosts may read *project files*, which are files from an app's Compose folder
+that are stored like images.
+"""
 
 from __future__ import annotations
 
@@ -81,6 +84,7 @@ class BlobSender:
             raise as_refusal(error) from error
 
     async def _check(self, digest: str, reader: str) -> None:
+        # `held` maps each local blob to the manifest digest of the project files that it belongs to, if any.
         files_digest = (await self._images.held([digest])).get(digest)
         if not files_digest:
             return
@@ -92,13 +96,13 @@ class BlobSender:
 
     @contextlib.asynccontextmanager
     async def _transfer_slot(self) -> AsyncIterator[None]:
-        busy = Refused("this host sends as many blobs as it does at a time", Kind.EXHAUSTED)
+        busy_error = Refused("this host sends as many blobs as it does at a time", Kind.EXHAUSTED)
         if self._slots.statistics().tasks_waiting >= SENDS_WAITING_MAX:
-            raise busy
+            raise busy_error
         with trio.move_on_after(TURN_WAIT_S_MAX) as timeout:
             await self._slots.acquire()
         if timeout.cancelled_caught:
-            raise busy
+            raise busy_error
         try:
             yield
         finally:

@@ -1,8 +1,8 @@
-"""Decides who gets the name of an image that was built for an app. Pure.
+"""Decides whether the name of a built image applies to the whole tenant or only to one app. Pure.
 
-An image that a deploy builds belongs to the app. It also takes the name that the whole tenant shares, unless another
-app has that name. So a branch that is deployed under another name never changes the image that other apps get. The
-image of a preview never takes the shared name.
+An image that a deploy builds is stored under its name for the whole tenant, unless another app already uses that name;
+then it is stored for the app alone. So a branch that is deployed as another app never changes the image that other
+apps get. The image of a preview (a temporary app) is always stored for that app alone.
 
 An `Importer` describes who brings an image into the cluster. A *scope* is a namespace of image names: the whole
 cluster, a tenant or an app.
@@ -44,16 +44,20 @@ def importer_for(store: Store, importer: Importer, name: str, build: objects.Ima
     scope = importer.scopes[0]
     app = store.table(objects.App).unique("name", (importer.tenant, build.app))
     is_preview = build.for_preview or (app is not None and bool(app.lifetime_ms))
-    if not is_preview and (not build.by_deploy or (not scope.app and _may_take(store, scope, name, build.app))):
+    if not is_preview and (
+        not build.by_deploy or (not scope.app and _may_take_shared_name(store, scope, name, build.app))
+    ):
         return importer
     return importer._replace(scopes=(ImageScope(importer.tenant, build.app),))
 
 
-def _may_take(store: Store, scope: ImageScope, name: str, app: str) -> bool:
-    shared = image_named(store, scope, valid_reference(name))
-    if shared is None:
+def _may_take_shared_name(store: Store, scope: ImageScope, name: str, app: str) -> bool:
+    shared_image = image_named(store, scope, valid_reference(name))
+    if shared_image is None:
         return True
-    if shared.build.by_deploy:
-        return shared.build.app == app or all(other.meta.name != shared.build.app for other in store.table(objects.App))
-    users = {user.partition("/")[0] for user in users_of(store, shared)}
-    return app in users or shared.build.app == app or not (users or shared.build.app)
+    if shared_image.build.by_deploy:
+        return shared_image.build.app == app or all(
+            other.meta.name != shared_image.build.app for other in store.table(objects.App)
+        )
+    users = {user.partition("/")[0] for user in users_of(store, shared_image)}
+    return app in users or shared_image.build.app == app or not (users or shared_image.build.app)

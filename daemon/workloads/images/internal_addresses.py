@@ -17,7 +17,7 @@ class InternalAddresses:
 
     def __init__(self, store: Store, tenant: str) -> None:
         """`store` must be the whole store, not a caller's restricted view of it."""
-        self._listed = {name.partition("/")[0].lower() for name in _configured_registries(store, tenant)}
+        self._allowed_registries = {name.partition("/")[0].lower() for name in _configured_registries(store, tenant)}
         self._networks = ClusterNetworks(store)
 
     def may_connect(self, host: str, port: int, address: str) -> bool:
@@ -26,7 +26,7 @@ class InternalAddresses:
         if ip is None or str(ip) in METADATA_SERVICES:
             return False
         name = f"[{host}]".lower() if ":" in host else host.lower()
-        if f"{name}:{port}" in self._listed or (port in (80, 443) and name in self._listed):
+        if f"{name}:{port}" in self._allowed_registries or (port in (80, 443) and name in self._allowed_registries):
             return True
         return address not in self._networks
 
@@ -37,5 +37,5 @@ def _configured_registries(store: Store, tenant: str) -> Iterator[str]:
         if registry.meta.tenant in ("", tenant) and any(admin_settings(registry)):
             yield registry.meta.name
             yield from registry.mirrors
-    if stored := isolated_tenant(store, tenant):
-        yield from stored.registries
+    if stored_tenant := isolated_tenant(store, tenant):
+        yield from stored_tenant.registries

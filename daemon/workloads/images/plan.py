@@ -1,8 +1,8 @@
 """Plans changes to the cluster's images: loading, pulling, tagging and removing. Pure.
 
 A *scope* is a namespace of image names: the whole cluster (`SHARED`), a tenant or an app. An `Importer` describes who
-brings an image into the cluster, and into which scopes. *Project files* are files from an app's Compose project, which
-are stored like images.
+brings an image into the cluster, and into which scopes; it is `untrusted` unless it has an admin's rights. *Project
+files* are files from an app's Compose project, which are stored like images.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ from runtime.errors import InvalidRequest
 from runtime.images.names import normalise_reference, with_digest
 from runtime.model import LoadedImage
 
-NAMES_MAX = 2_000  # image names of one tenant, enforced for non-admins: every host is told of every image
+NAMES_MAX = 2_000  # image names of one tenant, enforced for non-admins: every host receives every image's record
 DIGEST_PREFIX_MIN = 4  # the shortest digest prefix that can name an image
 
 
-VOLUME_CHARACTERS_MAX = 4096  # total length of an image's volume paths; if longer, only the hosts know them
+VOLUME_CHARACTERS_MAX = 4096  # total length of an image's volume paths; longer lists are not stored
 
 
 @dataclass(frozen=True)
@@ -108,8 +108,8 @@ class _ImageNamer:
         self._replace_apps = replace_apps
         # (scope, manifest digest) of the content that was given a name
         self._named_digests: set[tuple[ImageScope, str]] = set()
-        self._displaced: dict[str, objects.Image] = {}  # by id
-        self._created = 0
+        self._displaced_images: dict[str, objects.Image] = {}  # by id
+        self._created_count = 0
 
     def give(self, name: str, content: objects.Image) -> objects.Image:
         importer = self._importer
@@ -129,19 +129,23 @@ class _ImageNamer:
         return stored[0]
 
     def finish(self) -> None:
-        in_use = images_in_use(self._store) if self._displaced else set()
-        for image in self._displaced.values():
+        in_use = images_in_use(self._store) if self._displaced_images else set()
+        for image in self._displaced_images.values():
             key = scope_of(image), image.manifest_digest
             has_name = (
-                key in self._named_digests or not _ids_with_same_content(self._store, image) <= self._displaced.keys()
+                key in self._named_digests
+                or not _ids_with_same_content(self._store, image) <= self._displaced_images.keys()
             )
             if key in in_use and not has_name:
                 self._store_name(
                     scope_of(image), with_digest(image.meta.name, image.manifest_digest), image, displace=False
                 )
-        if self._importer.untrusted and self._created:
+        if self._importer.untrusted and self._created_count:
             owner = self._importer.owner
-            if self._created + sum(tenant_of(image) == owner for image in self._store.table(objects.Image)) > NAMES_MAX:
+            if (
+                self._created_count + sum(tenant_of(image) == owner for image in self._store.table(objects.Image))
+                > NAMES_MAX
+            ):
                 raise Refused(
                     f"a tenant can have {NAMES_MAX} image names; remove some with `fairway image prune`", Kind.EXHAUSTED
                 )
@@ -160,14 +164,14 @@ class _ImageNamer:
         if existing is None:
             after.meta.CopyFrom(objects.Meta(id=self._draft.new_id(), name=name, tenant=scope.tenant, format=1))
             self._draft.create(after)
-            self._created += 1
+            self._created_count += 1
             return after
         after.meta.CopyFrom(existing.meta)
         if existing.manifest_digest == after.manifest_digest:
             after.node_ids[:] = dict.fromkeys([*existing.node_ids, *content.node_ids])
             after.unused_since_unix_ms = existing.unused_since_unix_ms
         elif displace:
-            self._displaced[existing.meta.id] = existing
+            self._displaced_images[existing.meta.id] = existing
         if after != existing:
             self._draft.update(after)
         return after
@@ -181,7 +185,7 @@ class _ImageNamer:
                 and "@" not in name
             ):
                 self._draft.delete(image)
-                self._displaced[image.meta.id] = image
+                self._displaced_images[image.meta.id] = image
 
 
 def _check_project_files(name: str, content: objects.Image) -> None:
@@ -232,8 +236,10 @@ def matching_images(candidates: Iterable[objects.Image], text: str) -> list[obje
 
 
 def one_matching(candidates: Iterable[objects.Image], text: str, app: str = "") -> objects.Image:
-    """Returns the one matching image. If a tenant and its apps share the name, it prefers that of `app`, then the
-    latest that an app was given, then the tenant's, and takes what another app's deploy has built last.
+    """Returns the one matching image.
+
+    If a tenant and its apps have images of the same name, the order of preference is: the image of `app`, the newest
+    that was loaded, pulled or tagged for another app, the tenant's, and one that another app's deploy has built.
 
     Raises Refused if none matches, or the matches differ in content."""
 
@@ -265,10 +271,10 @@ def plan_tag(draft: Draft, importer: Importer, request: control.TagImageRequest)
     """Tags an image and returns it under the new name. Raises Refused."""
     images = caller_view(draft.store).table(objects.Image)
     image = deepcopy(one_matching(images, request.image, importer.scopes[0].app))
-    shared = {image.manifest_digest for image in matching_images(images, request.image) if not image.app}
-    if image.app not in {"", *(scope.app for scope in importer.scopes)} and shared - {image.manifest_digest}:
+    digests = {image.manifest_digest for image in matching_images(images, request.image) if not image.app}
+    if image.app not in {"", *(scope.app for scope in importer.scopes)} and digests - {image.manifest_digest}:
         raise Refused(
-            f"{request.image!r} is {min(shared)} for the tenant, and {image.manifest_digest} for app {image.app}: "
+            f"{request.image!r} is {min(digests)} for the tenant, and {image.manifest_digest} for app {image.app}: "
             "name one by its digest",
             Kind.CONFLICT,
         )
@@ -292,7 +298,7 @@ def plan_removal(draft: Draft, importer: Importer, request: control.RemoveImageR
     """Deletes the matching images and returns their names. Raises Refused."""
     store = draft.store
     matches = matching_images(caller_view(store).table(objects.Image), request.image)
-    # committing refuses the removal of others' images
+    # If none of the matches is the importer's own, the access check at the commit refuses the removal.
     removed = [image for image in matches if _is_own(importer, image)] or matches
     removed_ids = {image.meta.id for image in removed}
     for image in removed:

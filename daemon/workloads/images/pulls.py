@@ -70,6 +70,7 @@ class Progress:
         self.layers = list(self.by_digest.values())
 
     def note(self, layer: Blob, done_bytes: int, here: bool) -> None:
+        """Records a layer's progress. `here` means that this host has the complete layer."""
         entry = self.by_digest.get(layer.digest)
         if entry is not None:
             entry.done_bytes = done_bytes
@@ -94,7 +95,7 @@ class ImagePulls:
     ) -> None:
         self._context = context
         self._images = images
-        self._arrived = arrived
+        self._on_image_arrived = arrived
         self.limiter = limiter
         self.offers = Offers(context)
         self._locks: dict[tuple[Scopes, str], trio.Lock] = {}  # held while a name is pulled
@@ -162,7 +163,7 @@ class ImagePulls:
             if existing is not None and existing.node_ids and allows(store, importer.tenant, origin_of(existing)):
                 digest = parts.reference if parts.by_digest else await self._current_digest(puller, sources[-1], parts)
                 if digest in (existing.index_digest or existing.manifest_digest, existing.manifest_digest):
-                    # a host has the current image, and a digest check does not count as a pull
+                    # A host has the current image. Registries do not count a digest check against their pull limits.
                     return await self._renew_name(pull, existing), True
             resolved = await puller.resolve(pull.name, parts.reference, sources, host_architecture())
             manifest = resolved.manifest
@@ -170,7 +171,7 @@ class ImagePulls:
             await pull.writes.dry_run(self._plan_to_store(pull, expected, resolved))
             reservation.grow_to(manifest.total_bytes)
             image = await self._fetch(pull, puller, resolved)
-        self._arrived()
+        self._on_image_arrived()
         return store.get(objects.Image, image.meta.id) or image, False
 
     async def _fetch(self, pull: _Pull, puller: Puller, resolved: Resolved) -> objects.Image:
@@ -216,7 +217,7 @@ class ImagePulls:
 
     async def _reusable_layers(self, importer: Importer) -> Proof | None:
         """Returns which local layers the importer may reuse; None means all, for an admin's pull into the shared
-        images."""
+        images. The `Proof` lists the layers of the images that the importer already has access to."""
         if not importer.untrusted and importer.scopes == (SHARED,):
             return None
         store = self._context.store

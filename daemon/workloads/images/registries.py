@@ -16,9 +16,9 @@ from raft.store import Store
 from runtime.registry.address import Endpoint, ImageName, Source
 from spec.registries import admin_settings, check_update, parse_mirror, registry_name
 
-REGISTRIES_MAX = 200  # of one tenant
+REGISTRIES_MAX = 200  # per tenant
 
-OpenPassword = Callable[[objects.Registry], str]
+OpenPassword = Callable[[objects.Registry], str]  # decrypts a registry's password
 
 
 def checked_name(text: str) -> str:

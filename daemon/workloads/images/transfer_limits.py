@@ -34,7 +34,7 @@ class TransferKind:
     at_once_max: int
 
 
-PULLS = TransferKind("pulls", 2)  # they share the link and the disk
+PULLS = TransferKind("pulls", 2)  # few, because pulls share the leader's network link and disk
 UPLOADS = TransferKind("uploads", 4)
 
 
@@ -71,8 +71,8 @@ class TransferLimiter:
     def grow(self, reservation: Reservation, size_bytes: int) -> None:
         """Grows a reservation.
 
-        Only the tenant's own transfers count against the free space, because a registry can announce bytes it never
-        sends.
+        Only the tenant's own transfers count against the free space. Otherwise one tenant's registry could block all
+        tenants by announcing bytes that it never sends.
         """
         owner = reservation.importer.owner
         others_bytes = self._reserved_bytes[owner] - reservation.size_bytes

@@ -66,7 +66,7 @@ class ImageUpdates:
         self._voter = voter
         self._pulls = pulls
         self._limiters: dict[str, trio.CapacityLimiter] = {}
-        self._checked: dict[_RunningImage, tuple[ImageUpdate, float]] = {}  # with the time of the next check
+        self._cached_results: dict[_RunningImage, tuple[ImageUpdate, float]] = {}  # with the time of the next check
         self.of_services: dict[str, ImageUpdate] = {}
 
     def loop(self) -> Loop:
@@ -92,10 +92,12 @@ class ImageUpdates:
             for service in store.table(objects.Service).where(_wants_alert)
         }
         images = set(running_images.values())
-        self._checked = {key: last for key, last in self._checked.items() if key in images and last[1] > now_s}
-        for key, update in (await self._check_all(images - self._checked.keys(), False)).items():
-            self._checked[key] = update, now_s + (RECHECK_AFTER_FAILURE_S if update.problem else RECHECK_S)
-        self.of_services = {service_id: self._checked[key][0] for service_id, key in running_images.items()}
+        self._cached_results = {
+            key: last for key, last in self._cached_results.items() if key in images and last[1] > now_s
+        }
+        for key, update in (await self._check_all(images - self._cached_results.keys(), False)).items():
+            self._cached_results[key] = update, now_s + (RECHECK_AFTER_FAILURE_S if update.problem else RECHECK_S)
+        self.of_services = {service_id: self._cached_results[key][0] for service_id, key in running_images.items()}
 
     async def _check_all(self, images: Iterable[_RunningImage], untrusted: bool) -> dict[_RunningImage, ImageUpdate]:
         updates = {
@@ -107,8 +109,8 @@ class ImageUpdates:
         return updates
 
     async def _check(self, running: _RunningImage, untrusted: bool, update: ImageUpdate) -> None:
-        tagged, at, _ = running.image.partition("@")
-        if not running.pulled or (at and ":" not in tagged.rpartition("/")[2]):
+        tagged_name, at, _ = running.image.partition("@")
+        if not running.pulled or (at and ":" not in tagged_name.rpartition("/")[2]):
             update.state = ImageUpdate.STATE_PINNED if running.pulled else ImageUpdate.STATE_LOCAL
             return
         store = self._voter.store
@@ -118,8 +120,8 @@ class ImageUpdates:
         async with self._limiters.setdefault(tenant, trio.CapacityLimiter(CHECKS_AT_ONCE_MAX)):
             with trio.move_on_after(CHECK_S_MAX) as timeout:
                 try:
-                    check_origin(store, tenant, f"image {tagged}", repository_of(normalise_reference(tagged)))
-                    parts = parse_name(tagged)
+                    check_origin(store, tenant, f"image {tagged_name}", repository_of(normalise_reference(tagged_name)))
+                    parts = parse_name(tagged_name)
                     # ask the registry first: a mirror may lag behind
                     sources = self._pulls.sources(importer, parts)[::-1]
                     async with self._pulls.puller(importer) as puller:
@@ -128,7 +130,7 @@ class ImageUpdates:
                     update.problem = str(error)
                 except Exception as error:  # it must not end the checks of other images
                     update.problem = describe(error)
-                    logger.exception("image %s cannot be checked", tagged)
+                    logger.exception("image %s cannot be checked", tagged_name)
             if timeout.cancelled_caught:
                 update.problem = f"the registry did not answer within {CHECK_S_MAX:g} s"
 
@@ -156,12 +158,12 @@ async def _query_registry(
         update.newer_tag, update.newer_major_tag = await trio.to_thread.run_sync(newer_tags, tag, tags)
 
 
-async def _first_answer(sources: Sequence[Source], ask: Callable[[Source], Awaitable[T]]) -> T:
+async def _first_answer(sources: Sequence[Source], query: Callable[[Source], Awaitable[T]]) -> T:
     """Returns the first successful answer. If all sources fail, raises the first one's error."""
     failures = []
     for source in sources:
         try:
-            return await ask(source)
+            return await query(source)
         except RuntimeFailure as error:
             failures.append(error)
     raise failures[0]

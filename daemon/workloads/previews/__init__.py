@@ -1,1 +1,1 @@
-"""Confines previews to their own objects, and removes them when they expire."""
+"""Confines previews (temporary apps) to their own objects, and removes them when they expire."""

@@ -1,4 +1,7 @@
-"""Refuses what would let a preview touch the data, secrets, ports or backups of another app. Pure."""
+"""Refuses what would let a preview touch the data, secrets, ports or backups of another app. Pure.
+
+A *preview* is a temporary app that is removed when its `lifetime_ms` has passed.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +71,7 @@ def _sharing_problems(app: control.AppSpec) -> Iterator[str]:
 def _host_problems(spec: objects.ServiceSpec) -> Iterator[str]:
     container = spec.container
     for port in spec.ports:
-        if port.published and not port.published_last:
+        if port.published and not port.published_last:  # a range is allowed: a free port is picked from it
             yield f"publishes port {port.published}"
     for mount in container.mounts:
         if mount.kind == objects.Mount.KIND_REMOTE or (mount.kind == objects.Mount.KIND_BIND and not mount.read_only):
@@ -92,8 +95,8 @@ def _file_problems(app: control.AppSpec, spec: objects.ServiceSpec) -> Iterator[
             yield f"uses the {FILE_KIND_NAMES[mount.kind]} {mount.name}, which has a fixed name"
 
 
-def _route_problems(spec: objects.ServiceSpec, taken: set[str]) -> Iterator[str]:
+def _route_problems(spec: objects.ServiceSpec, taken_domains: set[str]) -> Iterator[str]:
     for route in spec.http.routes:
         if not route.hosts or any(host.startswith("*") for host in route.hosts):
             yield "has a route for more than its own host names"
-        yield from (f"has a route for {host}, as another app does" for host in route.hosts if host in taken)
+        yield from (f"has a route for {host}, as another app does" for host in route.hosts if host in taken_domains)

@@ -1,4 +1,7 @@
-"""Removes the previews that have expired, as plan.py decides. Their lifetime is measured by the monotonic clock."""
+"""Runs the leader's loop that removes expired previews (temporary apps), as plan.py decides.
+
+Their lifetime is measured by the monotonic clock.
+"""
 
 from __future__ import annotations
 
@@ -16,16 +19,16 @@ POLL_INTERVAL_S = 30.0
 
 def expiry_loop(writer: Writer) -> Loop:
     boundary = RoundFaultBoundary(NAME)
-    ends_s: dict[Expiry, float] = {}
+    deadlines_s: dict[Expiry, float] = {}
 
     def plan(draft: Draft) -> None:
-        nonlocal ends_s
+        nonlocal deadlines_s
         now_s = clock.monotonic_s()
-        ends_s = {
-            expiry_of(app): ends_s.get(expiry_of(app), now_s + time_left_ms(app, draft.now_unix_ms) / 1000)
+        deadlines_s = {
+            expiry_of(app): deadlines_s.get(expiry_of(app), now_s + time_left_ms(app, draft.now_unix_ms) / 1000)
             for app in draft.store.table(App).where(is_preview)
         }
         draft.boundary = boundary
-        plan_expiry(draft, {expiry for expiry, end_s in ends_s.items() if end_s <= now_s})
+        plan_expiry(draft, {expiry for expiry, deadline_s in deadlines_s.items() if deadline_s <= now_s})
 
     return Loop(NAME, POLL_INTERVAL_S, lambda: writer.commit(plan), needed=any_of(App, is_preview), boundary=boundary)

@@ -1,4 +1,4 @@
-"""Sets when a preview expires, and removes expired previews with their volumes. Pure.
+"""Sets when a preview (a temporary app) expires, and removes expired previews with their volumes. Pure.
 
 The orchestrator deletes a preview's images with the app (daemon/leader/orchestration/services/removal.py).
 """
@@ -62,13 +62,14 @@ def expiry_of(app: objects.App) -> Expiry:
 
 
 def time_left_ms(app: objects.App, now_unix_ms: int) -> int:
-    """Returns how long a preview lives from when a leader first sees its expiry. One that is overdue by then gets a
-    while longer, since the leader's clock may be wrong, or the state may come from an old backup."""
-    left_ms = app.expires_unix_ms - now_unix_ms
-    return min(left_ms if left_ms > 0 else OVERDUE_GRACE_MS, app.lifetime_ms)
+    """Returns a preview's remaining lifetime, when a leader first reads its expiry time. An overdue preview gets a
+    grace period, since the leader's clock may be wrong, or the state may come from an old backup."""
+    remaining_ms = app.expires_unix_ms - now_unix_ms
+    return min(remaining_ms if remaining_ms > 0 else OVERDUE_GRACE_MS, app.lifetime_ms)
 
 
 def plan_expiry(draft: Draft, due: Collection[Expiry]) -> None:
+    """Removes the previews in `due`. `draft.isolate` keeps an error in one removal from affecting the others."""
     for app in draft.store.table(objects.App).where(is_preview):
         if expiry_of(app) in due and not draft.full:
             draft.isolate(app.meta.id, _expire, draft, app)

@@ -1,1 +1,1 @@
-"""Records the releases of apps, judges their outcome, and rolls them back."""
+"""Records the releases (numbered versions) of apps, evaluates their outcome, and rolls them back."""

@@ -1,4 +1,7 @@
-"""Restarts the services of an app in name order, each once the one before it works again. Pure."""
+"""Restarts the services of an app in name order, each once the one before it works again. Pure.
+
+`GOING` means in progress. `Admit` runs a plan with the rights of the account that requested the restart.
+"""
 
 from __future__ import annotations
 
@@ -33,18 +36,18 @@ def plan_app_restart(draft: Draft, name: str, actor: str, author: Author) -> Res
     draft.require_feature_level(ORDER_LEVEL)
     app = draft.edit(find_app(draft.store, name))
     services = services_of(draft.store, app)
-    stopped = [key for key, service in services.items() if service.stopped]
-    running = sorted(key for key, service in services.items() if _can_restart(service))
-    if not (stopped or running):
+    stopped_names = [key for key, service in services.items() if service.stopped]
+    running_names = sorted(key for key, service in services.items() if _can_restart(service))
+    if not (stopped_names or running_names):
         raise Refused(f"{name} has no service to restart; `fairway trigger` runs a job", Kind.NOT_POSSIBLE)
-    app.restart.CopyFrom(AppRestart(waiting=running, actor=actor, author=author, release=app.release))
+    app.restart.CopyFrom(AppRestart(waiting=running_names, actor=actor, author=author, release=app.release))
     reply = RestartReply()
-    if stopped:
-        reply.started.extend(plan_start(draft, ServicesRequest(app=name, names=stopped)))
-        _wait_for(draft, app, [services[key] for key in stopped if not is_job(services[key].spec)])
+    if stopped_names:
+        reply.started.extend(plan_start(draft, ServicesRequest(app=name, names=stopped_names)))
+        _wait_for(draft, app, [services[key] for key in stopped_names if not is_job(services[key].spec)])
     else:
         _restart_next(draft, app)
-    reply.services.extend(filter(None, (draft.get(Service, services[key].meta.id) for key in running)))
+    reply.services.extend(filter(None, (draft.get(Service, services[key].meta.id) for key in running_names)))
     return reply
 
 
@@ -54,7 +57,7 @@ def plan_restart_step(draft: Draft, app_id: str, admit: Admit) -> None:
     if app is None or not is_restarting(app):
         return
     if app.release != app.restart.release and find_release(draft.store, app).state == Release.STATE_GOING:
-        return  # a later deploy goes first
+        return  # a later deploy is in progress, and takes precedence
     outcome = _outcome(draft, app)
     if outcome.state == Release.STATE_FAILED:
         draft.edit(app).restart.failure = outcome.message[:MESSAGE_CHARACTERS_MAX]
@@ -92,7 +95,7 @@ def _restart_next(draft: Draft, app: App) -> None:
 
 
 def _wait_for(draft: Draft, app: App, services: Iterable[Service]) -> None:
-    """Makes the next step wait for these services, or forgets the request if no step is left."""
+    """Makes the next step wait for these services, or clears the request if no step is left."""
     if not app.restart.waiting:
         app.ClearField("restart")
         return
@@ -102,17 +105,18 @@ def _wait_for(draft: Draft, app: App, services: Iterable[Service]) -> None:
 
 
 def _outcome(draft: Draft, app: App) -> Outcome:
-    """Judges the last step as if it were a release of the awaited services."""
+    """Evaluates the last step as if it were a release of the awaited services."""
     awaited = app.restart.awaited
     step = Release(state=Release.STATE_GOING, changed=sorted(awaited))
     step.meta.created_unix_ms = app.restart.step_unix_ms
     for name, generation in awaited.items():
         step.services[name].generation = generation
     services = services_of(draft.store, app)
-    judge = Judge(draft.store, services, step, draft.now_unix_ms, settle=True)
-    outcomes = {name: judge.service(services[name]) for name in step.changed if name in services}
+    evaluator = Judge(draft.store, services, step, draft.now_unix_ms, settle=True)
+    outcomes = {name: evaluator.service(services[name]) for name in step.changed if name in services}
     for name, outcome in outcomes.items():
         if outcome not in (GOING, DONE):  # it has failed, or has waited too long
             return Outcome(Release.STATE_FAILED, f"{name}: {outcome.message}")
+    # `stopped_generation` stays set after a stopped service is started, until one of its tasks starts.
     has_no_task = any(services[name].stopped_generation and not services[name].stopped for name in outcomes)
     return GOING if has_no_task or GOING in outcomes.values() else DONE

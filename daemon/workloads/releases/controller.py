@@ -1,4 +1,4 @@
-"""Advances and judges the releases that are under way, as steps.py, plan.py and reverts.py decide.
+"""Advances and evaluates the releases that are under way (`GOING`), as steps.py, plan.py and reverts.py decide.
 
 A release's *steps* move routes and ports to its new services, and remove the services that it lacks. A service is *in
 transition* until those steps are done. A *revert* is the automatic rollback of one service. `Admit` runs a plan with
@@ -55,21 +55,21 @@ def release_loop(voter: VoterContext, admit: Admit) -> Loop:
 async def advance_release(
     voter: VoterContext, app_id: str, admit: Admit, boundary: FaultBoundary = NO_BOUNDARY
 ) -> bool:
-    """Takes the steps that are due for an app's release, and judges it. Returns whether a step is due in a moment."""
+    """Takes the due steps of an app's release, and evaluates it. Returns whether another step is scheduled soon."""
 
     def steps(draft: Draft) -> bool:
         draft.boundary = boundary
         draft.isolate(app_id, plan_steps, draft, app_id)
         return draft.wake_at_unix_ms is not None
 
-    def judge(draft: Draft) -> None:
+    def evaluate(draft: Draft) -> None:
         draft.boundary = boundary
         release = current_release(draft.store, draft.store.get(App, app_id) or App())
         draft.isolate(app_id, plan_outcome, draft, release.meta.id, variable_cipher(draft.store, voter.identity), admit)
 
     writer = voter.leading().writer
     await writer.commit(steps)
-    await writer.commit(judge)
+    await writer.commit(evaluate)
     return await writer.commit(steps)
 
 

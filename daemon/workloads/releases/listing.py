@@ -1,4 +1,7 @@
-"""Lists an app's releases, and describes the differences between two of them. Pure."""
+"""Lists an app's releases, and describes the differences between two of them. Pure.
+
+A *release* is a numbered version of a whole app, and a *generation* one of a single service. `GOING` means under way.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ def list_releases(store: Store, app: objects.App) -> ListReleasesReply:
 
 
 def verdict_on(store: Store, app: objects.App, number: int) -> Release:
-    """Returns the stored outcome of a release. One that is no longer kept counts as unfinished."""
+    """Returns the stored outcome of a release. One that has been deleted counts as unfinished."""
     stored = store.table(Release).unique("name", (*key_of(app), str(number))) or Release(state=Release.STATE_UNFINISHED)
     return Release(
         number=number,
@@ -66,6 +69,7 @@ def _running_releases(store: Store, releases: Sequence[Release], service: object
     """
     tasks = () if is_job(service.spec) else store.table(objects.Task).by("service", service.meta.id)
     generations = {task.generation for task in tasks if alive(task) and assigned(task)}
+    # During a deploy, a job may keep running its previous version, `kept_generation`.
     generations = generations or {service.transition.kept_generation or service.generation}
     return sorted({release_number_of(releases, service, generation) for generation in generations}, reverse=True)
 

@@ -1,9 +1,9 @@
-"""Judges whether a release has worked, has failed or is still under way. Pure.
+"""Evaluates whether a release (a numbered version of an app) has succeeded, has failed or is still under way. Pure.
 
 `GOING` means under way. The *switch* is the moment at which routes, ports and schedules pass to the release's new
 services. A *generation* is the number of a service's version. A *skipped* service is a job or migration that a rollback
 restored without running it. A *kept* task is one that stays on a host that is cut off. A *spared* task is unhealthy but
-not replaced.
+not replaced. A *wanted* task is one whose desired state is running.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ GOING, DONE, UNFINISHED = map(Outcome, (Release.STATE_GOING, Release.STATE_DONE,
 
 
 def outcome_of(store: Store, app: objects.App, release: Release, now_unix_ms: int, *, settle: bool = True) -> Outcome:
-    """Judges the app's current release.
+    """Evaluates the app's current release.
 
     With `settle`, a new task must stay ready for a while. Without it, a task that is ready at its first try counts at
     once.
@@ -53,8 +53,8 @@ def outcome_of(store: Store, app: objects.App, release: Release, now_unix_ms: in
         return UNFINISHED
     if removed := set(app.starting) - services.keys():
         return _failed(f"{min(removed)} was removed before it took over")
-    judge = Judge(store, services, release, now_unix_ms, settle)
-    outcomes = {name: judge.service(services[name]) for name in sorted(release.changed) if name in services}
+    evaluator = Judge(store, services, release, now_unix_ms, settle)
+    outcomes = {name: evaluator.service(services[name]) for name in sorted(release.changed) if name in services}
     for name, outcome in outcomes.items():
         if outcome.state == Release.STATE_FAILED:
             return _failed(f"{name}: {outcome.message}")
@@ -66,12 +66,12 @@ def outcome_of(store: Store, app: objects.App, release: Release, now_unix_ms: in
 
 
 def unstarted_services(store: Store, app: objects.App, release: Release, now_unix_ms: int) -> set[str]:
-    """Returns the names of the services that the switch still waits for, or that are gone."""
+    """Returns the names of the services that the switch still waits for, or that have been removed."""
     if release.state == Release.STATE_DONE:
         return set()
     services = services_of(store, app)
-    judge = Judge(store, services, release, now_unix_ms, True)
-    return {name for name in app.starting if name not in services or not judge.can_take_over(services[name])}
+    evaluator = Judge(store, services, release, now_unix_ms, True)
+    return {name for name in app.starting if name not in services or not evaluator.can_take_over(services[name])}
 
 
 def _awaits_switch(services: Mapping[str, objects.Service]) -> bool:
@@ -99,7 +99,7 @@ def record_outcome(draft: Draft, app: objects.App, before: Release, outcome: Out
 
 
 def note_results(store: Store, app: objects.App, release: Release) -> None:
-    """Notes in place the images that were pulled after the deploy, and which services ran to their end."""
+    """Records in `release` the images that were pulled after the deploy, and which services ran to completion."""
     for name, service in services_of(store, app).items():
         recorded_service = release.services.get(name)
         if recorded_service is None or (recorded_service.service_id, recorded_service.generation) != (
@@ -127,7 +127,7 @@ def _current_tasks(store: Store, service: objects.Service) -> list[objects.Task]
 
 @dataclass(frozen=True)
 class Judge:
-    """Judges the services of one release. For `settle`, see `outcome_of`."""
+    """Evaluates the services of one release. For `settle`, see `outcome_of`."""
 
     store: Store
     services: Mapping[str, objects.Service]
@@ -181,8 +181,10 @@ class Judge:
         if failure := self._failure(service, tasks, tasks_of(service.meta.id)):
             return _failed(failure)
         slots = {task.slot for task in tasks if self._has_started(service, task)}
-        missing = not is_global(service.spec) and not rollout.generation and len(slots) < service.spec.replicas
-        return GOING if rollout_unfinished(service) or missing or slots != {task.slot for task in tasks} else DONE
+        lacks_replicas = not is_global(service.spec) and not rollout.generation and len(slots) < service.spec.replicas
+        return (
+            GOING if rollout_unfinished(service) or lacks_replicas or slots != {task.slot for task in tasks} else DONE
+        )
 
     def can_take_over(self, service: objects.Service) -> bool:
         """Returns whether the service can take over from the previous release.
@@ -228,8 +230,10 @@ class Judge:
             for task in _current_tasks(self.store, other)
             if is_completed(task) or serving(task)
         )
-        made_unix_ms = self.release.resumed_unix_ms or self.release.meta.created_unix_ms or self.now_unix_ms
-        return max([made_unix_ms, self._migrated_unix_ms, *(task.meta.updated_unix_ms for task in satisfying_tasks)])
+        release_start_unix_ms = self.release.resumed_unix_ms or self.release.meta.created_unix_ms or self.now_unix_ms
+        return max(
+            [release_start_unix_ms, self._migrated_unix_ms, *(task.meta.updated_unix_ms for task in satisfying_tasks)]
+        )
 
     def _is_late(self, service: objects.Service, since_unix_ms: int, task: objects.Task) -> bool:
         """Returns whether the task has made no progress for too long.
@@ -243,21 +247,23 @@ class Judge:
 
     def _failure(self, service: objects.Service, tasks: Sequence[objects.Task], history: Sequence[objects.Task]) -> str:
         ended_tasks = [task for task in history if ended(task) and task.generation == service.generation]
-        unhealthy = {task.slot for task in ended_tasks if task.status.health == objects.HEALTH_UNHEALTHY}
+        unhealthy_slots = {task.slot for task in ended_tasks if task.status.health == objects.HEALTH_UNHEALTHY}
         for task in tasks:
             if serving(task) or is_completed(task) or kept(task):
                 continue
             if task.status.spared and not ended(task):
                 return f"{task.meta.name}: {task.status.message}"
-            given_up = ended(task) and next_restart(task, 0) is None
-            # such a task gets one more try
+            is_out_of_restarts = ended(task) and next_restart(task, 0) is None
+            # A task from before the release gets one more try.
             predates_release = task.meta.created_unix_ms < self.release.meta.created_unix_ms
-            if given_up or (not predates_release and task.attempt >= tries_max(service.spec, task.slot in unhealthy)):
+            if is_out_of_restarts or (
+                not predates_release and task.attempt >= tries_max(service.spec, task.slot in unhealthy_slots)
+            ):
                 last = max((other for other in ended_tasks if other.slot == task.slot), key=age_key, default=task)
                 return f"{task.meta.name}: {end_reason(last)}"
         return ""
 
-    def _awaits_end(self, service: objects.Service, task: objects.Task) -> bool:
+    def _must_await_completion(self, service: objects.Service, task: objects.Task) -> bool:
         """Returns whether the task counts as an unfinished step of the release, such as a smoke test.
 
         Such a task differs from a long-running worker only in that its earlier versions ran to completion. Without
@@ -278,9 +284,9 @@ class Judge:
             return True
         if not serving(task) or is_awaited(service.meta.name, (other.spec for other in self.services.values())):
             return False
-        if self._awaits_end(service, task):
+        if self._must_await_completion(service, task):
             return False
-        # as when a rollback reuses a running task
+        # A task can be older than its release, for example when a rollback reuses a running task.
         predates_release = task.meta.created_unix_ms < self.release.meta.created_unix_ms
         needed_ms = 1000 * settle_s(task, service.spec) if (self.settle and not predates_release) or task.attempt else 0
         if task.attempt >= tries_max(service.spec) and self.release.state == Release.STATE_FAILED:

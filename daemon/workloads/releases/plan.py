@@ -1,4 +1,7 @@
-"""Records the outcomes of current releases, and rolls back failed ones that have `on_failure: rollback`. Pure."""
+"""Records the outcomes of current releases, and rolls back failed ones that have `on_failure: rollback`. Pure.
+
+`GOING` means under way. `Admit` runs a plan with the rights of the account that deployed the release.
+"""
 
 from __future__ import annotations
 
@@ -36,12 +39,12 @@ def undecided_releases(store: Store) -> list[tuple[objects.App, Release]]:
 
 
 def plan_outcome(draft: Draft, release_id: str, cipher: VariableCipher, admit: Admit) -> None:
-    """Judges one release. A rollback is tried once, when the release fails."""
+    """Evaluates one release. A rollback is tried once, when the release fails."""
     release = draft.store.get(Release, release_id) or Release()
     app = draft.store.table(objects.App).unique("name", (release.meta.tenant, release.app))
     if app is None or app.release != release.number or not is_undecided(release):
         return
-    if release.state == Release.STATE_GOING and _note_time(draft, release):
+    if release.state == Release.STATE_GOING and _record_poll_time(draft, release):
         return
     outcome = outcome_of(draft.store, app, release, draft.now_unix_ms)
     fails = outcome.state == Release.STATE_FAILED and release.state == Release.STATE_GOING
@@ -61,17 +64,17 @@ def plan_outcome(draft: Draft, release_id: str, cipher: VariableCipher, admit: A
     record_outcome(draft, app, release, outcome)
 
 
-def _note_time(draft: Draft, release: Release) -> bool:
+def _record_poll_time(draft: Draft, release: Release) -> bool:
     """Records that a leader is watching the release, and returns whether it changed the release.
 
     After a gap, the release's deadlines start again, so that time without a leader does not make it fail.
     """
-    passed_ms = draft.now_unix_ms - (release.polled_unix_ms or release.meta.created_unix_ms)
-    if passed_ms >= NOTE_INTERVAL_MS:
+    elapsed_ms = draft.now_unix_ms - (release.polled_unix_ms or release.meta.created_unix_ms)
+    if elapsed_ms >= NOTE_INTERVAL_MS:
         draft.edit(release).polled_unix_ms = draft.now_unix_ms
-    if passed_ms > GAP_MS_MAX:
+    if elapsed_ms > GAP_MS_MAX:
         draft.edit(release).resumed_unix_ms = draft.now_unix_ms
-    return passed_ms >= NOTE_INTERVAL_MS
+    return elapsed_ms >= NOTE_INTERVAL_MS
 
 
 def plan_failure(

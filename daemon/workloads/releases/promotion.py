@@ -1,4 +1,4 @@
-"""Gives a deploy the images of another app's release. Pure."""
+"""Gives a deploy the images of another app's release, for example to promote staging to production. Pure."""
 
 from __future__ import annotations
 
@@ -35,18 +35,18 @@ def promote(
 
     `built` has the images that the app's Compose files say how to build.
     """
-    promotion = Promotion(deepcopy(app), _release(store, app.tenant, source, now_unix_ms))
+    promotion = Promotion(deepcopy(app), _source_release(store, app.tenant, source, now_unix_ms))
     release = promotion.release
     label = f"release {promotion.release.number} of {promotion.release.app}"
     if not set(app.services).intersection(release.services):
         raise Refused(f"{label} has none of these services", Kind.NOT_POSSIBLE)
     for name in sorted(app.services):
-        if (tested := release.services.get(name)) is None:
+        if (tested_service := release.services.get(name)) is None:
             continue
-        if (image := app.services[name].container.image) in built or not _is_stand_in(store, tested, image):
-            _take_images(promotion, name, tested, built, label)
+        if (image := app.services[name].container.image) in built or not _is_stand_in(store, tested_service, image):
+            _take_images(promotion, name, tested_service, built, label)
         else:
-            tested_image = tested.spec.container.image
+            tested_image = tested_service.spec.container.image
             promotion.warnings.append(
                 f"service {name} keeps the image {image}, since {label} has {tested_image} instead"
             )
@@ -57,16 +57,16 @@ def promote(
 
 
 def with_other_files(promotion: Promotion) -> Iterator[str]:
-    """Yields the services whose project files at some mount point differ from those in the release."""
+    """Yields the services whose uploaded project files (`mount.shipped`) differ from those in the release."""
     for name in sorted(set(promotion.app.services).intersection(promotion.release.services)):
         mounts = promotion.release.services[name].spec.container.mounts
-        tested = {mount.target: mount.shipped.digest for mount in mounts if mount.shipped.digest}
+        tested_digests = {mount.target: mount.shipped.digest for mount in mounts if mount.shipped.digest}
         new_mounts = (mount for mount in promotion.app.services[name].container.mounts if mount.shipped.digest)
-        if any(tested.get(mount.target, mount.shipped.digest) != mount.shipped.digest for mount in new_mounts):
+        if any(tested_digests.get(mount.target, mount.shipped.digest) != mount.shipped.digest for mount in new_mounts):
             yield name
 
 
-def _release(store: Store, tenant: str, source: ReleaseName, now_unix_ms: int) -> Release:
+def _source_release(store: Store, tenant: str, source: ReleaseName, now_unix_ms: int) -> Release:
     app = find_app(store, source.app)
     if app.meta.tenant != tenant:
         raise Refused(f"app {source.app} is in another tenant", Kind.NOT_POSSIBLE)
@@ -89,15 +89,19 @@ def _release(store: Store, tenant: str, source: ReleaseName, now_unix_ms: int) -
     return release
 
 
-def _is_stand_in(store: Store, tested: ReleasedService, image: str) -> bool:
+def _is_stand_in(store: Store, tested_service: ReleasedService, image: str) -> bool:
     """Returns whether the release has another program in the image's place, such as a mail server for tests."""
-    is_built = any(other.HasField("build") for other in store.table(objects.Image).by("manifest", tested.image_digest))
-    return not is_built and repository_of(valid_reference(image)) != repository_of(tested.spec.container.image)
+    is_built = any(
+        other.HasField("build") for other in store.table(objects.Image).by("manifest", tested_service.image_digest)
+    )
+    return not is_built and repository_of(valid_reference(image)) != repository_of(tested_service.spec.container.image)
 
 
-def _take_images(promotion: Promotion, name: str, tested: ReleasedService, built: Collection[str], source: str) -> None:
+def _take_images(
+    promotion: Promotion, name: str, tested_service: ReleasedService, built: Collection[str], source: str
+) -> None:
     container = promotion.app.services[name].container
-    tested_container = tested.spec.container
+    tested_container = tested_service.spec.container
     if (
         container.image not in built
         and container.image != tested_container.image
@@ -109,7 +113,7 @@ def _take_images(promotion: Promotion, name: str, tested: ReleasedService, built
             Kind.NOT_POSSIBLE,
         )
     images: list[tuple[objects.ContainerSpec | objects.InitTask, str, str]] = [
-        (container, tested_container.image, tested.image_digest)
+        (container, tested_container.image, tested_service.image_digest)
     ]
     if len(container.init_tasks) == len(tested_container.init_tasks):
         pairs = zip(container.init_tasks, tested_container.init_tasks, strict=True)

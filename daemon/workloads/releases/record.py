@@ -1,4 +1,7 @@
-"""Records a release in the transaction of its deploy, and deletes the oldest ones. Pure."""
+"""Records a release (a numbered version of an app) in its deploy's transaction, and deletes the oldest ones. Pure.
+
+`GOING` means under way. A release with `back_to` is a rollback to the release of that number.
+"""
 
 from __future__ import annotations
 
@@ -25,9 +28,9 @@ from proto.rules.levels import RELEASES_LEVEL
 from raft.cluster_level import feature_level_of
 from raft.settings import RaftSettings
 
-RELEASES_MAX = 10  # of an app, besides the last one that worked
+RELEASES_MAX = 10  # per app, besides the last one that worked
 RELEASES_BYTES_MAX = 1 << 20  # limit on their total size, also besides the last one that worked
-COMMIT_CHARACTERS_MAX = 200  # of a Git commit's id, and of its subject
+COMMIT_CHARACTERS_MAX = 200  # applies to a Git commit's id, and to its subject
 _TRANSACTION_BYTES_MAX = RaftSettings.transaction_bytes_max * 7 // 8  # leaves room for leases and the audit record
 
 
@@ -56,7 +59,7 @@ def plan_release(
     if not releases:
         changed.update(services)
     elif releases[0].state != Release.STATE_DONE and (releases[0].back_to or not release.back_to):
-        changed.update(releases[0].changed)  # they have yet to prove that they work
+        changed.update(releases[0].changed)  # the unfinished release's services must still be verified
     release.changed.extend(sorted(changed.union(app.starting) & services.keys()))
     _store(draft, app, release, services, cipher)
     if release.too_large:
@@ -93,7 +96,7 @@ def _is_unchanged(
 
 
 def _finalise(draft: Draft, app: objects.App, release: Release) -> Release:
-    """Judges a release for the last time, because another one follows it."""
+    """Evaluates a release for the last time, because another one follows it."""
     if release.state not in (Release.STATE_GOING, Release.STATE_FAILED):
         note_results(draft.store, app, release := draft.edit(release))  # a service may have completed since
         return release
@@ -151,7 +154,7 @@ def _store(
         recorded_service.generation = service.generation
     for name, network in _networks_of(draft, app, services, earlier).items():
         release.networks[name].CopyFrom(network)
-    if cipher.has_several_keys:  # a spec may be sealed under a key that a rotation is about to drop
+    if cipher.has_several_keys:  # a spec may be encrypted with a key that a rotation is about to drop
         cipher.open(release)
     cipher.seal(release, owner_of_variables(release))
     if draft.size_bytes + release.ByteSize() > _TRANSACTION_BYTES_MAX:

@@ -1,4 +1,4 @@
-"""Plans all that a request to deploy asks for: the app's changes, its release and its expiry. Pure."""
+"""Plans a deploy request: the app's changes, its release record and, for a temporary app, its expiry. Pure."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Deployer:
     files: Sequence[objects.TaskFile] = ()
     checked: bool = False
     plan_only: bool = False
-    is_admin: bool = False  # of the cluster
+    is_admin: bool = False  # the caller is an admin of the whole cluster
 
 
 def plan_request(
@@ -57,6 +57,7 @@ def plan_request(
         if feature_level_of(store) < LAYER_LEVEL:
             release.commit.ClearField("committed_unix_ms")
     to_build: Sequence[str] = request.images_to_build
+    # An admin is warned if the app's data are still in the tenant `default`.
     warnings = list(left_in_default(store, app.tenant, app)) if deployer.is_admin else []
     if request.only_services and release.roll_back_on_failure:
         release.roll_back_on_failure = False
@@ -83,7 +84,7 @@ def plan_request(
                 release.commit.modified = True
     origin = request.origin if request.HasField("origin") else None  # an older client has none
     runs_beside_original = bool(lifetime_ms) or request.HasField("from_release")
-    planned = to_build if deployer.plan_only else None
+    planned_builds = to_build if deployer.plan_only else None
     try:
         reply, stored = plan_deploy(
             draft,
@@ -91,7 +92,7 @@ def plan_request(
             deployer.files,
             origin,
             deployer.checked,
-            planned,
+            planned_builds,
             cipher=deployer.cipher,
             pins=pins,
             is_copy=runs_beside_original,
@@ -114,7 +115,7 @@ def plan_request(
 
 
 def _compare_commits(before: GitCommit, after: GitCommit, reply: control.PlanAppReply) -> None:
-    """Adds both commits to the reply if they differ, and a loss if the new one is older.
+    """Adds both commits to the reply if they differ. If the new one is older, reports that as a loss of changes.
 
     It compares dates, since a CI pipeline's clone often has only the commit that it deploys.
     """

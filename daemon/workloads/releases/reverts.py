@@ -1,4 +1,4 @@
-"""Rolls back a service whose `failure_action` or canary check asks for it, as its deployer. Pure.
+"""Rolls back a service automatically, when its `failure_action` or a failed canary check requires it. Pure.
 
 `Admit` runs a plan with the rights of the account that deployed the service, and raises Refused if they do not suffice.
 """
@@ -24,6 +24,7 @@ def plan_automatic_revert(draft: Draft, service_id: str, admit: Admit) -> None:
     def revert(target_draft: Draft) -> None:
         revision = find_revision(service)
         check_origins(target_draft.store, service, revision)
+        # The rollback does not undo the rotation of a secret, unless that was the rollout's only change.
         revision = keep_rotations(target_draft.store, service, revision, is_abort=True)
         plan_revert(
             target_draft.store, target_draft.leases, service, revision, target_draft.now_unix_ms, rollout.message
@@ -34,8 +35,8 @@ def plan_automatic_revert(draft: Draft, service_id: str, admit: Admit) -> None:
             draft, Cause("roll-back-service", service.meta.tenant, service.app, rollout.actor, rollout.author), revert
         )
     except Refused as refused:
-        failed = draft.edit(service).rollout
-        failed.state = Rollout.STATE_FAILED
-        failed.reverting = False
-        failed.revert_refused = True
-        failed.message += f"; {refused.message}"
+        failed_rollout = draft.edit(service).rollout
+        failed_rollout.state = Rollout.STATE_FAILED
+        failed_rollout.reverting = False
+        failed_rollout.revert_refused = True
+        failed_rollout.message += f"; {refused.message}"

@@ -87,7 +87,7 @@ def plan_rollback(
     release = Release(actor=rollback.actor, back_to=first_number(target))
     if target.HasField("commit"):
         release.commit.CopyFrom(target.commit)
-    skipped = (
+    skipped_names = (
         set() if rollback.run_jobs else {name for name in app.services if _would_rerun(app, name, target, running)}
     )
     for name in sorted(app.services):
@@ -96,12 +96,12 @@ def plan_rollback(
         released.spec.CopyFrom(spec)
         released.spec.replicas = target.services[name].spec.replicas
         released.completed = target.services[name].completed
-        if name in skipped and not is_job(spec):
+        if name in skipped_names and not is_job(spec):
             spec.replicas = 0
     plan_networks(draft, app, reply)
-    _RollbackChanges(draft, app, after, reply, cipher, is_rollback=True, target=target, skipped=skipped).plan()
+    _RollbackChanges(draft, app, after, reply, cipher, is_rollback=True, target=target, skipped=skipped_names).plan()
     reply.warnings.extend([*_interruption_warnings(draft, running), *anonymous_warnings(draft)])
-    reply.services_skipped.extend(sorted(skipped))
+    reply.services_skipped.extend(sorted(skipped_names))
     reply.warnings[:] = dict.fromkeys(reply.warnings)
     release.warnings.extend(reply.warnings[:WARNINGS_KEPT_MAX])
     draft.edit(current).rolled_back = True
@@ -145,9 +145,9 @@ def _choose_file_versions(
                 continue
             if rollback.newest_secrets:
                 versions = versions_of(store, release.meta.tenant, mount.kind, mount.name)
-                last = [version for version in versions if version.app == release.app][-1]
-                mount.file_id = last.meta.id
-                mount.version = last.version
+                newest_version = [version for version in versions if version.app == release.app][-1]
+                mount.file_id = newest_version.meta.id
+                mount.version = newest_version.version
             elif current_mount is not None and current_mount.version > mount.version:
                 yield (
                     f"secret {mount.name} goes back to version {mount.version}; if a database has the newer value "
@@ -180,9 +180,15 @@ def _choose_replicas(
     running: objects.Service | None,
     released: ReleasedService | None,
 ) -> None:
-    scaled = running is not None and released is not None and running.spec.replicas != released.spec.replicas
+    was_scaled = running is not None and released is not None and running.spec.replicas != released.spec.replicas
     has_plain_count = not (is_job(spec) or is_global(spec) or spec.zones.counts)
-    if running is not None and scaled and has_plain_count and running.spec.kind == spec.kind and not running.skipped:
+    if (
+        running is not None
+        and was_scaled
+        and has_plain_count
+        and running.spec.kind == spec.kind
+        and not running.skipped
+    ):
         spec.replicas = running.spec.replicas
     resolve_replicas(running, spec)
     if spec.zones.slots:

@@ -1,4 +1,7 @@
-"""Implements the rollout commands: pause, resume, promote, abort and roll back. Pure."""
+"""Implements the commands that control a service's rollout: pause, resume, promote, abort and roll back. Pure.
+
+A rollout with `back_to` is itself a rollback. `STATE_GOING` means in progress.
+"""
 
 from __future__ import annotations
 

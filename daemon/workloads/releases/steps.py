@@ -25,7 +25,7 @@ from proto.objects_pb2 import App, Node, PortSpec, Service, Task
 from proto.releases_pb2 import Release
 
 SWITCH_MS = 2_000  # time for the hosts to apply a switch, before the tasks behind the old routes and ports stop
-NO_ROOM_MS = 2_000  # how long a new task must be pending before retiring services are removed to make room for it
+NO_ROOM_MS = 2_000  # how long a new task must be pending before retiring services are removed to free capacity
 
 
 def plan_steps(draft: Draft, app_id: str) -> None:
@@ -43,22 +43,22 @@ def plan_steps(draft: Draft, app_id: str) -> None:
         service for service in transitioning if service.transition.retiring and not _is_needed_by_run(draft, service)
     ]
     if release.state in (Release.STATE_DONE, Release.STATE_UNFINISHED) and not unstarted:
-        mark_removing(draft, [service for service in retiring if _is_due(draft, service, release)])
+        mark_removing(draft, [service for service in retiring if _can_remove_now(draft, service, release)])
     elif retiring:
         waiting = [services[name] for name in sorted(unstarted & services.keys())]
         _remove_early(draft, _blocking_services(draft, retiring, waiting), transitioning)
 
 
-def _remove_early(draft: Draft, leaving: Sequence[Service], transitioning: Sequence[Service]) -> None:
+def _remove_early(draft: Draft, leaving_services: Sequence[Service], transitioning: Sequence[Service]) -> None:
     """Removes services before the release has worked. Their routes and ports switch now, rather than disappear."""
-    has_routes = any(service.transition.kept_http.routes for service in leaving)
-    freed = {host_port(port) for service in leaving for port in service.transition.kept_ports}
+    has_routes = any(service.transition.kept_http.routes for service in leaving_services)
+    freed_ports = {host_port(port) for service in leaving_services for port in service.transition.kept_ports}
     for service in map(draft.edit, transitioning):
-        _drop_ports(service.transition.awaited_ports, freed)
+        _drop_ports(service.transition.awaited_ports, freed_ports)
         if has_routes:
             service.transition.ClearField("kept_http")
         drop_empty_transition(service)
-    mark_removing(draft, leaving)
+    mark_removing(draft, leaving_services)
 
 
 def _drop_ports(ports: MutableSequence[PortSpec], dropped: Set[HostPort]) -> None:
@@ -76,7 +76,7 @@ def _switch(
     started = [
         service for service in transitioning if service.meta.name not in unstarted and not service.transition.retiring
     ]
-    moved = {host_port(port) for service in started for port in service.transition.awaited_ports}
+    switched_ports = {host_port(port) for service in started for port in service.transition.awaited_ports}
     for service in started:
         transition = service.transition
         transition.ClearField("awaited_ports")
@@ -84,7 +84,7 @@ def _switch(
         transition.predecessors[:] = [name for name in transition.predecessors if sibling(draft, service, name)]
     for service in transitioning:
         transition = service.transition
-        _drop_ports(transition.kept_ports, moved)
+        _drop_ports(transition.kept_ports, switched_ports)
         if not routes_wait:
             transition.ClearField("kept_http")
         if not (unstarted if service.spec.HasField("schedule") else migrations_wait or transition.retiring):
@@ -99,7 +99,7 @@ def _is_needed_by_run(draft: Draft, service: Service) -> bool:
     return any(is_migrating(draft, task) for task in tasks) or dependent_migration(draft, service) is not None
 
 
-def _is_due(draft: Draft, service: Service, release: Release) -> bool:
+def _can_remove_now(draft: Draft, service: Service, release: Release) -> bool:
     """Returns whether a retiring service can be removed now.
 
     A migration that failed before a rollback is marked `skipped`, and stays until the next deploy so that its log can
@@ -125,10 +125,16 @@ def _blocking_services(draft: Draft, retiring: Sequence[Service], unstarted: Seq
     if predecessors := [service for service in retiring if service.meta.name in names]:
         return predecessors
     tasks = (task for service in startable for task in draft.tasks_of(service.meta.id) if pending(task))
-    stuck = [task for task in tasks if not task.attempt and draft.now_unix_ms - task.meta.updated_unix_ms >= NO_ROOM_MS]
-    if stuck and _placed_count(draft, stuck, retiring) > (placed_count := _placed_count(draft, stuck, [])):
-        enough = ([service] for service in retiring if _placed_count(draft, stuck, [service]) > placed_count)
-        return next(enough, list(retiring))
+    stuck_tasks = [
+        task for task in tasks if not task.attempt and draft.now_unix_ms - task.meta.updated_unix_ms >= NO_ROOM_MS
+    ]
+    if stuck_tasks and _placed_count(draft, stuck_tasks, retiring) > (
+        placed_count := _placed_count(draft, stuck_tasks, [])
+    ):
+        single_service_options = (
+            [service] for service in retiring if _placed_count(draft, stuck_tasks, [service]) > placed_count
+        )
+        return next(single_service_options, list(retiring))
     return []
 
 

@@ -1,1 +1,1 @@
-"""Lists, restores and empties the trash, and renames volumes."""
+"""Lists, restores and empties the trash, which retains removed volume data for a while. Also renames volumes."""

@@ -1,4 +1,7 @@
-"""Runs the leader's loops that empty the trash, and that copy its entries into volumes (*refills*)."""
+"""Runs the leader's loops that empty the trash, and that copy its entries into volumes (*refills*).
+
+The trash retains removed or replaced volume data for a while. A *whole* entry is an entire volume.
+"""
 
 from __future__ import annotations
 
@@ -32,8 +35,8 @@ from spec.volumes.storage import IMAGE
 from spec.volumes.trash import Entry
 
 POLL_INTERVAL_S = 5.0
-STOP_S_MAX = 600.0  # until the tasks of a volume have stopped
-SWAP_S_MAX = 600.0  # for a host that does not answer
+STOP_S_MAX = 600.0  # how long to wait for a volume's tasks to stop
+SWAP_S_MAX = 600.0  # how long to retry a host that does not answer
 SWAP_RETRY_S = 2.0
 CHUNKS_AHEAD_MAX = 2
 
@@ -44,17 +47,18 @@ def trash_loop(writer: Writer) -> Loop:
     Expiry is measured by the monotonic clock, so a wrong date deletes nothing.
     """
     boundary = RoundFaultBoundary("trash")
-    ends_s: dict[Expiry, float] = {}
+    deadlines_s: dict[Expiry, float] = {}
 
     def plan(draft: Draft) -> None:
-        nonlocal ends_s
+        nonlocal deadlines_s
         now_s = clock.monotonic_s()
-        left_ms = {expiry: expiry[1] - draft.now_unix_ms for expiry in map(expiry_of, all_entries(draft.store))}
-        ends_s = {
-            key: ends_s.get(key, now_s + (ms if ms > 0 else OVERDUE_GRACE_MS) / 1000) for key, ms in left_ms.items()
+        remaining_ms = {expiry: expiry[1] - draft.now_unix_ms for expiry in map(expiry_of, all_entries(draft.store))}
+        deadlines_s = {
+            key: deadlines_s.get(key, now_s + (ms if ms > 0 else OVERDUE_GRACE_MS) / 1000)
+            for key, ms in remaining_ms.items()
         }
         draft.boundary = boundary
-        plan_trash(draft, lambda expiry: ends_s[expiry] <= now_s)
+        plan_trash(draft, lambda expiry: deadlines_s[expiry] <= now_s)
 
     async def work() -> None:
         if has_work(writer.store):
@@ -77,21 +81,21 @@ def refill_loop(voter: VoterContext) -> Loop:
     return Loop("restores from the trash", 0, work, wakes=wakes)
 
 
-async def _refill(voter: VoterContext, first: Volume) -> None:
+async def _refill(voter: VoterContext, initial_volume: Volume) -> None:
     """Carries out the volume's refills until cancelled. A new leader may repeat a refill, which does no harm."""
     from daemon.workloads.trash.restore_plan import plan_refill_end  # it needs NumPy, which only a leader loads
 
     store = voter.store
     while True:
-        while not is_refilling(volume := store.get(Volume, first.meta.id) or Volume()):
+        while not is_refilling(volume := store.get(Volume, initial_volume.meta.id) or Volume()):
             await store.changed(store.revision)
         error = ""
         try:
             await _copy(voter, volume)
         except* (Refused, grpc.aio.AioRpcError) as errors:
             error = format_error(innermost(errors))
-        end = partial(plan_refill_end, volume_id=volume.meta.id, refill=volume.refill, error=error)
-        await voter.leading().writer.commit(end)
+        plan_end = partial(plan_refill_end, volume_id=volume.meta.id, refill=volume.refill, error=error)
+        await voter.leading().writer.commit(plan_end)
 
 
 async def _copy(voter: VoterContext, volume: Volume) -> None:
@@ -100,26 +104,26 @@ async def _copy(voter: VoterContext, volume: Volume) -> None:
     with trio.move_on_after(STOP_S_MAX):
         while any(uses(task, volume) and not gone(task) for task in store.table(Task).by("node", volume.node_id)):
             await store.changed(store.revision)
-    if entries_with_id(store, refill.id):  # it was done under an earlier leader
+    if entries_with_id(store, refill.id):  # the replaced data are in the trash, so an earlier leader did this refill
         return
     entries = (
         entry for entry in entries_with_id(store, refill.entry_id) if entry.volume.meta.tenant == volume.meta.tenant
     )
     if (entry := next(entries, None)) is None:
         raise Refused(f"the trash no longer has the entry {refill.entry_id}")
-    first = ImportVolumeRequest()
-    target = first.start
+    first_request = ImportVolumeRequest()
+    target = first_request.start
     target.CopyFrom(VolumeTarget(app=volume.app, volume=volume.meta.name, volume_id=volume.meta.id, replace=True))
     target.trash_id = refill.id
     target.path = entry.record.path
     if entry.volume.meta.id == volume.meta.id and volume.storage.driver == IMAGE and not target.path:
         target.swap_id = entry.id
-        await _swap(voter, volume, first)
+        await _swap(voter, volume, first_request)
         return
     send_channel, receive_channel = trio.open_memory_channel[ImportVolumeRequest | None](CHUNKS_AHEAD_MAX)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_export, voter, entry, send_channel.send)
-        await voter.forward_to(volume.node_id, "ImportVolume", with_first(first, receive_channel.receive))
+        await voter.forward_to(volume.node_id, "ImportVolume", with_first(first_request, receive_channel.receive))
         nursery.cancel_scope.cancel()
 
 
@@ -130,14 +134,14 @@ async def _swap(voter: VoterContext, volume: Volume, request: ImportVolumeReques
     be lost.
     """
 
-    async def no_more() -> None:
+    async def end_of_stream() -> None:
         return None
 
     deadline_s = trio.current_time() + SWAP_S_MAX
     while True:
         volume = voter.store.get(Volume, volume.meta.id) or volume  # it may have failed over
         try:
-            await voter.forward_to(volume.node_id, "ImportVolume", with_first(request, no_more))
+            await voter.forward_to(volume.node_id, "ImportVolume", with_first(request, end_of_stream))
             return
         except (Refused, grpc.aio.AioRpcError) as error:
             status = error.kind if isinstance(error, Refused) else error.code()

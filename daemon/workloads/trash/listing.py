@@ -1,4 +1,8 @@
-"""Lists the trash for operators, and finds the entries that they name. Pure."""
+"""Lists the trash (removed volume data that are retained for a while), and finds the entries that users name. Pure.
+
+A *foreign* entry has no known tenant, so only cluster admins see it. A *claim* is a host's numbered right to write to a
+volume.
+"""
 
 from __future__ import annotations
 

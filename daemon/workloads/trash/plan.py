@@ -1,7 +1,8 @@
-"""Deletes trash entries: on request, when they expire, and when a quota, a pool or a limit needs the room. Pure.
+"""Deletes trash entries: on request, when they expire, and when they exceed a quota, a pool or a count. Pure.
 
 A *whole* entry is an entire volume; any other entry is a snapshot or replaced data within a volume. A *pool* is a
-folder or disk that stores volumes. A *claim* is a host's numbered right to write to a volume.
+folder or disk that stores volumes. A *claim* is a host's numbered right to write to a volume. A volume has a `search`
+while the hosts look for its missing data. An *unsettled* anonymous volume is still blank or has a temporary name.
 """
 
 from __future__ import annotations
@@ -27,8 +28,8 @@ from spec.volumes.trash import DAY_MS, Entry, eviction_order, in_trash, inner_en
 
 TENANT_ENTRIES_MAX = 1_000
 VOLUME_ENTRIES_MAX = 32  # within one volume
-ENDED_TASKS_MAX = 10  # entries of one mount point from an app's ended tasks
-UNCONFIRMED_MS = 30 * DAY_MS  # extra time for an entry whose host has been away or has not found the data
+ENDED_TASKS_MAX = 10  # entries for the anonymous volumes of ended tasks, per app and mount point
+UNCONFIRMED_MS = 30 * DAY_MS  # extra time for an entry whose host has been down or has not found the data
 
 K = TypeVar("K")
 Expiry = tuple[str, int]  # the id of an entry, and when it expires
@@ -64,7 +65,7 @@ def plan_trash(draft: Draft, is_due: Callable[[Expiry], bool]) -> None:
     """Takes all steps that the trash and anonymous volumes need."""
     store = draft.store
     entries = [entry for entry in all_entries(store) if not entry.is_being_deleted]
-    evicted = {
+    evicted_ids = {
         entry.id
         for entry in (*_over_count_limits(entries), *_over_quotas(store, entries), *_over_pools(store, entries))
     }
@@ -72,7 +73,7 @@ def plan_trash(draft: Draft, is_due: Callable[[Expiry], bool]) -> None:
     def step(entry: Entry) -> None:
         if is_due(expiry_of(entry)) and not _may_be_needed(store, entry):
             end_entry(draft, entry, Trashed.END_EXPIRED)
-        elif entry.id in evicted:
+        elif entry.id in evicted_ids:
             end_entry(draft, entry, Trashed.END_EVICTED)
         # dropping the lease makes a new claim, which would interrupt a restore that reads the entry
         elif entry.is_whole and not is_being_read(store, entry):
@@ -106,8 +107,8 @@ def _may_be_needed(store: Store, entry: Entry) -> bool:
 
 def _drop_lease(draft: Draft, volume: Volume) -> None:
     """Ends the lease renewals for a volume that no other host can take over any more."""
-    is_open = volume.claim.state == Claim.STATE_ACTIVE and not volume.HasField("search")
-    if is_open and is_leased(volume) and not (volume.copies or volume.storage.copies):
+    is_active = volume.claim.state == Claim.STATE_ACTIVE and not volume.HasField("search")
+    if is_active and is_leased(volume) and not (volume.copies or volume.storage.copies):
         volume = draft.edit(volume)
         volume.claim.lease_ms = 0
         grant(volume, Node(meta=Meta(id=volume.node_id)), volume.pool)
@@ -136,15 +137,15 @@ def _over_count_limits(entries: Sequence[Entry]) -> Iterator[Entry]:
 
 
 def _over_quotas(store: Store, entries: Sequence[Entry]) -> Iterator[Entry]:
-    """Yields what does not fit into the part of a quota that the tenant leaves free."""
+    """Yields the entries that do not fit into the unused part of their tenant's quota."""
     tenant_objects = TenantObjects(store, "")
     for tenant, group in _group_evictable((entry for entry in entries if entry.is_whole), tenant_of).items():
         quota = quota_of(store, tenant)
         isolated = isolated_tenant(store, tenant)
         if quota.HasField("disk_bytes"):
-            counted = [entry for entry in group if isolated or entry.volume.storage.size_bytes]
+            counted_entries = [entry for entry in group if isolated or entry.volume.storage.size_bytes]
             yield from _excess_entries(
-                counted, quota.disk_bytes - sized_bytes(tenant_objects.of(tenant)) - written_bytes(isolated)
+                counted_entries, quota.disk_bytes - sized_bytes(tenant_objects.of(tenant)) - written_bytes(isolated)
             )
         if isolated and quota.HasField("written_bytes"):
             unsized = [entry for entry in group if not entry.volume.storage.size_bytes]
@@ -158,7 +159,7 @@ def _over_pools(store: Store, entries: Sequence[Entry]) -> Iterator[Entry]:
     """
     sized_entries = (entry for entry in entries if entry.is_whole and entry.volume.storage.size_bytes)
     for (node_id, name), group in _group_evictable(sized_entries, lambda volume: (volume.node_id, volume.pool)).items():
-        reserved = store.table(Volume).grouped(_firm_reservations, (node_id, name))
+        reserved = store.table(Volume).grouped(_unevictable_reservations, (node_id, name))
         for pool in (store.get(Node, node_id) or Node()).description.storage.pools:
             if pool.name == name and pool.size_bytes:
                 yield from _excess_entries(
@@ -166,12 +167,12 @@ def _over_pools(store: Store, entries: Sequence[Entry]) -> Iterator[Entry]:
                 )
 
 
-def _firm_reservations(volume: Volume) -> set[tuple[str, str]]:
+def _unevictable_reservations(volume: Volume) -> set[tuple[str, str]]:
     return set() if is_evictable(volume) else {*reservations(volume)}
 
 
-def _excess_entries(entries: Sequence[Entry], room_bytes: int) -> Iterator[Entry]:
+def _excess_entries(entries: Sequence[Entry], free_bytes: int) -> Iterator[Entry]:
     for entry in reversed(entries):
-        room_bytes -= entry.volume.storage.size_bytes or entry.record.size_bytes
-        if room_bytes < 0:
+        free_bytes -= entry.volume.storage.size_bytes or entry.record.size_bytes
+        if free_bytes < 0:
             yield entry

@@ -1,4 +1,8 @@
-"""Gives a volume, or all data of an app, another name. Pure; raises Refused."""
+"""Gives a volume, or all data of an app, another name. Pure; raises Refused.
+
+A rename is planned like a restore from the trash: each volume is wrapped in a trash `Entry`, and a `Transfer` names its
+target. `Reseal` encrypts a secret again for its new name.
+"""
 
 from __future__ import annotations
 
@@ -83,9 +87,11 @@ def _app_transfers(draft: Draft, request: RenameVolumeRequest) -> list[Transfer]
         )
     volumes = [*store.table(Volume).by("app", app), *anonymous_volumes.of_app(draft, *app)]
     sources = {volume.meta.name: _as_entry(draft, volume) for volume in volumes if not in_trash(volume)}
-    removed = [entry for entry in entries_of_app(store, *app) if entry.record.cause == Trashed.CAUSE_SERVICE_REMOVED]
-    for entry in removed:  # the anonymous volumes that the app had when it was removed
-        if matches_id(entry.id, removed[0].id.partition("-")[0]):
+    removed_entries = [
+        entry for entry in entries_of_app(store, *app) if entry.record.cause == Trashed.CAUSE_SERVICE_REMOVED
+    ]
+    for entry in removed_entries:  # the anonymous volumes that the app had when it was removed
+        if matches_id(entry.id, removed_entries[0].id.partition("-")[0]):
             sources.setdefault(entry.name, entry)
     if not sources:
         raise Refused(f"there are no volumes of an app {old!r}", Kind.NOT_FOUND)

@@ -1,8 +1,11 @@
-"""Makes an entry of the trash, or a renamed volume, the data of a volume. Pure; raises Refused.
+"""Restores a trash entry into a target volume, or moves a renamed volume's data there. Pure; raises Refused.
 
 If the source is a whole volume that suits its target, the two are *swapped*: the source takes the target's name, and
 the target goes to the trash. No file is touched. Anything else is a *refill*: controller.py copies the data into the
 target while the target's tasks wait.
+
+A volume has a `search` while the hosts look for its missing data. To *hold* a secret is to store it without giving it
+to its app yet; to *release* it is to give it to the app.
 """
 
 from __future__ import annotations
@@ -147,7 +150,7 @@ class _RestorePlanner:
         self._new_count = 0
 
     def plan(self, transfer: Transfer) -> Volume:
-        """Returns the volume that has the data, or will."""
+        """Plans one transfer, and returns the volume that has the data or will get them."""
         draft = self._draft
         source = transfer.source
         target = draft.store.table(Volume).unique("name", transfer.key)
@@ -201,7 +204,7 @@ class _RestorePlanner:
             raise Refused(f"{whole_entry(volume).origin} is on {host}, which does not answer", Kind.NOT_POSSIBLE)
 
     def _can_swap(self, source: Volume, target: Volume) -> bool:
-        """Returns whether the target's tasks could run on the source as it is, where it is."""
+        """Returns whether the target's tasks could use the source volume unchanged, on the source's host."""
         draft = self._draft
         if not source.node_id:
             return True
@@ -212,7 +215,7 @@ class _RestorePlanner:
         if target.node_id in ("", source.node_id):
             return True
         is_healthy = self._nodes.get(target.node_id, Node()).state == NODE_STATE_READY and not target.HasField("search")
-        # a refill is possible there, and leaves the tasks on their host
+        # A refill is preferred if the target's host can do it, since the tasks then stay on that host.
         if is_healthy and driver_of(target.storage) == LOCAL:
             return False
         self._check_host_up(source)
@@ -250,7 +253,7 @@ class _RestorePlanner:
         owner = (target or source).anonymous if (target or source).HasField("anonymous") else None
         volume = draft.edit(source)
         if target is not None:
-            self._displace(target)
+            self._move_target_to_trash(target)
             volume.seeded = target.seeded
             set_labels(volume.meta, target.meta.labels)
         for name in ("trash", "settings", "kept_until_unix_ms", "anonymous", "source", "failure", "problems"):
@@ -270,7 +273,7 @@ class _RestorePlanner:
         _clear_data_alarms(draft, volume)
         return volume
 
-    def _displace(self, target: Volume) -> None:
+    def _move_target_to_trash(self, target: Volume) -> None:
         draft = self._draft
         stop_users(draft, target, f"volume {target.meta.name} gets other data")
         if not (target.node_id or target.copies):

@@ -1,6 +1,7 @@
 """Gives an app the generated secrets that belong to restored or renamed data. Pure.
 
-A *staged* secret is a new version that has not been given to its app yet.
+A *generated* secret is one whose value the cluster made up, such as a database's password. A *staged* secret is a new
+version that has not been given to its app yet.
 """
 
 from __future__ import annotations
@@ -44,18 +45,18 @@ def stage_secrets(
         for file in files:
             short_name = file.meta.name.removeprefix(f"{file.app}_")
             name = file.meta.name if short_name == file.meta.name else f"{app}_{short_name}"
-            present = newest_of(draft.store, tenant, FILE_KIND_SECRET, name)
-            if name in staged or (present is not None and not (present.generated and present.app == app)):
+            existing = newest_of(draft.store, tenant, FILE_KIND_SECRET, name)
+            if name in staged or (existing is not None and not (existing.generated and existing.app == app)):
                 continue
-            resealed = reseal(file, name)
-            if present is None or (
-                not same_content(present, resealed) and _should_replace(draft, present, targets, choice)
+            reencrypted_file = reseal(file, name)
+            if existing is None or (
+                not same_content(existing, reencrypted_file) and _should_replace(draft, existing, targets, choice)
             ):
-                resealed.app = app
-                resealed.generated = True
-                resealed.outlives_app = file.outlives_app
-                resealed.meta.labels.update(file.meta.labels)
-                staged[name] = resealed
+                reencrypted_file.app = app
+                reencrypted_file.generated = True
+                reencrypted_file.outlives_app = file.outlives_app
+                reencrypted_file.meta.labels.update(file.meta.labels)
+                staged[name] = reencrypted_file
     return [*staged.values()]
 
 
@@ -70,35 +71,37 @@ def hold_secret(draft: Draft, file: TaskFile) -> str:
 
 def release_secret(draft: Draft, file: TaskFile) -> None:
     """Makes a staged secret the newest version of its name, which its services get through new tasks."""
-    present = newest_of(draft.store, file.meta.tenant, file.kind, file.meta.name)
-    if present is None or (present.app == file.app and not same_content(present, file)):
-        created = create_version(draft, file, present, file.app)
+    existing = newest_of(draft.store, file.meta.tenant, file.kind, file.meta.name)
+    if existing is None or (existing.app == file.app and not same_content(existing, file)):
+        created = create_version(draft, file, existing, file.app)
         created.in_trash = False
-        if present is not None:
-            move_services(draft, created, present.version)
+        if existing is not None:
+            move_services(draft, created, existing.version)
 
 
-def _should_replace(draft: Draft, present: TaskFile, targets: Sequence[Volume], choice: SecretChoice.ValueType) -> bool:
+def _should_replace(
+    draft: Draft, existing: TaskFile, targets: Sequence[Volume], choice: SecretChoice.ValueType
+) -> bool:
     if choice:
         return choice == SECRET_CHOICE_RESTORE
-    app = present.meta.tenant, present.app
+    app = existing.meta.tenant, existing.app
     services = draft.store.table(Service).by("app", app)
     users = [
-        service for service in services if any(mount.name == present.meta.name for mount in all_files(service.spec))
+        service for service in services if any(mount.name == existing.meta.name for mount in all_files(service.spec))
     ]
 
     def may_depend(volume: Volume) -> bool:
-        is_own = any(user.meta.name == volume.anonymous.service for user in users)
-        return not services or is_own or bool(key_in_file(volume, users))
+        belongs_to_user = any(user.meta.name == volume.anonymous.service for user in users)
+        return not services or belongs_to_user or bool(key_in_file(volume, users))
 
     if not any(map(may_depend, targets)):
         return False
     names = {target.meta.name for target in targets}
     others = (volume for volume in draft.store.table(Volume).by("app", app) if volume.meta.name not in names)
-    if depending := sorted(full_name(other) for other in others if has_held_data(other) and may_depend(other)):
+    if dependents := sorted(full_name(other) for other in others if has_held_data(other) and may_depend(other)):
         raise Refused(
-            f"these data are from when secret {present.meta.name} had another value, and "
-            f"{names_text(depending, 'volumes')} may need the present one. If these data hold that password, as a "
+            f"these data are from when secret {existing.meta.name} had another value, and "
+            f"{names_text(dependents, 'volumes')} may need the present one. If these data hold that password, as a "
             "database does, add `--secrets restore`; otherwise `--secrets keep`",
             Kind.NOT_POSSIBLE,
         )

@@ -32,7 +32,7 @@ def has_clear_variables(store: Store) -> bool:
 
 
 def plan_upgrade(draft: Draft, cipher: VariableCipher) -> None:
-    """Seals the next batch. After the last one, it has every voter erase earlier states from its files."""
+    """Seals the next batch. After the last one, it makes every voter erase the older, unencrypted state from disk."""
     if not has_clear_variables(draft.store):
         return
     draft.require_feature_level(RELEASES_LEVEL)

@@ -40,7 +40,7 @@ R = TypeVar("R")
 class _Queue:
     """Tracks the pull attempts of one tenant or app, whose images are pulled one at a time."""
 
-    settings: object
+    settings: object  # the result of `settings_version` when the attempts began
     tries: dict[str, PullAttempt] = field(default_factory=dict)
 
 
@@ -51,7 +51,7 @@ class MissingImageController:
         self._voter = voter
         self._pulls = pulls
         self._queues: dict[Importer, _Queue] = {}
-        self._busy: set[Importer] = set()
+        self._busy: set[Importer] = set()  # the importers for which a pull is running
         self._pull_ended = trio.Event()
 
     async def work(self) -> float:
@@ -60,13 +60,13 @@ class MissingImageController:
         async with trio.open_nursery() as nursery:
             while True:
                 self._pull_ended = trio.Event()
-                wait_s = self._start_due(nursery)
+                wait_s = self._start_due_pulls(nursery)
                 if not self._busy:
                     return wait_s
                 with trio.move_on_after(POLL_INTERVAL_S):
                     await self._pull_ended.wait()
 
-    def _start_due(self, nursery: trio.Nursery) -> float:
+    def _start_due_pulls(self, nursery: trio.Nursery) -> float:
         store = self._voter.store
         waits_s = []
         missing = images_to_pull_by_importer(store)

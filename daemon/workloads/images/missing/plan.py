@@ -43,13 +43,17 @@ def images_to_pull_by_importer(store: Store) -> dict[Importer, list[str]]:
     if not by_app:
         return {}
     # It is not known who deployed a service, so its image is pulled with the least rights of all who could have.
-    strict = Strictness(store)
-    granted = {(grant.tenant, grant.app) for grants in grants_in(store) for grant in grants if deployed_to([grant])}
+    strict_tenants = Strictness(store)
+    granted_apps = {
+        (grant.tenant, grant.app) for grants in grants_in(store) for grant in grants if deployed_to([grant])
+    }
     by_importer: dict[Importer, set[str]] = {}
     for app, names in by_app.items():
-        is_granted = any(tenant == app.tenant and name and covers_app(name, app.app) for tenant, name in granted)
+        is_granted = any(tenant == app.tenant and name and covers_app(name, app.app) for tenant, name in granted_apps)
         scope = app if is_granted else tenant_scope(store, app.tenant)
-        by_importer.setdefault(Importer(app.tenant, (scope,), untrusted=app.tenant in strict), set()).update(names)
+        by_importer.setdefault(Importer(app.tenant, (scope,), untrusted=app.tenant in strict_tenants), set()).update(
+            names
+        )
     return {importer: sorted(names) for importer, names in by_importer.items()}
 
 

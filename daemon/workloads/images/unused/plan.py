@@ -1,7 +1,7 @@
 """Decides which images to remove because they have long been unused, or because disks are full. Pure.
 
-Apart from project files, only pulled images are removed: they can be pulled again, while loaded ones have no other
-source.
+Pulled images are removed, since they can be pulled again. Loaded ones are not, since they have no other source.
+*Project files* (files from an app's Compose folder, which are stored like images) are removed too.
 """
 
 from __future__ import annotations
@@ -42,17 +42,17 @@ def plan_image_ages(draft: Draft, keep_days: int) -> list[RemovedImage]:
     removed = []
     images = list(store.table(objects.Image))
     unused_ids = {image.meta.id for image in unused_images(store)}
-    used_last = _used_last(store) if unused_ids else {}
+    last_use_times = _last_use_times(store) if unused_ids else {}
     unused_since: dict[str, int] = {}
     for image in images:
         if image.meta.id in unused_ids:
             recorded_unix_ms = image.unused_since_unix_ms or now_unix_ms
-            used_unix_ms = used_last.get((scope_of(image), image.manifest_digest), 0)
+            used_unix_ms = last_use_times.get((scope_of(image), image.manifest_digest), 0)
             unused_since[image.meta.id] = max(recorded_unix_ms, used_unix_ms, image.pulled_unix_ms)
     removal_reasons: dict[str, str] = {}
-    pulled = [image for image in images if image.meta.id in unused_since and image.pulled_unix_ms]
+    unused_pulled_images = [image for image in images if image.meta.id in unused_since and image.pulled_unix_ms]
     if keep_days:
-        for image in pulled:
+        for image in unused_pulled_images:
             if now_unix_ms - unused_since[image.meta.id] >= keep_days * DAY_MS:
                 removal_reasons[image.meta.id] = f"nothing has used it for {keep_days} days"
     for image in images:
@@ -63,7 +63,7 @@ def plan_image_ages(draft: Draft, keep_days: int) -> list[RemovedImage]:
     if full_hosts:
         candidates = [
             image
-            for image in pulled
+            for image in unused_pulled_images
             if image.meta.id not in removal_reasons
             and now_unix_ms - unused_since[image.meta.id] >= PRESSURE_UNUSED_MS_MIN
             and full_hosts.keys() & set(image.node_ids)
@@ -81,7 +81,7 @@ def plan_image_ages(draft: Draft, keep_days: int) -> list[RemovedImage]:
     return removed
 
 
-def _used_last(store: Store) -> dict[tuple[ImageScope, str], int]:
+def _last_use_times(store: Store) -> dict[tuple[ImageScope, str], int]:
     """Returns when the last stored task of each image ended, by scope and manifest digest."""
     last_used: dict[tuple[ImageScope, str], int] = {}
     for task in store.table(objects.Task).where(ended):
