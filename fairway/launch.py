@@ -11,7 +11,7 @@ import importlib
 import os
 import sys
 
-FOLDER = os.path.dirname(os.path.abspath(__file__))  # noqa: PTH100, PTH120 pathlib would slow every command down
+FOLDER = os.path.dirname(os.path.abspath(__file__))  # noqa: PTH100, PTH120 importing pathlib would slow every command
 YOUNG_OBJECTS_MAX = 100_000  # the GC threshold; with Python's 700, collections take a tenth of import time
 
 

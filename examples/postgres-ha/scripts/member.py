@@ -1,5 +1,8 @@
 #!/usr/bin/python3
-"""Runs one member of the database: `member start`. Patroni and Fairway call the other commands."""
+"""Runs one member of a three-member PostgreSQL cluster under Patroni, with backups by pgBackRest.
+
+`member start` is the container's command. Patroni and Fairway call the other commands.
+"""
 
 import base64
 import json
@@ -47,21 +50,21 @@ Settings = dict[str, Any]
 
 def start() -> None:
     settings = yaml.safe_load(SETTINGS.read_text())
-    # By address, since Patroni caches a name for ten minutes, and a task that restarts gets a new address.
+    # Advertise an IP address, since Patroni caches a name for ten minutes, and a restarted task gets a new address.
     settings["restapi"]["connect_address"] = f"{socket.gethostbyname(socket.gethostname())}:8008"
     shared, parameters = settings["bootstrap"]["dcs"], settings["postgresql"]["parameters"]
     shared["postgresql"] = {"parameters": {key: parameters[key] for key in SHARED_PARAMETERS if key in parameters}}
     set_aside_incomplete_data()
     is_empty = not (DATA / "PG_VERSION").exists()
-    while not (stored := stored_settings()) and is_empty and (unknown := members_with_possible_data()):
-        say(f"Waiting for {' and '.join(unknown)}: a new database is made only when all three members have no data.")
+    while not (stored := stored_settings()) and is_empty and (names := members_with_possible_data()):
+        say(f"Waiting for {' and '.join(names)}: a new database is made only when all three members have no data.")
         time.sleep(1)
     if stored:
-        if (wanted := shared | {key: stored[key] for key in stored.keys() & {"pause"}}) != stored:
+        if (desired_settings := shared | {key: stored[key] for key in stored.keys() & {"pause"}}) != stored:
             command = ["patronictl", "edit-config", "--force", "--quiet", "--replace=-"]
-            subprocess.run(command, input=yaml.safe_dump(wanted), text=True, check=True)
+            subprocess.run(command, input=yaml.safe_dump(desired_settings), text=True, check=True)
         if is_empty:
-            del settings["bootstrap"]  # it must copy the database, also if etcd forgets that there is one
+            del settings["bootstrap"]  # this member must clone the database, even if etcd loses its record of it
     elif is_empty:  # the first member makes the database, and the others copy it
         settings["bootstrap"] |= first_start()
     elif HAS_REPOSITORY and Archive(APP).backups:
@@ -79,10 +82,10 @@ def start() -> None:
 def stored_settings() -> Settings:
     """Returns the settings in etcd, which are empty until the database exists. Waits for etcd."""
     command = ["timeout", str(ETCD_S_MAX), "patronictl", "show-config"]
-    while (done := subprocess.run(command, capture_output=True, check=False)).returncode:
+    while (result := subprocess.run(command, capture_output=True, check=False)).returncode:
         say("Waiting for etcd. It needs two tasks of db-etcd, and all three at its first start.")
         time.sleep(1)
-    return yaml.safe_load(done.stdout) or {}
+    return yaml.safe_load(result.stdout) or {}
 
 
 def members_with_possible_data() -> list[str]:
@@ -97,10 +100,10 @@ def set_aside_incomplete_data() -> None:
     A copy that was interrupted never starts, and an interrupted restore might end before its target.
     """
     if any(DATA.glob("*")) and (RESTORING.exists() or not (DATA / "global/pg_control").exists()):
-        aside = DATA.with_name("incomplete")
-        say(f"The data are incomplete. They are moved to {aside}, and fetched again.")
-        shutil.rmtree(aside, ignore_errors=True)
-        DATA.rename(aside)
+        incomplete_path = DATA.with_name("incomplete")
+        say(f"The data are incomplete. They are moved to {incomplete_path}, and fetched again.")
+        shutil.rmtree(incomplete_path, ignore_errors=True)
+        DATA.rename(incomplete_path)
     mark_restoring(False)
 
 
@@ -165,11 +168,13 @@ def hand_over() -> None:
             if answer.done():
                 raise Refused(answer.result()[1])
             time.sleep(HAND_OVER_POLL_S)
-        # The request has had its effect. While it is in etcd, the other standby sleeps for 2 s before it follows the
-        # new primary, whose commits wait for it.
+        # Delete the switchover request, which has had its effect. While it is in etcd, the other standby sleeps for 2 s
+        # before it follows the new primary, whose commits wait for that standby.
         request("db-etcd:2379/v3/kv/deleterange", etcd_key("failover"))
     until_s = time.monotonic() + HAND_OVER_S_MAX
-    while not any(e["name"] != name and (e["role"], e["state"]) == ("leader", "running") for e in members()):
+    while not any(
+        member["name"] != name and (member["role"], member["state"]) == ("leader", "running") for member in members()
+    ):
         if time.monotonic() > until_s:
             raise Refused("No other member has taken over; `patronictl list` shows their state.")
         time.sleep(1)
@@ -180,9 +185,9 @@ def is_primary() -> bool:
 
 
 def members() -> list[Settings]:
-    """Returns none while Patroni or etcd does not answer."""
+    """Returns the cluster's members, or an empty list while Patroni or etcd does not answer."""
     status, text = request("127.0.0.1:8008/cluster")
-    return [{"state": ""} | each for each in json.loads(text)["members"]] if status == 200 else []
+    return [{"state": ""} | member for member in json.loads(text)["members"]] if status == 200 else []
 
 
 def etcd_key(name: str) -> Settings:
@@ -190,47 +195,48 @@ def etcd_key(name: str) -> Settings:
 
 
 def etcd_entry(name: str) -> Settings:
-    """Returns nothing if the key is missing or etcd does not answer."""
+    """Returns the key's entry, or an empty dict if the key is missing or etcd does not answer."""
     status, text = request("db-etcd:2379/v3/kv/range", etcd_key(name))
     return dict(*json.loads(text).get("kvs", ())) if status == 200 else {}
 
 
 def watch() -> None:
-    """Prints what is wrong for as long as it is, for the alerts in compose.yaml."""
-    abandoned = ""
+    """Logs each problem at every poll while it lasts. The alerts in compose.yaml match these lines."""
+    abandoned_revision = ""
     while True:
         time.sleep(POLL_S)
         status, text = request("127.0.0.1:8008/primary")
         if status == 200:
-            if not any(each["state"] == "streaming" for each in json.loads(text).get("replication", ())):
+            if not any(standby["state"] == "streaming" for standby in json.loads(text).get("replication", ())):
                 say("commits are waiting: no standby replicates")
             if archive_lag_s() > ARCHIVE_LAG_S_MAX:
                 say("the log is not archived: see the errors of pgBackRest")
         elif status and not (DATA / "PG_VERSION").exists():
-            abandoned = clear_abandoned_start(abandoned)
+            abandoned_revision = clear_abandoned_start(abandoned_revision)
 
 
 def archive_lag_s() -> float:
     try:
-        return max(time.time() - each.stat().st_mtime for each in DATA.glob("pg_wal/archive_status/*.ready"))
-    except (OSError, ValueError):  # none waits, or one has just been archived
+        return max(time.time() - marker.stat().st_mtime for marker in DATA.glob("pg_wal/archive_status/*.ready"))
+    except (OSError, ValueError):  # no segment waits for archiving, or one has just been archived
         return 0
 
 
-def clear_abandoned_start(seen_before: str) -> str:
-    """Clears the claim of an abandoned initialisation.
+def clear_abandoned_start(previous_revision: str) -> str:
+    """Clears the lock (etcd's key `initialize`) of an abandoned initialisation.
 
-    A member that is stopped while it makes the database leaves its claim in etcd, and all would wait for ever. Returns
-    the claim's revision if no member works on it, and removes it if that was so before.
+    A member that is stopped while it creates the database leaves the lock behind, and all members would wait for ever.
+    If no member is initialising, returns the lock's revision, and deletes the lock if the previous call returned that
+    same revision.
     """
-    key, claim = etcd_key("initialize"), etcd_entry("initialize")
-    if not claim or claim.get("value") or {each["state"] for each in members()} != {"stopped"}:
+    key, lock = etcd_key("initialize"), etcd_entry("initialize")
+    if not lock or lock.get("value") or {member["state"] for member in members()} != {"stopped"}:
         return ""
-    if claim["mod_revision"] == seen_before:
+    if lock["mod_revision"] == previous_revision:
         say("The first start was interrupted, and begins again.")
-        unchanged = key | {"target": "MOD", "mod_revision": seen_before}
+        unchanged = key | {"target": "MOD", "mod_revision": previous_revision}
         request("db-etcd:2379/v3/kv/txn", {"compare": [unchanged], "success": [{"request_delete_range": key}]})
-    return str(claim["mod_revision"])
+    return str(lock["mod_revision"])
 
 
 def back_up() -> None:
@@ -258,9 +264,11 @@ def back_up() -> None:
 
 def request(url: str, body: Settings | None = None, headers: dict[str, str] | None = None) -> tuple[int, str]:
     """Returns the status and text of the answer. The status is 0 if there is none."""
-    asked = urllib.request.Request(f"http://{url}", json.dumps(body).encode() if body else None, headers or {})
+    http_request = urllib.request.Request(f"http://{url}", json.dumps(body).encode() if body else None, headers or {})
     try:
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(asked, timeout=REQUEST_S_MAX) as answer:
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(
+            http_request, timeout=REQUEST_S_MAX
+        ) as answer:
             return answer.status, answer.read().decode()
     except urllib.error.HTTPError as error:
         return error.code, error.read().decode()
@@ -274,7 +282,7 @@ def say(line: str) -> None:
 
 if __name__ == "__main__":
     functions: list[Any] = [start, restore, create_app, hand_over, watch, back_up]
-    commands = {each.__name__.replace("_", "-"): each for each in functions}
+    commands = {function.__name__.replace("_", "-"): function for function in functions}
     if sys.argv[1:2] not in [[name] for name in commands]:
         sys.exit(f"usage: member {'|'.join(commands)}")
     try:
