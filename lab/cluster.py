@@ -213,7 +213,7 @@ class Lab(LabNetwork):
     # ---- running programs ------------------------------------------------------------------------
 
     def client_namespace(self, name: str) -> Path:
-        """Returns the file of a client's network namespace, for a thread to enter."""
+        """Returns the file of a client's network namespace, which its `holder` process keeps alive."""
         self._reload()
         return Path(f"/proc/{self._record.clients[name].holder.pid}/ns/net")
 
@@ -413,7 +413,7 @@ class Lab(LabNetwork):
     # ---- internals -------------------------------------------------------------------------------
 
     def _require_on(self, host: str) -> ProcessIdentity:
-        """Returns the host's first process. Raises LabError if it is off."""
+        """Returns the host's init process. Raises LabError if it is off."""
         if (init := self._host(host).init) is None or not alive(init):
             raise LabError(f"{host} is off; start it: fairway lab start {host}")
         return init

@@ -1,4 +1,4 @@
-"""Simulates a disk that loses unsynced writes in a power cut, by mounting FOLDER.img on FOLDER."""
+"""Simulates a test host's disk, which loses unsynced writes in a power cut, by mounting FOLDER.img on FOLDER."""
 
 from __future__ import annotations
 

@@ -93,7 +93,7 @@ def form(
 
 
 def wait_for_daemon(socket: Path, host: str, check: Callable[[], None]) -> control_pb2.LocalStatusReply:
-    """Waits until the host's fairwayd responds. `check` may raise to give up early."""
+    """Waits until the host's fairwayd responds. `check` may raise to abort the wait."""
     deadline = time.monotonic() + DAEMON_TIMEOUT_SECONDS
     last_error = "its socket does not exist"
     while time.monotonic() < deadline:

@@ -71,7 +71,7 @@ def prepare_disk(record: LabRecord, paths: LabPaths, host: str) -> None:
 
 
 def power_on(record: LabRecord, paths: LabPaths, host: str) -> ProcessIdentity:
-    """Starts the host's first process and wires it to the switch; its daemons start after that."""
+    """Starts the host's init process and connects it to the switch; its daemons start after that."""
     entry = record.hosts[host]
     bridge_holder, gateway = record.bridge_and_gateway(entry.site)
     if bridge_holder is None or not alive(bridge_holder):
@@ -150,7 +150,7 @@ def _setup(record: LabRecord, paths: LabPaths, host: str) -> HostSetup:
         binds=binds,
         daemons=[
             DaemonSetup("containerd", containerd, f"{logs}/containerd.log", CONTAINERD_SOCKET, oom_score_adj=-999),
-            *neighbours.daemons(record.beside, cgroup_parent, logs),
+            *neighbours.daemons(record.beside, cgroup_parent, logs),  # other programs on the host, such as Docker
             DaemonSetup(
                 "fairwayd", _daemon_command(record, host), f"{logs}/fairwayd.log", stores=True, oom_score_adj=-900
             ),
@@ -252,7 +252,7 @@ def _set_dropping_packets(record: LabRecord, host: str, *, silent: bool) -> None
 
 
 def end_processes(init: ProcessIdentity, then: Callable[[], None] = lambda: None) -> None:
-    """Kills the host's processes and thaws its volumes, since a freeze would survive in the shared kernel.
+    """Kills the host's processes and thaws its volumes, since an fsfreeze would survive in the shared kernel.
 
     `then` runs before the volumes are unmounted, which would sync them.
     """

@@ -56,7 +56,7 @@ class DaemonSetup:
     command: list[str]
     log: str  # on the host
     ready_path: str = ""  # the next daemon starts once this path exists, or at once if it is empty
-    stores: bool = False  # whether init holds its descriptors across restarts
+    stores: bool = False  # whether init keeps its file descriptors open across restarts, like systemd's FDSTORE
     oom_score_adj: int = 0  # as in its systemd unit; applied if the kernel permits
 
 
@@ -99,7 +99,7 @@ class _Daemon:
 
 def main() -> None:
     setup = HostSetup.from_json(Path(sys.argv[1]).read_text())
-    reboot = _await_reboot(setup.on_reboot)
+    reboot = _start_reboot_listener(setup.on_reboot)
     cgroups.join(setup.cgroup_parent, os.getpid())
     system_calls.unshare(_NEW_NAMESPACES)
     ready_reader, ready_writer = os.pipe()
@@ -116,7 +116,7 @@ def main() -> None:
         _log_to(Path(setup.process_file).with_name("init.log"))
     _mount_all(setup)
     if not setup.systemd:
-        _offer_reboot(reboot)
+        _install_reboot_command(reboot)
     socket.sethostname(setup.hostname)
     os.write(ready_writer, b".")
     os.close(ready_writer)
@@ -127,7 +127,7 @@ def main() -> None:
     _serve(setup)
 
 
-def _await_reboot(command: list[str]) -> int:
+def _start_reboot_listener(command: list[str]) -> int:
     """Starts a shell outside the host that runs `command` when a line is written to the returned descriptor.
 
     The shell otherwise exits with the host.
@@ -140,7 +140,7 @@ def _await_reboot(command: list[str]) -> int:
     return write_end
 
 
-def _offer_reboot(descriptor: int) -> None:
+def _install_reboot_command(descriptor: int) -> None:
     """Installs a `reboot` command that restarts only this host."""
     program = Path(LAB_PROGRAMS, "reboot")
     program.parent.mkdir()

@@ -146,7 +146,7 @@ def set_mtu(core: ProcessIdentity, site: SiteRecord, mtu_bytes: int, silent: boo
 
 
 def renumber(site: SiteRecord, last_octet: int) -> None:
-    """Gives a home router another public address. The kernel forgets what was masqueraded with the old one."""
+    """Gives a home router another public address. The kernel drops the old one's masqueraded connections."""
     prefix = public_prefix(site.number)
     switch.configure(
         site.router,

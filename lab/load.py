@@ -269,9 +269,9 @@ class _InFlight:
         now = time.monotonic()
         elapsed = now - self._last_wait_seconds
         self._last_wait_seconds = now
-        starved = max(elapsed - _TICK_SECONDS - _LATE_SECONDS_MAX, 0.0)
-        self._tally.result.slept_seconds += starved
-        self._unstarved_seconds += elapsed - starved
+        starved_seconds = max(elapsed - _TICK_SECONDS - _LATE_SECONDS_MAX, 0.0)
+        self._tally.result.slept_seconds += starved_seconds
+        self._unstarved_seconds += elapsed - starved_seconds
         for request in list(
             itertools.takewhile(lambda pending: pending.deadline_seconds <= self._unstarved_seconds, self._sockets)
         ):
@@ -305,15 +305,15 @@ def run_load(plan: LoadPlan, stopped: Callable[[], bool] = lambda: False) -> Loa
     client = _Client(plan)
     tally = _Tally()
     with contextlib.closing(client), contextlib.closing(_InFlight(tally, plan.timeout_seconds)) as in_flight:
-        due = time.monotonic()
-        end = due + plan.seconds + _OVERTIME_SECONDS_MAX
+        next_send_at = time.monotonic()
+        deadline = next_send_at + plan.seconds + _OVERTIME_SECONDS_MAX
         for _ in range(int(plan.rate_per_second * plan.seconds)):
-            in_flight.wait(due - time.monotonic())
-            while (now := time.monotonic()) < due and not stopped():
-                in_flight.wait(due - now)
-            if stopped() or now > end:
+            in_flight.wait(next_send_at - time.monotonic())
+            while (now := time.monotonic()) < next_send_at and not stopped():
+                in_flight.wait(next_send_at - now)
+            if stopped() or now > deadline:
                 break
-            due = (now if now - due > _LATE_SECONDS_MAX else due) + 1 / plan.rate_per_second
+            next_send_at = (now if now - next_send_at > _LATE_SECONDS_MAX else next_send_at) + 1 / plan.rate_per_second
             tally.result.sent += 1
             if len(in_flight) >= IN_FLIGHT_MAX:
                 tally.add(time.time(), 0.0, f"more than {IN_FLIGHT_MAX} unanswered", b"")

@@ -1,7 +1,6 @@
 """Stores the state of a running lab (a test cluster on one machine) in a JSON file that all commands share.
 
-A client is an extra network namespace from which tests
-send requests.
+A client is an extra network namespace from which tests send requests. A site is a simulated LAN behind a router.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Builds the virtual switch of a lab (a test cluster on one machine): a bridge in its own network namespace.
 
-Each namespace is kept alive by one process, its "holder". When that exits, the kernel
-removes the namespace's bridge, veth links and addresses. A partition moves the ports of the isolated hosts to a second
-bridge. Their links stay up but packets do not arrive, as when a cable between two switches breaks.
+Each namespace is kept alive by one process, its "holder". When that exits, the kernel removes the namespace's bridge,
+veth links and addresses. A partition moves the ports of the isolated hosts to a second bridge. Their links stay up but
+packets do not arrive, as when a cable between two switches breaks.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Boots systemd as the init of a lab host (a host simulated with namespaces), isolated from the real machine.
 
-systemd gets its own devices and cgroups. Of the sysctls it can write only those for the network, and lacks the
+systemd gets its own devices and cgroups. It can write only the network's sysctls, and lacks the
 capabilities to reboot, load modules or set the clock. `systemctl poweroff` stops only the lab host.
 """
 

@@ -1,1 +1,1 @@
-"""Demonstrates Fairway with a small shop on three hosts, one of which dies."""
+"""Demonstrates Fairway with a small web shop on three simulated hosts, one of which is killed."""

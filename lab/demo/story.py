@@ -65,12 +65,12 @@ class Demo:
         finally:
             observer.close()
         redis_host = state.of_service("redis")[0].host
-        others = [host for host in lab.hosts() if host != redis_host]
+        other_hosts = [host for host in lab.hosts() if host != redis_host]
         lab.client("visitor", via=[redis_host])
         observer = Observer(lab.socket(redis_host), APP)
         try:
-            self._power_cut(lab, observer, others[0], vips["web"])
-            self._drain(lab, observer, others[1], vips["web"], redis_host)
+            self._cut_power(lab, observer, other_hosts[0], vips["web"])
+            self._drain(lab, observer, other_hosts[1], vips["web"], redis_host)
         finally:
             observer.close()
 
@@ -119,7 +119,7 @@ class Demo:
         elif visits:
             self._record_failure(f"the visits were not counted one by one: {visits}")
 
-    def _power_cut(self, lab: Lab, observer: Observer, victim: str, vip: str) -> None:
+    def _cut_power(self, lab: Lab, observer: Observer, victim: str, vip: str) -> None:
         self._screen.section(
             "A host dies", f"Its power is cut while a visitor sends {RATE_PER_SECOND} requests a second."
         )
