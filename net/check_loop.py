@@ -18,12 +18,12 @@ from proto.process.backoff import Backoff
 
 log = logging.getLogger(__name__)
 
-CHECK_EVERY_SECONDS = 3.0  # longer if the last check found nothing and the kernel reports changes
+CHECK_EVERY_SECONDS = 3.0  # longer if the last check found nothing and change notifications work
 CHECK_CPU_SHARE_MAX = 0.02
 CHECK_AFTER_CHANGE_CPU_SHARE_MAX = 0.05  # may be exceeded, since the pause between checks has an upper limit
 CHECK_AFTER_CHANGE_REST_SECONDS = 0.2  # the shortest pause before a check that a change has triggered
 CHECK_AFTER_CHANGE_REST_SECONDS_MAX = 1.0
-CHECK_AGAIN_SECONDS_FIRST = 0.5  # first delay after a failed check; usually another change disturbed the repair
+CHECK_AGAIN_SECONDS_FIRST = 0.5  # first retry delay; a check usually fails because of a concurrent change
 CHECK_SECONDS_MAX = 60.0  # the longest time between two checks, however slow they are or often they fail
 HOSTS_PER_IDLE_INTERVAL = 100  # a check lists the routes to all hosts, so larger clusters check less often when idle
 
@@ -65,7 +65,7 @@ class CheckLoop:
 
     async def _check_forever(self) -> None:
         wait_seconds = CHECK_EVERY_SECONDS
-        rest_seconds = CHECK_AFTER_CHANGE_REST_SECONDS
+        min_pause_seconds = CHECK_AFTER_CHANGE_REST_SECONDS
         backoff = Backoff(CHECK_AGAIN_SECONDS_FIRST, CHECK_SECONDS_MAX)
         idle = False
         while True:
@@ -75,7 +75,7 @@ class CheckLoop:
             )
             with trio.move_on_at(max(now + wait_seconds, ticker.next_tick(idle_seconds) if idle else now)):
                 await self._changed_outside.wait()
-                await trio.sleep_until(now + rest_seconds)
+                await trio.sleep_until(now + min_pause_seconds)
             if self._changed_outside.is_set():  # an unset event may still have waiters
                 self._changed_outside = trio.Event()
             started = trio.current_time()
@@ -84,14 +84,16 @@ class CheckLoop:
                 # Slow checks run less often.
                 elapsed_seconds = trio.current_time() - started
                 wait_seconds = max(CHECK_EVERY_SECONDS, min(elapsed_seconds / CHECK_CPU_SHARE_MAX, CHECK_SECONDS_MAX))
-                rest_seconds = max(CHECK_AFTER_CHANGE_REST_SECONDS, elapsed_seconds / CHECK_AFTER_CHANGE_CPU_SHARE_MAX)
-                rest_seconds = min(rest_seconds, CHECK_AFTER_CHANGE_REST_SECONDS_MAX)
+                min_pause_seconds = max(
+                    CHECK_AFTER_CHANGE_REST_SECONDS, elapsed_seconds / CHECK_AFTER_CHANGE_CPU_SHARE_MAX
+                )
+                min_pause_seconds = min(min_pause_seconds, CHECK_AFTER_CHANGE_REST_SECONDS_MAX)
                 backoff.reset()
             except Exception as error:
                 self._counters.check_failure_count += 1
                 idle = False
                 wait_seconds = backoff.next()
-                rest_seconds = min(wait_seconds, CHECK_EVERY_SECONDS)
+                min_pause_seconds = min(wait_seconds, CHECK_EVERY_SECONDS)
                 expected = isinstance(error, (NetworkError, OSError))
                 log.error(
                     "check the network against the kernel: %s; next in %.1f s",

@@ -1,7 +1,7 @@
-"""Computes the difference between consecutive desired networks, comparing by identity first. Pure.
+"""Computes what has changed between two versions of a host's desired network configuration. Pure.
 
 A frontend is a service as load balancers and DNS see it, and an endpoint is one of its tasks. An endpoint is
-"suspended" while its host is down.
+"suspended" while its host is down. Objects are compared by identity first, so unchanged ones cost little.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Change:
     memberships: list[tuple[tuple[str, ...], str, int]] = field(default_factory=list)
     # Addresses of running tasks that get no new connections any more.
     withdrawn: list[str] = field(default_factory=list)
-    avoided: bool = False  # some endpoints get no new connections for now, because their host is silent
+    avoided: bool = False  # some endpoints get no new connections for now, because their host is unresponsive
     gone: list[str] = field(default_factory=list)  # addresses whose task no longer exists
     vanished: list[str] = field(default_factory=list)  # like `gone`, but the address was not withdrawn first
     demoted: list[str] = field(default_factory=list)  # addresses whose task is no longer a primary
@@ -83,7 +83,7 @@ class DesiredIndex:
         self.addresses: Counter[str] = Counter()  # endpoints per address
         self.endpoint_hosts: Counter[str] = Counter()  # endpoints per node id, not counting suspended ones
         self.suspended: Counter[str] = Counter()  # ids of services with a suspended endpoint
-        self.ipv6_only: Counter[str] = Counter()  # ids of services with a port that takes no IPv4
+        self.ipv6_only: Counter[str] = Counter()  # ids of services with a port that listens only on IPv6
         self._ipv4_only: Counter[str] = Counter()
         self.ipv4_only: set[str] = set()  # ids of services with an IPv4-only task, or whose last task was IPv4-only
         self.host_addresses: Counter[str] = Counter()  # underlay and overlay addresses of `hosts`

@@ -96,6 +96,7 @@ def _veth() -> None:
 def _nftables() -> None:
     config = NetworkConfig("198.18.0.0/16", "198.19.0.0/16")
     host = Host("probe", "probe", "192.0.2.1", "198.18.0.0/24", "198.18.0.1", GATEWAY_MAC, 1)
+    # A `Draw` describes a load-balancing chain. TURN is round robin.
     balancers = [Draw("vip", kind, 1) for kind in (RANDOM, TURN, HASH)] + [
         Draw("published", RANDOM, 1, "198.19.0.1", "tcp")
     ]

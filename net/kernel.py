@@ -56,7 +56,7 @@ class Kernel:
         self._plan = self.new_plan()
         self.firewalls = OtherFirewalls(prefix)
         self._generation = -1  # the nftables generation after our last transaction; -1: compare with the kernel first
-        self._overlay_known = False
+        self._overlay_in_sync = False
         self.host_ports = HostPorts()
         # The connection ends that the last `apply` challenged (net/conntrack/challenges.py).
         self.challenged: list[ConnectionEnd] = []
@@ -91,20 +91,24 @@ class Kernel:
             self._plan.listeners = self.host_ports.listeners
         self.wireguard.with_endpoints = index.endpoint_hosts
         steps = self._plan.advance(desired, index, change)
-        if change.hosts or change.settings or not self._overlay_known:
-            self._overlay_known = False
+        if change.hosts or change.settings or not self._overlay_in_sync:
+            self._overlay_in_sync = False
             self._forwarding.turn_on(ipv6=_forwards_ipv6(desired))
             self._apply_overlay(desired, compare=change.settings)
-            self._overlay_known = True
+            self._overlay_in_sync = True
         # Clear reused addresses before traffic is sent to them, or the new task's connections would be cut too.
-        reused = index.reused(change.gone, change)
-        messages = self._delete_connections(desired, [], [address for address in change.gone if address in reused])
+        reused_addresses = index.reused(change.gone, change)
+        messages = self._delete_connections(
+            desired, [], [address for address in change.gone if address in reused_addresses]
+        )
         if self._apply_ruleset(steps, generation) or publishes_datagrams(steps):
             messages += forget_untranslated(desired)
         messages += self._delete_connections(
-            desired, change.withdrawn + change.vanished, [address for address in change.gone if address not in reused]
+            desired,
+            change.withdrawn + change.vanished,
+            [address for address in change.gone if address not in reused_addresses],
         )
-        if change.demoted:
+        if change.demoted:  # these tasks are no longer their service's primary
             messages += self._connections.end_balanced(_with_ipv6_forms(self.overlay.ipv6_prefix, change.demoted))
         self.challenged = self._connections.take_ends_to_challenge()
         send_challenges(self.challenged)
@@ -147,7 +151,7 @@ class Kernel:
             differences += repaired_overlay
         else:  # the MTU followed that of the host's interface, so this is not drift
             log.info("the overlay's MTU has changed from %d to %d bytes", mtu_bytes, self.overlay.mtu_bytes)
-        self._overlay_known = True
+        self._overlay_in_sync = True
         if self._nftables.generation() != self._generation:
             repaired = self._repair_ruleset()
             differences += of_kind(NFTABLES, repaired.describe())
@@ -186,7 +190,7 @@ class Kernel:
     def remove(self) -> None:
         """Removes the overlay and the ruleset, and restores forwarding and other firewalls."""
         self._generation = -1
-        self._overlay_known = False
+        self._overlay_in_sync = False
         self.firewalls.remove_rules()
         self._nftables.remove()
         self.overlay.remove()

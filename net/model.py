@@ -6,7 +6,8 @@ it is the *same* object as last time. So reuse the unchanged parts of a `Desired
 `KeyedCollection`s (net/keyed.py) with the keys below.
 
 A host's "tunnel address" is its address on the overlay, and its underlay address is that on the physical network. A VIP
-is a service's virtual IP address. An encryption "epoch" is one generation of WireGuard keys.
+is a service's virtual IP address. An encryption "epoch" is one generation of WireGuard keys. A "region" is one of
+several linked clusters, and a "site" is one location of a cluster. A "route" is an HTTP ingress rule.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from proto.rules import ports
 # The TCP ports on which the proxy listens at the tunnel address.
 MESH_OUT_PORT = 7450  # for local members of the mesh
 MESH_IN_PORT = 7451  # for other proxies
-COUNTER_PORT = 7452  # for the counters of rate limits
+COUNTER_PORT = 7452  # for the shared counters of HTTP rate limits
 
 WEB_PAGE_PORT = 7454  # where voters serve the web page to the proxies; 7453 is in dns_ports.py
 CROSSING_PORT = 7455  # TCP, on the tunnel address: receives local tasks' calls that may go to another region
@@ -63,7 +64,7 @@ class NetworkConfig:
     ipv6_prefix: str = ""  # the /96 into which all cluster addresses are mapped; empty: IPv4 only
     encryption: Encryption = Encryption()
     metadata_service: bool = False  # whether tasks may reach the cloud's metadata service
-    strict: bool = False  # the cluster was created with `init --strict`
+    strict: bool = False  # the cluster was created with `init --strict`, for tighter security defaults
     stretched: bool = False  # zones are sites, with a tunnel between them (proto/rules/paths.py)
 
 
@@ -161,7 +162,7 @@ class Frontend:
     policy: Policy | None = None  # its own policy, in addition to standalone ones
     export: Export | None = None
     held: bool = False  # with no backend, drop first packets instead of refusing them, so that clients retry
-    follows_primary: bool = False  # it has a primary probe, and the DNS name standby.SERVICE
+    follows_primary: bool = False  # traffic goes only to the task that reports being primary; see `Endpoint.standby`
     # (slot, address) of stateful tasks whose host is down; they keep their DNS name.
     lost_members: tuple[tuple[int, str], ...] = ()
 
@@ -181,7 +182,7 @@ class Endpoint:
     zone: str = ""  # its host's zone
     hostname: str = ""  # the hostname that its service sets
     primary: bool = False  # it claims the primary role; when that ends, its balanced connections are reset
-    standby: bool = False  # not ready only because it is not the primary
+    standby: bool = False  # not ready only because it is not the primary; listed under the DNS name standby.SERVICE
     # Its host does not answer: it gets no new connections from here, but keeps its DNS names and UDP flows.
     avoided: bool = False
     runs_nginx: bool = False
@@ -270,7 +271,7 @@ class Counters:
     drift_count: int = 0  # differences between kernel and desired state that were found and repaired
     check_count: int = 0
     check_failure_count: int = 0
-    connections_forgotten_count: int = 0  # requests to the kernel to forget connections to a removed task
+    connections_forgotten_count: int = 0  # requests to delete the conntrack entries of a removed task
     silent_host_count: int = 0  # how often a host was suspected of being down
     dns_query_count: int = 0
     dns_forwarded_count: int = 0

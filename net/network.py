@@ -1,4 +1,9 @@
-"""Manages one host's network for the daemon. Everything happens in the process's own network namespace."""
+"""Manages one host's network for the daemon. Everything happens in the process's own network namespace.
+
+A *frontend* is a service as load balancers and DNS see it, and its *endpoints* are its tasks. A host's *tunnel address*
+is its address on the overlay. A *silent* host is one that does not answer probes. A *fault* is the error of a single
+service, network or policy that cannot be applied. An *epoch* is one generation of WireGuard keys.
+"""
 
 from __future__ import annotations
 
@@ -111,12 +116,12 @@ class Network:
         self._faults = FirewallFaults()  # finds and leaves out the objects that the firewall cannot apply
         self._plan_is_invalid = False  # the incremental ruleset plan includes a failed step, and must be rebuilt
         self._lingering = Lingering()  # delays cutting the connections of tasks that have just disappeared
-        self._unanswered = UnansweredConnections(lambda: self._index.desired)
+        self._unanswered_connections = UnansweredConnections(lambda: self._index.desired)
         # Resumes connections that wait for a backend.
         self._held_connections = HeldConnections(lambda: self._index.desired, self._tasks)
-        # Makes the idle ends of deleted connections notice that they have ended.
+        # Sends packets that make the idle ends of deleted connections notice that those have ended.
         self.challenges = Challenges(lambda: self._index.desired)
-        self._applied = trio.Event()
+        self._applied = trio.Event()  # set once the first `apply` has succeeded
         self._check_loop = CheckLoop(
             interface_prefix,
             self.check,
@@ -124,7 +129,7 @@ class Network:
             lambda: any(self.encryption()),
             lambda: len(self._hosts()),
         )
-        self.wait_touched = self._check_loop.wait_touched
+        self.wait_touched = self._check_loop.wait_touched  # waits until another program changes the network
         self._tunnel_address = ""
         self._no_ipv6_reason = ""  # why this host has no IPv6 although the cluster does
         self._tunnel_changed = Signal()
@@ -146,13 +151,13 @@ class Network:
             nursery.start_soon(self._serve_at_tunnel, server)
             nursery.start_soon(self._check_loop.run)
             nursery.start_soon(self._end_lingering)
-            nursery.start_soon(keep_running, "unanswered connections", self._unanswered.run)
+            nursery.start_soon(keep_running, "unanswered connections", self._unanswered_connections.run)
             nursery.start_soon(keep_running, "idle connections", self._send_challenges)
             nursery.start_soon(keep_running, "held connections", self._held_connections.run)
             nursery.start_soon(self.probes.run)
             nursery.start_soon(keep_running, "silent hosts", self.silent_hosts.run)
             nursery.start_soon(keep_running, "path MTU", self.path_mtu.run)
-            nursery.start_soon(self._listen_to_policies)
+            nursery.start_soon(self._log_policy_denials)
             nursery.start_soon(keep_running, "listening ports", self._watch_listeners)
             task_status.started()
 
@@ -276,7 +281,7 @@ class Network:
         with closing(Nftables(table_name(self._prefix))) as nftables:
             return {policy_of_counter(name): packets for name, (packets, _) in nftables.counts().items()}
 
-    async def _listen_to_policies(self) -> None:
+    async def _log_policy_denials(self) -> None:
         try:
             await self._policy_log.run()
         except (NetworkError, OSError) as error:
@@ -444,7 +449,7 @@ class Network:
         kernel = self._open_kernel()
         change = self._pending
         index = self._index
-        # The plan adds up the changes of network membership, so it must get each only once, even if the kernel refuses.
+        # The plan counts the changes of network membership, so a retry after a kernel error must not repeat them.
         self._pending = replace(change, memberships=[])
         try:
             warnings = await trio.to_thread.run_sync(kernel.apply, desired, index, change)
@@ -460,7 +465,7 @@ class Network:
             self._held_connections.services_changed()
         # The first change after a restart has `settings` set, and any backend may have gone while the daemon was down.
         if change.withdrawn or change.avoided or change.vanished or change.settings:
-            self._unanswered.backends_removed()
+            self._unanswered_connections.backends_removed()
         self.counters.connections_forgotten_count += len(change.withdrawn) + len(change.gone)
         for warning in warnings:
             log.warning("%s", warning)
@@ -487,10 +492,10 @@ class Network:
         await self._applied.wait()
         while True:
             counts = socket_counts()
-            due = ticker.next_tick(ticker.IDLE_INTERVAL_S)
+            rescan_deadline = ticker.next_tick(ticker.IDLE_INTERVAL_S)
             settled = await self._look_at_listeners()
             await ticker.sleep(_LISTENERS_EVERY_SECONDS)
-            while settled and counts and trio.current_time() < due and socket_counts() == counts:
+            while settled and counts and trio.current_time() < rescan_deadline and socket_counts() == counts:
                 await ticker.sleep(_LISTENERS_EVERY_SECONDS)
 
     async def _look_at_listeners(self) -> bool:

@@ -1,4 +1,4 @@
-"""Listens to rtnetlink for other programs' changes to our objects, to trigger a check at once.
+"""Listens to rtnetlink for other programs' changes to Fairway's links, routes and rules, to repair them at once.
 
 This is only a hint. The periodic check finds anything that is missed or misread here.
 """

@@ -1,4 +1,4 @@
-"""Decides which netlink notifications mean that another program changed our objects. Pure."""
+"""Decides which netlink notifications mean that another program changed Fairway's links, routes or rules. Pure."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def may_concern(kind: int, data: bytes, offset: int, own_devices: OwnDevices) ->
         return data[offset + 16] in (socket.AF_INET, socket.AF_INET6) and data[offset + 21] == PROTOCOL
     # Address and neighbour messages both have the device index at this offset.
     (device,) = struct.unpack_from("=i", data, offset + 20)
-    # The host's underlay address, which the tunnel needs, may have gone or come back.
+    # The host's underlay address, which the tunnel needs, may have been removed or added again.
     return own_devices.has(device) or (kind in _ADDRESSES and data[offset + 19] == SCOPE_GLOBAL)
 
 

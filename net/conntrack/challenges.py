@@ -34,7 +34,7 @@ log = logging.getLogger(__name__)
 
 # The delay before each retry; TCP retransmits neither the challenge, the ACK nor the reset.
 PAUSES_SECONDS = (1.0, 3.0, 9.0)
-BATCHES_MAX = 64  # how many groups of ends may wait for their retries; further groups get none
+BATCHES_MAX = 64  # how many batches of challenges may wait to be repeated; further batches are not repeated
 _TCP = struct.Struct(">HHIIBBHHH")  # ports, sequence numbers, length, flags, window, checksum, urgent pointer
 _SYN_ACK = 0x12
 _HOP_LIMIT = 64
@@ -59,7 +59,7 @@ def server_of(entry: Entry) -> ConnectionEnd:
 
 
 class Challenges:
-    """Schedules challenges. `desired` returns the network that was applied last."""
+    """Schedules challenges. `desired` returns the network configuration that was applied last."""
 
     def __init__(self, desired: Callable[[], DesiredNetwork | None]) -> None:
         self._desired = desired

@@ -1,7 +1,8 @@
-"""Deletes the conntrack entries of tasks that are withdrawn, gone or no longer a primary.
+"""Deletes the conntrack entries of tasks that are withdrawn, gone (removed) or no longer a primary.
 
 A withdrawn task still runs, but gets no new connections. A "challenge" is a packet that makes the idle end of a
-connection notice that the connection has ended.
+connection notice that the connection has ended. A service's *primary* is the one task that gets its traffic, as in a
+replicated database.
 
 Formats: the kernel's `include/uapi/linux/netfilter/nfnetlink_conntrack.h`. Only kernels from 2024 on can delete by a
 filter. For IPv6 that filter is inverted: it deletes every connection except those to the given address (seen in 6.18,
@@ -78,15 +79,15 @@ class Connections:
 
     def __init__(self) -> None:
         self._netlink = Netlink(NETLINK_NETFILTER)
-        self._ends: list[ConnectionEnd] = []
+        self._ends_to_challenge: list[ConnectionEnd] = []
 
     def close(self) -> None:
         self._netlink.close()
 
     def take_ends_to_challenge(self) -> list[ConnectionEnd]:
         """Returns the ends that have lost their connections since the last call, and need a challenge."""
-        ends = self._ends
-        self._ends = []
+        ends = self._ends_to_challenge
+        self._ends_to_challenge = []
         return ends
 
     def end_balanced(self, addresses: Collection[str]) -> list[str]:
@@ -98,7 +99,7 @@ class Connections:
         def is_balanced(entry: Entry) -> bool:
             balanced = entry.destination in addresses and entry.original_destination != entry.destination
             if balanced and entry.established:
-                self._ends.append(client_of(entry))
+                self._ends_to_challenge.append(client_of(entry))
             return balanced
 
         return forget_listed(self._netlink, socket.AF_UNSPEC, is_balanced, list(map(pack_address, addresses)))
@@ -114,13 +115,15 @@ class Connections:
         except KernelError as error:
             return [str(error), *self.forget(withdrawn, gone)]
         entries = set(established(replies))
-        remote = packed_gone.difference(map(pack_address, local))
-        outgoing = [entry for entry in entries if pack_address(entry.source) in remote]
-        self._ends += [client_of(entry) for entry in entries if pack_address(entry.destination) in packed_gone]
-        self._ends += map(server_of, outgoing)
+        remote_addresses = packed_gone.difference(map(pack_address, local))
+        outgoing = [entry for entry in entries if pack_address(entry.source) in remote_addresses]
+        self._ends_to_challenge += [
+            client_of(entry) for entry in entries if pack_address(entry.destination) in packed_gone
+        ]
+        self._ends_to_challenge += map(server_of, outgoing)
         source_addresses = {address for reply in replies for address in sources(reply)}
-        in_use = [address for address in gone if pack_address(address) in source_addresses]
-        return forget_entries(self._netlink, outgoing) + self.forget(withdrawn, in_use)
+        addresses_in_use = [address for address in gone if pack_address(address) in source_addresses]
+        return forget_entries(self._netlink, outgoing) + self.forget(withdrawn, addresses_in_use)
 
     def _list(self, addresses: Collection[str]) -> list[Reply]:
         """Lists at least the connections from and to these addresses. Raises KernelError."""

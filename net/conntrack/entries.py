@@ -95,9 +95,8 @@ def read_entries(messages: Iterable[Reply]) -> Iterator[Entry]:
         reply_ip = attribute_map(reply.get(TUPLE_IP, b""))
         protocol = attribute_map(reply.get(TUPLE_PROTOCOL, b""))
         original_ports = attribute_map(original.get(TUPLE_PROTOCOL, b""))
-        source_type = (
-            1 if family == socket.AF_INET else 3
-        )  # the source address's attribute type; the destination's is next
+        # This is the attribute type of the source address. That of the destination is one higher.
+        source_type = 1 if family == socket.AF_INET else 3
         addresses = (original_ip.get(source_type), original_ip.get(source_type + 1), reply_ip.get(source_type))
         if None in addresses:
             continue

@@ -22,31 +22,36 @@ class Lingering:
 
     def __init__(self, clock: Callable[[], float] = trio.current_time) -> None:
         self._clock = clock
-        self._due_seconds: dict[str, float] = {}
-        self._withdrawn_due_seconds: dict[str, float] = {}  # deadlines of withdrawn endpoints that still exist
+        self._cut_deadlines: dict[str, float] = {}  # by address, in seconds of `clock`
+        self._withdrawn_deadlines: dict[str, float] = {}  # deadlines of withdrawn endpoints that still exist
         self._address_added = trio.Event()
 
     def hold(self, change: Change, index: DesiredIndex) -> Change:
-        """Returns `change` with only the addresses to cut now in `gone`. `index` must already include `change`."""
+        """Delays the cuts that can wait, and returns `change` with only the addresses to cut now in `gone`.
+
+        `index` must already include `change`.
+        """
         now_seconds = self._clock()
-        withdrawn = {address: due for address, due in self._withdrawn_due_seconds.items() if due > now_seconds}
+        withdrawn = {
+            address: deadline for address, deadline in self._withdrawn_deadlines.items() if deadline > now_seconds
+        }
         delayed = {address: withdrawn.pop(address) for address in change.gone if address in withdrawn}
         gone = [address for address in change.gone if address not in delayed]
-        self._withdrawn_due_seconds = withdrawn | dict.fromkeys(change.withdrawn, now_seconds + LINGER_SECONDS)
+        self._withdrawn_deadlines = withdrawn | dict.fromkeys(change.withdrawn, now_seconds + LINGER_SECONDS)
         delayed |= dict.fromkeys(change.vanished, now_seconds + LINGER_SECONDS)
-        self._due_seconds |= delayed
-        reused = sorted(index.reused(self._due_seconds, change))
+        self._cut_deadlines |= delayed
+        reused = sorted(index.reused(self._cut_deadlines, change))
         for address in reused:
-            del self._due_seconds[address]
+            del self._cut_deadlines[address]
         if delayed:
             self._address_added.set()
         return replace(change, gone=gone + reused)
 
     async def wait(self) -> None:
         """Waits until the delay of some address has expired."""
-        while min(self._due_seconds.values(), default=float("inf")) > self._clock():
+        while min(self._cut_deadlines.values(), default=float("inf")) > self._clock():
             self._address_added = trio.Event()
-            with trio.move_on_at(min(self._due_seconds.values(), default=float("inf"))):
+            with trio.move_on_at(min(self._cut_deadlines.values(), default=float("inf"))):
                 await self._address_added.wait()
 
     def take(self) -> Change:
@@ -55,7 +60,7 @@ class Lingering:
         The caller must apply it before any other change.
         """
         now_seconds = self._clock()
-        expired = sorted(address for address, due in self._due_seconds.items() if due <= now_seconds)
+        expired = sorted(address for address, deadline in self._cut_deadlines.items() if deadline <= now_seconds)
         for address in expired:
-            del self._due_seconds[address]
+            del self._cut_deadlines[address]
         return Change(gone=expired)

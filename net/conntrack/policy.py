@@ -15,7 +15,7 @@ from net.firewall.policy_sets import PolicyElements
 from net.model import CROSSING_PORT, MESH_OUT_PORT, DesiredNetwork
 from net.policy import PROTOCOLS
 
-_NAMES = {number: name for name, number in PROTOCOLS.items()}
+_PROTOCOL_NAMES = {number: name for name, number in PROTOCOLS.items()}
 
 
 class Parties:
@@ -58,15 +58,15 @@ class Parties:
         redirected = entry.original_destination != entry.destination and not to_vip
         # Outside traffic was admitted for a published port or a trusted source, here or on the host where it entered.
         published = redirected or source.kind == OUTSIDE
-        protocol = _NAMES.get(entry.protocol, "other")
+        protocol = _PROTOCOL_NAMES.get(entry.protocol, "other")
         ipv6 = ":" in entry.source
         return not self._evaluator.verdict(Connection(source, target, protocol, entry.port, ipv6, published)).allowed
 
     def _party(self, address: str) -> Party | None:
         """Returns the owner of an address, or None for a task that is no longer known.
 
-        A `partial` host knows only the tasks that it needs, so it forgets a task once no policy admits that task. It
-        therefore treats an unknown task as one that no network or rule names.
+        A `partial` host receives only the tasks that it needs, so it loses a task's record once no policy admits that
+        task. It therefore treats an unknown task as one that is in no network and matches no rule.
         """
         ipv4 = ipv4_of(self._prefix, address) if ":" in address else address
         if ipv4 in self._tasks:

@@ -47,7 +47,7 @@ class ConnectionsSweep:
                 replies = netlink.dump(listing())
                 reply_sources = (
                     checkable_destinations(read_entries(replies), desired)
-                    if desired.local.partial
+                    if desired.local.partial  # this host knows only some of the cluster's tasks
                     else answering_addresses(replies)
                 )
         except KernelError:

@@ -31,25 +31,25 @@ ENTRIES_MAX = 50_000  # per listing; further entries are left to expire
 
 
 class UnansweredConnections:
-    """Deletes unanswered connections to former backends. `desired` returns the network that was applied last."""
+    """Deletes unanswered connections to former backends. `desired` returns the last applied configuration."""
 
     def __init__(self, desired: Callable[[], DesiredNetwork | None]) -> None:
         self._desired = desired
-        self._due = trio.Event()
+        self._cleanup_requested = trio.Event()
 
     def backends_removed(self) -> None:
         """Schedules a cleanup. Call it once the kernel's rules no longer name the backends."""
-        self._due.set()
+        self._cleanup_requested.set()
 
     async def run(self) -> None:
         """Runs until cancelled, and does nothing while no backend is removed."""
         while True:
-            await self._due.wait()
-            self._due = trio.Event()
+            await self._cleanup_requested.wait()
+            self._cleanup_requested = trio.Event()
             try:
                 suspects = await trio.to_thread.run_sync(self._list)
                 await trio.sleep(ANSWER_SECONDS)
-                errors = await trio.to_thread.run_sync(self._forget, suspects) if suspects else []
+                errors = await trio.to_thread.run_sync(self._delete_if_still_unanswered, suspects) if suspects else []
             except KernelError as error:
                 errors = [str(error)]
             if errors:
@@ -61,13 +61,13 @@ class UnansweredConnections:
         desired = self._desired()
         return to_former_backends(entries, desired) if entries and desired is not None else set()
 
-    def _forget(self, suspects: set[Entry]) -> list[str]:
+    def _delete_if_still_unanswered(self, suspects: set[Entry]) -> list[str]:
         with Netlink(NETLINK_NETFILTER) as netlink:
             return forget_entries(netlink, suspects & self._list())
 
 
 def to_former_backends(entries: Collection[Entry], desired: DesiredNetwork) -> set[Entry]:
-    """Returns the entries that lead to a task's address without a ready endpoint, or to a task on a silent host. Pure.
+    """Returns the entries that lead to a task that is not ready, or whose host is unresponsive (`avoided`). Pure.
 
     UDP is left out: it needs no answer, and connections.py deletes its entries as soon as their task is withdrawn.
     """
@@ -78,5 +78,5 @@ def to_former_backends(entries: Collection[Entry], desired: DesiredNetwork) -> s
         ipv4 = ipv4_of(desired.config.ipv6_prefix, address) if ":" in address else address
         return bool(ipv4) and ipv4 not in ready and ipaddress.IPv4Address(ipv4) in pool
 
-    former = set(filter(is_former_backend, {entry.destination for entry in entries}))
-    return {entry for entry in entries if entry.destination in former and entry.protocol != socket.IPPROTO_UDP}
+    former_backends = set(filter(is_former_backend, {entry.destination for entry in entries}))
+    return {entry for entry in entries if entry.destination in former_backends and entry.protocol != socket.IPPROTO_UDP}

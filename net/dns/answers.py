@@ -1,7 +1,7 @@
 """Builds the packets that answer a client's query, and caches them ready to be sent.
 
 A "destination" is what a name resolves to: a service's virtual address, or a task. A "fault" is an object whose names
-could not be computed.
+could not be computed. The "asker" is the client. `FOREIGN` marks a name that is not the cluster's, and is forwarded.
 """
 
 from __future__ import annotations
@@ -49,9 +49,8 @@ class ForwardedQuery:
 
     query: Query
     servers: tuple[str, ...]  # empty: the host's name servers
-    nxdomain_if_unanswered: (
-        bool  # answer NXDOMAIN if no upstream server answers, since the name is below a cluster name
-    )
+    # Whether to answer NXDOMAIN if no upstream server answers, because the name is below a cluster name.
+    nxdomain_if_unanswered: bool
     if_missing: bytes = b""  # the answer to send instead of an upstream NXDOMAIN
     isolated_tenant: str = ""  # the client's tenant, if it is isolated; all its tasks share one limit
 
@@ -92,7 +91,7 @@ class Answers:
 
         Later queries see the new state. With `retry`, objects with a fault are tried again.
         """
-        with self._lock:  # the threads that answer read the index, too
+        with self._lock:  # the server threads read the index too
             change = index.advance(desired)
             names_change = change
             if self.failure:
@@ -137,7 +136,7 @@ class Answers:
             return self._names.reach_of(service_id)
 
     def answer(self, data: bytes, address: str, port: int = 0, *, tcp: bool = False) -> Packets | ForwardedQuery | None:
-        """Returns the answer, a query to forward, or None if no reply is due. Caches UDP answers."""
+        """Returns the answer, a query to forward, or None to send no reply. Caches UDP answers."""
         try:
             query = message.read_query(data)
         except MalformedMessage:
@@ -236,9 +235,9 @@ def _address_response(
         response = message.write_response(query, code, authority=authority, authoritative=is_definitive)
         return response if len(response) <= bytes_max else message.truncated(query)
     records = records[:ADDRESSES_PER_ANSWER_MAX]
-    room_bytes = bytes_max - 12 - len(query.question) - (11 if query.edns else 0)  # header, question, EDNS
+    available_bytes = bytes_max - 12 - len(query.question) - (11 if query.edns else 0)  # header, question, EDNS
     record_bytes = len(records[0].data) + 12
-    return message.write_response(query, message.NO_ERROR, records[: max(1, room_bytes // record_bytes)])
+    return message.write_response(query, message.NO_ERROR, records[: max(1, available_bytes // record_bytes)])
 
 
 def _unsupported_query_code(query: Query) -> int | None:

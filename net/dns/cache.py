@@ -1,4 +1,4 @@
-"""Caches upstream responses, and keeps expired ones for when no server answers (RFC 2308, 8767, 9520).
+"""Caches upstream DNS responses, and retains expired ones for when no server answers (RFC 2308, 8767, 9520).
 
 The cache is thread-safe. Callers pass the time, in seconds.
 """

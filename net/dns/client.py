@@ -1,4 +1,4 @@
-"""Sends one query to one server: over UDP from a fresh port, or over TCP if UDP does not suffice."""
+"""Sends one DNS query to one server: over UDP from a fresh port, or over TCP if UDP does not suffice."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ _random = random.SystemRandom()
 async def exchange(
     server: str, question: bytes, *, dnssec_ok: bool, unchecked: bool, health: ServerHealth
 ) -> Response | None:
-    """Returns the server's response, or None if TCP yields no valid one. Has no timeout. Raises OSError."""
+    """Returns the server's response, or None if TCP yields no valid one. Has no timeout. Raises OSError.
+
+    `unchecked` sets the Checking Disabled (CD) flag.
+    """
     flags = message.CHECKING_DISABLED if unchecked else 0
     sent_question = mixed_case(question) if health.repeats_case(server) else question
     identifier = _random.randrange(65536)

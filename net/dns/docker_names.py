@@ -1,4 +1,4 @@
-"""Indexes the names that Docker, Compose and Swarm give services and tasks in a network, across apps. Pure."""
+"""Indexes the DNS names that Docker, Compose and Swarm give services and tasks in a network, across apps. Pure."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Forwards queries for outside names to the host's name servers, or to those that a task has chosen.
 
-Identical queries share one upstream request. If a server stays silent, the next is tried in parallel and the silent one
-is avoided for a while. If none answers, the client gets a stale cached response if there is one.
+Identical queries share one upstream request. If a server does not respond, the next is tried in parallel, and the
+unresponsive one is avoided for a while. If none answers, the client gets a stale cached response if there is one.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ WAITING_PER_TENANT_MAX = 256  # applies to isolated tenants
 ATTEMPTS_MAX = 3
 NEXT_ATTEMPT_SECONDS = 0.5
 QUESTION_SECONDS_MAX = 3.5
-STALE_AFTER_SECONDS = 1.8  # RFC 8767, 5: answer before the client gives up
+STALE_AFTER_SECONDS = 1.8  # RFC 8767, 5: answer before the client times out
 _RESOLV_CONF_CHECK_SECONDS = 2.0
 
 
@@ -172,25 +172,25 @@ class Upstream:
     async def _ask_servers(self, key: Key) -> Response | None:
         """Returns the first useful response, or else the first response of any kind."""
         servers = self._health.order(key[3], self._clock())
-        best: Response | None = None
-        silent_since: dict[str, float] = {}
-        answered: set[str] = set()
+        best_response: Response | None = None
+        first_query_times: dict[str, float] = {}
+        responsive_servers: set[str] = set()
 
         async def attempt(server: str, finished: trio.Event) -> None:
-            nonlocal best
-            silent_since.setdefault(server, self._clock())
+            nonlocal best_response
+            first_query_times.setdefault(server, self._clock())
             self._counters.dns_forwarded_count += 1
             try:
                 response = await exchange(server, key[0], dnssec_ok=key[1], unchecked=key[2], health=self._health)
             except (OSError, trio.BrokenResourceError) as error:
                 log.debug("name server %s: %s", server, error)
-                silent_since[server] = -math.inf
+                first_query_times[server] = -math.inf
                 response = None
             if response is not None:
-                answered.add(server)
+                responsive_servers.add(server)
                 self._health.answered(server)
-                if best is None or _is_useful(response):
-                    best = response
+                if best_response is None or _is_useful(response):
+                    best_response = response
                 if _is_useful(response):
                     nursery.cancel_scope.cancel()
             finished.set()
@@ -198,14 +198,14 @@ class Upstream:
         with trio.move_on_after(QUESTION_SECONDS_MAX):
             async with trio.open_nursery() as nursery:
                 for server in itertools.islice(itertools.cycle(servers), ATTEMPTS_MAX):
-                    if server not in answered:
+                    if server not in responsive_servers:
                         nursery.start_soon(attempt, server, finished := trio.Event())
                         with trio.move_on_after(NEXT_ATTEMPT_SECONDS):
                             await finished.wait()
-        for server, since in silent_since.items():
-            if server not in answered and self._clock() - since >= NEXT_ATTEMPT_SECONDS:
+        for server, since in first_query_times.items():
+            if server not in responsive_servers and self._clock() - since >= NEXT_ATTEMPT_SECONDS:
                 self._health.was_silent(server, self._clock())
-        return best
+        return best_response
 
     async def _watch_resolv_conf(self) -> None:
         while not self._has_fixed_servers:
@@ -218,8 +218,8 @@ class Upstream:
     def _key(self, request: ForwardedQuery) -> Key:
         query = request.query
         question = query.question[:-4].lower() + query.question[-4:]  # the last 4 bytes are the type and class
-        unchecked = bool(query.flags & message.CHECKING_DISABLED)
-        return question, query.dnssec_ok, unchecked, request.servers or self._servers
+        checking_disabled = bool(query.flags & message.CHECKING_DISABLED)
+        return question, query.dnssec_ok, checking_disabled, request.servers or self._servers
 
     def _stale_answer(self, request: ForwardedQuery, response: Response) -> bytes:
         self._counters.dns_stale_count += 1

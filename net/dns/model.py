@@ -27,12 +27,12 @@ class DnsClient:
     reach: frozenset[str] = frozenset()  # ids of services outside its networks that policies let it reach
     tenant: str = ""  # its tenant in lower case; set only if `reach` is not empty
     links: tuple[tuple[str, str], ...] = ()  # (link alias, the name that it stands for)
-    unrequested: frozenset[str] = frozenset()  # the services in `reach` whose app its egress rules do not name
+    # The services in `reach` that admit this client, although its own egress rules do not name their app.
+    unrequested: frozenset[str] = frozenset()
     isolated_tenant: str = ""  # its tenant, if that is isolated
-    hidden_tenants: frozenset[str] = (
-        frozenset()
-    )  # for a host: the isolated tenants, whose services need fully qualified names
-    service_id: str = ""  # its service; set only if other regions export anything
+    # Set for a host: the isolated tenants, whose services it can resolve only by fully qualified names.
+    hidden_tenants: frozenset[str] = frozenset()
+    service_id: str = ""  # its service; set only if linked clusters (regions) export any services
     runs_nginx: bool = False
     has_ipv4: bool = False  # it runs nginx, and has just asked for the IPv4 address of the same name
 
@@ -52,10 +52,9 @@ class Destination:
 class Resolution:
     outcome: Outcome
     destinations: tuple[Destination, ...] = ()
-    services: tuple[tuple[Destination, int], ...] = ()  # (place, port) of an SRV name
+    services: tuple[tuple[Destination, int], ...] = ()  # the targets and ports of an SRV name
     pointer: str = ""  # the answer to a reverse look-up
     zone: str = ""  # for the SOA record of a negative answer
-    nxdomain_if_unanswered: bool = (
-        False  # with FOREIGN: the name is below a cluster name; NXDOMAIN if no server answers
-    )
+    # With FOREIGN: the name is below a cluster name, so the answer is NXDOMAIN if no upstream server responds.
+    nxdomain_if_unanswered: bool = False
     otherwise: Resolution | None = None  # with FOREIGN: the result to use if the upstream servers answer NXDOMAIN

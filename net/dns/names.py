@@ -38,7 +38,7 @@ from proto.process.fault_boundary import FaultBoundary
 from proto.rules.primary import STANDBY
 
 PLANNER = "DNS"
-_HOST_KINDS = frozenset({TYPE_A, TYPE_AAAA, TYPE_SRV, TYPE_ANY, 64, 65})  # 64, 65: SVCB, HTTPS
+_HOST_RECORD_TYPES = frozenset({TYPE_A, TYPE_AAAA, TYPE_SRV, TYPE_ANY, 64, 65})  # 64, 65: SVCB, HTTPS
 # Maps a label that may precede a service's name to a filter for its tasks.
 _TASK_GROUPS: dict[str, Callable[[Endpoint], bool]] = {
     "tasks": lambda endpoint: endpoint.ready or endpoint.standby,
@@ -80,6 +80,7 @@ class NameIndex:
         self._reach = PolicyReach(self._policy_boundary)
         self._docker = DockerNames()
         self._regions = RegionNames()
+        # In a strict cluster, security defaults are tighter. A partial host knows only some of the cluster's tasks.
         self._strict = self._partial = False
         self._isolated: frozenset[str] = frozenset()  # names of isolated tenants
 
@@ -205,7 +206,7 @@ class NameIndex:
         relative, in_domain = self._relative(name)
         zone = self._domain if in_domain else ""
         last_label = relative.rpartition(".")[2]
-        is_single_label = "." not in relative and relative != "" and kind in _HOST_KINDS
+        is_single_label = "." not in relative and relative != "" and kind in _HOST_RECORD_TYPES
         if not isinstance(client, DnsClient):
             may_be_cluster_name = (
                 in_domain
@@ -224,8 +225,8 @@ class NameIndex:
             and client.unrequested
             and not (in_domain or is_single_label or client.internal_only or link_target != relative)
         ):
-            # Services that admit the client although it has not asked for them yield to public names. Otherwise app
-            # `com` with service `example` and an ingress rule could hijack example.com in other apps.
+            # Public names take precedence over services that admit the client but are not in its own egress rules.
+            # Otherwise app `com` with service `example` and an ingress rule could hijack example.com in other apps.
             requested_resolution = self._find(
                 link_target, replace(client, reach=client.reach - client.unrequested), zone
             )
@@ -291,9 +292,9 @@ class NameIndex:
         if head and (resolution := self._find_in_app(head, last, client, zone)) is not None:
             return resolution
         head, _, app = head.rpartition(".")
-        hidden = (
-            last in client.hidden_tenants and not zone
-        )  # otherwise tenant `shop` could hijack www.example.shop on hosts
+        # On hosts, isolated tenants resolve only below the cluster's domain. Otherwise tenant `shop` could hijack
+        # www.example.shop there.
+        hidden = last in client.hidden_tenants and not zone
         if head and not hidden and (resolution := self._find_in_app(head, f"{app}.{last}", client, zone)) is not None:
             return resolution
         if (destinations := self._find_docker_name(name, client)) is not None:
@@ -309,7 +310,7 @@ class NameIndex:
         service, _, app = name.partition(".")
         if client.networks is None and not zone:  # otherwise an app could hijack a public name on hosts
             return []
-        services = exported_services(self._visible(app, service, client), service)
+        services = exported_services(self._visible_services(app, service, client), service)
         return [
             (self._ready_destinations if frontend.export and frontend.export.failover else self._service_destinations)(
                 frontend, client
@@ -342,9 +343,9 @@ class NameIndex:
         return None
 
     def _docker_destinations(self, name: str, networks: frozenset[str], client: DnsClient) -> list[Destination] | None:
-        direct = self._docker.find(name, networks)
+        direct_targets = self._docker.find(name, networks)
         group, _, rest = name.partition(".")
-        targets = direct or [
+        targets = direct_targets or [
             target
             for target in (self._docker.find(rest, networks) if group in _TASK_GROUPS else ())
             if _has_group(self._index.frontends[target.service_id], group)
@@ -359,7 +360,7 @@ class NameIndex:
             else:
                 destinations += (
                     self._service_destinations(frontend, client)
-                    if direct
+                    if direct_targets
                     else self._group_destinations(frontend, group, client)
                 )
         exists = bool(destinations) or any(not target.slot for target in targets)
@@ -377,7 +378,7 @@ class NameIndex:
             return Resolution(Outcome.FOUND, zone=zone)  # SERVICE.SLOT is below it
         head, _, slot = name.rpartition(".")
         service_name = rest if first.isdecimal() or first == "tasks" else head if slot.isdecimal() else ""
-        if service_name and self._visible(app, service_name, client):
+        if service_name and self._visible_services(app, service_name, client):
             return Resolution(Outcome.MISSING, zone=zone)  # a slot that the service does not have
         return None
 
@@ -403,7 +404,7 @@ class NameIndex:
 
     def _destinations(self, name: str, app: str, client: DnsClient) -> list[Destination] | None:
         """Returns the VIPs or tasks that a name in an app stands for, or None if there is no such name."""
-        if services := self._visible(app, name, client):
+        if services := self._visible_services(app, name, client):
             return [
                 destination for frontend in services for destination in self._service_destinations(frontend, client)
             ]
@@ -411,7 +412,9 @@ class NameIndex:
         if not rest:
             return None
         if first in _TASK_GROUPS and (
-            services := [frontend for frontend in self._visible(app, rest, client) if _has_group(frontend, first)]
+            services := [
+                frontend for frontend in self._visible_services(app, rest, client) if _has_group(frontend, first)
+            ]
         ):
             return [
                 destination
@@ -421,12 +424,12 @@ class NameIndex:
         head, _, last = name.rpartition(".")
         for service, slot in ((rest, first), (head, last)):
             if slot.isdecimal():
-                for frontend in self._visible(app, service, client):
+                for frontend in self._visible_services(app, service, client):
                     if destinations := self._slot_destinations(frontend, slot, client):
                         return destinations
         return None
 
-    def _visible(self, app: str, name: str, client: DnsClient) -> list[Frontend]:
+    def _visible_services(self, app: str, name: str, client: DnsClient) -> list[Frontend]:
         app, _, tenant = app.partition(".")
         networks_by_service = self._names.get((app, name))
         if not networks_by_service:
@@ -488,7 +491,7 @@ class NameIndex:
     def _slot_destinations(self, frontend: Frontend, slot: str, client: DnsClient) -> list[Destination]:
         """Returns the slot's task even if it is not ready. During a replacement, prefers the ready one.
 
-        A stateful task whose host is down keeps its name, since some clients give up on a peer that has none.
+        A stateful task whose host is down keeps its name, since some clients abandon a peer that does not resolve.
         """
         name = f"{frontend.service}.{slot}".lower()
         matches = [

@@ -3,7 +3,8 @@
 A region may have the same name as a top-level domain. So only complete names are answered, and only for clients that
 may call the service.
 
-An `Import` is such a service of another region, as this region sees it.
+A region is one of several linked clusters. An `Import` is a service that another region exports, as this region sees
+it. A `Frontend` is a service of this region.
 """
 
 from __future__ import annotations

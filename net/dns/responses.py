@@ -1,4 +1,4 @@
-"""Validates upstream responses, strips their EDNS record, and rewrites them for clients. Pure."""
+"""Validates upstream DNS responses, strips their EDNS record, and rewrites them for clients. Pure."""
 
 from __future__ import annotations
 

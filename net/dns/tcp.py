@@ -1,4 +1,4 @@
-"""Answers queries over TCP: several at a time on a connection, each as soon as its answer is known (RFC 7766)."""
+"""Answers DNS queries over TCP: several at a time on a connection, each as soon as its answer is known (RFC 7766)."""
 
 from __future__ import annotations
 

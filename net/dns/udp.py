@@ -1,4 +1,4 @@
-"""Answers UDP queries in a dedicated thread, so that DNS works however busy the daemon is.
+"""Answers DNS queries over UDP in a dedicated thread, so that DNS works however busy the daemon is.
 
 The thread waits only in the kernel. It hands queries that need an upstream server to the trio thread.
 """
@@ -174,7 +174,7 @@ class UdpService:
 
     async def run(self) -> None:
         """Answers queries until cancelled. Raises OSError if the socket fails."""
-        ended = trio.Event()
+        thread_ended = trio.Event()
         token = trio.lowlevel.current_trio_token()
         async with trio.open_nursery() as nursery:
 
@@ -191,12 +191,12 @@ class UdpService:
                     self._error = error
                 except trio.RunFinishedError:
                     return
-                token.run_sync_soon(ended.set)
+                token.run_sync_soon(thread_ended.set)
 
             thread = threading.Thread(target=work, name="names", daemon=True)
             thread.start()
             try:
-                await ended.wait()
+                await thread_ended.wait()
             finally:
                 wake(self._socket)
                 thread.join(STOP_SECONDS_MAX)
@@ -216,13 +216,13 @@ class UdpService:
         while count := batch.receive():
             limits.refill(time.monotonic())
             self._counters.dns_query_count += count
-            cache = answers.ready
+            cache = answers.ready  # the cache of answers, which is replaced whenever a name changes
             first_unsent = 0
             for number in range(count):  # a cached answer needs no Python function call
                 client = clients.get(senders[number])
                 if client is None or client.cache is not cache:
                     client = self._refresh_client(senders[number])
-                client.points -= 1
+                client.points -= 1  # takes one token from the client's rate-limit bucket
                 offset = number * QUERY_BYTES_MAX + 2  # the offset after the identifier
                 packets = client.packets.get(data[offset : offset + query_lengths[number] - 2])
                 if packets is None or client.points < 0:

@@ -1,4 +1,4 @@
-"""Decides which upstream server to ask first: in the given order, with silent ones last. Pure."""
+"""Decides which upstream DNS server to query first: in the given order, with unresponsive ones last. Pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ SERVERS_MAX = 1024
 class _Server:
     silences: int = 0  # consecutive timeouts
     avoid_until: float = 0.0
-    # Echoes the question's letter case; if not, random case gives no protection against forgery.
+    # Whether the server echoes the question's letter case. If not, random case gives no protection against forgery.
     repeats_case: bool = True
 
 
@@ -27,7 +27,7 @@ class ServerHealth:
         self._servers: dict[str, _Server] = {}
 
     def order(self, servers: Sequence[str], now: float) -> list[str]:
-        """Returns all servers, with silent ones last until they are due for a retry."""
+        """Returns all servers, with unresponsive ones last until they are due for a retry."""
 
         def rank(server: str) -> float:
             state = self._servers.get(server)

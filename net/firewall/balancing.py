@@ -140,7 +140,8 @@ class Draw:
         return f"{what}_{packed(self.vip).hex()}"
 
 
-# For a `held` service without backends: drops first packets instead of refusing them, so that clients retry.
+# A `held` service has no backend, but expects one soon. This chain drops the first packets of its connections instead
+# of refusing them, so that clients retry.
 HOLD = Draw("held", RANDOM, 0)
 
 

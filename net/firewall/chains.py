@@ -9,7 +9,7 @@ chain with the suffix `_ipv6`, which the same functions build.
 and `underlays` their addresses on the physical network. `straight` maps host-mode ports to local tasks. `confined` has
 the tasks that are only in internal networks, and `guarded` those that policies or closed networks protect. A "fixed
 address" is one that the Compose file assigns to a service. A set's "twin" is its IPv6 copy. A suffix `_at` means "at
-one address".
+one address". A `Family` builds the match expressions for IPv4 or IPv6; its `host_pool` contains all task addresses.
 """
 
 from __future__ import annotations
@@ -52,8 +52,6 @@ from proto.rules.addresses import METADATA_SERVICES
 DNS_PEERS_MAX = 3
 _TO_THIS_HOST = nft.fib_destination_type() + nft.compare(struct.pack("=I", nft.TYPE_LOCAL))
 _IS_TCP = nft.meta(nft.META_L4PROTO) + nft.compare(b"\x06")
-# TCP is refused with a reset. Linux misses an ICMPv6 error that arrives during `connect`, so a client on this host
-# would wait a second, until its second SYN. A reset is not missed.
 _IPV6 = nft.meta(nft.META_NFPROTO) + nft.compare(bytes([NFPROTO_IPV6]))
 
 _PORT_KEY = concatenation(TYPE_PROTOCOL, TYPE_PORT)
@@ -117,7 +115,7 @@ FIXED_SETS: dict[str, SetShape] = {
     "cluster_ports_ipv6": SetShape(concatenation(TYPE_ADDRESS_IPV6, TYPE_PROTOCOL, TYPE_PORT), 24),
     "hairpins": SetShape(concatenation(TYPE_ADDRESS, TYPE_ADDRESS), 8, has_twin=True),
     "confined": ADDRESSES,
-    "gone": ADDRESSES,
+    "gone": ADDRESSES,  # tasks that were removed, or whose host is down
     "tasks": SetShape(TYPE_ADDRESS, 4, goes_to_chains=True, has_twin=True),
     # These map a task to the number of its policy group instead of to a chain. Adding an element that names a chain
     # makes the kernel walk every chain behind it.
@@ -144,6 +142,8 @@ def fixed_chains(config: NetworkConfig, local: Host, tunnel: str, veths: str, dn
     """
     all_families = families(config, local)
     chains = {
+        # TCP is refused with a reset, because Linux misses an ICMPv6 error that arrives during `connect`. A client on
+        # this host would then wait a second, until its second SYN.
         "refuse": Chain(
             (
                 rule("refuse TCP at once", _IS_TCP, nft.reject_by_reset()),
@@ -432,7 +432,7 @@ def _input(family: Family, veths: str) -> tuple[Rule, ...]:
     new = nft.connection_has(nft.CT_STATE, nft.STATE_NEW)
     return (
         *_name_server(family),
-        # A packet outside of any connection is not redirected.
+        # NAT does not redirect a packet that belongs to no tracked connection, so such a query is dropped here.
         *_docker_dns_rules(family, veths, nft.verdict(nft.DROP)),
         *_ports_without_backends(family, new),
         rule(
@@ -510,8 +510,10 @@ def _removed_task_rule(family: Family) -> Rule:
     The conntrack entries of removed tasks are deleted (net/conntrack/connections.py), so later packets count as new.
     Nothing else would end direct connections to a task whose host is cut off.
     """
-    new = nft.connection_has(nft.CT_STATE, nft.STATE_NEW)
-    return rule("tasks that are gone", new, family.destination_in("gone"), nft.verdict(nft.GOTO, "refuse"))
+    is_new_connection = nft.connection_has(nft.CT_STATE, nft.STATE_NEW)
+    return rule(
+        "tasks that are gone", is_new_connection, family.destination_in("gone"), nft.verdict(nft.GOTO, "refuse")
+    )
 
 
 def _forward(family: Family, tunnel: str) -> tuple[Rule, ...]:

@@ -1,17 +1,17 @@
 """Keeps one service, policy or network that cannot be applied (a "fault") from blocking the whole firewall.
 
 It is pure, except for the `check` function that the caller passes in. Each object (`Owner`) is split into parts, and a
-search chooses those that can be applied.
+search chooses those that can be applied. A `Frontend` is a service, and its endpoints are its tasks.
 
 | part that cannot be applied | what the firewall does |
 | --- | --- |
 | a rule of a policy | it is left out. Rules only allow, so the policy then denies more |
 | a whole policy | a policy without rules takes its place; if even that fails, its services are quarantined |
-| a service's virtual address, published ports or fixed addresses | they lead nowhere |
+| a service's virtual address, published ports or fixed addresses | they get no rules |
 | a whole service | it is quarantined: it has no endpoints, and its tasks here are in a network that allows nothing |
 | a network | its tasks here are put in the quarantine network instead |
 
-Nothing keeps its last good version, since that may allow what the new version denies.
+No object falls back to its last working version, since that may allow what the new version denies.
 """
 
 from __future__ import annotations
@@ -182,6 +182,8 @@ def _policy(policy: Policy, chosen: Chosen) -> Policy | None:
 
 
 def _service(service: Frontend, chosen: Chosen) -> Frontend:
+    """Returns the service with only its chosen parts."""
+
     def has(name: str) -> bool:
         return Part(service.service_id, name) in chosen
 

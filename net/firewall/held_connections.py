@@ -36,7 +36,7 @@ _IPV6_HEADER_BYTES = 40
 
 
 class HeldConnections:
-    """Sends dropped SYNs again. `desired` returns the network that was applied last."""
+    """Sends dropped SYNs again. `desired` returns the network configuration that was applied last."""
 
     def __init__(self, desired: Callable[[], DesiredNetwork | None], tasks: TaskNetworks) -> None:
         self._desired = desired

@@ -71,7 +71,7 @@ def host_port_elements(
             if listener.takes_ipv4:
                 elements_by_set["host_ports"][key] = None
             continue
-        # An IPv4 address that an IPv6 socket is bound to.
+        # An IPv6 socket may be bound to an IPv4-mapped address.
         address = listener.address.removeprefix("::ffff:") if "." in listener.address else listener.address
         elements_by_set["host_ports_at" + ("_ipv6" if ":" in address else "")][packed(address) + key] = None
     return elements_by_set

@@ -60,14 +60,17 @@ class HostSets:
         count(self._daemon_ports, (port for host in added_hosts for port in host.daemon_ports), 1)
         count(self._daemon_ports, (port for host in removed_hosts for port in host.daemon_ports), -1)
         floating = [_of_family("cluster_ports", key) for key in floating_port_keys(desired, self._daemon_ports)]
-        old = [*self._floating_elements, *(element for host in removed_hosts for element in _elements(desired, host))]
-        new = [*floating, *(element for host in added_hosts for element in _elements(desired, host))]
+        old_elements = [
+            *self._floating_elements,
+            *(element for host in removed_hosts for element in _elements(desired, host)),
+        ]
+        new_elements = [*floating, *(element for host in added_hosts for element in _elements(desired, host))]
         self._floating_elements = floating
-        added = dict(element for element in new if element not in self._reference_counts)
-        count(self._reference_counts, new, 1)
-        count(self._reference_counts, old, -1)
+        added = dict(element for element in new_elements if element not in self._reference_counts)
+        count(self._reference_counts, new_elements, 1)
+        count(self._reference_counts, old_elements, -1)
         if not rebuild:
-            steps.elements(dict(element for element in old if element not in self._reference_counts), added)
+            steps.elements(dict(element for element in old_elements if element not in self._reference_counts), added)
             return
         elements_by_set: dict[str, dict[bytes, Data]] = {name: {} for name in _SETS}
         for (name, key), data in added.items():
@@ -93,7 +96,7 @@ def _of_family(name: str, key: bytes) -> _Element:
 def dns_peers(desired: DesiredNetwork) -> list[Host]:
     """Returns the hosts whose name servers back up this one's: the next ones in the ring of ordinals.
 
-    It prefers hosts that know all tasks, since `partial` hosts would answer only for names outside the cluster.
+    It avoids `partial` hosts, which know only some tasks and would answer only for names outside the cluster.
     """
     local = desired.local
     others = [host for host in desired.hosts if host.node_id != local.node_id]

@@ -2,7 +2,8 @@
 
 A host whose proxy is not involved in the mesh has none of these chains.
 
-A member is a task of a service in the mesh. The set `tunnels` has the hosts' overlay addresses.
+A member is a task of a service in the service mesh. The set `tunnels` has the hosts' overlay addresses. `Steps`
+collects the changes to the nftables table.
 """
 
 from __future__ import annotations

@@ -54,8 +54,8 @@ def floating_port_keys(desired: DesiredNetwork, daemon_ports: Iterable[int]) -> 
 
 def _port_keys(config: NetworkConfig, daemon_ports: Iterable[int]) -> list[bytes]:
     encryption = config.encryption
-    wireguard = (encryption.port, encryption.port + 1) if encryption.epochs else ()
-    sites = (SITE_PORT,) if config.stretched else ()
+    wireguard = (encryption.port, encryption.port + 1) if encryption.epochs else ()  # epochs: generations of keys
+    sites = (SITE_PORT,) if config.stretched else ()  # stretched: the cluster spans several sites
     udp = [port_key_bytes("udp", port) for port in (config.vxlan_port, PROBE_PORT, *wireguard, *sites)]
     return udp + [port_key_bytes("tcp", port) for port in daemon_ports]
 

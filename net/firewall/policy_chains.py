@@ -34,9 +34,9 @@ LOG_GROUP = 7447  # the NFLOG group
 LOGGED_PER_SECOND = 10
 LOGGED_BURST = 20
 RULE_COUNTERS_MAX = 100  # the kernel allows 128 expressions in a rule
-LOG_POLICIES_MAX = 4  # how many policies the log prefix names; it holds 127 characters
+LOG_POLICIES_MAX = 4  # how many policies the log prefix names; a prefix has at most 127 characters
 
-# The conditions of a line. All except port and cidr stand for one fixed expression or set.
+# The values of `Line.other`, the condition on the connection's other end. Each but CIDR is one fixed expression or set.
 ITSELF = "itself"
 HOST = "host"
 SERVICE = "service"
@@ -45,6 +45,7 @@ NETWORK = "network"
 PUBLISHED = "published"
 OUTSIDE = "outside"
 PEER_DNS = "peer name server"
+# The values of `Line.action`.
 ACCEPT = "accept"
 GOTO = "goto"
 JUMP = "jump"
@@ -149,8 +150,10 @@ def _ingress_lines(group: Group, ipv6: bool) -> Lines:
     lines += _rules(group, chains, any_peer_chain)
     lines += _final_lines(group)
     if any(line.chain == any_peer_chain for line in lines):
-        everyone = default_lines[:2] + [_member(network) for network in members]
-        chains[any_peer_chain] = [Line(comment, ACCEPT, other=line.other, name=line.name) for comment, line in everyone]
+        exposed_sources = default_lines[:2] + [_member(network) for network in members]
+        chains[any_peer_chain] = [
+            Line(comment, ACCEPT, other=line.other, name=line.name) for comment, line in exposed_sources
+        ]
     return chains
 
 

@@ -88,16 +88,16 @@ class PolicyReach:
 
     def unrequested(self, service_id: str) -> frozenset[str]:
         """Returns the ids of the reachable services whose app is not named by any egress rule of this service."""
-        reached = self.of(service_id)
-        if not reached:
-            return reached
+        reachable_ids = self.of(service_id)
+        if not reachable_ids:
+            return reachable_ids
         service_ids = self._unrequested.get(service_id)
         if service_ids is None:
             egress = self._policies.applicable(self._services[service_id], EGRESS)
             rules = [rule for policy in (egress.policies if egress else ()) for rule in policy.egress or ()]
             peers = [peer for rule in rules for peer in rule.peers if peer.services is not None and peer.services.app]
             service_ids = frozenset(
-                target_id for target_id in reached if not _selects_service(peers, self._services[target_id])
+                target_id for target_id in reachable_ids if not _selects_service(peers, self._services[target_id])
             )
             self._unrequested[service_id] = service_ids
         return service_ids

@@ -4,6 +4,8 @@ A group is the tasks that have the same policies for one direction, and so share
 `egress` map each local task's address to its group number. `ingress` also holds remote tasks behind published ports.
 Each selector that a group on this host uses has a set of its tasks' addresses. Adding or removing a task therefore
 changes only a few elements, however many policies and tasks exist.
+
+A `Frontend` is a service. `Steps` collects the changes to the nftables table.
 """
 
 from __future__ import annotations
@@ -95,9 +97,9 @@ class PolicyElements:
     def _assign_numbers(self, groups: Collection[Group]) -> None:
         """Gives new groups the lowest free numbers. A group keeps its number while it is in use."""
         self._numbers = {group: number for group, number in self._numbers.items() if group in groups}
-        taken = set(self._numbers.values())
-        free = (number for number in itertools.count(1) if number not in taken)
-        self._numbers.update(zip((group for group in groups if group not in self._numbers), free, strict=False))
+        used_numbers = set(self._numbers.values())
+        free_numbers = (number for number in itertools.count(1) if number not in used_numbers)
+        self._numbers.update(zip((group for group in groups if group not in self._numbers), free_numbers, strict=False))
 
     def _add_steps(
         self, affected_ids: Iterable[str], index: DesiredIndex, steps: Steps, *, groups_changed: bool
@@ -194,7 +196,7 @@ class PolicyElements:
             if any(group is not None and not group.applicable.dry_run for group in task_groups) or any(
                 network is not None and network.closed for network in networks
             ):
-                yield ("guarded", packed(task.address)), None
+                yield ("guarded", packed(task.address)), None  # the tasks that a policy or closed network protects
 
 
 def _by_service(tasks: Iterable[LocalTask]) -> dict[str, list[LocalTask]]:

@@ -2,7 +2,7 @@
 
 Such a call is a "crossing": a (local task, VIP, TCP port) in `Regions.crossings`. A host without crossings has none of
 these chains. A call that is not redirected stays in this region: it reaches the service's tasks here, or is refused if
-there are none.
+there are none. A region is one of several linked clusters. `Steps` collects the changes to the nftables table.
 """
 
 from __future__ import annotations

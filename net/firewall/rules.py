@@ -4,7 +4,8 @@ The plan keeps an index of what it was last given, so one changed endpoint among
 elements of its service, not a rebuild.
 
 A frontend is a service, and its endpoints are its tasks. A "draw" is a chain that picks a service's backend. A "fixed
-address" is one that the Compose file assigns to a service. An ordinal is the unique number of a network.
+address" is one that the Compose file assigns to a service. An ordinal is the unique number of a network. `Steps`
+collects the changes to the table. A task is "suspended" while its host is down.
 """
 
 from __future__ import annotations
@@ -40,8 +41,8 @@ from net.nftables.ruleset import Data, Ruleset, RulesetChange
 from net.nftables.steps import ADDRESSES, Steps
 from net.tasks.listeners import Listener
 
-_NOTHING = ServiceRules()
-GONE_MAX = 1024
+_NO_RULES = ServiceRules()
+GONE_MAX = 1024  # how many addresses of removed tasks the table refuses
 
 
 class RulesetPlan:
@@ -107,7 +108,7 @@ class RulesetPlan:
             advance_own_ports(desired, self._ports, steps)
             steps.fixed_set("names_at", name_elements(desired.local.tunnel_address))
             fixed[tunnel_senders.CHAIN] = tunnel_senders.tunnel_senders(desired.config, all_families, self._wireguard)
-            if desired.config.stretched:
+            if desired.config.stretched:  # the cluster spans several sites
                 fixed |= sites.site_chains(desired.local, all_families, self._sites)
             else:
                 steps.remove_chains(filter(steps.has_chain, sites.CHAINS))
@@ -149,9 +150,9 @@ class RulesetPlan:
         old_draws: set[Draw] = set()
         for service_id in services:
             frontend = index.frontends.get(service_id)
-            old = self._services.pop(service_id, _NOTHING)
+            old = self._services.pop(service_id, _NO_RULES)
             endpoints = index.endpoints_of(service_id)
-            new = _NOTHING
+            new = _NO_RULES
             if frontend and (frontend.vip or frontend.ports):
                 new = service_rules(frontend, endpoints, local, self._ipv6_prefix)
             if new.elements:
@@ -216,21 +217,23 @@ class RulesetPlan:
 
         Only the latest are kept, since clients do not wait forever.
         """
-        gone = dict(self._removed_addresses)
-        gone.update((packed(address), None) for address in change.gone if address not in index.addresses)
+        removed_addresses = dict(self._removed_addresses)
+        removed_addresses.update((packed(address), None) for address in change.gone if address not in index.addresses)
         for _, address, step in change.memberships:
             if step > 0:
-                gone.pop(packed(address), None)
+                removed_addresses.pop(packed(address), None)
         for service_id in sorted(filter(index.suspended.__contains__, change.services)):
-            gone.update((packed(member.address), None) for member in index.members_of(service_id) if member.refused)
+            removed_addresses.update(
+                (packed(member.address), None) for member in index.members_of(service_id) if member.refused
+            )
         # Admit packets to a new local task now, since other hosts may learn of its endpoint before this one does.
         for address in change.taken:
-            gone.pop(packed(address), None)
-        for key in list(gone)[: max(len(gone) - GONE_MAX, 0)]:
-            del gone[key]
-        if gone != self._removed_addresses:
-            self._removed_addresses = gone
-            steps.whole_set("gone", dict(gone), FIXED_SETS["gone"])
+            removed_addresses.pop(packed(address), None)
+        for key in list(removed_addresses)[: max(len(removed_addresses) - GONE_MAX, 0)]:
+            del removed_addresses[key]
+        if removed_addresses != self._removed_addresses:
+            self._removed_addresses = removed_addresses
+            steps.whole_set("gone", dict(removed_addresses), FIXED_SETS["gone"])
 
     def _advance_members(self, index: DesiredIndex, change: Change, steps: Steps, rebuild: bool) -> None:
         changed_members: set[tuple[str, str]] = set()  # (network id, address)
@@ -246,13 +249,13 @@ class RulesetPlan:
         self._local_members = {
             key: task_addresses for key, task_addresses in index.local_networks.items() if key in index.networks
         }
-        rebuilt = {
+        rebuilt_network_ids = {
             network_id
             for network_id in self._local_members
             if rebuild or network_id in change.networks or network_id not in before
         }
         for network_id, addresses in self._local_members.items():
-            if network_id in rebuilt:
+            if network_id in rebuilt_network_ids:
                 elements: dict[bytes, Data] = dict.fromkeys(
                     [*self._members.get(network_id, ()), *map(packed, addresses)]
                 )
@@ -260,7 +263,7 @@ class RulesetPlan:
             elif addresses is not before[network_id]:
                 changed_members.update((network_id, address) for address in addresses ^ before[network_id])
         for network_id, address in changed_members:
-            if network_id in self._local_members and network_id not in rebuilt:
+            if network_id in self._local_members and network_id not in rebuilt_network_ids:
                 name = f"net_{index.networks[network_id].ordinal}"
                 key = packed(address)
                 is_member = address in self._local_members[network_id] or key in self._members.get(network_id, ())

@@ -1,6 +1,7 @@
 """Builds the chains that pass a sample of the TCP traffic for other hosts to fairwayd. Pure.
 
-net/probes/silent_hosts.py pings only the hosts that it sees here, so a host without traffic sends nothing.
+net/probes/silent_hosts.py detects unresponsive hosts by pinging only those in the sample, so an idle host sends no
+pings.
 """
 
 from __future__ import annotations

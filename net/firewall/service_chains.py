@@ -1,6 +1,7 @@
 """Builds the chains that pick a service's backend, and those that admit a network's members. Pure.
 
-A service's slots are the positions in its table of backends, and a `Draw` describes how one of them is picked.
+A service's slots are the positions in its table of backends, and a `Draw` describes how one of them is picked: at
+random, round robin (`TURN`) or by a hash of the source address.
 """
 
 from __future__ import annotations

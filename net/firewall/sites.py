@@ -1,7 +1,8 @@
 """Builds the chains that confine the site tunnel's addresses to the tunnel, and keep tasks out of it. Pure.
 
-Hosts trust the addresses inside the tunnel between sites as they trust each other's private addresses. WireGuard lets
-each peer send only from its own address.
+A site is one location of a cluster that spans several networks, and a WireGuard tunnel connects the sites. Hosts trust
+the addresses inside that tunnel as they trust each other's private addresses. WireGuard lets each peer send only from
+its own address.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 Only a task's own host can tell its packets from the host's (own_ports.py), so all rules apply there, after destination
 NAT. An nftables set lists the tasks that are exempt, so a task that the host does not know yet is restricted too.
-Clusters that are not strict have none of these chains and sets.
+Only a strict cluster (one created with `init --strict`, for tighter security) has these chains and sets.
 """
 
 from __future__ import annotations

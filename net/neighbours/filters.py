@@ -25,7 +25,7 @@ _LEGACY = (Path("/proc/net/ip_tables_names"), Path("/proc/net/ip6_tables_names")
 def other_filters() -> list[str]:
     """Describes up to FILTERS_MAX chains that drop or reject packets, and legacy iptables tables."""
     with Netlink(NETLINK_NETFILTER) as netlink:
-        dropping = _dropping_chains(netlink)
+        dropping_chains = _dropping_chains(netlink)
         descriptions = []
         header = _HEADER.pack(0, 0, 0)
         for reply in netlink.dump(Request(_GET_CHAIN, 0, header, "list chains")):
@@ -38,7 +38,7 @@ def other_filters() -> list[str]:
             policy = struct.unpack(">I", chain[5])[0] if 5 in chain else None
             if policy == _DROP and 4 in chain:
                 descriptions.append(f"table {_FAMILIES.get(family, family)} {table}, chain {name} (policy drop)")
-            elif (family, table, name) in dropping:
+            elif (family, table, name) in dropping_chains:
                 descriptions.append(
                     f"table {_FAMILIES.get(family, family)} {table}, chain {name} (has rules that drop)"
                 )

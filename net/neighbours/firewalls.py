@@ -47,7 +47,7 @@ _FAMILIES = (nft.NFPROTO_INET, nft.NFPROTO_IPV4, nft.NFPROTO_IPV6)
 _TABLE_NAME = 1
 _TABLE_FLAGS = 2
 _OWNED = 0x2  # NFT_TABLE_F_OWNER
-_PASSIVE = frozenset(["counter", "log"])  # expressions that match nothing by themselves
+_NON_MATCHING_EXPRESSIONS = frozenset(["counter", "log"])  # expressions that match nothing by themselves
 _RULE_TABLE = 1
 _RULE_CHAIN = 2
 _RULE_HANDLE = 3
@@ -61,9 +61,8 @@ class OtherFirewalls:
 
     def __init__(self, prefix: str) -> None:
         self._prefix = prefix
-        self._comment_prefix = rule_comment_prefix(
-            table_name(prefix)
-        )  # identifies our rules, even after iptables-restore
+        # This comment prefix identifies our rules, even after iptables-restore.
+        self._comment_prefix = rule_comment_prefix(table_name(prefix))
         self._netlink = Netlink(NETLINK_NETFILTER)
 
     def close(self) -> None:
@@ -142,7 +141,7 @@ class OtherFirewalls:
             offset = data.find(f"{self._comment_prefix} ".encode())
             if offset >= 0:
                 return OtherRule(handle, accept_rule_index=data[offset + len(self._comment_prefix) + 1] - ord("0"))
-        return OtherRule(handle, final=_is_final(expressions))
+        return OtherRule(handle, final=_drops_unconditionally(expressions))
 
     def _change(self, add: Collection[RuleInsertion], remove: Collection[tuple[ChainKey, int]]) -> None:
         """Changes each table in a separate transaction, since its owner may have locked it."""
@@ -198,7 +197,7 @@ def locked_tables(prefix: str) -> list[str]:
         return firewalls.locked()
 
 
-def _is_final(expressions: bytes) -> bool:
+def _drops_unconditionally(expressions: bytes) -> bool:
     """Returns whether a rule drops or refuses everything."""
     names = []
     for _, expression in attributes(expressions):
@@ -213,7 +212,7 @@ def _is_final(expressions: bytes) -> bool:
             return False
         names.append(name)
     return any(name in ("immediate", "reject", "target") for name in names) and all(
-        name in ("immediate", "reject", "target") or name in _PASSIVE for name in names
+        name in ("immediate", "reject", "target") or name in _NON_MATCHING_EXPRESSIONS for name in names
     )
 
 

@@ -87,10 +87,10 @@ def plan(chains: Collection[OtherChain], prefix: str) -> tuple[list[RuleInsertio
             remove += [(chain.key, rule.handle) for rule in our_rules]
             continue
         index = _insertion_index(chain)
-        effective = chain.rules[: index if index is not None else len(chain.rules)]
+        reachable_rules = chain.rules[: index if index is not None else len(chain.rules)]
         if [rule.accept_rule_index for rule in our_rules] == [*range(len(accept_rules[hook]))] and set(
             our_rules
-        ) <= set(effective):
+        ) <= set(reachable_rules):
             continue
         remove += [(chain.key, rule.handle) for rule in our_rules]
         later_rules = [rule for rule in chain.rules[index:] if rule.accept_rule_index < 0] if index is not None else []

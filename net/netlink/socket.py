@@ -161,7 +161,7 @@ class Netlink:
 
     def execute_all(self, requests: Sequence[Request]) -> list[tuple[Request, KernelError]]:
         """Sends requests in as few system calls as possible; returns each failed request with its error."""
-        failed: list[tuple[Request, KernelError]] = []
+        failures: list[tuple[Request, KernelError]] = []
         for start in range(0, len(requests), _BATCH_MESSAGES_MAX):
             chunk = requests[start : start + _BATCH_MESSAGES_MAX]
             first = self._sequence + 1
@@ -170,8 +170,8 @@ class Netlink:
                 self._sequence += 1
                 parts.append(self._pack(request, request.flags | NLM_F_REQUEST | NLM_F_ACK))
             self._send(b"".join(parts), chunk[0].description)
-            failed.extend(self._acknowledgements(chunk, first))
-        return failed
+            failures.extend(self._acknowledgements(chunk, first))
+        return failures
 
     def transaction(self, begin: Request, requests: Sequence[Request], end: Request | None) -> None:
         """Applies an nftables batch atomically. Raises KernelError for the first request that fails.
@@ -250,13 +250,13 @@ class Netlink:
         return list(messages(data))
 
     def _acknowledgements(self, chunk: Sequence[Request], first: int) -> Iterator[tuple[Request, KernelError]]:
-        missing = len(chunk)
-        while missing:
+        pending_count = len(chunk)
+        while pending_count:
             for sequence, reply, flags in self._receive(chunk[0].description):
                 index = sequence - first
                 if reply.kind != _NLMSG_ERROR or not 0 <= index < len(chunk):
                     continue
-                missing -= 1
+                pending_count -= 1
                 code, detail = _error_of(reply.body, flags)
                 if code:
                     yield chunk[index], KernelError(chunk[index].description, code, detail)

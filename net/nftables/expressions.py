@@ -11,7 +11,8 @@ import struct
 from net.netlink.routes import pack_address
 from net.netlink.socket import NLA_F_NESTED, attribute, be32, nest, string, u8
 
-# Registers: the verdict, three of 16 bytes, and the 32-bit words that overlay those, four to a register.
+# These are register numbers: the verdict register, three 16-byte registers, and the 32-bit registers (words) that share
+# the storage of those, four to each.
 VERDICT = 0
 FIRST = 1
 SECOND = 2
@@ -72,7 +73,7 @@ def expression(name: str, *parts: bytes) -> bytes:
 
 
 def value(kind: int, data: bytes) -> bytes:
-    """Returns nest(kind, attribute(1, data)) in one step, for speed: every map element has two."""
+    """Returns nest(kind, attribute(1, data)) in one step, for speed: every map element needs two of these."""
     padding = -len(data) % 4
     head = _TWO_ATTRIBUTES.pack(8 + len(data) + padding, kind | NLA_F_NESTED, 4 + len(data), 1)
     return head + data + bytes(padding) if padding else head + data

@@ -28,12 +28,12 @@ class Family:
     source_offset: int  # in the header, in bytes (RFC 791, RFC 8200)
     address_bytes: int
     original_destination_key: int
-    host_pool: str
-    vip_pool: str
+    host_pool: str  # contains the addresses of all tasks
+    vip_pool: str  # contains the virtual IPs of all services
     block: str  # this host's address block
     loopback: str
-    tunnel_address: bytes
-    trusted: tuple[str, ...]
+    tunnel_address: bytes  # this host's address on the overlay
+    trusted: tuple[str, ...]  # outside sources that may reach tasks directly
 
     @property
     def is_ipv6(self) -> bool:

@@ -72,7 +72,7 @@ class Steps:
     def keep_only(self, groups: set[str], network_sets: set[str]) -> None:
         """Removes the group chains and network sets that are not listed, and creates missing network sets."""
         self.remove_chains([name for name in self._ruleset.chains if name.startswith("group_") and name not in groups])
-        for name in self._with_twins("net_"):
+        for name in self._sets_with_twins("net_"):
             if name not in network_sets:
                 del self._ruleset.sets[name]
                 self._ruleset.elements.pop(name, None)
@@ -87,7 +87,7 @@ class Steps:
         self.remove_chains(
             [name for name in self._ruleset.chains if name.startswith(_POLICY_CHAINS) and name not in chains]
         )
-        unused = [name for name in self._with_twins("peers_") if name not in sets]
+        unused = [name for name in self._sets_with_twins("peers_") if name not in sets]
         for name in unused:
             del self._ruleset.sets[name]
             self._ruleset.elements.pop(name, None)
@@ -115,7 +115,7 @@ class Steps:
             self._advance_twins()
         return self._change
 
-    def _with_twins(self, prefix: str) -> list[str]:
+    def _sets_with_twins(self, prefix: str) -> list[str]:
         """Returns the names of the sets that start with `prefix` and may have an IPv6 copy."""
         return [name for name, shape in self._ruleset.sets.items() if shape.has_twin and name.startswith(prefix)]
 
@@ -126,7 +126,7 @@ class Steps:
                 self._change.removed_sets.append(name)
 
     def _make_twins(self) -> None:
-        for name in self._with_twins(""):
+        for name in self._sets_with_twins(""):
             shape = self._ruleset.sets[name]
             twin = name + twins.SUFFIX
             if self._ipv6_prefix:

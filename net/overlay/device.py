@@ -90,26 +90,26 @@ class OverlayDevice:
         )
         hosts = self._hosts.advance(desired.hosts)
         # Treat the kernel's state as unknown until every step has succeeded.
-        applied = None if compare else self._applied
+        applied_overlay = None if compare else self._applied
         self._applied = None
-        if applied is not None and plan_inputs == self._plan_inputs:
+        if applied_overlay is not None and plan_inputs == self._plan_inputs:
             removed = [host for host, _ in hosts if host]
             added = [host for _, host in hosts if host]
-            present, wanted = (
+            current_overlay, desired_overlay = (
                 overlay_of_hosts(desired, group, self._device, self.path_mtus) for group in (removed, added)
             )
-            applied.exchange(present, wanted)
+            applied_overlay.exchange(current_overlay, desired_overlay)
         else:
             # Add the guard route before anything is sent to another site, since the tunnel may come up later.
             if desired.config.stretched:
                 self._netlink.execute(routes.new_route(guard_route(desired.local.address)))
-            present = applied or self._observe()
-            applied = wanted = overlay_of(desired, self._device, self.wireguard, self.path_mtus)
-        requests, differences = _steps(wanted, present)
+            current_overlay = applied_overlay or self._observe()
+            applied_overlay = desired_overlay = overlay_of(desired, self._device, self.wireguard, self.path_mtus)
+        requests, differences = _steps(desired_overlay, current_overlay)
         errors = [error for _, error in self._netlink.execute_all(requests) if not _is_already_removed(error)]
         if errors:
             raise errors[0]
-        self._applied = applied
+        self._applied = applied_overlay
         self._plan_inputs = plan_inputs
         return repairs + differences
 
@@ -130,10 +130,10 @@ class OverlayDevice:
 
     def remove(self) -> None:
         """Removes the device with its entries, and our routes and rules."""
-        present = self._observe()
-        requests = [rules.delete_rule(rule) for rule in present.rules]
-        guards = {route for route in present.routes if route.kind == ROUTE_UNREACHABLE}
-        requests += [routes.delete_route(route) for route in present.routes - guards]
+        current_overlay = self._observe()
+        requests = [rules.delete_rule(rule) for rule in current_overlay.rules]
+        guards = {route for route in current_overlay.routes if route.kind == ROUTE_UNREACHABLE}
+        requests += [routes.delete_route(route) for route in current_overlay.routes - guards]
         link = self._find(self.name)
         if link is not None:
             requests.append(links.delete_link(link.number, link.name))
@@ -308,27 +308,29 @@ def _leads_to_task(route: Route, device: int) -> bool:
     )
 
 
-def _steps(wanted: Overlay, present: Overlay) -> tuple[list[Request], list[str]]:
+def _steps(desired_overlay: Overlay, current_overlay: Overlay) -> tuple[list[Request], list[str]]:
     """Returns the requests and their descriptions: removals first, and addresses before the routes that use them.
 
     The routes into WireGuard are added before the FDB entries that need them, and removed after them. Otherwise packets
     would be lost.
     """
-    old_routes, new_routes = plan_replacements(wanted.routes, present.routes)
-    old_neighbours, new_neighbours = plan_replacements(wanted.neighbours, present.neighbours)
-    old_forwardings, new_forwardings = plan_replacements(wanted.forwardings, present.forwardings)
-    removals = [rules.delete_rule(rule) for rule in present.rules - wanted.rules]
+    old_routes, new_routes = plan_replacements(desired_overlay.routes, current_overlay.routes)
+    old_neighbours, new_neighbours = plan_replacements(desired_overlay.neighbours, current_overlay.neighbours)
+    old_forwardings, new_forwardings = plan_replacements(desired_overlay.forwardings, current_overlay.forwardings)
+    removals = [rules.delete_rule(rule) for rule in current_overlay.rules - desired_overlay.rules]
     removals += [routes.delete_route(route) for route in old_routes if not is_inner_route(route)]
     removals += [routes.delete_neighbour(neighbour) for neighbour in old_neighbours]
     removals += [routes.delete_forwarding(forwarding) for forwarding in old_forwardings]
-    additions = [addresses.new_address(address) for address in wanted.addresses - present.addresses]
+    additions = [addresses.new_address(address) for address in desired_overlay.addresses - current_overlay.addresses]
     additions += [routes.new_neighbour(neighbour) for neighbour in new_neighbours]
     additions += [routes.new_route(route) for route in new_routes if is_inner_route(route)]
     additions += [routes.new_forwarding(forwarding) for forwarding in new_forwardings]
     additions += [routes.new_route(route) for route in new_routes if not is_inner_route(route)]
-    additions += [rules.new_rule(rule) for rule in sorted(wanted.rules - present.rules, reverse=True)]
+    additions += [rules.new_rule(rule) for rule in sorted(desired_overlay.rules - current_overlay.rules, reverse=True)]
     late_removals = [routes.delete_route(route) for route in old_routes if is_inner_route(route)]
-    late_removals += [addresses.delete_address(address) for address in present.addresses - wanted.addresses]
+    late_removals += [
+        addresses.delete_address(address) for address in current_overlay.addresses - desired_overlay.addresses
+    ]
     requests = removals + additions + late_removals
     return requests, [Difference(_kind_of(request), f"had to {request.description}") for request in requests]
 

@@ -1,4 +1,4 @@
-"""Adds, removes and announces this host's floating addresses.
+"""Adds, removes and announces this host's floating addresses, which move between hosts like keepalived's VIPs.
 
 Each address has a lifetime (IFA_CACHEINFO, the kernel's `include/uapi/linux/if_addr.h`) and must be renewed. It
 therefore expires if fairwayd hangs, is killed or loses contact with the cluster.
@@ -41,45 +41,47 @@ class FloatingAddresses:
     """Tracks the floating addresses that this host holds. Opens nothing until used. Not thread-safe."""
 
     def __init__(self) -> None:
-        self._held: dict[str, int] = {}  # address -> device
+        self._device_by_address: dict[str, int] = {}  # address -> device
         self._last_device: dict[str, int] = {}  # also covers addresses that have been released
 
     @property
     def held(self) -> frozenset[str]:
-        return frozenset(self._held)
+        return frozenset(self._device_by_address)
 
     def hold(self, wanted: Mapping[str, int], underlay_address: str) -> tuple[list[str], list[str]]:
-        """Holds exactly the `wanted` addresses, each for its number of seconds. 0 leaves the lifetime unchanged.
+        """Assigns exactly the `wanted` addresses, each with its lifetime in seconds. 0 leaves the lifetime unchanged.
 
         Returns the newly added addresses and error messages. Blocks for under a millisecond.
         """
         added: list[str] = []
         problems: list[str] = []
-        if not wanted and not self._held:
+        if not wanted and not self._device_by_address:
             return added, problems
         with Netlink(NETLINK_ROUTE) as netlink:
-            present = [entry for reply in netlink.dump(list_addresses()) if (entry := _read(reply)) is not None]
-            for address in sorted(self._held.keys() - wanted.keys()):
+            host_addresses = [entry for reply in netlink.dump(list_addresses()) if (entry := _read(reply)) is not None]
+            for address in sorted(self._device_by_address.keys() - wanted.keys()):
                 self._release(netlink, address, problems)
             for address, seconds in sorted(wanted.items()):
                 if not seconds:
                     continue
-                others = [existing for existing in present if existing.address != address]
+                others = [existing for existing in host_addresses if existing.address != address]
                 device = device_for(address, others, underlay_address)
                 if device is None:
                     problems.append(f"floating address {address}: no interface of this host has {underlay_address}")
                     continue
-                if self._held.get(address, device) != device:
+                if self._device_by_address.get(address, device) != device:
                     self._release(netlink, address, problems)
                 try:
                     netlink.execute(_new_address(address, device, seconds))
                 except KernelError as error:
                     problems.append(str(error))
                     continue
-                is_present = any((existing.device, existing.address) == (device, address) for existing in present)
-                if address not in self._held or not is_present:
+                is_present = any(
+                    (existing.device, existing.address) == (device, address) for existing in host_addresses
+                )
+                if address not in self._device_by_address or not is_present:
                     added.append(address)
-                self._held[address] = self._last_device[address] = device
+                self._device_by_address[address] = self._last_device[address] = device
         return added, problems
 
     def adopt(self, addresses: Collection[str]) -> None:
@@ -87,7 +89,7 @@ class FloatingAddresses:
         with Netlink(NETLINK_ROUTE) as netlink:
             for entry in filter(None, map(_read, netlink.dump(list_addresses()))):
                 if entry.address in addresses and entry.prefix_bits == 8 * len(pack_address(entry.address)):
-                    self._held[entry.address] = self._last_device[entry.address] = entry.device
+                    self._device_by_address[entry.address] = self._last_device[entry.address] = entry.device
 
     def rival(self, address: str, seconds: float) -> str:
         """Returns the MAC of another machine that answers for an address that is or was here, or "".
@@ -99,8 +101,8 @@ class FloatingAddresses:
         return ""
 
     def announce(self, address: str) -> None:
-        """Tells the neighbours that the address is here now; raises NetworkError."""
-        device = self._held.get(address)
+        """Sends a gratuitous ARP or a neighbour advertisement for the address. Raises NetworkError."""
+        device = self._device_by_address.get(address)
         if device is None:
             return
         try:
@@ -114,7 +116,7 @@ class FloatingAddresses:
             raise NetworkError(f"announce {address} to the neighbours: {error}") from error
 
     def _release(self, netlink: Netlink, address: str, problems: list[str]) -> None:
-        device = self._held.pop(address)
+        device = self._device_by_address.pop(address)
         for _, error in netlink.execute_all([_delete_address(address, device)]):
             if error.code not in (errno.EADDRNOTAVAIL, errno.ENODEV):  # it expired, or its interface is gone
                 problems.append(str(error))

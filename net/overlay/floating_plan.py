@@ -56,7 +56,7 @@ def device_for(address: str, present: Iterable[InterfaceAddress], underlay_addre
 
 
 def valid_seconds(remaining_s: float) -> int:
-    """Returns the kernel lifetime for an address that may be held for `remaining_s`, or 0 if it must go now."""
+    """Returns the kernel lifetime for an address that may be held for `remaining_s`, or 0 to remove it now."""
     return max(int(remaining_s), 0)
 
 

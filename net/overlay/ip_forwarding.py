@@ -1,8 +1,8 @@
 """Enables IP forwarding, and restores it when the host leaves its cluster, unless other programs need it.
 
-With IPv6 forwarding on, the kernel forgets and ignores router advertisements except on interfaces whose `accept_ra` is
-2 (Documentation/networking/ip-sysctl.rst). A host could lose its default route that way, so interfaces with the value 1
-are set to 2 first.
+With IPv6 forwarding on, the kernel ignores router advertisements and drops the routes learned from them, except on
+interfaces whose `accept_ra` is 2 (Documentation/networking/ip-sysctl.rst). A host could lose its default route that
+way, so interfaces with the value 1 are set to 2 first.
 """
 
 from __future__ import annotations
@@ -57,10 +57,10 @@ class Forwarding:
         """Restores the original values. Leaves forwarding on if none are recorded or other programs now need it."""
         original = self._saved_settings()
         for ipv6, name in ((False, "IPv4"), (True, "IPv6")):
-            family = [path for path in original if path.startswith(str(_IPV6_SETTINGS)) == ipv6]
-            if family and (reason := needed_by_others(ipv6=ipv6)):
+            family_paths = [path for path in original if path.startswith(str(_IPV6_SETTINGS)) == ipv6]
+            if family_paths and (reason := needed_by_others(ipv6=ipv6)):
                 log.info("%s forwarding stays on, as %s", name, reason)
-                original = {path: value for path, value in original.items() if path not in family}
+                original = {path: value for path, value in original.items() if path not in family_paths}
         for path in sorted(original, key=lambda path: path != str(_IPV6)):
             # The interface may be gone. Disabling IPv6 forwarding does not change the `accept_ra` of any interface.
             if Path(path).exists():
@@ -100,11 +100,11 @@ def needed_by_others(*, ipv6: bool) -> str:
     """
     with Netlink(NETLINK_ROUTE) as netlink:
         links = filter(None, map(read_link, netlink.dump(list_links())))
-        forwarding = {link.name for link in links if link.kind in _FORWARDING_KINDS}
+        forwarding_links = {link.name for link in links if link.kind in _FORWARDING_KINDS}
     if ipv6:
-        forwarding &= _with_ipv6_address()
-    if forwarding:
-        return f"interface {min(forwarding)} needs it"
+        forwarding_links &= _with_ipv6_address()
+    if forwarding_links:
+        return f"interface {min(forwarding_links)} needs it"
     for folder in _SYSCTL_FOLDERS:
         for path in sorted(folder.glob("*.conf")):
             with contextlib.suppress(OSError):

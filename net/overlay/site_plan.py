@@ -1,4 +1,4 @@
-"""Plans the routes and sizes of the tunnel between sites. Pure."""
+"""Plans the routes and packet sizes of the WireGuard tunnel between a cluster's sites (its locations). Pure."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from net.overlay.wireguard_plan import wireguard_bytes
 from proto.rules.paths import SITE_POOL, SITE_POOL_IPV6, site_pool
 
 INTERNET_MTU_BYTES = 1500  # the largest MTU of a path between sites, whatever a host's interface supports
-# Daemons' TCP segments fit a path of 1280 bytes. A host's connection to the leader must work before the path MTU has
-# been measured.
+# The daemons' TCP segments are limited to fit a path MTU of 1280 bytes, because a host's connection to the leader must
+# work before the path MTU has been measured.
 SEGMENT_BYTES_MAX = 1280 - 80 - 60
 
 _HALVES = {pool: tuple(map(str, ip_network(pool).subnets())) for pool in (SITE_POOL, SITE_POOL_IPV6)}

@@ -1,4 +1,4 @@
-"""Manages the WireGuard device through which a host reaches other sites, with its routes.
+"""Manages the WireGuard device through which a host reaches the cluster's other sites (locations), with its routes.
 
 It is a separate layer below the overlay. Raft and the connection to the leader need it before the host knows anything
 else about its network, and its key never changes.
@@ -64,29 +64,29 @@ class SiteTunnel:
         self._applied = None
         settings = replace(desired, peers=())
         changes = self._peers.advance(desired.peers)
-        updated = [after for _, after in changes if after]
-        removed = {before.peer.public_key for before, _ in changes if before} - {
-            site_peer.peer.public_key for site_peer in updated
+        updated_peers = [after for _, after in changes if after]
+        removed_keys = {before.peer.public_key for before, _ in changes if before} - {
+            site_peer.peer.public_key for site_peer in updated_peers
         }
         if previous is not None and previous[0] == settings and not compare:
             implementation = previous[1]
         else:
             implementation, observed = self._repair(desired)
-            updated_ids = {site_peer.node_id for site_peer in updated}
-            updated += [
+            updated_ids = {site_peer.node_id for site_peer in updated_peers}
+            updated_peers += [
                 site_peer
                 for site_peer in desired.peers
                 if site_peer.node_id not in updated_ids
                 and (previous is None or not _has_peer(observed, site_peer.peer))
             ]
             if desired.complete:
-                removed = observed.peers.keys() - {site_peer.peer.public_key for site_peer in desired.peers}
-        if removed:
-            implementation.set_peers(self._name, (), removed)
-        for seconds in sorted({site_peer.keepalive_seconds for site_peer in updated}):
+                removed_keys = observed.peers.keys() - {site_peer.peer.public_key for site_peer in desired.peers}
+        if removed_keys:
+            implementation.set_peers(self._name, (), removed_keys)
+        for seconds in sorted({site_peer.keepalive_seconds for site_peer in updated_peers}):
             implementation.set_peers(
                 self._name,
-                [site_peer.peer for site_peer in updated if site_peer.keepalive_seconds == seconds],
+                [site_peer.peer for site_peer in updated_peers if site_peer.keepalive_seconds == seconds],
                 (),
                 seconds,
             )

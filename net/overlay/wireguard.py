@@ -151,8 +151,8 @@ class WireGuard:
             new_keys = state.awaited | {peer.public_key for peer in change.put}
             state.awaited = {key for key in new_keys if key < own_key and not in_use}
             handshake_now = new_keys - state.awaited - device.lazy_handshakes
-            if quiet_peers := [peer for peer in change.put if peer.public_key not in handshake_now]:
-                state.implementation.set_peers(device.name, quiet_peers, ())
+            if deferred_peers := [peer for peer in change.put if peer.public_key not in handshake_now]:
+                state.implementation.set_peers(device.name, deferred_peers, ())
             handshake_peers = [peer for key, peer in device.peers.items() if key in handshake_now]
             state.implementation.set_peers(device.name, handshake_peers, change.removed, HANDSHAKE_KEEPALIVE_SECONDS)
             state.with_keepalive += handshake_peers

@@ -23,9 +23,7 @@ from net.overlay import wireguard_uapi as uapi
 from net.overlay.wireguard_plan import Observed, Peer
 from net.processes import start_time
 
-# wireguard-go uses the kernel's default socket buffers, which a burst overflows.
-
-
+# wireguard-go uses the kernel's default socket buffers, which a burst overflows, so they are enlarged to this size.
 BUFFER_BYTES = 8 << 20  # several thousand packets: 10 ms at 5 Gbit/s
 # These system call numbers are the same on every architecture. They exist since kernels 5.3 and 5.6.
 _PIDFD_OPEN = 434

@@ -129,18 +129,18 @@ class InKernel:
     kind = "wireguard"
 
     def __init__(self) -> None:
-        self._route = Netlink(NETLINK_ROUTE)
-        self._generic: Netlink | None = None
+        self._route_netlink = Netlink(NETLINK_ROUTE)
+        self._generic_netlink: Netlink | None = None
         self._family = 0
 
     def close(self) -> None:
-        self._route.close()
-        if self._generic is not None:
-            self._generic.close()
+        self._route_netlink.close()
+        if self._generic_netlink is not None:
+            self._generic_netlink.close()
 
     def make(self, name: str) -> None:
         """Creates the device. Raises KernelError with EOPNOTSUPP if this kernel has no WireGuard."""
-        self._route.execute(new_link(name))
+        self._route_netlink.execute(new_link(name))
 
     def observe(self, name: str) -> Observed | None:
         try:
@@ -161,24 +161,24 @@ class InKernel:
         """Does nothing, since a kernel device needs no further setup."""
 
     def remove(self, name: str) -> None:
-        reply = self._route.get(links.get_link(name))
+        reply = self._route_netlink.get(links.get_link(name))
         if reply is not None:
-            self._route.execute(links.delete_link(links.read_link(reply).number, name))
+            self._route_netlink.execute(links.delete_link(links.read_link(reply).number, name))
 
     def _family_number(self) -> int:
         self._open()
         return self._family
 
     def _open(self) -> Netlink:
-        if self._generic is None:
+        if self._generic_netlink is None:
             generic = Netlink(PROTOCOL_GENERIC)
             reply = generic.get(find_family())
             if reply is None:
                 generic.close()
                 raise KernelError("look for WireGuard", errno.EOPNOTSUPP)
             self._family = read_family(reply)
-            self._generic = generic
-        return self._generic
+            self._generic_netlink = generic
+        return self._generic_netlink
 
     def _execute_all(self, requests: Sequence[Request]) -> None:
         for _, error in self._open().execute_all(requests):

@@ -60,9 +60,9 @@ class WireGuardLinks:
         return link, observed, implementation, True
 
     def mend(self, link: Link, inner: str, mtu_bytes: int) -> list[str]:
-        """Brings the link up with this address and MTU, and describes what differed."""
+        """Repairs the link so that it is up with the address `inner` and this MTU, and describes what differed."""
         repairs = []
-        present = {
+        current_addresses = {
             address
             for reply in self._netlink.dump(addresses.list_addresses(link.number))
             if (address := addresses.read_address(reply)) is not None and address.device == link.number
@@ -81,9 +81,9 @@ class WireGuardLinks:
             )
         if ":" in inner:
             ipv6_support.turn_on(link.name)
-        wanted = Address(inner, SCOPE_GLOBAL, link.number)
-        if wanted not in present:
-            self._netlink.execute(addresses.new_address(wanted))
+        desired_address = Address(inner, SCOPE_GLOBAL, link.number)
+        if desired_address not in current_addresses:
+            self._netlink.execute(addresses.new_address(desired_address))
             repairs.append(f"it did not have the address {inner}")
         return repairs
 

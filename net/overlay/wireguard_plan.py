@@ -1,8 +1,8 @@
 """Plans a host's WireGuard devices and their peers. Pure.
 
 An epoch is one set of keys for the whole cluster. Even and odd epochs use different devices, so that the next epoch can
-coexist with the current one. The VXLAN device sends to each host's inner address, which is the same in every epoch. A
-route selects the WireGuard device.
+coexist with the current one. The VXLAN device sends to each host's inner address (its address inside WireGuard), which
+is the same in every epoch. A route selects the WireGuard device. A host's ordinal is its unique number in the cluster.
 """
 
 from __future__ import annotations
