@@ -1,6 +1,5 @@
 # mypy: allow-untyped-decorators, disable-error-code="import-not-found,import-untyped"
-"""Serves the tutorial's web page, which counts its visits in PostgreSQL."""
-
+# Serves the tutorial's web page, which counts its visits in PostgreSQL.
 import os
 from contextlib import closing
 
