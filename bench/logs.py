@@ -185,11 +185,12 @@ def _sample(lab: Lab, cost: Cost, stop: threading.Event) -> None:
     first_samples: dict[int, tuple[float, float]] = {}  # PID -> (time first seen, CPU seconds then)
     latest_cpu_s: dict[int, float] = {}
     while not stop.wait(1.0):
+        is_first_round = not latest_cpu_s  # a daemon that appears later has restarted, so all its CPU time counts
         for host in lab.hosts():
             with contextlib.suppress(OSError, LabError, KeyError):
                 pid = lab.process_ids(host)["fairwayd"]
                 cpu_s = cpu_seconds([pid])
-                first_seen_s, _ = first_samples.setdefault(pid, (time.monotonic(), cpu_s if not latest_cpu_s else 0.0))
+                first_seen_s, _ = first_samples.setdefault(pid, (time.monotonic(), cpu_s if is_first_round else 0.0))
                 latest_cpu_s[pid] = max(latest_cpu_s.get(pid, 0.0), cpu_s)
                 if time.monotonic() - first_seen_s > SETTLE_SECONDS:
                     cost.memory_mb.setdefault((host, pid), []).append(_rss_mb(pid))

@@ -12,7 +12,7 @@ from connection.cluster import Cluster
 from connection.failure import CommandFailed
 from proto import control_pb2, objects_pb2
 from proto.alerts_pb2 import HEALTH_STATE_STARTING, CurrentProblem, HealthState, ListProblemsReply, ListProblemsRequest
-from spec.formatting import in_tenant
+from spec.formatting import in_tenant, names_text
 from spec.stored import noun_of
 
 OPTIONAL_CALL_SECONDS_MAX = 2.0  # timeout for reading problems that are only an addition to a listing
@@ -94,13 +94,18 @@ def summaries(problems: Iterable[CurrentProblem]) -> list[str]:
 
 def warn_of_causes(problems: Iterable[CurrentProblem], service_ids: Container[str]) -> None:
     """Warns once of each root cause of these services' problems, with advice."""
-    roots = (problem.causes[-1] for problem in problems if problem.subject_id in service_ids and problem.causes)
-    external_causes = {(root.subject_id, root.name): root for root in roots if root.subject_id not in service_ids}
-    for root in [*external_causes.values()][:CAUSES_MAX]:
+    effects_by_cause: dict[tuple[str, str], list[CurrentProblem]] = {}
+    for problem in problems:
+        if problem.subject_id in service_ids and problem.causes and problem.causes[-1].subject_id not in service_ids:
+            root = problem.causes[-1]
+            effects_by_cause.setdefault((root.subject_id, root.name), []).append(problem)
+    for effects in [*effects_by_cause.values()][:CAUSES_MAX]:
+        root = effects[0].causes[-1]
+        services = names_text(sorted({effect.subject for effect in effects}), "services")
         advice = f"; {root.advice}" if root.advice else ""
-        output.warn(f"the cause is {_subject(root)}: {root.reason}{advice}")
-    if len(external_causes) > CAUSES_MAX:
-        output.warn(f"and {len(external_causes) - CAUSES_MAX} more causes: fairway why")
+        output.warn(f"for {services}, the cause is {_subject(root)}: {root.reason}{advice}")
+    if len(effects_by_cause) > CAUSES_MAX:
+        output.warn(f"and {len(effects_by_cause) - CAUSES_MAX} more causes: fairway why")
 
 
 def _without_causes(problems: Sequence[CurrentProblem]) -> list[CurrentProblem]:

@@ -83,6 +83,7 @@ class Finding(_message.Message):
     VOLUME_ID_FIELD_NUMBER: _builtins.int
     ALWAYS_SHOWN_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
+    PEER_FIELD_NUMBER: _builtins.int
     level: Global___FindingLevel.ValueType
     check: _builtins.str
     """"disk", "clock", "overlay path", ..."""
@@ -98,6 +99,8 @@ class Finding(_message.Message):
     """a note that `doctor` prints without --all"""
     problem: _builtins.str
     """the kind of problem that `why` and alerts name, such as "disk-filling"; or empty"""
+    peer: _builtins.str
+    """of a host's finding about a network path: the name of the host at its other end"""
     def __init__(
         self,
         *,
@@ -109,10 +112,11 @@ class Finding(_message.Message):
         volume_id: _builtins.str = ...,
         always_shown: _builtins.bool = ...,
         problem: _builtins.str = ...,
+        peer: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "always_shown", b"always_shown", "check", b"check", "level", b"level", "message", b"message", "problem", b"problem", "volume_id", b"volume_id", "where", b"where"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "always_shown", b"always_shown", "check", b"check", "level", b"level", "message", b"message", "peer", b"peer", "problem", b"problem", "volume_id", b"volume_id", "where", b"where"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

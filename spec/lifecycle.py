@@ -10,7 +10,7 @@ from typing import Any
 
 from proto.rules.container_rules import HOOKS_MAX, INIT_TASKS_MAX
 from spec.container import Environment, absolute_problem
-from spec.kinds import CommandLine, Custom, Flag, Text, command, text_of
+from spec.kinds import CommandLine, Custom, Flag, Text, command
 from spec.problems import KeyPath
 from spec.references import reference_problem
 from spec.table import Field, Parts, Table
@@ -57,9 +57,7 @@ class _InitTasks(Parts):
     def fill(self, value: Any, message: Any, name: str, at: KeyPath) -> None:
         tasks = value if isinstance(value, list) else ()
         for index, task in enumerate(tasks):
-            if isinstance(task, dict) and not any(
-                text_of(task.get(key) and "set") for key in ("image", "command", "entrypoint")
-            ):
+            if isinstance(task, dict) and not any(map(task.get, ("image", "command", "entrypoint"))):
                 at[index].refuse("needs an image or a command; without them it would be the service itself")
         super().fill(value, message, name, at)
 

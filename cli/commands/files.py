@@ -86,7 +86,7 @@ def _read_content(operation: str, options: argparse.Namespace) -> bytes:
     except OSError as error:
         raise CommandFailed(operation, f"{file}: {error.strerror or error}") from error
     if problem := content_problem(content):
-        raise CommandFailed(operation, f"{file} {problem}", EXIT_USAGE)
+        raise CommandFailed(operation, f"{'standard input' if file == '-' else file} {problem}", EXIT_USAGE)
     return content
 
 

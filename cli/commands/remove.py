@@ -10,6 +10,7 @@ import argparse
 import contextlib
 import time
 from collections.abc import Collection
+from pathlib import Path
 
 from cli.commands.inspect import fetch
 from cli.commands.stored import list_nodes
@@ -152,6 +153,12 @@ def down(options: argparse.Namespace) -> int:
     With --volumes, also removes its volumes, which may remain even if the app is already down.
     """
     timeout_ms = option_duration_ms("--timeout", options.timeout)
+    for argument in options.file:
+        if argument[:1].isalnum() and not ({".", "/"} & set(argument) or Path(argument).is_file()):
+            advice = (
+                f"to remove an app by its name, run `fairway rm {argument}`; `fairway stop {argument}` only stops it"
+            )
+            raise CommandFailed("down", f"{argument!r} is not a Compose file; {advice}")
     project = read_project(options)
     spec = project.spec
     cluster = connect(options)

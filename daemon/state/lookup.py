@@ -209,4 +209,5 @@ def find_volume(store: Store, text: str, *, exact: bool = False) -> objects.Volu
             raise Refused(f"{text!r} may be volume {' or '.join(sorted(name for name, _ in matches)[:5])}; name one")
         if matches:
             return matches[0][1]
-    raise Refused(f"there is no volume {text!r}{did_you_mean(text, (name for name, _ in volumes))}", Kind.NOT_FOUND)
+    suggestion = did_you_mean(text, (name for name, _ in volumes))
+    raise Refused(f"there is no volume {text!r}{suggestion}; `fairway volume ls` lists them", Kind.NOT_FOUND)

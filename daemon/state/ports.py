@@ -154,7 +154,7 @@ class PortLeases:
         name = f"service {holder.app}/{holder.meta.name}" if holder is not None else "another service"
         return Refused(
             f"service {service.meta.name} cannot publish port {port_text(port)}: it is published by "
-            f"{name} already; choose another port, or remove that service first",
+            f"{name} already; choose another port",
             Kind.CONFLICT,
         )
 

@@ -65,7 +65,7 @@ async def run_healthcheck(
         try:
             code, output = await probe(check.command, check.timeout_ms)
             passed = code == 0
-            message = f"exit code {code}: {_readable(output)}"
+            message = f"exit code {code}: {_readable(output)}".removesuffix(": ")
         except NotFound:
             return
         except Unavailable as error:
@@ -92,7 +92,7 @@ async def run_healthcheck(
 def _report_of(health: objects_pb2.Health.ValueType, excuse: Excuse | None, message: str) -> HealthReport:
     if excuse is None:
         return HealthReport(health, "" if health == Health.HEALTH_HEALTHY else message)
-    message = f"it runs on, since {excuse.reason}; {message}"
+    message = f"it keeps running, since {excuse.reason}; {message}"
     return HealthReport(Health.HEALTH_STARTING if excuse.is_starting else health, message, not excuse.is_starting)
 
 

@@ -264,7 +264,7 @@ def test_a_zone_has_its_own_time_limit(make_cluster: Make) -> None:
     near_s = cluster.wait_stored(lambda: cluster.node(near).state == objects.NODE_STATE_DOWN, "it is down")
     far_s = cluster.wait_stored(lambda: cluster.node(far).state != objects.NODE_STATE_READY, "the other is down")
     assert near_s < 4 and 29 <= near_s + far_s < 32
-    assert cluster.node(far).state_message == "not heard of for more than 30 s"
+    assert cluster.node(far).state_message == "no heartbeat for more than 30 s"
 
 
 @pytest.mark.release

@@ -246,7 +246,7 @@ def test_leader_that_blames_hosts_for_its_own_pause(cluster: Cluster, monkeypatc
     cluster.judge.judge_stalls()
     pause(cluster, "host-1", 12)
     cluster.wait(lambda: cluster.judge.checks[Rule.RECOVERY], "the harm has ended")
-    monkeypatch.setattr(liveness, "_evaluate", lambda *_: (objects.NODE_STATE_DOWN, "not heard of"))
+    monkeypatch.setattr(liveness, "_evaluate", lambda *_: (objects.NODE_STATE_DOWN, "no heartbeat"))
     with fires(cluster, Rule.REACHABLE, "has been reachable"):
         pause(cluster, "host-1", 12)
 

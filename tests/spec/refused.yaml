@@ -70,6 +70,8 @@
     - "services.web.pre_stop[0].working_dir: 'a' is not an absolute path in the container"
 - web: {x-fairway: {init_tasks: [{user: root}]}}
   says: ["services.web.x-fairway.init_tasks[0]: needs an image or a command; without them it would be the service itself"]
+- web: {x-fairway: {init_tasks: [{command: []}]}}
+  says: ["services.web.x-fairway.init_tasks[0]: needs an image or a command; without them it would be the service itself"]
 - web: {logging: {options: {max-size: 1k, max-file: 101}}}
   says:
     - "services.web.logging.options.max-size: must be at least 16 KiB"

@@ -153,7 +153,7 @@ def plan_liveness(
             is_held = bool(until_unix_ms)
             message = _HOLD_MESSAGE if until_unix_ms else message
         if node.held and not is_held and message == node.state_message:
-            message = "not heard of"
+            message = "no heartbeat"
         is_unchanged = state == node.state and until_unix_ms == node.awaited_until_unix_ms
         kernel_answers = signals.answers(node, now_s, limits)
         if is_unchanged and (message == node.state_message or node.meta.id not in signals.refused):
@@ -252,7 +252,7 @@ def _evaluate(
     kernel_answers = signals.answers(node, now_s, limits)
     stop_message = "" if node.life.upgrading else _STOP_MESSAGES.get(node.life.stop, "")
     if not host_is_up(node) or (not kernel_answers and signals.probe_failed(node_id)):
-        return objects.NODE_STATE_DOWN, stop_message or f"not heard of for more than {down_s:g} s"
+        return objects.NODE_STATE_DOWN, stop_message or f"no heartbeat for more than {down_s:g} s"
     # Keep the state while its probe is in flight. Also keep it during a hold in a large cluster: thousands of hosts
     # would be marked silent, and each change would be sent to every host.
     if not kernel_answers or (is_hold_active and down_s > limits.down_s):

@@ -27,6 +27,7 @@ from daemon.monitoring.health.topics.volumes import VOLUMES, stored_volume_findi
 from daemon.monitoring.health.topics.webhooks import WEBHOOKS, webhook_findings
 from daemon.monitoring.health.topics.zones import ZONES, zone_findings
 from proto.doctor_pb2 import Finding
+from proto.objects_pb2 import NODE_STATE_DOWN
 
 # The checks that `doctor` lists for the cluster, in this order.
 CHECKS = (
@@ -75,6 +76,9 @@ def cluster_findings(facts: ClusterFacts) -> list[Finding]:
         *coverage_findings(facts.volumes, facts.services, facts.backup_targets),
         *filter(None, (stuck_maintenance(run, facts.now_unix_ms) for run in facts.maintenances)),
     ]
+    # A host that is down has one finding, and not another for each path to it.
+    down_names = {node.meta.name for node in facts.nodes if node.state == NODE_STATE_DOWN}
     for node_id, answer in facts.replies.items():
-        findings += located(facts.host_names.get(node_id, node_id), map(deepcopy, answer.reply.findings))
+        host_findings = (deepcopy(finding) for finding in answer.reply.findings if finding.peer not in down_names)
+        findings += located(facts.host_names.get(node_id, node_id), host_findings)
     return sort_findings(findings)

@@ -99,7 +99,8 @@ class HostCheck:
             "drift": [
                 (now_s - at, message) for at, message in network.counters.recent_drift if now_s - at < RECENT_DRIFT_S
             ],
-            "path_problems": [path.message for path in self._failing_paths() if path.kind in FAILING_PATH_KINDS],
+            "path_problems": [*self._path_problems(context)],
+            "name": context.identity.membership.node_name,
             "upstreams": upstreams,
             "ports_taken": await trio.to_thread.run_sync(self._ports_taken, network),
             "quarantined_files": [
@@ -112,6 +113,12 @@ class HostCheck:
             nursery.start_soon(self._ask_upstreams, upstreams, facts)
             nursery.start_soon(self._check_local_dns, network, facts)
         return facts
+
+    def _path_problems(self, context: HostContext) -> Iterator[tuple[str, str]]:
+        for path in self._failing_paths():
+            peer = context.view.node(path.node_id)
+            if path.kind in FAILING_PATH_KINDS:
+                yield peer.meta.name if peer is not None else path.node_id, path.message
 
     def _ports_taken(self, network: Network) -> list[str]:
         listeners = self._system.listeners().describe(network.taken_ports())

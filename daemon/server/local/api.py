@@ -58,6 +58,7 @@ from proto.rules.addresses import split_host_port
 from proto.rules.levels import FEATURE_LEVEL
 from proto.store_pb2 import Transaction
 from raft.features import level
+from spec.pages import Page
 
 
 class Membership(Protocol):
@@ -388,7 +389,7 @@ class LocalApi:
         if parts is not None:
             raise Refused(
                 f"cannot {action}: this host belongs to cluster {parts.identity.membership.cluster_name!r} as "
-                f"{parts.identity.membership.node_name!r}; remove it there first with `fairway host rm`",
+                f"{parts.identity.membership.node_name!r}. To take it out of that cluster, see {Page.HOSTS}",
                 Kind.NOT_POSSIBLE,
             )
 

@@ -35,7 +35,8 @@ from proto.formats.shipped_files import is_project_files
 from proto.http_pb2 import Certificate
 from proto.rules.paths import public_endpoint, zone_of
 from raft.store import Store
-from spec.formatting import names_text
+from spec.formatting import names_text, plural
+from spec.pages import Page
 from spec.volumes.trash import in_trash, is_evictable, is_named, whole_entry
 
 REASON_CHARACTERS_MAX = 300
@@ -226,32 +227,34 @@ def _check_removable(node: objects.Node, tasks: list[objects.Task], volumes: lis
         advice = (
             "is in use; move its tasks away" if tasks else "has no tasks, but can still be given some; prevent that"
         )
-        raise Refused(
-            f"{name} {advice} first with `fairway host drain {name}`, or remove it at once with --force",
-            Kind.NOT_POSSIBLE,
-        )
+        raise Refused(f"{name} {advice} first with `fairway host drain {name}`", Kind.NOT_POSSIBLE)
     if tasks and node.state != objects.NODE_STATE_DOWN:
         raise Refused(
-            f"{name} still runs {len(tasks)} task{'s' if len(tasks) > 1 else ''}; wait until the drain is done "
-            f"(`fairway host show {name}`), or remove it at once with --force",
+            f"{name} still runs {plural(len(tasks), 'task')}; wait until the drain is done "
+            f"(`fairway host show {name}`)",
             Kind.NOT_POSSIBLE,
         )
     if volumes:
+        advice = _advice_on_data(node, "move them first with `fairway volume move`")
         raise Refused(
-            f"{name} holds the data of {_volumes_text(volumes)}, which would be lost to the cluster; move them "
-            "(`fairway volume move`), remove them with their app (`fairway rm APP --volumes`), "
-            "or give them up with --force. To repair a damaged host, leave it in the cluster: `fairway status` there "
-            "says how",
+            f"{name} holds the data of {_volumes_text(volumes)}, which would be lost to the cluster; {advice}",
             Kind.NOT_POSSIBLE,
         )
+
+
+def _advice_on_data(node: objects.Node, next_step: str) -> str:
+    """Says how to save a host's data. Only the manual names the command that abandons them, with its consequences."""
+    if node.state == objects.NODE_STATE_DOWN:
+        return f"start the host again if you can. If it is lost for good, see {Page.RESTORE}"
+    return f"{next_step}; see {Page.HOSTS}"
 
 
 def _check_none_set_aside(node: objects.Node, volumes: list[objects.Volume]) -> None:
     if volumes:
+        advice = _advice_on_data(node, "save what you need with `fairway volume export`")
         raise Refused(
             f"{node.meta.name} holds old data that a failover set aside, and that no task uses: "
-            f"{_volumes_text(volumes)}. Save them while the host is up (`fairway volume export`), "
-            "or give them up with --force",
+            f"{_volumes_text(volumes)}; {advice}",
             Kind.NOT_POSSIBLE,
         )
 
@@ -279,10 +282,11 @@ def _check_no_unremoved_data(store: Store, node: objects.Node) -> None:
         return whole_entry(volume).origin + (f" (entry {volume.trash.id})" if in_trash(volume) else "")
 
     if names := sorted(map(describe, unremoved_data(store, node))):
+        advice = _advice_on_data(
+            node, "bring an entry to its task with `fairway trash restore ID`, or save it with `fairway volume export`"
+        )
         raise Refused(
-            f"{node.meta.name} holds data that nobody has removed: {names_text(names, 'volumes', 10)}. Bring an entry "
-            "to its task with `fairway trash restore ID`, save a volume with `fairway volume export` and then remove "
-            "it with `fairway volume rm`, or give them up with --force",
+            f"{node.meta.name} holds data that nobody has removed: {names_text(names, 'volumes', 10)}; {advice}",
             Kind.NOT_POSSIBLE,
         )
 
@@ -292,7 +296,7 @@ def _check_no_disconnected_tasks(node: objects.Node, tasks: list[objects.Task]) 
     if names := sorted(f"{task.app}/{task.meta.name}" for task in tasks if kept(task)):
         raise Refused(
             f"{node.meta.name} may only be cut off, and still run {names_text(names, 'tasks')}. To replace its tasks: "
-            f"`fairway host drain {node.meta.name}`; or remove it at once with --force",
+            f"`fairway host drain {node.meta.name}`",
             Kind.NOT_POSSIBLE,
         )
 

@@ -5,6 +5,8 @@ A *part* is a volume or a network.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from daemon.node.errors import Kind, Refused
 from daemon.state.allocator import LeasePool, leases_held_by
 from daemon.state.draft import Draft
@@ -99,14 +101,11 @@ def plan_remove_part(draft: Draft, request: StandalonePart) -> None:
     parts = _parts(caller_view(draft.store), request)
     part = next((part for part in parts if part.app == NO_APP and part.meta.name == request.name), None)
     if part is None:
-        owner = next(
-            (part.app for part in parts if request.name in (external_name(part), f"{part.app}/{part.meta.name}")), ""
-        )
-        hint = f"; it belongs to app {owner}, and goes with that: `fairway rm {owner} --volumes`" if owner else ""
-        raise Refused(f"there is no {_kind_name(request)} {request.name!r} of its own{hint}", Kind.NOT_FOUND)
+        raise Refused(_why_not_found(parts, request), Kind.NOT_FOUND)
     if user := external_ids(draft.store).get(part.meta.id):
         raise Refused(
-            f"{_kind_name(request)} {request.name} is used by {user}; remove that service first", Kind.NOT_POSSIBLE
+            f"{_kind_name(request)} {request.name} is used by {user}; first deploy that service without it",
+            Kind.NOT_POSSIBLE,
         )
     if isinstance(part, objects.Volume):
         if in_trash(part):
@@ -124,3 +123,14 @@ def _parts(store: Store, request: StandalonePart) -> list[NetworkOrVolume]:
 
 def _kind_name(request: StandalonePart) -> str:
     return "network" if request.network else "volume"
+
+
+def _why_not_found(parts: Iterable[objects.Network | objects.Volume], request: StandalonePart) -> str:
+    kind = _kind_name(request)
+    for part in parts:
+        if request.name in (external_name(part), full_name := f"{part.app}/{part.meta.name}"):
+            advice = "take it out of the app's Compose file, and deploy"
+            if isinstance(part, objects.Volume):
+                advice = f"name it as {full_name}"
+            return f"{kind} {request.name} belongs to app {part.app}; {advice}"
+    return f"there is no {kind} {request.name!r}; `fairway {kind} ls` lists them"

@@ -303,7 +303,7 @@ def _remove(draft: Draft, volume: Volume, force: bool) -> None:
     for service, _ in users_of(draft, volume):
         is_per_slot = has_own_volumes(service.spec) and slot.isdecimal()
         if not is_per_slot or int(slot) in slots_of(service, nodes, draft.tasks_of(service.meta.id)):
-            advice = f"remove that service first, for example with `fairway rm {service.app}`, which keeps the volumes"
+            advice = "first take the volume out of that service in the Compose file, and deploy"
             raise _refusal(volume, f"is used by {service.app}/{service.meta.name}; {advice}")
     check_unused(volume, draft.store.table(objects.Task))
     _check_not_being_cloned(draft.store, volume)

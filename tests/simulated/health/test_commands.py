@@ -158,7 +158,7 @@ def test_a_host_that_joins_is_not_down_before_its_first_report(make):
     cluster.on_host.append(lambda host: cluster.links.slow_down(host, 0.05))
     cluster.add_host(worker=True)
     cluster.wait_steady()
-    assert "not heard of" not in (events := cluster.fairway("events").stdout), events
+    assert "no heartbeat" not in (events := cluster.fairway("events").stdout), events
 
 
 @pytest.mark.parametrize(

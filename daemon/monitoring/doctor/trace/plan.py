@@ -115,7 +115,7 @@ def _to_host(evidence: Evidence, recorder: HopRecorder, at_source: PathObservati
         recorder.fail(
             "host",
             node.meta.name,
-            f"the host is down: {node.state_message or 'not heard of'}",
+            f"the host is down: {node.state_message or 'no heartbeat'}",
             "look at its power, its network and `systemctl status fairwayd`",
         )
     _trace_overlay(evidence, recorder, node, at_source, at_destination)

@@ -171,7 +171,7 @@ class PathTracer:
         if node.meta.id == self._context.identity.node_id:
             return await self._local_agent.observe_path(request)
         if node.state == objects.NODE_STATE_DOWN:
-            return f"is down ({node.state_message or 'not heard of'})"
+            return f"is down ({node.state_message or 'no heartbeat'})"
         stub = self._context.host(node)
         try:
             return await call(stub.ObservePath(request, timeout=OBSERVE_S_MAX))  # type: ignore[arg-type]

@@ -98,7 +98,7 @@ def _down(node: objects.Node, tasks: Iterable[objects.Task]) -> Finding:
 
 
 def _why_down(node: objects.Node) -> str:
-    return node.state_message or "not heard of"
+    return node.state_message or "no heartbeat"
 
 
 def _down_details(node: objects.Node, tasks: Sequence[objects.Task], now_unix_ms: int) -> str:

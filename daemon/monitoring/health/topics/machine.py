@@ -147,7 +147,8 @@ class HostFacts:
     address_missing: bool = False  # no interface has this host's address
     network_error: str = ""
     drift: Sequence[tuple[float, str]] = ()  # (seconds ago, message), newest last
-    path_problems: Sequence[str] = ()
+    name: str = ""
+    path_problems: Sequence[tuple[str, str]] = ()  # (name of the other host, message)
     local_dns_ok: bool = True
     upstreams: Sequence[str] = ()
     upstreams_silent: Sequence[str] = ()  # upstream name servers that do not answer
@@ -344,8 +345,10 @@ def _network(facts: HostFacts) -> Iterator[Finding]:
             f"{format_list(format_drift([message for _, message in facts.drift]))}",
             "find who changes it (a firewall's reload, a network manager, a script that flushes rules)",
         )
-    for problem in facts.path_problems:
-        yield error(_PATHS, problem, "`fairway network trace THIS-HOST OTHER-HOST` says which hop fails")
+    for peer_name, message in facts.path_problems:
+        finding = error(_PATHS, message, f"`fairway network trace {facts.name} {peer_name}` says which hop fails")
+        finding.peer = peer_name
+        yield finding
     if facts.blocking_firewalls and facts.in_cluster:
         yield error(
             PACKET_FILTERS,

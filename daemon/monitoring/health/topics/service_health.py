@@ -20,6 +20,7 @@ from daemon.state.tasks import (
     WINDOW_MS_DEFAULT,
     age_key,
     alive,
+    assigned,
     end_reason,
     ended,
     is_completed,
@@ -91,6 +92,8 @@ class ServiceHealth:
         started_tasks = [task for task in self.tasks if task.slot in slots and task.status.started_unix_ms]
         message = f"{self.ready} of {self.wanted} tasks are ready ({reason})"
         advice = "`fairway ps {name}` and `fairway logs {name}` say more"
+        if self.unready and not any(assigned(task) or task.attempt for task in self.unready):
+            advice = "`fairway why {name}` shows what its tasks wait for, and what would help"  # there are no logs yet
         if given_up := next(filter(self._is_given_up, self.unready), None):
             policy = spec_of(given_up).restart
             never_restarts = policy.condition == objects.RestartPolicy.CONDITION_NONE
@@ -178,9 +181,16 @@ class ServiceHealth:
         return self._problem(f"{subject} failing: {end_reason(last)}", advice, last)
 
     def _has_recovered(self, slot: int) -> bool:
-        """Returns whether the slot has been ready for clearly longer than any of its failed tasks ran."""
-        longest_ms = max(ran_for_ms(task) for task in self.crashes if task.slot == slot)
-        ready_ms = (self.now_unix_ms - task.meta.updated_unix_ms for task in self.ready_tasks if task.slot == slot)
+        """Returns whether the slot has been ready for clearly longer than any of its failed tasks ran.
+
+        A task of an older version, which serves while the new version fails, is no sign of recovery.
+        """
+        crashes = [task for task in self.crashes if task.slot == slot]
+        longest_ms = max(map(ran_for_ms, crashes))
+        successors = (
+            task for task in self.ready_tasks if task.slot == slot and task.generation >= crashes[-1].generation
+        )
+        ready_ms = (self.now_unix_ms - task.meta.updated_unix_ms for task in successors)
         return max(ready_ms, default=0) > longest_ms + WINDOW_MS_DEFAULT
 
     def last_crash(self) -> ServiceProblem:
@@ -346,7 +356,7 @@ def _why_unready(task: objects.Task) -> str:
     if is_disk_stopped(task):
         return "it was stopped for what it wrote to the disk"
     if task.status.health == objects.HEALTH_UNHEALTHY:
-        return f"its health check fails{': ' + reason if reason else ''}"
+        return f"its health check fails: {reason.removeprefix('unhealthy: ')}".removesuffix(": ")
     if task.status.state == objects.TASK_STATE_RUNNING and not reason:
         return "it runs and is not ready: nothing listens on a port that the service declares"
     return reason or objects.TaskState.Name(task.status.state)[11:].lower()

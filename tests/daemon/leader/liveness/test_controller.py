@@ -65,7 +65,7 @@ def test_the_former_leader_has_its_time_to_restart_after_a_slow_election(electio
 
 def test_a_host_is_down_as_soon_as_its_probe_has_failed(caplog: pytest.LogCaptureFixture) -> None:
     assert states_at([100.0, 100.25, 100.5], "no address", ELECTED_S - 4) == [{READY: 1}, {DOWN: 1}, {DOWN: 1}]
-    assert caplog.messages == ["host n0 is down: not heard of for more than 3 s"]
+    assert caplog.messages == ["host n0 is down: no heartbeat for more than 3 s"]
 
 
 def test_all_daemons_of_a_large_cluster_may_restart_at_once() -> None:

@@ -125,7 +125,7 @@ def test_the_tasks_of_a_host_are_lost_with_it_in_one_transaction() -> None:
     assert {task.status.state for task in model.tasks()} == {objects.TASK_STATE_LOST}
     assert not any(task.status.ready for task in model.tasks())
     (node,) = model.store.table(objects.Node)
-    assert node.state_message == "not heard of for more than 3 s"
+    assert node.state_message == "no heartbeat for more than 3 s"
     assert (
         len(
             transaction_of(

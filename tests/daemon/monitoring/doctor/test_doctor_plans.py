@@ -80,7 +80,7 @@ def test_a_host_that_is_well_has_no_findings() -> None:
             "data plane",
             "missing chain x",
         ),
-        ({"path_problems": ["probes of host-2 are not answered"]}, "ERROR", "paths", "host-2"),
+        ({"path_problems": [("host-2", "probes of host-2 are not answered")]}, "ERROR", "paths", "host-2"),
         ({"local_dns_ok": False}, "ERROR", "DNS", "does not answer"),
         ({"upstreams_silent": ["192.0.2.53"]}, "ERROR", "upstream DNS", "names from outside"),
         (
@@ -200,11 +200,11 @@ def test_quorum_and_voters() -> None:
 
 def test_hosts_that_are_down_or_silent_are_findings_of_their_own() -> None:
     down = node("b", objects.NODE_STATE_DOWN)
-    down.state_message, down.state_since_unix_ms = "not heard of for more than 3 s", 940_000
+    down.state_message, down.state_since_unix_ms = "no heartbeat for more than 3 s", 940_000
     nodes = [FACTS.nodes[0], down, FACTS.nodes[2]]
     answers: dict[str, Answer | str] = {"id-a": answer(), "id-c": "does not answer at 192.0.2.1:7443"}
     assert found(nodes=nodes, answers=answers) == [
-        ("b", "hosts", "the host has been down for 60 s: not heard of for more than 3 s; its tasks run elsewhere"),
+        ("b", "hosts", "the host has been down for 60 s: no heartbeat for more than 3 s; its tasks run elsewhere"),
         ("c", "hosts", "the host does not answer at 192.0.2.1:7443"),
     ]
 
