@@ -1,4 +1,4 @@
-"""Erases the data from before a revision from a member's files, such as plaintext that has since been encrypted.
+"""Erases data that is older than a given revision from a member's files, such as plaintext that is now encrypted.
 
 Deleted rows live on in the Raft log, in free pages and in the write-ahead log. raft/driver.py drops the entries of the
 Raft log, and this module rewrites the database and its write-ahead log.

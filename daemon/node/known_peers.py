@@ -1,4 +1,4 @@
-"""Gives Raft the addresses of all hosts with the voter role, from the store. Removed hosts are refused.
+"""Gives Raft the addresses of all hosts with the voter role, from the store. Raft refuses removed hosts.
 
 The nodes in this host's "view", the state that the leader sends it over its connection (its "session"), count too.
 After a restore from a backup, the local store does not know the new leader, and the connection that brings the new

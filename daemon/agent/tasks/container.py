@@ -1,7 +1,7 @@
 """Starts, watches, stops and removes a task's container, with its image, volumes, network and files.
 
 `TaskHost` in runner.py documents the public methods. The *fence* is the process that kills a task when its host's lease
-on one of the task's volumes expires.
+on one of the task's volumes expires. An *excuse* is a reason not to end a task whose health check fails.
 """
 
 from __future__ import annotations
@@ -119,14 +119,14 @@ class ContainerHost:
         self._open_volume = open_volume
         self.fence_kill = fence_kill
         self._hooks = TaskHooks(runtime, folders.notes)
-        self.hand_over = self._hooks.hand_over
+        self.hand_over = self._hooks.hand_over  # runs the hook that makes a primary give up its role
         self._init_tasks = InitTasks(runtime, images, view)
         self._ipv6_servers = Ipv6Servers(network, runtime)
         self._with_anonymous_volumes: set[str] = set()  # ids of tasks with anonymous volumes
         # by task id: mount points of volumes that began with files of an image
         self._filled_targets: dict[str, list[str]] = {}
         self._probe_limiter = trio.CapacityLimiter(PROBES_AT_ONCE_MAX)
-        self.withdrawn = withdrawn
+        self.withdrawn = withdrawn  # says, by task id, whether all hosts have stopped sending it new connections
         self.changed = changed
 
     async def start(self, task: objects.Task, progress: Callable[[str], None]) -> int:
@@ -163,7 +163,8 @@ class ContainerHost:
                 await self._create(request, progress)
         else:
             await self._create(request, progress)
-            # The addresses of the services that the task calls may have arrived with it, and not be applied yet.
+            # The addresses of the services that the task calls may have come in the same update as the task.
+            # Wait until the network has applied them.
             with trio.move_on_after(ADMISSION_S_USUAL):
                 await self._wait_for_firewall(task)
         if task.spec.container.attached:
@@ -231,11 +232,11 @@ class ContainerHost:
             shim_group=shim_group(task),
             environment=secret_variables,
             joined=joined_by(task),
-            confined=self._guard.confined(task),
+            confined=self._guard.confined(task),  # by Fairway's AppArmor profile
             own_log_receiver=self._guard.own_log_receiver(task),
-            closed_to_logs=self._guard.closed_to_logs(task),
+            closed_to_logs=self._guard.closed_to_logs(task),  # networks that its logs must not be sent to
             tenant=task.meta.tenant,
-            isolated=self._guard.is_isolated(task),
+            isolated=self._guard.is_isolated(task),  # its tenant is not trusted
         )
 
     async def _open_volumes(self, task: objects.Task, progress: Callable[[str], None]) -> dict[str, TaskVolume]:
@@ -422,6 +423,7 @@ class ContainerHost:
         await self._runtime.wait_logged(task.meta.id)
 
     async def losses(self, task: objects.Task) -> str:
+        """Describes the task's changes to its project files, which are lost when it is replaced."""
         return await self._project_files.changed(task, keeps_files=self.keeps_data(task))
 
     async def written(self, task: objects.Task, up_unix_ms: int) -> Written:

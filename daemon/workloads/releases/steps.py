@@ -3,6 +3,7 @@
 First comes the *switch*, in which routes, ports and jobs pass to the new services. Then the *retiring* services, which
 the release does not have, are removed. Until then, a service's `transition` holds the routes, ports and version that it
 has *kept* from the previous release. `unstarted` has the new or updated services that cannot take over yet.
+A *migration* is a job that other services wait for, such as one that changes a database's schema.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ def plan_steps(draft: Draft, app_id: str) -> None:
 
 
 def _remove_early(draft: Draft, leaving_services: Sequence[Service], transitioning: Sequence[Service]) -> None:
-    """Removes services before the release has worked. Their routes and ports switch now, rather than disappear."""
+    """Removes services before the release has succeeded. Their routes and ports switch now, rather than disappear."""
     has_routes = any(service.transition.kept_http.routes for service in leaving_services)
     freed_ports = {host_port(port) for service in leaving_services for port in service.transition.kept_ports}
     for service in map(draft.edit, transitioning):
@@ -93,6 +94,7 @@ def _switch(
 
 
 def _is_needed_by_run(draft: Draft, service: Service) -> bool:
+    """Returns whether removing the service would interrupt a migration, or a scheduled run that is not yet overdue."""
     tasks = draft.tasks_of(service.meta.id)
     if service.spec.HasField("schedule"):
         return has_timely_run(service, draft.now_unix_ms) and any(assigned(task) and not ended(task) for task in tasks)
