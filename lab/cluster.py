@@ -198,6 +198,10 @@ class Lab(LabNetwork):
 
     def socket(self, host: str) -> Path:
         """Returns the machine's path to the host's fairwayd.sock."""
+        self._reload()
+        if self._record.bare and (init := self._host(host).init) is not None:
+            # A host that installs Fairway by itself has no folder of the machine mounted there.
+            return Path(f"/proc/{init.pid}/root{lab_host.FAIRWAYD_SOCKET}")
         return self._paths.socket(host)
 
     def build(self, host: str) -> Path | None:
