@@ -26,7 +26,7 @@ def measure(_sides: Sequence[str]) -> Report:
             print(f"{row.what}: {shown(row.fairway)} {row.unit}", file=sys.stderr, flush=True)
             report.rows.append(row)
     report.notes.append(
-        "The method is in docs/reference/storage.md. `shared` and `csi` are not measured: their speed is that of "
+        "The method is in docs/development/volumes.md. `shared` and `csi` are not measured: their speed is that of "
         "their server."
     )
     return report

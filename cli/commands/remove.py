@@ -155,9 +155,7 @@ def down(options: argparse.Namespace) -> int:
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     for argument in options.file:
         if argument[:1].isalnum() and not ({".", "/"} & set(argument) or Path(argument).is_file()):
-            advice = (
-                f"to remove an app by its name, run `fairway rm {argument}`; `fairway stop {argument}` only stops it"
-            )
+            advice = f"to remove the app of that name, run `fairway rm {argument}`"
             raise CommandFailed("down", f"{argument!r} is not a Compose file; {advice}")
     project = read_project(options)
     spec = project.spec
