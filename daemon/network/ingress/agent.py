@@ -88,6 +88,10 @@ class ProxyAgent:
         """Wakes the agent after the host's view has changed."""
         self._wake.set()
 
+    def is_starting(self) -> bool:
+        """Returns whether this host needs a proxy, and the first attempt to configure it has not ended yet."""
+        return self._applied is None and not self.error and self._proxy_view.desired() is not None
+
     def follows(self, cluster: objects.Cluster) -> bool:
         """Returns whether the mesh, if used here, trusts the cluster's CAs and has certificates from the signing CA."""
         if self._applied is None:

@@ -48,6 +48,7 @@ class VerifiedParts:
     network_agent: NetworkAgent
     view: HostView  # the host's copy of its part of the cluster's state
     connected: Callable[[], bool]  # whether it has a session with a leader
+    is_proxy_starting: Callable[[], bool]
 
 
 class MaintenanceAgent:
@@ -137,6 +138,8 @@ class MaintenanceAgent:
             return [f"containerd: {host.runtime.error or 'it does not answer'}"]
         if host.network_agent.error or host.network.desired is None:
             return [f"network: {host.network_agent.error or 'it is not set up'}"]
+        if host.is_proxy_starting():
+            return ["it does not serve routes yet"]
         problems = [] if await host.network.local_dns_answers() else ["its name server does not answer"]
 
         async def probe(node: objects.Node) -> None:
