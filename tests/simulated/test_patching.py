@@ -6,10 +6,14 @@ import time
 from collections.abc import Callable
 
 import pytest
+import trio
 
 from connection.failure import EXIT_FAILED, EXIT_PAUSED
 from daemon.monitoring.health.topics import updates
+from daemon.network.ingress import validation as validating
+from daemon.network.ingress.agent import ProxyAgent
 from daemon.operations.maintenance.steps import HEALTHY_MS_MIN
+from net.proxy import validation
 from proto.maintenance_pb2 import Maintenance
 from proto.rules.levels import PATCHING_LEVEL
 from tests.simulated.alerts import Watch
@@ -289,3 +293,25 @@ def test_an_older_cluster_refuses_to_patch(
     for command in (("run",), ("schedule", "set", "nightly", "--window", "02:00-03:00")):
         done = cluster.fairway("maintenance", *command, "--patch", "--reboot", ok=False)
         assert done.returncode == EXIT_FAILED and f"need feature level {PATCHING_LEVEL}" in done.stderr
+
+
+def test_a_rebooted_host_is_not_done_before_it_serves_routes(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    envoy_starts = trio.Event()
+
+    async def install(*_: object) -> None:
+        await envoy_starts.wait()
+
+    monkeypatch.setattr(ProxyAgent, "_install", install)
+    for module in (validation, validating):  # they would start Envoy
+        monkeypatch.setattr(module, "refusal", lambda *_: "")
+    offer(cluster)
+    cluster.load_image()
+    routed = '{image: "static-web:1", init: true, x-fairway: {http: {port: 8000, routes: [{path: /}]}}}'
+    cluster.deploy(f"name: shop\nservices:\n  web: {routed}\n", "-d")
+    cluster.sleep(10)
+    idle_host = next(host for host in cluster.hosts if host is not cluster.host_of(cluster.serving("shop/web")[0]))
+    cluster.fairway("maintenance", "run", "--reboot", "--hosts", idle_host.name, "-d")
+    cluster.sleep(60)
+    assert idle_host.boots == 2 and "it does not serve routes yet" in cluster.fairway("maintenance", "show").stdout
+    envoy_starts.set()
+    cluster.fairway("maintenance", "show", "--follow")
