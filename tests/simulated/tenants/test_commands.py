@@ -125,7 +125,7 @@ def test_an_admin_tells_two_apps_of_one_name_apart(cluster: Cluster) -> None:
     assert cluster.fairway("--tenant", "blue", "__complete", "APP/SERVICE").stdout == "shop/api\n"
     drained = cluster.fairway("node", "drain", "host-1")
     assert "shop/api (tenant blue)" in drained.stdout
-    assert "`fairway --tenant red logs shop/web`" in cluster.fairway("doctor", ok=False).stdout
+    assert "`fairway --tenant red why shop/web`" in cluster.fairway("doctor", ok=False).stdout
     cluster.fairway("node", "activate", "host-1")
 
 
