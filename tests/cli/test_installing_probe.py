@@ -26,7 +26,9 @@ exec nsenter --net="/proc/$2/ns/net" sh -c "$3"
 PERL = """#!/bin/sh
 exec /usr/bin/perl -M'5; BEGIN { @INC = grep /perl-base/, @INC }' "$@"
 """
-FIREWALL = "table inet own { chain input { type filter hook input priority 0; th dport 4789-7444 drop; }; }"
+# Without the protocols, `th dport` would also match the checksum of some neighbour advertisements.
+DROP_PORTS = "meta l4proto { tcp, udp } th dport 4789-7444 drop"
+FIREWALL = f"table inet own {{ chain input {{ type filter hook input priority 0; {DROP_PORTS}; }}; }}"
 PROVIDER = "table inet provider { chain output { type filter hook output priority 0; udp dport 4789 drop; }; }"
 ADDRESSES = {4: ("10.99.0.1", "10.99.0.2", "24"), 6: ("fd10:99::1", "fd10:99::2", "64 nodad")}
 
