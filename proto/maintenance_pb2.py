@@ -38,21 +38,21 @@ except AttributeError:
 from proto import packages_pb2 as proto_dot_packages__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17proto/maintenance.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\x1a\x14proto/packages.proto\"\x9e\x03\n\x0fMaintenanceSpec\x12\r\n\x05hosts\x18\x01 \x03(\t\x12#\n\x07only_if\x18\x02 \x01(\x0e\x32\x12.fairway.v1.OnlyIf\x12\x0f\n\x07\x63ommand\x18\x03 \x01(\t\x12\x13\n\x0bscript_name\x18\x04 \x01(\t\x12\x0e\n\x06reboot\x18\x05 \x01(\x08\x12\x18\n\x10reboot_if_needed\x18\x06 \x01(\x08\x12\r\n\x05\x63heck\x18\x07 \x01(\t\x12\x10\n\x08no_drain\x18\x08 \x01(\x08\x12\x16\n\x0e\x61llow_downtime\x18\t \x01(\x08\x12\x17\n\x0funavailable_max\x18\n \x01(\r\x12\x13\n\x06\x63\x61nary\x18\x0b \x01(\rH\x00\x88\x01\x01\x12\x18\n\x10pause_between_ms\x18\x0c \x01(\x03\x12)\n\non_blocked\x18\r \x01(\x0e\x32\x15.fairway.v1.OnBlocked\x12\x13\n\x0b\x64\x65\x61\x64line_ms\x18\x0e \x01(\x03\x12+\n\x07package\x18\x32 \x01(\x0b\x32\x1a.fairway.v1.FairwayPackage\x12\x0e\n\x05patch\x18\x88\x0e \x01(\x08\x42\t\n\x07_canary\"g\n\nStepRecord\x12)\n\x04step\x18\x01 \x01(\x0e\x32\x1b.fairway.v1.MaintenanceStep\x12\x17\n\x0fstarted_unix_ms\x18\x02 \x01(\x03\x12\x15\n\rended_unix_ms\x18\x03 \x01(\x03\"1\n\rSlotOfService\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\x0c\n\x04slot\x18\x02 \x01(\r\"1\n\x0cHealthyCount\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\r\n\x05\x63ount\x18\x02 \x01(\r\"\x9c\x04\n\x0fMaintenanceHost\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x30\n\x05state\x18\x03 \x01(\x0e\x32!.fairway.v1.MaintenanceHost.State\x12%\n\x05steps\x18\x04 \x03(\x0b\x32\x16.fairway.v1.StepRecord\x12\x0f\n\x07message\x18\x05 \x01(\t\x12\x15\n\rended_unix_ms\x18\x06 \x01(\x03\x12\x1d\n\x15\x62locked_since_unix_ms\x18\x07 \x01(\x03\x12.\n\tcompleted\x18\x08 \x03(\x0e\x32\x1b.fairway.v1.MaintenanceStep\x12\x16\n\x0eprograms_ended\x18\t \x01(\r\x12(\n\x05slots\x18\n \x03(\x0b\x32\x19.fairway.v1.SlotOfService\x12\x0f\n\x07\x66\x61ilure\x18\x0b \x01(\x08\x12\x31\n\x0ehealthy_before\x18\x88\x0e \x03(\x0b\x32\x18.fairway.v1.HealthyCount\x12\x1e\n\x15healthy_since_unix_ms\x18\x89\x0e \x01(\x03\x12\x10\n\x07warning\x18\x8a\x0e \x01(\t\"b\n\x05State\x12\x11\n\rSTATE_WAITING\x10\x00\x12\x11\n\rSTATE_RUNNING\x10\x01\x12\x0e\n\nSTATE_DONE\x10\x02\x12\x10\n\x0cSTATE_FAILED\x10\x03\x12\x11\n\rSTATE_SKIPPED\x10\x04\"\xb3\x03\n\x0bMaintenance\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x0e\n\x06number\x18\x02 \x01(\r\x12)\n\x04spec\x18\x03 \x01(\x0b\x32\x1b.fairway.v1.MaintenanceSpec\x12\x15\n\rsealed_script\x18\x04 \x01(\x0c\x12,\n\x05state\x18\x05 \x01(\x0e\x32\x1d.fairway.v1.Maintenance.State\x12\x0f\n\x07message\x18\x06 \x01(\t\x12*\n\x05hosts\x18\x07 \x03(\x0b\x32\x1b.fairway.v1.MaintenanceHost\x12\x12\n\nstarted_by\x18\x08 \x01(\t\x12\x15\n\rended_unix_ms\x18\t \x01(\x03\x12\x13\n\x0bschedule_id\x18\n \x01(\t\x12\x1a\n\x12window_end_unix_ms\x18\x0b \x01(\x03\x12\x1a\n\x12paused_by_operator\x18\x0c \x01(\x08\"O\n\x05State\x12\x11\n\rSTATE_RUNNING\x10\x00\x12\x10\n\x0cSTATE_PAUSED\x10\x01\x12\x0e\n\nSTATE_DONE\x10\x02\x12\x11\n\rSTATE_ABORTED\x10\x03\"\xcd\x02\n\x13MaintenanceSchedule\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12)\n\x04spec\x18\x02 \x01(\x0b\x32\x1b.fairway.v1.MaintenanceSpec\x12\x15\n\rsealed_script\x18\x03 \x01(\x0c\x12\x0f\n\x07windows\x18\x04 \x03(\t\x12\x11\n\ttime_zone\x18\x05 \x01(\t\x12\x11\n\tblackouts\x18\x06 \x03(\t\x12\'\n\ton_missed\x18\x07 \x01(\x0e\x32\x14.fairway.v1.OnMissed\x12\x1a\n\x12next_start_unix_ms\x18\x08 \x01(\x03\x12\x18\n\x10next_end_unix_ms\x18\t \x01(\x03\x12\x13\n\x0blast_result\x18\n \x01(\t\x12\x14\n\x0cmissed_count\x18\x0b \x01(\r\x12\x13\n\ncreated_by\x18\xe2\x04 \x01(\t\"y\n\x17StartMaintenanceRequest\x12)\n\x04spec\x18\x01 \x01(\x0b\x32\x1b.fairway.v1.MaintenanceSpec\x12\x0e\n\x06script\x18\x02 \x01(\x0c\x12\x0f\n\x07\x64ry_run\x18\x03 \x01(\x08\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"f\n\x15StartMaintenanceReply\x12$\n\x03run\x18\x01 \x01(\x0b\x32\x17.fairway.v1.Maintenance\x12\'\n\x05hosts\x18\x02 \x03(\x0b\x32\x18.fairway.v1.HostForecast\"[\n\x0cHostForecast\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0bmoved_count\x18\x02 \x01(\r\x12\x15\n\rinterruptions\x18\x03 \x03(\t\x12\x11\n\tobstacles\x18\x04 \x03(\t\"\xca\x01\n\x17SteerMaintenanceRequest\x12\x0b\n\x03run\x18\x01 \x01(\t\x12\x36\n\x04verb\x18\x02 \x01(\x0e\x32(.fairway.v1.SteerMaintenanceRequest.Verb\x12\x0c\n\x04host\x18\x03 \x01(\t\"\\\n\x04Verb\x12\x14\n\x10VERB_UNSPECIFIED\x10\x00\x12\x0e\n\nVERB_PAUSE\x10\x01\x12\x0f\n\x0bVERB_RESUME\x10\x02\x12\r\n\tVERB_SKIP\x10\x03\x12\x0e\n\nVERB_ABORT\x10\x04\"=\n\x15SteerMaintenanceReply\x12$\n\x03run\x18\x01 \x01(\x0b\x32\x17.fairway.v1.Maintenance\"R\n\x19ReadMaintenanceLogRequest\x12\x0e\n\x06run_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x14\n\x0coffset_bytes\x18\x03 \x01(\x04\"\'\n\x17ReadMaintenanceLogReply\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"G\n\x12SetScheduleRequest\x12\x31\n\x08schedule\x18\x01 \x01(\x0b\x32\x1f.fairway.v1.MaintenanceSchedule\"o\n\x10SetScheduleReply\x12\x31\n\x08schedule\x18\x01 \x01(\x0b\x32\x1f.fairway.v1.MaintenanceSchedule\x12(\n\x05hosts\x18\x88\x0e \x03(\x0b\x32\x18.fairway.v1.HostForecast\"%\n\x15RemoveScheduleRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x15\n\x13RemoveScheduleReply\"\xf1\x01\n\x11RunProgramRequest\x12\x0e\n\x06run_id\x18\x01 \x01(\t\x12\x10\n\x08run_name\x18\x02 \x01(\t\x12\x0e\n\x06number\x18\x03 \x01(\r\x12\x13\n\x0bstatus_only\x18\x14 \x01(\x08\x12\x12\n\ntimeout_ms\x18\x04 \x01(\x03\x12\x11\n\x07\x63ommand\x18\x05 \x01(\tH\x00\x12\x10\n\x06script\x18\x06 \x01(\x0cH\x00\x12\x10\n\x06reboot\x18\x07 \x01(\x08H\x00\x12-\n\x07package\x18\x32 \x01(\x0b\x32\x1a.fairway.v1.FairwayPackageH\x00\x12\x10\n\x05patch\x18\x88\x0e \x01(\x08H\x00\x42\t\n\x07program\"\xd5\x01\n\rProgramStatus\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.fairway.v1.ProgramStatus.State\x12\x11\n\texit_code\x18\x02 \x01(\x05\x12\x10\n\x08rebooted\x18\x03 \x01(\x08\"o\n\x05State\x12\x15\n\x11STATE_NOT_STARTED\x10\x00\x12\x11\n\rSTATE_RUNNING\x10\x01\x12\x10\n\x0cSTATE_EXITED\x10\x02\x12\x15\n\x11STATE_INTERRUPTED\x10\x03\x12\x13\n\x0fSTATE_TIMED_OUT\x10\x04\"\x13\n\x11VerifyHostRequest\"\xcc\x01\n\x0fVerifyHostReply\x12\x10\n\x08problems\x18\x01 \x03(\t\x12\x15\n\rreboot_needed\x18\x02 \x01(\x08\x12\x15\n\x0cnewer_kernel\x18\x88\x0e \x01(\t\x12\x19\n\x10reboot_requested\x18\x89\x0e \x01(\x08\x12\x16\n\rold_libraries\x18\x8a\x0e \x03(\t\x12\x17\n\x0erunning_kernel\x18\x8b\x0e \x01(\t\x12-\n\x07updates\x18\x8c\x0e \x01(\x0b\x32\x1b.fairway.v1.SecurityUpdates\"Q\n\x0fSecurityUpdates\x12\x10\n\x08\x63hecking\x18\x01 \x01(\x08\x12\x0f\n\x07pending\x18\x02 \x03(\t\x12\x0c\n\x04held\x18\x03 \x03(\t\x12\r\n\x05\x65rror\x18\x04 \x01(\t*6\n\tOnBlocked\x12\x14\n\x10ON_BLOCKED_PAUSE\x10\x00\x12\x13\n\x0fON_BLOCKED_SKIP\x10\x01*1\n\x08OnMissed\x12\x12\n\x0eON_MISSED_SKIP\x10\x00\x12\x11\n\rON_MISSED_RUN\x10\x01*Z\n\x06OnlyIf\x12\x17\n\x13ONLY_IF_UNSPECIFIED\x10\x00\x12\x19\n\x15ONLY_IF_REBOOT_NEEDED\x10\x01\x12\x1c\n\x18ONLY_IF_SECURITY_UPDATES\x10\x02*\xfa\x02\n\x0fMaintenanceStep\x12 \n\x1cMAINTENANCE_STEP_UNSPECIFIED\x10\x00\x12\x1e\n\x1aMAINTENANCE_STEP_PREFLIGHT\x10\n\x12\x1b\n\x17MAINTENANCE_STEP_CORDON\x10\x14\x12\x1a\n\x16MAINTENANCE_STEP_DRAIN\x10\x1e\x12\x1e\n\x1aMAINTENANCE_STEP_HAND_OVER\x10(\x12\x1b\n\x17MAINTENANCE_STEP_ACTION\x10\x32\x12\x1c\n\x18MAINTENANCE_STEP_RECHECK\x10<\x12\x1b\n\x17MAINTENANCE_STEP_REBOOT\x10\x46\x12\x1b\n\x17MAINTENANCE_STEP_VERIFY\x10P\x12\x1a\n\x16MAINTENANCE_STEP_CHECK\x10Z\x12\x1d\n\x19MAINTENANCE_STEP_UNCORDON\x10\x64\x12\x1c\n\x18MAINTENANCE_STEP_CONFIRM\x10nb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17proto/maintenance.proto\x12\nfairway.v1\x1a\x11proto/nodes.proto\x1a\x14proto/packages.proto\"\x9e\x03\n\x0fMaintenanceSpec\x12\r\n\x05hosts\x18\x01 \x03(\t\x12#\n\x07only_if\x18\x02 \x01(\x0e\x32\x12.fairway.v1.OnlyIf\x12\x0f\n\x07\x63ommand\x18\x03 \x01(\t\x12\x13\n\x0bscript_name\x18\x04 \x01(\t\x12\x0e\n\x06reboot\x18\x05 \x01(\x08\x12\x18\n\x10reboot_if_needed\x18\x06 \x01(\x08\x12\r\n\x05\x63heck\x18\x07 \x01(\t\x12\x10\n\x08no_drain\x18\x08 \x01(\x08\x12\x16\n\x0e\x61llow_downtime\x18\t \x01(\x08\x12\x17\n\x0funavailable_max\x18\n \x01(\r\x12\x13\n\x06\x63\x61nary\x18\x0b \x01(\rH\x00\x88\x01\x01\x12\x18\n\x10pause_between_ms\x18\x0c \x01(\x03\x12)\n\non_blocked\x18\r \x01(\x0e\x32\x15.fairway.v1.OnBlocked\x12\x13\n\x0b\x64\x65\x61\x64line_ms\x18\x0e \x01(\x03\x12+\n\x07package\x18\x32 \x01(\x0b\x32\x1a.fairway.v1.FairwayPackage\x12\x0e\n\x05patch\x18\x88\x0e \x01(\x08\x42\t\n\x07_canary\"g\n\nStepRecord\x12)\n\x04step\x18\x01 \x01(\x0e\x32\x1b.fairway.v1.MaintenanceStep\x12\x17\n\x0fstarted_unix_ms\x18\x02 \x01(\x03\x12\x15\n\rended_unix_ms\x18\x03 \x01(\x03\"1\n\rSlotOfService\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\x0c\n\x04slot\x18\x02 \x01(\r\"1\n\x0cHealthyCount\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\r\n\x05\x63ount\x18\x02 \x01(\r\"\xba\x04\n\x0fMaintenanceHost\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x30\n\x05state\x18\x03 \x01(\x0e\x32!.fairway.v1.MaintenanceHost.State\x12%\n\x05steps\x18\x04 \x03(\x0b\x32\x16.fairway.v1.StepRecord\x12\x0f\n\x07message\x18\x05 \x01(\t\x12\x15\n\rended_unix_ms\x18\x06 \x01(\x03\x12\x1d\n\x15\x62locked_since_unix_ms\x18\x07 \x01(\x03\x12.\n\tcompleted\x18\x08 \x03(\x0e\x32\x1b.fairway.v1.MaintenanceStep\x12\x16\n\x0eprograms_ended\x18\t \x01(\r\x12(\n\x05slots\x18\n \x03(\x0b\x32\x19.fairway.v1.SlotOfService\x12\x0f\n\x07\x66\x61ilure\x18\x0b \x01(\x08\x12\x31\n\x0ehealthy_before\x18\x88\x0e \x03(\x0b\x32\x18.fairway.v1.HealthyCount\x12\x1e\n\x15healthy_since_unix_ms\x18\x89\x0e \x01(\x03\x12\x10\n\x07warning\x18\x8a\x0e \x01(\t\x12\x1c\n\x13proxy_worked_before\x18\x8b\x0e \x01(\x08\"b\n\x05State\x12\x11\n\rSTATE_WAITING\x10\x00\x12\x11\n\rSTATE_RUNNING\x10\x01\x12\x0e\n\nSTATE_DONE\x10\x02\x12\x10\n\x0cSTATE_FAILED\x10\x03\x12\x11\n\rSTATE_SKIPPED\x10\x04\"\xb3\x03\n\x0bMaintenance\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12\x0e\n\x06number\x18\x02 \x01(\r\x12)\n\x04spec\x18\x03 \x01(\x0b\x32\x1b.fairway.v1.MaintenanceSpec\x12\x15\n\rsealed_script\x18\x04 \x01(\x0c\x12,\n\x05state\x18\x05 \x01(\x0e\x32\x1d.fairway.v1.Maintenance.State\x12\x0f\n\x07message\x18\x06 \x01(\t\x12*\n\x05hosts\x18\x07 \x03(\x0b\x32\x1b.fairway.v1.MaintenanceHost\x12\x12\n\nstarted_by\x18\x08 \x01(\t\x12\x15\n\rended_unix_ms\x18\t \x01(\x03\x12\x13\n\x0bschedule_id\x18\n \x01(\t\x12\x1a\n\x12window_end_unix_ms\x18\x0b \x01(\x03\x12\x1a\n\x12paused_by_operator\x18\x0c \x01(\x08\"O\n\x05State\x12\x11\n\rSTATE_RUNNING\x10\x00\x12\x10\n\x0cSTATE_PAUSED\x10\x01\x12\x0e\n\nSTATE_DONE\x10\x02\x12\x11\n\rSTATE_ABORTED\x10\x03\"\xcd\x02\n\x13MaintenanceSchedule\x12\x1e\n\x04meta\x18\x01 \x01(\x0b\x32\x10.fairway.v1.Meta\x12)\n\x04spec\x18\x02 \x01(\x0b\x32\x1b.fairway.v1.MaintenanceSpec\x12\x15\n\rsealed_script\x18\x03 \x01(\x0c\x12\x0f\n\x07windows\x18\x04 \x03(\t\x12\x11\n\ttime_zone\x18\x05 \x01(\t\x12\x11\n\tblackouts\x18\x06 \x03(\t\x12\'\n\ton_missed\x18\x07 \x01(\x0e\x32\x14.fairway.v1.OnMissed\x12\x1a\n\x12next_start_unix_ms\x18\x08 \x01(\x03\x12\x18\n\x10next_end_unix_ms\x18\t \x01(\x03\x12\x13\n\x0blast_result\x18\n \x01(\t\x12\x14\n\x0cmissed_count\x18\x0b \x01(\r\x12\x13\n\ncreated_by\x18\xe2\x04 \x01(\t\"y\n\x17StartMaintenanceRequest\x12)\n\x04spec\x18\x01 \x01(\x0b\x32\x1b.fairway.v1.MaintenanceSpec\x12\x0e\n\x06script\x18\x02 \x01(\x0c\x12\x0f\n\x07\x64ry_run\x18\x03 \x01(\x08\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"f\n\x15StartMaintenanceReply\x12$\n\x03run\x18\x01 \x01(\x0b\x32\x17.fairway.v1.Maintenance\x12\'\n\x05hosts\x18\x02 \x03(\x0b\x32\x18.fairway.v1.HostForecast\"[\n\x0cHostForecast\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0bmoved_count\x18\x02 \x01(\r\x12\x15\n\rinterruptions\x18\x03 \x03(\t\x12\x11\n\tobstacles\x18\x04 \x03(\t\"\xca\x01\n\x17SteerMaintenanceRequest\x12\x0b\n\x03run\x18\x01 \x01(\t\x12\x36\n\x04verb\x18\x02 \x01(\x0e\x32(.fairway.v1.SteerMaintenanceRequest.Verb\x12\x0c\n\x04host\x18\x03 \x01(\t\"\\\n\x04Verb\x12\x14\n\x10VERB_UNSPECIFIED\x10\x00\x12\x0e\n\nVERB_PAUSE\x10\x01\x12\x0f\n\x0bVERB_RESUME\x10\x02\x12\r\n\tVERB_SKIP\x10\x03\x12\x0e\n\nVERB_ABORT\x10\x04\"=\n\x15SteerMaintenanceReply\x12$\n\x03run\x18\x01 \x01(\x0b\x32\x17.fairway.v1.Maintenance\"R\n\x19ReadMaintenanceLogRequest\x12\x0e\n\x06run_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x14\n\x0coffset_bytes\x18\x03 \x01(\x04\"\'\n\x17ReadMaintenanceLogReply\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"G\n\x12SetScheduleRequest\x12\x31\n\x08schedule\x18\x01 \x01(\x0b\x32\x1f.fairway.v1.MaintenanceSchedule\"o\n\x10SetScheduleReply\x12\x31\n\x08schedule\x18\x01 \x01(\x0b\x32\x1f.fairway.v1.MaintenanceSchedule\x12(\n\x05hosts\x18\x88\x0e \x03(\x0b\x32\x18.fairway.v1.HostForecast\"%\n\x15RemoveScheduleRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x15\n\x13RemoveScheduleReply\"\xf1\x01\n\x11RunProgramRequest\x12\x0e\n\x06run_id\x18\x01 \x01(\t\x12\x10\n\x08run_name\x18\x02 \x01(\t\x12\x0e\n\x06number\x18\x03 \x01(\r\x12\x13\n\x0bstatus_only\x18\x14 \x01(\x08\x12\x12\n\ntimeout_ms\x18\x04 \x01(\x03\x12\x11\n\x07\x63ommand\x18\x05 \x01(\tH\x00\x12\x10\n\x06script\x18\x06 \x01(\x0cH\x00\x12\x10\n\x06reboot\x18\x07 \x01(\x08H\x00\x12-\n\x07package\x18\x32 \x01(\x0b\x32\x1a.fairway.v1.FairwayPackageH\x00\x12\x10\n\x05patch\x18\x88\x0e \x01(\x08H\x00\x42\t\n\x07program\"\xd5\x01\n\rProgramStatus\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.fairway.v1.ProgramStatus.State\x12\x11\n\texit_code\x18\x02 \x01(\x05\x12\x10\n\x08rebooted\x18\x03 \x01(\x08\"o\n\x05State\x12\x15\n\x11STATE_NOT_STARTED\x10\x00\x12\x11\n\rSTATE_RUNNING\x10\x01\x12\x10\n\x0cSTATE_EXITED\x10\x02\x12\x15\n\x11STATE_INTERRUPTED\x10\x03\x12\x13\n\x0fSTATE_TIMED_OUT\x10\x04\"\x13\n\x11VerifyHostRequest\"\xe2\x01\n\x0fVerifyHostReply\x12\x10\n\x08problems\x18\x01 \x03(\t\x12\x15\n\rreboot_needed\x18\x02 \x01(\x08\x12\x15\n\x0cnewer_kernel\x18\x88\x0e \x01(\t\x12\x19\n\x10reboot_requested\x18\x89\x0e \x01(\x08\x12\x16\n\rold_libraries\x18\x8a\x0e \x03(\t\x12\x17\n\x0erunning_kernel\x18\x8b\x0e \x01(\t\x12-\n\x07updates\x18\x8c\x0e \x01(\x0b\x32\x1b.fairway.v1.SecurityUpdates\x12\x14\n\x0bproxy_error\x18\x8d\x0e \x01(\t\"Q\n\x0fSecurityUpdates\x12\x10\n\x08\x63hecking\x18\x01 \x01(\x08\x12\x0f\n\x07pending\x18\x02 \x03(\t\x12\x0c\n\x04held\x18\x03 \x03(\t\x12\r\n\x05\x65rror\x18\x04 \x01(\t*6\n\tOnBlocked\x12\x14\n\x10ON_BLOCKED_PAUSE\x10\x00\x12\x13\n\x0fON_BLOCKED_SKIP\x10\x01*1\n\x08OnMissed\x12\x12\n\x0eON_MISSED_SKIP\x10\x00\x12\x11\n\rON_MISSED_RUN\x10\x01*Z\n\x06OnlyIf\x12\x17\n\x13ONLY_IF_UNSPECIFIED\x10\x00\x12\x19\n\x15ONLY_IF_REBOOT_NEEDED\x10\x01\x12\x1c\n\x18ONLY_IF_SECURITY_UPDATES\x10\x02*\xfa\x02\n\x0fMaintenanceStep\x12 \n\x1cMAINTENANCE_STEP_UNSPECIFIED\x10\x00\x12\x1e\n\x1aMAINTENANCE_STEP_PREFLIGHT\x10\n\x12\x1b\n\x17MAINTENANCE_STEP_CORDON\x10\x14\x12\x1a\n\x16MAINTENANCE_STEP_DRAIN\x10\x1e\x12\x1e\n\x1aMAINTENANCE_STEP_HAND_OVER\x10(\x12\x1b\n\x17MAINTENANCE_STEP_ACTION\x10\x32\x12\x1c\n\x18MAINTENANCE_STEP_RECHECK\x10<\x12\x1b\n\x17MAINTENANCE_STEP_REBOOT\x10\x46\x12\x1b\n\x17MAINTENANCE_STEP_VERIFY\x10P\x12\x1a\n\x16MAINTENANCE_STEP_CHECK\x10Z\x12\x1d\n\x19MAINTENANCE_STEP_UNCORDON\x10\x64\x12\x1c\n\x18MAINTENANCE_STEP_CONFIRM\x10nb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proto.maintenance_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_ONBLOCKED']._serialized_start=3753
-  _globals['_ONBLOCKED']._serialized_end=3807
-  _globals['_ONMISSED']._serialized_start=3809
-  _globals['_ONMISSED']._serialized_end=3858
-  _globals['_ONLYIF']._serialized_start=3860
-  _globals['_ONLYIF']._serialized_end=3950
-  _globals['_MAINTENANCESTEP']._serialized_start=3953
-  _globals['_MAINTENANCESTEP']._serialized_end=4331
+  _globals['_ONBLOCKED']._serialized_start=3805
+  _globals['_ONBLOCKED']._serialized_end=3859
+  _globals['_ONMISSED']._serialized_start=3861
+  _globals['_ONMISSED']._serialized_end=3910
+  _globals['_ONLYIF']._serialized_start=3912
+  _globals['_ONLYIF']._serialized_end=4002
+  _globals['_MAINTENANCESTEP']._serialized_start=4005
+  _globals['_MAINTENANCESTEP']._serialized_end=4383
   _globals['_MAINTENANCESPEC']._serialized_start=81
   _globals['_MAINTENANCESPEC']._serialized_end=495
   _globals['_STEPRECORD']._serialized_start=497
@@ -62,49 +62,49 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_HEALTHYCOUNT']._serialized_start=653
   _globals['_HEALTHYCOUNT']._serialized_end=702
   _globals['_MAINTENANCEHOST']._serialized_start=705
-  _globals['_MAINTENANCEHOST']._serialized_end=1245
-  _globals['_MAINTENANCEHOST_STATE']._serialized_start=1147
-  _globals['_MAINTENANCEHOST_STATE']._serialized_end=1245
-  _globals['_MAINTENANCE']._serialized_start=1248
-  _globals['_MAINTENANCE']._serialized_end=1683
-  _globals['_MAINTENANCE_STATE']._serialized_start=1604
-  _globals['_MAINTENANCE_STATE']._serialized_end=1683
-  _globals['_MAINTENANCESCHEDULE']._serialized_start=1686
-  _globals['_MAINTENANCESCHEDULE']._serialized_end=2019
-  _globals['_STARTMAINTENANCEREQUEST']._serialized_start=2021
-  _globals['_STARTMAINTENANCEREQUEST']._serialized_end=2142
-  _globals['_STARTMAINTENANCEREPLY']._serialized_start=2144
-  _globals['_STARTMAINTENANCEREPLY']._serialized_end=2246
-  _globals['_HOSTFORECAST']._serialized_start=2248
-  _globals['_HOSTFORECAST']._serialized_end=2339
-  _globals['_STEERMAINTENANCEREQUEST']._serialized_start=2342
-  _globals['_STEERMAINTENANCEREQUEST']._serialized_end=2544
-  _globals['_STEERMAINTENANCEREQUEST_VERB']._serialized_start=2452
-  _globals['_STEERMAINTENANCEREQUEST_VERB']._serialized_end=2544
-  _globals['_STEERMAINTENANCEREPLY']._serialized_start=2546
-  _globals['_STEERMAINTENANCEREPLY']._serialized_end=2607
-  _globals['_READMAINTENANCELOGREQUEST']._serialized_start=2609
-  _globals['_READMAINTENANCELOGREQUEST']._serialized_end=2691
-  _globals['_READMAINTENANCELOGREPLY']._serialized_start=2693
-  _globals['_READMAINTENANCELOGREPLY']._serialized_end=2732
-  _globals['_SETSCHEDULEREQUEST']._serialized_start=2734
-  _globals['_SETSCHEDULEREQUEST']._serialized_end=2805
-  _globals['_SETSCHEDULEREPLY']._serialized_start=2807
-  _globals['_SETSCHEDULEREPLY']._serialized_end=2918
-  _globals['_REMOVESCHEDULEREQUEST']._serialized_start=2920
-  _globals['_REMOVESCHEDULEREQUEST']._serialized_end=2957
-  _globals['_REMOVESCHEDULEREPLY']._serialized_start=2959
-  _globals['_REMOVESCHEDULEREPLY']._serialized_end=2980
-  _globals['_RUNPROGRAMREQUEST']._serialized_start=2983
-  _globals['_RUNPROGRAMREQUEST']._serialized_end=3224
-  _globals['_PROGRAMSTATUS']._serialized_start=3227
-  _globals['_PROGRAMSTATUS']._serialized_end=3440
-  _globals['_PROGRAMSTATUS_STATE']._serialized_start=3329
-  _globals['_PROGRAMSTATUS_STATE']._serialized_end=3440
-  _globals['_VERIFYHOSTREQUEST']._serialized_start=3442
-  _globals['_VERIFYHOSTREQUEST']._serialized_end=3461
-  _globals['_VERIFYHOSTREPLY']._serialized_start=3464
-  _globals['_VERIFYHOSTREPLY']._serialized_end=3668
-  _globals['_SECURITYUPDATES']._serialized_start=3670
-  _globals['_SECURITYUPDATES']._serialized_end=3751
+  _globals['_MAINTENANCEHOST']._serialized_end=1275
+  _globals['_MAINTENANCEHOST_STATE']._serialized_start=1177
+  _globals['_MAINTENANCEHOST_STATE']._serialized_end=1275
+  _globals['_MAINTENANCE']._serialized_start=1278
+  _globals['_MAINTENANCE']._serialized_end=1713
+  _globals['_MAINTENANCE_STATE']._serialized_start=1634
+  _globals['_MAINTENANCE_STATE']._serialized_end=1713
+  _globals['_MAINTENANCESCHEDULE']._serialized_start=1716
+  _globals['_MAINTENANCESCHEDULE']._serialized_end=2049
+  _globals['_STARTMAINTENANCEREQUEST']._serialized_start=2051
+  _globals['_STARTMAINTENANCEREQUEST']._serialized_end=2172
+  _globals['_STARTMAINTENANCEREPLY']._serialized_start=2174
+  _globals['_STARTMAINTENANCEREPLY']._serialized_end=2276
+  _globals['_HOSTFORECAST']._serialized_start=2278
+  _globals['_HOSTFORECAST']._serialized_end=2369
+  _globals['_STEERMAINTENANCEREQUEST']._serialized_start=2372
+  _globals['_STEERMAINTENANCEREQUEST']._serialized_end=2574
+  _globals['_STEERMAINTENANCEREQUEST_VERB']._serialized_start=2482
+  _globals['_STEERMAINTENANCEREQUEST_VERB']._serialized_end=2574
+  _globals['_STEERMAINTENANCEREPLY']._serialized_start=2576
+  _globals['_STEERMAINTENANCEREPLY']._serialized_end=2637
+  _globals['_READMAINTENANCELOGREQUEST']._serialized_start=2639
+  _globals['_READMAINTENANCELOGREQUEST']._serialized_end=2721
+  _globals['_READMAINTENANCELOGREPLY']._serialized_start=2723
+  _globals['_READMAINTENANCELOGREPLY']._serialized_end=2762
+  _globals['_SETSCHEDULEREQUEST']._serialized_start=2764
+  _globals['_SETSCHEDULEREQUEST']._serialized_end=2835
+  _globals['_SETSCHEDULEREPLY']._serialized_start=2837
+  _globals['_SETSCHEDULEREPLY']._serialized_end=2948
+  _globals['_REMOVESCHEDULEREQUEST']._serialized_start=2950
+  _globals['_REMOVESCHEDULEREQUEST']._serialized_end=2987
+  _globals['_REMOVESCHEDULEREPLY']._serialized_start=2989
+  _globals['_REMOVESCHEDULEREPLY']._serialized_end=3010
+  _globals['_RUNPROGRAMREQUEST']._serialized_start=3013
+  _globals['_RUNPROGRAMREQUEST']._serialized_end=3254
+  _globals['_PROGRAMSTATUS']._serialized_start=3257
+  _globals['_PROGRAMSTATUS']._serialized_end=3470
+  _globals['_PROGRAMSTATUS_STATE']._serialized_start=3359
+  _globals['_PROGRAMSTATUS_STATE']._serialized_end=3470
+  _globals['_VERIFYHOSTREQUEST']._serialized_start=3472
+  _globals['_VERIFYHOSTREQUEST']._serialized_end=3491
+  _globals['_VERIFYHOSTREPLY']._serialized_start=3494
+  _globals['_VERIFYHOSTREPLY']._serialized_end=3720
+  _globals['_SECURITYUPDATES']._serialized_start=3722
+  _globals['_SECURITYUPDATES']._serialized_end=3803
 # @@protoc_insertion_point(module_scope)

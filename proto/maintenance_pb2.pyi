@@ -306,6 +306,7 @@ class MaintenanceHost(_message.Message):
     HEALTHY_BEFORE_FIELD_NUMBER: _builtins.int
     HEALTHY_SINCE_UNIX_MS_FIELD_NUMBER: _builtins.int
     WARNING_FIELD_NUMBER: _builtins.int
+    PROXY_WORKED_BEFORE_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     name: _builtins.str
     state: Global___MaintenanceHost.State.ValueType
@@ -322,6 +323,8 @@ class MaintenanceHost(_message.Message):
     """since when they have been as healthy again; 0: they are not"""
     warning: _builtins.str
     """what is left to do on it, although it is done"""
+    proxy_worked_before: _builtins.bool
+    """it reported no failure of its proxy when its turn began"""
     @_builtins.property
     def steps(self) -> _containers.RepeatedCompositeFieldContainer[Global___StepRecord]:
         """of its last attempt; the last one is the current one"""
@@ -355,10 +358,11 @@ class MaintenanceHost(_message.Message):
         healthy_before: _abc.Iterable[Global___HealthyCount] | None = ...,
         healthy_since_unix_ms: _builtins.int = ...,
         warning: _builtins.str = ...,
+        proxy_worked_before: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked_since_unix_ms", b"blocked_since_unix_ms", "completed", b"completed", "ended_unix_ms", b"ended_unix_ms", "failure", b"failure", "healthy_before", b"healthy_before", "healthy_since_unix_ms", b"healthy_since_unix_ms", "message", b"message", "name", b"name", "node_id", b"node_id", "programs_ended", b"programs_ended", "slots", b"slots", "state", b"state", "steps", b"steps", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked_since_unix_ms", b"blocked_since_unix_ms", "completed", b"completed", "ended_unix_ms", b"ended_unix_ms", "failure", b"failure", "healthy_before", b"healthy_before", "healthy_since_unix_ms", b"healthy_since_unix_ms", "message", b"message", "name", b"name", "node_id", b"node_id", "programs_ended", b"programs_ended", "proxy_worked_before", b"proxy_worked_before", "slots", b"slots", "state", b"state", "steps", b"steps", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -915,6 +919,7 @@ class VerifyHostReply(_message.Message):
     OLD_LIBRARIES_FIELD_NUMBER: _builtins.int
     RUNNING_KERNEL_FIELD_NUMBER: _builtins.int
     UPDATES_FIELD_NUMBER: _builtins.int
+    PROXY_ERROR_FIELD_NUMBER: _builtins.int
     reboot_needed: _builtins.bool
     """for any of the next three reasons"""
     newer_kernel: _builtins.str
@@ -922,6 +927,8 @@ class VerifyHostReply(_message.Message):
     reboot_requested: _builtins.bool
     """by a package"""
     running_kernel: _builtins.str
+    proxy_error: _builtins.str
+    """why the host cannot configure its proxy; empty: it can, or it needs none"""
     @_builtins.property
     def problems(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -940,10 +947,11 @@ class VerifyHostReply(_message.Message):
         old_libraries: _abc.Iterable[_builtins.str] | None = ...,
         running_kernel: _builtins.str = ...,
         updates: Global___SecurityUpdates | None = ...,
+        proxy_error: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["updates", b"updates"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["newer_kernel", b"newer_kernel", "old_libraries", b"old_libraries", "problems", b"problems", "reboot_needed", b"reboot_needed", "reboot_requested", b"reboot_requested", "running_kernel", b"running_kernel", "updates", b"updates"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["newer_kernel", b"newer_kernel", "old_libraries", b"old_libraries", "problems", b"problems", "proxy_error", b"proxy_error", "reboot_needed", b"reboot_needed", "reboot_requested", b"reboot_requested", "running_kernel", b"running_kernel", "updates", b"updates"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

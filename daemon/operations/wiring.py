@@ -190,7 +190,7 @@ def maintenance(parts: Parts) -> Iterator[Feature]:
         parts.network_agent,
         parts.view,
         lambda: parts.link.connection.connected,
-        parts.proxy.is_starting,
+        parts.proxy,
     )
     agent = MaintenanceAgent(parts.machine.programs(), verified_parts, parts.reports, packages)
     yield Feature(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 import pytest
 import trio
@@ -19,6 +19,7 @@ from proto.rules.levels import PATCHING_LEVEL
 from tests.simulated.alerts import Watch
 from tests.simulated.releases.apps import compose, service
 from tests.simulated.world.cluster import Cluster
+from tests.simulated.world.host import Host
 from tests.simulated.world.kernel.traffic import Load
 
 KERNEL = "linux-image-6.1.0-2-amd64"
@@ -295,12 +296,8 @@ def test_an_older_cluster_refuses_to_patch(
         assert done.returncode == EXIT_FAILED and f"need feature level {PATCHING_LEVEL}" in done.stderr
 
 
-def test_a_rebooted_host_is_not_done_before_it_serves_routes(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    envoy_starts = trio.Event()
-
-    async def install(*_: object) -> None:
-        await envoy_starts.wait()
-
+def deploy_route(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, install: Callable[..., Awaitable[None]]) -> Host:
+    """Deploys an app with a route, with `install` in place of Envoy. Returns a host that has none of its tasks."""
     monkeypatch.setattr(ProxyAgent, "_install", install)
     for module in (validation, validating):  # they would start Envoy
         monkeypatch.setattr(module, "refusal", lambda *_: "")
@@ -309,9 +306,29 @@ def test_a_rebooted_host_is_not_done_before_it_serves_routes(cluster: Cluster, m
     routed = '{image: "static-web:1", init: true, x-fairway: {http: {port: 8000, routes: [{path: /}]}}}'
     cluster.deploy(f"name: shop\nservices:\n  web: {routed}\n", "-d")
     cluster.sleep(10)
-    idle_host = next(host for host in cluster.hosts if host is not cluster.host_of(cluster.serving("shop/web")[0]))
+    return next(host for host in cluster.hosts if host is not cluster.host_of(cluster.serving("shop/web")[0]))
+
+
+def test_a_rebooted_host_is_not_done_before_it_serves_routes(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    envoy_starts = trio.Event()
+    idle_host = deploy_route(cluster, monkeypatch, lambda *_: envoy_starts.wait())
     cluster.fairway("maintenance", "run", "--reboot", "--hosts", idle_host.name, "-d")
     cluster.sleep(60)
     assert idle_host.boots == 2 and "it does not serve routes yet" in cluster.fairway("maintenance", "show").stdout
     envoy_starts.set()
     cluster.fairway("maintenance", "show", "--follow")
+
+
+@pytest.mark.parametrize("worked_before", [True, False])
+def test_a_proxy_that_fails_stops_the_run_only_if_it_worked_before(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, worked_before: bool
+) -> None:
+    async def install(*_: object) -> None:
+        if not worked_before or any(host.boots > 1 for host in cluster.hosts):
+            raise OSError("Envoy does not start")
+
+    idle_host = deploy_route(cluster, monkeypatch, install)
+    run = cluster.fairway("maintenance", "run", "--reboot", "--hosts", idle_host.name, ok=False)
+    assert idle_host.boots == 2
+    assert run.returncode == (EXIT_PAUSED if worked_before else 0)
+    assert ("its proxy no longer works: Envoy does not start" in run.stdout + run.stderr) == worked_before

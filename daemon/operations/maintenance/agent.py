@@ -14,6 +14,7 @@ import trio
 
 from daemon.agent.network.agent import NetworkAgent
 from daemon.agent.reports import Reports
+from daemon.network.ingress.agent import ProxyAgent
 from daemon.node.host.conditions import REBOOT_NEEDED, SECURITY_UPDATES
 from daemon.node.host.system import System
 from daemon.node.host.updates import RebootNeeds
@@ -48,7 +49,7 @@ class VerifiedParts:
     network_agent: NetworkAgent
     view: HostView  # the host's copy of its part of the cluster's state
     connected: Callable[[], bool]  # whether it has a session with a leader
-    is_proxy_starting: Callable[[], bool]
+    proxy: ProxyAgent
 
 
 class MaintenanceAgent:
@@ -121,6 +122,7 @@ class MaintenanceAgent:
             self._check_requested.set()
         return maintenance.VerifyHostReply(
             problems=problems,
+            proxy_error=self._host.proxy.error,
             reboot_needed=bool(needs.reasons),
             newer_kernel=needs.newer_kernel,
             reboot_requested=needs.requested,
@@ -138,7 +140,7 @@ class MaintenanceAgent:
             return [f"containerd: {host.runtime.error or 'it does not answer'}"]
         if host.network_agent.error or host.network.desired is None:
             return [f"network: {host.network_agent.error or 'it is not set up'}"]
-        if host.is_proxy_starting():
+        if host.proxy.is_starting():
             return ["it does not serve routes yet"]
         problems = [] if await host.network.local_dns_answers() else ["its name server does not answer"]
 

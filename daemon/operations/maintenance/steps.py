@@ -45,6 +45,7 @@ from daemon.operations.maintenance.sequence import (
 )
 from daemon.operations.maintenance.single_vote import must_move_vote
 from daemon.state.budget import drain_refusal
+from daemon.state.cluster_addresses import proxy_fails
 from daemon.state.cordons import set_cordon
 from daemon.state.disconnected import disconnected_hosts
 from daemon.state.draft import Draft
@@ -152,6 +153,8 @@ class HostStepper:
         host.blocked_since_unix_ms = 0
         if ended_step in RUN_ONCE_STEPS:
             host.completed.append(ended_step)
+        if ended_step == PREFLIGHT and not proxy_fails(self.node):  # a retry keeps what the first attempt found
+            host.proxy_worked_before = True
         step = next_step(self.run.spec, host)
         if step is None:
             end_host(self.draft, self.run, host, MaintenanceHost.STATE_DONE, host.warning)
@@ -340,6 +343,9 @@ class HostStepper:
         node = self.node
         consensus = self.consensus
         problems = list(self.answer.problems) if isinstance(self.answer, VerifyHostReply) else [str(self.answer)]
+        # A proxy that failed before the run has its own alert, and must not keep the host from being patched.
+        if isinstance(self.answer, VerifyHostReply) and self.answer.proxy_error and self.host.proxy_worked_before:
+            problems.append(f"its proxy no longer works: {self.answer.proxy_error}")
         if node.state != objects.NODE_STATE_READY or node.description.missing_features:
             problems.append(f"it is not ready: {node.state_message}")
         if node.meta.id in consensus.voters - consensus.healthy:
