@@ -144,7 +144,7 @@ CLUSTER: tuple[Command, ...] = (
         "Install Fairway on hosts over SSH, and join them to the cluster.",
         (
             "fairway host add root@host-2 root@host-3",
-            "fairway host add anna@host-6:2222 --role worker --from fairway_0.19.1_amd64.deb",
+            "fairway host add anna@host-6:2222 --role worker --from fairway_0.19.2_amd64.deb",
         ),
         (
             option("hosts", metavar="USER@HOST", nargs="+", help="root, or a user with sudo and no password prompt"),
@@ -186,7 +186,7 @@ CLUSTER: tuple[Command, ...] = (
     Command(
         "host drain",
         "cli.commands.drain:drain",
-        "Move all tasks off a host. Each replacement starts before the old task stops.",
+        "Move all tasks off a host. Where both can run at once, a replacement starts before the old task stops.",
         ("fairway host drain host-2", "fairway host drain host-2 --timeout 5m"),
         (NODE, _REASON, DETACH, TIMEOUT, OUTPUT),
     ),

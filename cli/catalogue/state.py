@@ -78,7 +78,7 @@ STATE: tuple[Command, ...] = (
     Command(
         "cluster restore",
         "cli.commands.backup:restore",
-        "Restore a cluster from a backup, with this host as its only voter. The host must not belong to a cluster.",
+        "Restore a cluster from a backup, on a new host or on a voter that has lost its state.",
         (
             "fairway cluster restore prod.fairway-backup --passphrase-file /root/passphrase --plan",
             "fairway cluster restore prod.fairway-backup --passphrase-file /root/passphrase",
