@@ -116,8 +116,8 @@ class HostCheck:
 
     def _path_problems(self, context: HostContext) -> Iterator[tuple[str, str]]:
         for path in self._failing_paths():
-            peer = context.view.node(path.node_id)
             if path.kind in FAILING_PATH_KINDS:
+                peer = context.view.node(path.node_id)
                 yield peer.meta.name if peer is not None else path.node_id, path.message
 
     def _ports_taken(self, network: Network) -> list[str]:

@@ -35,7 +35,9 @@ def host_problems(node: objects.Node, context: HealthContext) -> Iterator[Proble
     if node.state == objects.NODE_STATE_DOWN:
         drains = (cordon for cordon in cordons_of(node) if cordon.availability == objects.AVAILABILITY_DRAINING)
         excused = context.any_planned([node.meta.id]) or any(cordon.holder == OPERATORS for cordon in drains)
-        finding = _down(node, context.store.table(objects.Task).by("node", node.meta.id))
+        # The message has no times, since a changed reason makes the alert be stored again.
+        advice = _down_advice(node, context.store.table(objects.Task).by("node", node.meta.id))
+        finding = error(HOSTS, f"the host is down: {_why_down(node)}", advice)
         yield from from_finding(node, finding, excused=excused, node=name, since_unix_ms=since_unix_ms)
     elif node.state == objects.NODE_STATE_SILENT:
         causes = context.overload_causes
@@ -67,9 +69,7 @@ def host_state_findings(facts: ClusterFacts) -> Iterator[Finding]:
 
 def _state(node: objects.Node, tasks: Sequence[objects.Task], facts: ClusterFacts) -> Finding | None:
     if node.state == objects.NODE_STATE_DOWN:
-        finding = _down(node, tasks)
-        finding.message = _down_details(node, tasks, facts.now_unix_ms)
-        return finding
+        return error(HOSTS, _down_details(node, tasks, facts.now_unix_ms), _down_advice(node, tasks))
     if node.state == objects.NODE_STATE_SILENT:
         return _silent(node)
     if isinstance(why_no_answer := facts.answers.get(node.meta.id), str):
@@ -87,14 +87,11 @@ def _state(node: objects.Node, tasks: Sequence[objects.Task], facts: ClusterFact
     return None
 
 
-def _down(node: objects.Node, tasks: Iterable[objects.Task]) -> Finding:
-    """Reports a host that is down. The message has no times, since a changed reason makes its alert be stored again."""
-    advice = f"check that it is on and reachable, and run `fairway status` there; see {Page.TROUBLESHOOTING}"
+def _down_advice(node: objects.Node, tasks: Iterable[objects.Task]) -> str:
     if any(map(kept, tasks)):  # `on_disconnect: keep` prevents their replacement
-        advice = (
-            f"check the link to its site; if the host is lost, `fairway host drain {node.meta.name}` replaces its tasks"
-        )
-    return error(HOSTS, f"the host is down: {_why_down(node)}", advice)
+        name = node.meta.name
+        return f"check the link to its site; if the host is lost, `fairway host drain {name}` replaces its tasks"
+    return f"check that it is on and reachable, and run `fairway status` there; see {Page.TROUBLESHOOTING}"
 
 
 def _why_down(node: objects.Node) -> str:
