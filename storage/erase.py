@@ -6,6 +6,7 @@ Each function is named after the kind of data that it may safely delete. Any oth
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import shutil
@@ -44,8 +45,26 @@ def remove_discarded(folder: Path) -> None:
     removing = folder.with_name(f"{REMOVING}{folder.name}")
     if folder.exists():
         _remove_tree(removing)
-        durable.rename(folder, removing)
+        try:
+            durable.rename(folder, removing)
+        except OSError as error:
+            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                raise
+            _remove_in_place(folder, error)
     _remove_tree(removing)
+
+
+def _remove_in_place(folder: Path, rename_error: OSError) -> None:
+    """Removes a folder from a file system that is too full for a rename.
+
+    The files that describe the folder go first, so that what a crash leaves is not taken for whole data.
+    """
+    with suppress(FileNotFoundError):
+        for path in sorted(folder.iterdir(), key=Path.is_dir):
+            _remove_tree(path)
+    _remove_tree(folder)
+    if folder.exists():
+        raise rename_error
 
 
 def unwritten(folder: Path) -> None:
