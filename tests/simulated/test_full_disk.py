@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -282,3 +283,12 @@ def test_nobody_is_told_to_delete_the_files_of_a_database(single: Cluster) -> No
     Writer(single, "fill", "/data", GIB)
     stop_of(single, "fill")
     assert "make room without deleting" in tasks(single, "fill")[-1].status.message
+
+
+def test_an_upload_that_finds_no_space_names_the_host(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def receive_archive(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr("daemon.server.api.control.images._receive_archive", receive_archive)
+    with pytest.raises(AssertionError, match=r"could not be stored on host-\d: No space left on device"):
+        cluster.load_image()

@@ -97,7 +97,10 @@ class ControlImages:
         except RuntimeFailure as error:
             raise as_refusal(error) from error
         except OSError as error:
-            raise Refused(f"the archive could not be stored: {error}", Kind.EXHAUSTED) from error
+            node = call.store.get(objects.Node, node_id)
+            host = node.meta.name if node is not None else "the host that received it"
+            message = f"the archive could not be stored on {host}: {error.strerror or error}; see `fairway why`"
+            raise Refused(message, Kind.EXHAUSTED) from error
         self._on_loaded()
         image_table = call.store.table(objects.Image)
         return control.LoadImageReply(images=[image_table.get(image.meta.id) or image for image in stored])
