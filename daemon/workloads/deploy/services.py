@@ -22,6 +22,7 @@ from daemon.node.identity.variable_sealing import VariableCipher, is_sealed
 from daemon.state.anonymous_volumes import of_service
 from daemon.state.draft import Draft
 from daemon.state.host_listeners import check_listeners
+from daemon.state.migrated_data import replaced_since_migration
 from daemon.state.ports import PortLeases, settle_vip
 from daemon.state.releases import key_of
 from daemon.state.services import is_global, is_job, slots_of
@@ -38,6 +39,7 @@ from proto import control_pb2 as control
 from proto import objects_pb2 as objects
 from proto.rules.levels import ORDER_LEVEL, WORKLOADS_LEVEL
 from raft.cluster_level import feature_level_of
+from spec.formatting import names_text
 from spec.kinds import Pairs
 from spec.levels import levels_needed
 
@@ -111,6 +113,8 @@ class ServiceChanges:
             return ["a rollback has skipped it"]
         if not before.removing and (reasons := rerun_reasons(before, tasks)):
             return reasons
+        if volume_names := replaced_since_migration(self.store, before):
+            return [f"the data of {names_text(volume_names, 'volumes')} were replaced after its last run"]
         if restarted_dependency := restarted_with(after.spec, self._replaced):
             after.spec.restarted = before.generation + 1
             return [f"restarted with {restarted_dependency}, which it depends on"]

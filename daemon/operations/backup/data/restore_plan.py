@@ -30,6 +30,7 @@ from daemon.state.claims import has_held_data, needs_claim
 from daemon.state.draft import Draft
 from daemon.state.level import require_level
 from daemon.state.lookup import find_node
+from daemon.state.migrated_data import migrations_after
 from daemon.state.services import has_own_volumes, is_global
 from daemon.state.storage_changes import require
 from daemon.state.tasks import serving
@@ -210,6 +211,12 @@ def _warnings(draft: Draft, volume: Volume, choice: RestoreChoice, request: Rest
         yield (
             f"this backup was made after volume {full_name(choice.volume)} was created anew, reset or adopted. For the "
             f"earlier data, restore with --backup {earlier.id[:ID_CHARACTERS]}, of {utc_text(earlier.unix_ms)}"
+        )
+    migrations = () if run.path else migrations_after(draft.store, volume, choice.snapshot.unix_ms)
+    if names := sorted(f"{service.app}/{service.meta.name}" for service in migrations):
+        yield (
+            f"this backup is older than the last run of {names_text(names, 'migrations')}; "
+            "afterwards, `fairway deploy` migrates the data again"
         )
     if run.load and not run.staged and not request.in_place and feature_level_of(draft.store) >= RECOVERY_LEVEL:
         yield "this dump was made without the volume's other files, so it is loaded over the present data"
