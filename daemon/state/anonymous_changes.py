@@ -147,11 +147,25 @@ def _unmounted_data(draft: Draft, before: Service, after: Service) -> Iterator[t
         names = sorted(map(full_name, volumes))
         message = f"the data at {target} stay in {names_text(names, 'volumes')}, which it no longer mounts"
         for mount in named_mounts(after.spec):
-            if normal_target(mount.target) == target:
+            if normal_target(mount.target) == target and not _was_mounted_before(before, mount, volumes):
                 name = f"{after.app}/{mount.source}{'.1' * has_own_volumes(after.spec)}"
                 name = full_name(external) if (external := _external_volume(draft, after, mount)) else name
                 message += f". To move them into {name}: `fairway volume rename {names[0]} {name} --replace`"
         yield target, message
+
+
+def _was_mounted_before(service: Service, mount: Mount, volumes: Iterable[Volume]) -> bool:
+    """Returns whether the service had this mount before it had these anonymous volumes, as after a rollback.
+
+    The named volume then has the service's data, which the anonymous ones must not replace.
+    """
+    created_unix_ms = min(volume.meta.created_unix_ms for volume in volumes)
+    return any(
+        (old.source, normal_target(old.target)) == (mount.source, normal_target(mount.target))
+        for revision in service.revisions
+        if revision.started_unix_ms < created_unix_ms
+        for old in named_mounts(revision.spec)
+    )
 
 
 def _external_volume(draft: Draft, service: Service, mount: Mount) -> Volume | None:

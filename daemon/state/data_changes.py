@@ -252,6 +252,7 @@ class _Change:
             full_name(volume)
             for volume in self._store.table(Volume).by("app", (self._tenant, self._app))
             if _has_data(volume) and not in_trash(volume) and volume.meta.id not in external_ids
+            if not volume.backup_status.run.drill_of
             if not {(volume.meta.name, False), (_slot_volume_base(volume.meta.name), True)} & mounted_volumes
         )
         if unused_volumes := [

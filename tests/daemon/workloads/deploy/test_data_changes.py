@@ -129,6 +129,17 @@ def test_a_file_that_changed_while_the_app_was_down(before, after, names):
     assert said(model.deploy(after)) == words.format(*names)
 
 
+def test_the_scratch_volume_of_a_drill_is_not_taken_for_unmounted_data():
+    model = running(app(source="", target=""))
+    node = next(iter(model.store.table(objects.Node)))
+    scratch = objects.Volume(
+        meta={"id": "v1", "name": "drill-1", "tenant": "default"}, app="shop", node_id=node.meta.id
+    )
+    scratch.backup_status.run.drill_of = "v0"
+    model.apply(TransactionBuilder().create(scratch))
+    assert "drill-1" not in said(model.deploy(app()))
+
+
 @pytest.mark.parametrize(
     ("down", "folder", "service", "told"),
     [(False, "here", "pg", True), (False, "there", "pg", False), (False, "there", "db", True), (True, "", "db", True)],
