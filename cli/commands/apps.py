@@ -200,7 +200,7 @@ def print_tasks(
     for task in tasks:
         row = [
             f"{task.app}/{task.meta.name}",
-            names.get(task.node_id, task.node_id) or "-",
+            names.get(task.node_id, "(removed)") if task.node_id else "-",
             format_state(task),
             _format_ready(task),
             humanize.age(task.status.started_unix_ms or task.meta.created_unix_ms, now),
