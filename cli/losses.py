@@ -6,7 +6,7 @@ A loss is something that the deployed app has and the new version lacks, such as
 from __future__ import annotations
 
 import argparse
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -29,13 +29,16 @@ _KIND_NAMES = {
 
 @dataclass
 class Warnings:
-    """Prints each warning once, even if a deploy is planned several times."""
+    """Prints each warning once, even if a change is planned several times."""
 
     prefix: str = ""
     _shown_messages: set[str] = field(default_factory=set)
 
     def show(self, plan: PlanAppReply) -> None:
-        for message in (*plan.warnings, *(loss.message for loss in plan.losses)):
+        self.show_messages((*plan.warnings, *(loss.message for loss in plan.losses)))
+
+    def show_messages(self, messages: Iterable[str]) -> None:
+        for message in messages:
             if message not in self._shown_messages:
                 self._shown_messages.add(message)
                 output.warn(self.prefix + message)

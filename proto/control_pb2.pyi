@@ -392,6 +392,7 @@ class UpdateNodeRequest(_message.Message):
     REASON_FIELD_NUMBER: _builtins.int
     PUBLIC_ADDRESS_FIELD_NUMBER: _builtins.int
     FORCE_FIELD_NUMBER: _builtins.int
+    STOP_ON_LOSS_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     availability: _nodes_pb2.Availability.ValueType
     """unspecified: unchanged"""
@@ -401,6 +402,8 @@ class UpdateNodeRequest(_message.Message):
     """ADDRESS[:PORT]; empty: none; absent: unchanged"""
     force: _builtins.bool
     """also into a zone that has hosts, in a stretched cluster"""
+    stop_on_loss: _builtins.bool
+    """of a drain: change nothing if the reply has `loses_data`"""
     @_builtins.property
     def set_labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -415,10 +418,11 @@ class UpdateNodeRequest(_message.Message):
         reason: _builtins.str = ...,
         public_address: _builtins.str | None = ...,
         force: _builtins.bool = ...,
+        stop_on_loss: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_public_address", b"_public_address", "public_address", b"public_address"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_public_address", b"_public_address", "availability", b"availability", "force", b"force", "node", b"node", "public_address", b"public_address", "reason", b"reason", "remove_labels", b"remove_labels", "set_labels", b"set_labels"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_public_address", b"_public_address", "availability", b"availability", "force", b"force", "node", b"node", "public_address", b"public_address", "reason", b"reason", "remove_labels", b"remove_labels", "set_labels", b"set_labels", "stop_on_loss", b"stop_on_loss"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__public_address: _TypeAlias = _typing.Literal["public_address"]  # noqa: Y015
     _WhichOneofArgType__public_address: _TypeAlias = _typing.Literal["_public_address", b"_public_address"]  # noqa: Y015
@@ -434,8 +438,11 @@ class UpdateNodeReply(_message.Message):
     INTERRUPTIONS_FIELD_NUMBER: _builtins.int
     DRAINED_FIELD_NUMBER: _builtins.int
     MOVES_VOTE_FIELD_NUMBER: _builtins.int
+    LOSES_DATA_FIELD_NUMBER: _builtins.int
     moves_vote: _builtins.bool
     """of a drain: the host has the only vote, and another host takes it"""
+    loses_data: _builtins.bool
+    """of a drain: a task starts elsewhere without the data in its anonymous volumes"""
     @_builtins.property
     def node(self) -> _nodes_pb2.Node: ...
     @_builtins.property
@@ -451,10 +458,11 @@ class UpdateNodeReply(_message.Message):
         interruptions: _abc.Iterable[_builtins.str] | None = ...,
         drained: _abc.Iterable[Global___DrainedService] | None = ...,
         moves_vote: _builtins.bool = ...,
+        loses_data: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["node", b"node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["drained", b"drained", "interruptions", b"interruptions", "moves_vote", b"moves_vote", "node", b"node"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["drained", b"drained", "interruptions", b"interruptions", "loses_data", b"loses_data", "moves_vote", b"moves_vote", "node", b"node"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -16,6 +16,7 @@ from cli.catalogue.command import (
     SUMMARY,
     TIMEOUT,
     WIDE,
+    YES,
     Command,
     flag,
     option,
@@ -188,7 +189,7 @@ CLUSTER: tuple[Command, ...] = (
         "cli.commands.drain:drain",
         "Move all tasks off a host. Where both can run at once, a replacement starts before the old task stops.",
         ("fairway host drain host-2", "fairway host drain host-2 --timeout 5m"),
-        (NODE, _REASON, DETACH, TIMEOUT, OUTPUT),
+        (NODE, _REASON, YES, DETACH, TIMEOUT, OUTPUT),
     ),
     Command(
         "host activate",

@@ -10,11 +10,13 @@ from collections.abc import Sequence
 from cli.commands.inspect import fetch
 from cli.connection import connect
 from cli.durations import option_duration_ms
+from cli.losses import Warnings
 from cli.printing import output
 from cli.progress.live import Live
 from cli.progress.stages import Progress, drain_progress, successor_line
 from cli.progress.tasks import WaitedTooLong, watch_tasks
 from cli.progress.waiting import Wait, waiting
+from cli.questions import agrees, asks_first
 from cli.regions import is_not_found
 from connection.cluster import Cluster
 from connection.failure import EXIT_OK, EXIT_TASKS_FAILED, CommandFailed
@@ -28,15 +30,8 @@ REASONS_SECONDS = 2.0  # how often a drain fetches the reasons why replacement t
 def drain(options: argparse.Namespace) -> int:
     timeout_ms = option_duration_ms("--timeout", options.timeout)
     cluster = connect(options, all_tenants=True)
-    request = control_pb2.UpdateNodeRequest(
-        node=options.node, availability=objects_pb2.AVAILABILITY_DRAINING, reason=getattr(options, "reason", "")
-    )
-    reply = cluster.ask(f"drain host {options.node}", repeatable=True).UpdateNode(request)
+    reply = _start_drain(cluster, options)
     node = reply.node
-    output.print_result(options, node, f"{node.meta.name} is draining.")
-    sys.stdout.flush()
-    for interruption in reply.interruptions:
-        output.warn(interruption)
     if options.detach:
         return EXIT_OK
     display = Live(sys.stderr if options.output == "json" else sys.stdout, gone=f"has left {node.meta.name}")
@@ -61,6 +56,29 @@ def drain(options: argparse.Namespace) -> int:
             _wait_for_vote(wait, node, display)
     print(f"Drained {node.meta.name} in {time.monotonic() - started_s:.1f}s.", file=display.stream)
     return EXIT_OK
+
+
+def _start_drain(cluster: Cluster, options: argparse.Namespace) -> control_pb2.UpdateNodeReply:
+    """Starts the drain and warns about its effects. On a terminal, asks first if it would leave data behind."""
+    operation = f"drain host {options.node}"
+    request = control_pb2.UpdateNodeRequest(
+        node=options.node,
+        availability=objects_pb2.AVAILABILITY_DRAINING,
+        reason=getattr(options, "reason", ""),
+        stop_on_loss=asks_first(options),
+    )
+    warnings = Warnings()
+    reply = cluster.ask(operation, repeatable=True).UpdateNode(request)
+    if request.stop_on_loss and reply.loses_data:
+        warnings.show_messages(reply.interruptions)
+        if not agrees(f"This would leave data behind on {reply.node.meta.name}; see the warnings above.\nDrain?"):
+            raise CommandFailed(operation, "nothing was changed; to keep those data, give them a named volume first")
+        request.stop_on_loss = False
+        reply = cluster.ask(operation, repeatable=True).UpdateNode(request)
+    output.print_result(options, reply.node, f"{reply.node.meta.name} is draining.")
+    sys.stdout.flush()
+    warnings.show_messages(reply.interruptions)
+    return reply
 
 
 def _wait_for_vote(wait: Wait, node: objects_pb2.Node, display: Live) -> None:

@@ -212,6 +212,7 @@ def forecast_drain(store: Store, node: objects.Node, now_unix_ms: int) -> Update
     """Returns what an operator's drain of the host interrupts, and which services it takes away from there."""
     store = unfiltered(store)  # only admins of the cluster drain hosts
     drained_services = dict[str, DrainedService]()
+    loses_data = False
     forecaster = Forecaster(store, store.table(objects.Node).by_id(), now_unix_ms)
     forecast = forecaster.of(node, allow_downtime=False, temporary=False)
     for task in store.table(objects.Task).by("node", node.meta.id):
@@ -221,6 +222,7 @@ def forecast_drain(store: Store, node: objects.Node, now_unix_ms: int) -> Update
         if fate is Fate.STUCK:
             forecast.interruptions.append(f"{name_in_cluster(task)} cannot move: {reason}")
         if alive(task) and task.status.keeps_data and not named_volumes(spec_of(task)):
+            loses_data = True
             forecast.interruptions.append(
                 f"{name_in_cluster(task)} starts elsewhere without the data in its anonymous volumes; "
                 f"`fairway why {task.app}/{task.service}` then says how to bring them along"
@@ -234,7 +236,9 @@ def forecast_drain(store: Store, node: objects.Node, now_unix_ms: int) -> Update
             restarts = not serving(task) or fate is Fate.RESTARTS
             # `awaited` means that the drain is not over until the stopped tasks have started elsewhere.
             entry.awaited |= restarts and isolated_tenant(store, task.meta.tenant) is None
-    return UpdateNodeReply(interruptions=forecast.interruptions, drained=drained_services.values())
+    return UpdateNodeReply(
+        interruptions=forecast.interruptions, drained=drained_services.values(), loses_data=loses_data
+    )
 
 
 def _is_restarting_elsewhere(store: Store, task: objects.Task, node: objects.Node) -> bool:

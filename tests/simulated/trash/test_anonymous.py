@@ -66,6 +66,17 @@ def test_a_corrected_mount_is_rolled_back_or_gets_the_data(one):
     assert one.fairway("volume", "ls", "-q").stdout.split() == ["db/data"]
 
 
+def test_data_that_were_moved_into_a_named_volume_are_not_replaced_after_a_rollback(one):
+    filled(one, named={})
+    follow(one, deploy(one, volumes=["data:/data/db"]))
+    one.fairway("rollback", "db")
+    write(one, db__rows="a fresh installation")
+    one.sleep(60)
+    warnings = deploy(one, volumes=["data:/data/db"]).stderr
+    assert "which it no longer mounts" in warnings and "--replace" not in warnings
+    assert read(one, "db/rows") == "mine"
+
+
 def test_unwritten_ones_leave_nothing(one):
     one.load_image(volumes=["/www", "/empty"])
     deploy(one, named={}, scale=3)
@@ -172,6 +183,20 @@ def workers(make_cluster):
     cluster = make_cluster(hosts=1, workers=3)
     cluster.fairway("host", "cordon", "host-1")
     return cluster
+
+
+def test_a_drain_on_a_terminal_asks_before_it_leaves_data_behind(workers, monkeypatch):
+    filled(workers, named={})
+    monkeypatch.setattr("cli.questions.has_terminal", lambda: True)
+    host = workers.host_of(workers.serving("db/s")[0])
+    declined = workers.fairway("host", "drain", host.name, stdin="n\n", ok=False)
+    assert declined.returncode and "without the data in its anonymous volumes" in declined.stderr
+    workers.sleep(30)
+    assert read(workers, "db/rows") == "mine"
+    accepted = workers.fairway("host", "drain", host.name, stdin="y\n")
+    assert accepted.stderr.count("without the data in its anonymous volumes") == 1
+    assert workers.host_of(workers.serving("db/s")[0]) is not host
+    assert "Drain?" not in workers.fairway("host", "drain", "host-1", "--detach").stderr
 
 
 def test_a_retired_host_is_not_removed_before_its_data_have_followed(workers):

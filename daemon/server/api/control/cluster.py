@@ -207,6 +207,9 @@ class ControlCluster:
                 FaultBoundary("drain forecast").run(node.meta.id, forecast_drain, store, node, clock.unix_ms()) or reply
             )
             _forecast_vote(call, node, reply)
+            if request.stop_on_loss and reply.loses_data:
+                reply.node.CopyFrom(node)
+                return reply
         node = await call.commit(lambda draft: plan_update_node(draft, request, call.actor))
         reply.node.CopyFrom(call.store.get(objects.Node, node.meta.id) or node)
         return reply
