@@ -7,6 +7,7 @@ from proto.releases_pb2 import ListReleasesReply, Release
 from spec.formatting import names_text
 
 COMMIT_CHARACTERS = 7
+SERVICES_NAMED_MAX = 12  # in the sentence on one release; more are only counted
 _STATES = {
     Release.STATE_GOING: "rolling out",
     Release.STATE_FAILED: "failed",
@@ -41,7 +42,8 @@ def describe_running(listing: ListReleasesReply) -> list[str]:
         for number in entry.numbers:
             services.setdefault(number, []).append(entry.service)
     return [
-        f"on {f'release {number}' if number else 'a version that no release has'}: {names_text(names, 'services')}"
+        f"on {f'release {number}' if number else 'a version that no release has'}: "
+        + names_text(names, "services", SERVICES_NAMED_MAX)
         for number, names in sorted(services.items(), reverse=True)
     ]
 

@@ -66,6 +66,24 @@ def test_a_failed_deploy_names_what_runs_and_one_command_takes_it_all_back(clust
     assert states(cluster) == [(3, "done", 1), (2, "failed", 0), (1, "done", 0)]
 
 
+@pytest.mark.parametrize("failing", ["web", "migration"])
+def test_why_offers_the_rollback_of_a_failed_release(cluster: Cluster, failing: str) -> None:
+    cluster.deploy(migrating(1, "job"))
+    cluster.deploy(migrating(2, "job", **{failing: CRASH}), ok=False)
+    cluster.simulation.sleep(60)
+    assert "return to release 1 with `fairway rollback shop`" in cluster.fairway("why").stdout
+    cluster.fairway("rollback", "shop")
+    assert "fairway rollback" not in cluster.fairway("why").stdout
+
+
+def test_a_failed_deploy_names_the_services_of_a_larger_app(cluster: Cluster) -> None:
+    def app(release: int, web: str = SERVE) -> str:
+        return compose({"web": service(release, web), **{name: service(release) for name in "abcd"}})
+
+    cluster.deploy(app(1))
+    assert "On release 2: a, b, c and d" in cluster.deploy(app(2, CRASH), ok=False).stderr
+
+
 def test_each_rollback_goes_further_back_and_to_goes_anywhere(cluster: Cluster) -> None:
     for release in (1, 2, 3):
         cluster.deploy(shop(release))

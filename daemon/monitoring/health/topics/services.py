@@ -30,7 +30,7 @@ from daemon.state.constraints import unfit_reason
 from daemon.state.dependencies import all_dependencies, waits_for
 from daemon.state.migrations import CANCELLED, is_cancelled, is_migration
 from daemon.state.primaries import primaries, why_without_primary
-from daemon.state.releases import failed_release_and_rollback
+from daemon.state.releases import current_release, failed_release_and_rollback, previous_release, releases_of
 from daemon.state.routes import has_routes
 from daemon.state.services import is_scaled_to_zero, volume_of
 from daemon.state.task_spec import spec_of
@@ -40,6 +40,7 @@ from daemon.state.transitions import as_published
 from proto import objects_pb2 as objects
 from proto.alerts_pb2 import AlertSettings
 from proto.image_updates_pb2 import ImageUpdate
+from proto.releases_pb2 import Release
 from spec import alerts as names
 from spec.formatting import names_text
 
@@ -48,6 +49,7 @@ _HAS_FAILED = (objects.HEALTH_UNHEALTHY, objects.HEALTH_NOT_READY)  # NOT_READY 
 FIRST_LOAD_MS_MAX = 120_000  # time for the autoscaler to learn the load of new tasks
 # A task that was stopped for its disk use counts as a problem for this long, even if a rollback replaces it at once.
 DISK_STOP_MS_MIN = 60_000
+_RELEASE_FAILURES = (names.RESTART_LOOP, names.ROLLOUT_STUCK, names.JOB_FAILED)  # a rollback of the app ends these
 
 
 def service_problems(service: objects.Service, context: HealthContext) -> Iterator[Problem]:
@@ -115,6 +117,23 @@ def _release_rollback(service: objects.Service, context: HealthContext) -> Servi
     return ServiceProblem(message, advice, since_unix_ms=current.meta.created_unix_ms)
 
 
+def _app_rollback_advice(service: objects.Service, context: HealthContext) -> str:
+    """Returns advice to roll the app back if the service is part of a release that has recently failed, or else ""."""
+    app = context.store.table(objects.App).unique("name", (service.meta.tenant, service.app)) or objects.App()
+    release = current_release(context.store, app)
+    if release.state != Release.STATE_FAILED or service.meta.name not in release.changed:
+        return ""
+    if context.now_unix_ms - release.meta.created_unix_ms > ROLLED_BACK_MS_MAX:
+        return ""
+    if (previous := previous_release(releases_of(context.store, app))) is None:
+        return ""
+    return advice_on(
+        service,
+        f"release {release.number} has failed: see `fairway logs {service.app}/{service.meta.name}`, "
+        f"or return to release {previous.number} with `fairway rollback {service.app}`",
+    )
+
+
 def _image_problems(service: objects.Service, update: ImageUpdate | None) -> Iterator[Problem]:
     image = service.spec.container.image
     level = service.spec.alerts.outdated_image
@@ -141,7 +160,7 @@ def _task_problems(health: ServiceHealth, context: HealthContext) -> Iterator[Pr
             name,
             service,
             service_problem.message,
-            service_problem.advice,
+            (name in _RELEASE_FAILURES and _app_rollback_advice(service, context)) or service_problem.advice,
             critical,
             task=service_problem.task,
             node=node,
