@@ -60,6 +60,7 @@ class LogRelay:
         self._scanned_ns: dict[str, int] = {}  # by task: the log time that its search has reached
         self._missing_logs: list[objects.Task] = []  # ended tasks whose logs are gone
         self._unlogged_ids: set[str] = set()  # ids of tasks whose logging has the driver none
+        self._reported_failures: set[tuple[str, str, str]] = set()  # app, task name and message
 
     async def run(self) -> None:
         """Sends all requested logs. Raises Refused if a target does not exist."""
@@ -195,7 +196,7 @@ class LogRelay:
             if request.follow and not follow and not ended(task):
                 return  # the error is reported later, when the log is followed
             if not follow or refused.kind is not Kind.UNAVAILABLE or stored_task is None or ended(stored_task):
-                await forward_to(self._notice(task, refused.message, incomplete=refused.kind is not Kind.NOT_FOUND))
+                await self._report_failure(task, refused, forward_to)
                 return
             if host_answered:
                 outage_s = 0.0
@@ -206,6 +207,13 @@ class LogRelay:
             await trio.sleep(FOLLOW_POLL_S)
             outage_s += FOLLOW_POLL_S
             self._resume(host_request, position)
+
+    async def _report_failure(self, task: objects.Task, refused: Refused, forward_to: SendChunk) -> None:
+        """Says why a log cannot be read. Says it only once for a task and the ended ones that had its name."""
+        failure = (task.app, task.meta.name, refused.message)
+        if failure not in self._reported_failures:
+            self._reported_failures.add(failure)
+            await forward_to(self._notice(task, refused.message, incomplete=refused.kind is not Kind.NOT_FOUND))
 
     def _resume(self, host_request: host.ReadLogRequest, position: LogPosition) -> None:
         """Updates the request to resume after `position`, if anything was read or searched before."""

@@ -126,6 +126,14 @@ def test_lines_of_several_tasks_come_in_the_order_of_their_times(monkeypatch: py
     assert seen[-1] == "shop/web.3 fairway: host gone is down; it cannot be asked"
 
 
+def test_a_host_that_is_down_is_reported_once_for_each_task_name(monkeypatch: pytest.MonkeyPatch) -> None:
+    earlier = task(1, "gone")
+    earlier.meta.id = "earlier"
+    tasks = [earlier, task(1, "gone"), task(2, "gone")]
+    seen = relayed(Context({}), tasks, control.LogsRequest(target="web.1", targets=["web.2"]), monkeypatch)
+    assert sorted(seen) == [f"shop/web.{slot} fairway: host gone is down; it cannot be asked" for slot in (1, 2)]
+
+
 def test_logs_that_are_followed_begin_in_the_order_of_time_and_go_on_with_each_line_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
