@@ -6,6 +6,7 @@ import re
 
 from daemon.node.config.sections import HostConfig
 from proto import objects_pb2 as objects
+from tests.simulated.releases.apps import compose, service
 from tests.simulated.world.cluster import Cluster
 
 
@@ -39,3 +40,15 @@ def test_a_host_that_replaces_another_is_told_that_it_takes_its_name(single: Clu
 
     assert f"is called {old.name}, like the host that it replaces, and not other" in said
     single.fairway("host", "rm", "--force", old.name)
+
+
+def test_ps_shows_a_removed_host_as_removed(single: Cluster) -> None:
+    old = single.add_host(worker=True)
+    single.wait_steady()
+    single.load_image()
+    single.deploy(compose({"web": service(1, deploy={"replicas": 2})}))
+    old.cut_power()
+    single.wait(lambda: single.node(old).state == objects.NODE_STATE_DOWN, "the host is down")
+    single.fairway("host", "rm", "--force", old.name)
+    single.sleep(5)
+    assert "(removed)" in single.fairway("ps", "-a").stdout
