@@ -74,8 +74,12 @@ def _reference_keys(volume: objects_pb2.Volume) -> list[tuple[str, ...]]:
     if volume.HasField("anonymous"):
         return [(volume.meta.tenant, volume.app, volume.anonymous.service, _ANONYMOUS_KEY)]
     stem, _, slot = volume.meta.name.rpartition(".")
-    slot_pattern = f"{stem}.*" if slot.isdecimal() else "" if volume.node_id else f"{volume.meta.name}.*"
-    return [(volume.meta.id,), *((volume.meta.tenant, volume.app, name) for name in (volume.meta.name, slot_pattern))]
+    names = [volume.meta.name]
+    if slot.isdecimal():
+        names.append(f"{stem}.*")
+    elif not volume.node_id:
+        names.append(f"{volume.meta.name}.*")
+    return [(volume.meta.id,), *((volume.meta.tenant, volume.app, name) for name in names)]
 
 
 def ls_networks(options: argparse.Namespace) -> int:

@@ -8,6 +8,7 @@ import pytest
 
 from tests.simulated.backups import add_target
 from tests.simulated.data_backups.app import read, refused, stop, write
+from tests.simulated.releases.apps import compose, service
 from tests.simulated.trash.app import (
     deploy,
     down,
@@ -217,3 +218,11 @@ def test_an_unwritten_one_does_not_hold_its_host(workers):
     workers.load_image(volumes=["/data/db"])
     deploy(workers, named={})
     workers.fairway("host", "rm", drained(workers).name)
+
+
+def test_a_service_with_an_anonymous_volume_is_not_listed_for_other_volumes(cluster):
+    cluster.load_image()
+    services = {"db": service(1, volumes=["/scratch"]), "web": service(1, volumes=["uploads:/uploads"])}
+    cluster.deploy(compose(services, volumes={"uploads": {}}))
+    rows = [re.split(r"\s{2,}", line) for line in cluster.fairway("volume", "ls").stdout.splitlines()[1:]]
+    assert {row[0]: row[2] for row in rows} == {"shop/db.1@scratch": "db", "shop/uploads": "web"}
