@@ -28,6 +28,8 @@ def page_frontends(cluster: objects.Cluster | None) -> list[objects.Frontend]:
         route.response_headers.set["strict-transport-security"] = f"max-age={HSTS_S}"
     # The cookie is sticky because a login session exists on only one voter.
     http = Http(port=WEB_PAGE_PORT, routes=[route], sticky_cookie="fairway-voter")
+    # A voter that has lost power stays an endpoint, so a request on an open connection to it would never be answered.
+    http.connection_requests_max = 1
     return [objects.Frontend(service_id=WEB_PAGE, tenant=DEFAULT_TENANT, app=WEB_PAGE_APP, service="ui", http=http)]
 
 

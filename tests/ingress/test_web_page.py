@@ -221,7 +221,10 @@ def test_both_pages_outlive_the_leader(page):
         stack.callback(events.kill)
         events.stdout.readline()
         stack.callback(page.cluster.make_whole)
+        for each in visitors:  # the proxy has just used its connections to every voter
+            assert each.call("ListApps").status == 200
         page.lab.kill(leader)
+        assert {each.ask("/auth/signin").status for each in visitors} <= {200, 303}
         assert json.loads(events.communicate(timeout=60)[0].splitlines()[-1])["error"]["code"] == "unavailable"
         page.until(lambda: page.cluster.has_quorum(via), "another voter leads")
         assert '"shop"' in page.lab.run_in("client", [*curl[:-1], "{}", f"{api}ListApps"]).stdout
