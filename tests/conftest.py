@@ -22,6 +22,8 @@ pytest_plugins = ["tests.cpu_time", "tests.selection", "tests.time_limit", "test
 settings.register_profile("repeatable", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("repeatable")
 
+for variable in ("SOCKET", "ADDRESS", "TOKEN", "CONTEXT", "TENANT", "LAB", "LOGIN", "ID_TOKEN", "ID_TOKEN_FILE"):
+    os.environ.pop(f"FAIRWAY_{variable}", None)  # a test never reaches the cluster that the developer's shell uses
 os.environ["FAIRWAY_BUILDER"] = "buildah"  # a test never asks a Docker of this machine
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # or each of a thousand processes compiles what it imports
 

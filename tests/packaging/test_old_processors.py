@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import platform
 import subprocess
 import sys
@@ -34,8 +35,16 @@ def run_emulated(*command: str | Path) -> subprocess.CompletedProcess[str]:
         debian_packages.unpack_packages("qemu", ["qemu-user-static"], with_libraries=False)
         / "usr/bin/qemu-x86_64-static"
     )
+    # This variable makes NumPy skip its detection of the processor, and describes the real one.
+    environment = {name: value for name, value in os.environ.items() if name != "OPENBLAS_CORETYPE"}
     return subprocess.run(
-        [emulator, "-cpu", "kvm64", *command], cwd=SOURCE, capture_output=True, text=True, timeout=100, check=False
+        [emulator, "-cpu", "kvm64", *command],
+        cwd=SOURCE,
+        env=environment,
+        capture_output=True,
+        text=True,
+        timeout=100,
+        check=False,
     )
 
 
