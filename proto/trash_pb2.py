@@ -25,15 +25,15 @@ _sym_db = _symbol_database.Default()
 from proto import storage_pb2 as proto_dot_storage__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x11proto/trash.proto\x12\nfairway.v1\x1a\x13proto/storage.proto\"\xa8\x02\n\nTrashEntry\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0e\n\x06tenant\x18\x02 \x01(\t\x12\x0b\n\x03\x61pp\x18\x03 \x01(\t\x12\x0e\n\x06volume\x18\x04 \x01(\t\x12\x0c\n\x04path\x18\x05 \x01(\t\x12\x10\n\x08snapshot\x18\x06 \x01(\t\x12(\n\x05\x63\x61use\x18\x07 \x01(\x0e\x32\x19.fairway.v1.Trashed.Cause\x12\x0e\n\x06reason\x18\x08 \x01(\t\x12\x0c\n\x04node\x18\t \x01(\t\x12\x17\n\nsize_bytes\x18\n \x01(\x03H\x00\x88\x01\x01\x12\x15\n\rsince_unix_ms\x18\x0b \x01(\x03\x12\x17\n\x0f\x65xpires_unix_ms\x18\x0c \x01(\x03\x12\x0f\n\x07secrets\x18\r \x03(\t\x12\x10\n\x08reviewed\x18\x0e \x01(\x08\x42\r\n\x0b_size_bytes\"\x1f\n\x10ListTrashRequest\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\"9\n\x0eListTrashReply\x12\'\n\x07\x65ntries\x18\x01 \x03(\x0b\x32\x16.fairway.v1.TrashEntry\"m\n\x13RestoreTrashRequest\x12\x0b\n\x03ids\x18\x01 \x03(\t\x12\x0c\n\x04into\x18\x02 \x01(\t\x12\x10\n\x08into_app\x18\x03 \x01(\t\x12)\n\x07secrets\x18\x04 \x01(\x0e\x32\x18.fairway.v1.SecretChoice\"\x82\x01\n\x13RenameVolumeRequest\x12\x10\n\x08old_name\x18\x01 \x01(\t\x12\x10\n\x08new_name\x18\x02 \x01(\t\x12\x0b\n\x03\x61pp\x18\x03 \x01(\x08\x12\x0f\n\x07replace\x18\x04 \x01(\x08\x12)\n\x07secrets\x18\x05 \x01(\x0e\x32\x18.fairway.v1.SecretChoice\"\xbd\x01\n\x0fRestoredVolumes\x12\x36\n\x08restored\x18\x01 \x03(\x0b\x32$.fairway.v1.RestoredVolumes.Restored\x12\x10\n\x08trash_id\x18\x02 \x01(\t\x12\x0f\n\x07secrets\x18\x03 \x03(\t\x12\x10\n\x08warnings\x18\x04 \x03(\t\x1a=\n\x08Restored\x12\x11\n\tvolume_id\x18\x01 \x01(\t\x12\x0e\n\x06volume\x18\x02 \x01(\t\x12\x0e\n\x06source\x18\x03 \x01(\t\"!\n\x12RemoveTrashRequest\x12\x0b\n\x03ids\x18\x01 \x03(\t\"\x1f\n\x10RemoveTrashReply\x12\x0b\n\x03ids\x18\x01 \x03(\t*`\n\x0cSecretChoice\x12\x1d\n\x19SECRET_CHOICE_UNSPECIFIED\x10\x00\x12\x19\n\x15SECRET_CHOICE_RESTORE\x10\x01\x12\x16\n\x12SECRET_CHOICE_KEEP\x10\x02\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x11proto/trash.proto\x12\nfairway.v1\x1a\x13proto/storage.proto\"\xa8\x02\n\nTrashEntry\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0e\n\x06tenant\x18\x02 \x01(\t\x12\x0b\n\x03\x61pp\x18\x03 \x01(\t\x12\x0e\n\x06volume\x18\x04 \x01(\t\x12\x0c\n\x04path\x18\x05 \x01(\t\x12\x10\n\x08snapshot\x18\x06 \x01(\t\x12(\n\x05\x63\x61use\x18\x07 \x01(\x0e\x32\x19.fairway.v1.Trashed.Cause\x12\x0e\n\x06reason\x18\x08 \x01(\t\x12\x0c\n\x04node\x18\t \x01(\t\x12\x17\n\nsize_bytes\x18\n \x01(\x03H\x00\x88\x01\x01\x12\x15\n\rsince_unix_ms\x18\x0b \x01(\x03\x12\x17\n\x0f\x65xpires_unix_ms\x18\x0c \x01(\x03\x12\x0f\n\x07secrets\x18\r \x03(\t\x12\x10\n\x08reviewed\x18\x0e \x01(\x08\x42\r\n\x0b_size_bytes\"\x1f\n\x10ListTrashRequest\x12\x0b\n\x03\x61pp\x18\x01 \x01(\t\"9\n\x0eListTrashReply\x12\'\n\x07\x65ntries\x18\x01 \x03(\x0b\x32\x16.fairway.v1.TrashEntry\"m\n\x13RestoreTrashRequest\x12\x0b\n\x03ids\x18\x01 \x03(\t\x12\x0c\n\x04into\x18\x02 \x01(\t\x12\x10\n\x08into_app\x18\x03 \x01(\t\x12)\n\x07secrets\x18\x04 \x01(\x0e\x32\x18.fairway.v1.SecretChoice\"\x82\x01\n\x13RenameVolumeRequest\x12\x10\n\x08old_name\x18\x01 \x01(\t\x12\x10\n\x08new_name\x18\x02 \x01(\t\x12\x0b\n\x03\x61pp\x18\x03 \x01(\x08\x12\x0f\n\x07replace\x18\x04 \x01(\x08\x12)\n\x07secrets\x18\x05 \x01(\x0e\x32\x18.fairway.v1.SecretChoice\"\xd8\x01\n\x0fRestoredVolumes\x12\x36\n\x08restored\x18\x01 \x03(\x0b\x32$.fairway.v1.RestoredVolumes.Restored\x12\x10\n\x08trash_id\x18\x02 \x01(\t\x12\x0f\n\x07secrets\x18\x03 \x03(\t\x12\x10\n\x08warnings\x18\x04 \x03(\t\x12\x19\n\x11stopping_task_ids\x18\x05 \x03(\t\x1a=\n\x08Restored\x12\x11\n\tvolume_id\x18\x01 \x01(\t\x12\x0e\n\x06volume\x18\x02 \x01(\t\x12\x0e\n\x06source\x18\x03 \x01(\t\"!\n\x12RemoveTrashRequest\x12\x0b\n\x03ids\x18\x01 \x03(\t\"\x1f\n\x10RemoveTrashReply\x12\x0b\n\x03ids\x18\x01 \x03(\t*`\n\x0cSecretChoice\x12\x1d\n\x19SECRET_CHOICE_UNSPECIFIED\x10\x00\x12\x19\n\x15SECRET_CHOICE_RESTORE\x10\x01\x12\x16\n\x12SECRET_CHOICE_KEEP\x10\x02\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proto.trash_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_SECRETCHOICE']._serialized_start=949
-  _globals['_SECRETCHOICE']._serialized_end=1045
+  _globals['_SECRETCHOICE']._serialized_start=976
+  _globals['_SECRETCHOICE']._serialized_end=1072
   _globals['_TRASHENTRY']._serialized_start=55
   _globals['_TRASHENTRY']._serialized_end=351
   _globals['_LISTTRASHREQUEST']._serialized_start=353
@@ -45,11 +45,11 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_RENAMEVOLUMEREQUEST']._serialized_start=557
   _globals['_RENAMEVOLUMEREQUEST']._serialized_end=687
   _globals['_RESTOREDVOLUMES']._serialized_start=690
-  _globals['_RESTOREDVOLUMES']._serialized_end=879
-  _globals['_RESTOREDVOLUMES_RESTORED']._serialized_start=818
-  _globals['_RESTOREDVOLUMES_RESTORED']._serialized_end=879
-  _globals['_REMOVETRASHREQUEST']._serialized_start=881
-  _globals['_REMOVETRASHREQUEST']._serialized_end=914
-  _globals['_REMOVETRASHREPLY']._serialized_start=916
-  _globals['_REMOVETRASHREPLY']._serialized_end=947
+  _globals['_RESTOREDVOLUMES']._serialized_end=906
+  _globals['_RESTOREDVOLUMES_RESTORED']._serialized_start=845
+  _globals['_RESTOREDVOLUMES_RESTORED']._serialized_end=906
+  _globals['_REMOVETRASHREQUEST']._serialized_start=908
+  _globals['_REMOVETRASHREQUEST']._serialized_end=941
+  _globals['_REMOVETRASHREPLY']._serialized_start=943
+  _globals['_REMOVETRASHREPLY']._serialized_end=974
 # @@protoc_insertion_point(module_scope)

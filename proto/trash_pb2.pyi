@@ -251,6 +251,7 @@ class RestoredVolumes(_message.Message):
     TRASH_ID_FIELD_NUMBER: _builtins.int
     SECRETS_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    STOPPING_TASK_IDS_FIELD_NUMBER: _builtins.int
     trash_id: _builtins.str
     """of what they replace"""
     @_builtins.property
@@ -261,6 +262,10 @@ class RestoredVolumes(_message.Message):
 
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def stopping_task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """these tasks serve the replaced data until they have ended"""
+
     def __init__(
         self,
         *,
@@ -268,10 +273,11 @@ class RestoredVolumes(_message.Message):
         trash_id: _builtins.str = ...,
         secrets: _abc.Iterable[_builtins.str] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        stopping_task_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["restored", b"restored", "secrets", b"secrets", "trash_id", b"trash_id", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["restored", b"restored", "secrets", b"secrets", "stopping_task_ids", b"stopping_task_ids", "trash_id", b"trash_id", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -25,6 +25,7 @@ from daemon.state.draft import Draft
 from daemon.state.quota import check_volumes
 from daemon.state.services import external_ids, external_name
 from daemon.state.storage_changes import change_storage, immutable_difference
+from daemon.state.tasks import ended, wanted
 from daemon.state.trash import (
     editable_entry,
     entries_of_app,
@@ -43,7 +44,7 @@ from daemon.workloads.deploy.networks import set_labels
 from daemon.workloads.trash.listing import find_entries, secrets_of
 from daemon.workloads.trash.secrets import Reseal, hold_secret, release_secret, stage_secrets
 from proto.data_backups_pb2 import BackupTarget
-from proto.objects_pb2 import NODE_STATE_READY, Node, TaskFile, Volume, VolumeSettings
+from proto.objects_pb2 import NODE_STATE_READY, Node, Task, TaskFile, Volume, VolumeSettings
 from proto.rules.levels import TRASH_LEVEL
 from proto.storage_pb2 import Trashed, VolumeRefill
 from proto.trash_pb2 import RestoredVolumes, RestoreTrashRequest, SecretChoice
@@ -122,6 +123,8 @@ def plan_transfers(
                 volumes[0].refill.secret_ids.append(hold_secret(draft, file))
             else:
                 release_secret(draft, file)
+    changed_tasks = filter(None, draft.changed(Task).values())
+    planner.reply.stopping_task_ids.extend(task.meta.id for task in changed_tasks if not (wanted(task) or ended(task)))
     return planner.reply
 
 

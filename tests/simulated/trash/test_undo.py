@@ -7,6 +7,9 @@ import re
 
 import pytest
 
+from connection.failure import EXIT_TIMED_OUT
+from daemon.state.tasks import ended
+from proto.objects_pb2 import Task
 from tests.simulated.backups import add_target
 from tests.simulated.data_backups.app import read, stop, write
 from tests.simulated.trash.app import (
@@ -84,6 +87,37 @@ def test_an_import_is_undone_and_redone_under_a_running_service(cluster, volume)
     assert read(cluster, "rows") == "mine"
     follow(cluster, undone, "--into", "look")
     assert (read(cluster, "rows"), exported(cluster, "look", "rows")) == ("mine", "theirs")
+
+
+def slow_to_stop(cluster, **service):
+    """Returns the task of a service that is slow to stop, and a command's output whose undo replaces its data."""
+    filled(cluster, **service)
+    removed = down(cluster, "--volumes")
+    deploy(cluster, init=False, stop_grace_period="1m", **service)
+    return cluster.serving("db/s")[0], removed
+
+
+def test_a_restore_returns_only_when_no_task_serves_the_replaced_data(one):
+    task, removed = slow_to_stop(one)
+    follow(one, removed)
+    assert ended(one.store.get(Task, task.meta.id))
+    assert read(one, "rows") == "mine"
+
+
+def test_a_restore_times_out_while_a_task_serves_the_replaced_data(one):
+    _, removed = slow_to_stop(one)
+    late = follow(one, removed, "--timeout", "10s", ok=False)
+    assert late.returncode == EXIT_TIMED_OUT and "are still stopping" in late.stderr
+
+
+def test_a_restore_does_not_wait_for_a_task_on_a_host_that_does_not_answer(cluster):
+    host = cluster.followers()[0]
+    task, removed = slow_to_stop(cluster, deploy={"placement": {"constraints": [f"node.hostname == {host.name}"]}})
+    host.kill_daemon()
+    follow(cluster, removed, "--timeout", "40s")
+    assert not ended(cluster.store.get(Task, task.meta.id))
+    cluster.make_whole()
+    assert read(cluster, "rows") == "mine"
 
 
 def test_snapshots_and_what_they_replace_go_to_the_trash(one):
