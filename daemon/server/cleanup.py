@@ -1,4 +1,4 @@
-"""Stops the tasks of a host whose daemon is not running, for `fairwayd --shutdown` and `fairwayd --clean`.
+"""Stops the tasks and the proxy of a host whose daemon is not running, for `fairwayd --shutdown` and `--clean`.
 
 `--clean` also removes containers and the network. State and data stay, so that a later daemon finds its cluster.
 """
@@ -26,6 +26,9 @@ from daemon.node.identity.identity import Identity, IdentityBroken
 from daemon.node.identity.variable_sealing import NO_CIPHER
 from daemon.node.process.instance_lock import lock_instance
 from daemon.server.machine import Machine
+from net.errors import NetworkError
+from net.proxy.draining import drain
+from net.proxy.process import Envoy
 from proto.objects_pb2 import Task
 from runtime.errors import RuntimeFailure
 from runtime.model import ObservedContainer
@@ -38,9 +41,10 @@ CONTAINERD_S_MAX = 10.0
 
 
 async def shut_down(config: Config, machine: Machine) -> None:
-    """Stops the tasks that still run, if the host shuts down. Raises Refused while a daemon runs, and RuntimeFailure.
+    """Stops the tasks that still run, and then the proxy, if the host shuts down.
 
     The containers stay, because a host that boots without a leader starts only tasks whose containers it has.
+    Raises Refused while a daemon runs, and RuntimeFailure.
     """
     if not await machine.system.shuts_down():
         log.info("this host is not shutting down, so its tasks keep running")
@@ -49,6 +53,7 @@ async def shut_down(config: Config, machine: Machine) -> None:
         async with _running_runtime(machine.runtime()) as runtime:
             if runtime.healthy:
                 await _stop_tasks(config, runtime)
+        await _drain_proxy(config)
 
 
 async def clean(config: Config, machine: Machine) -> None:
@@ -59,6 +64,7 @@ async def clean(config: Config, machine: Machine) -> None:
                 await _stop_tasks(config, runtime)
                 await _delete_containers(runtime)
                 await unmount_all(holds_of(config))
+        await _drain_proxy(config)
         await trio.to_thread.run_sync(remove_proxy, proxy_settings(config))
         await machine.network(None).remove()
         await trio.to_thread.run_sync(partial(_unmount, config.host.run_folder))
@@ -96,6 +102,14 @@ async def _stop_tasks(config: Config, runtime: Runtime) -> None:
     await stop_in_order(
         [_task_of(container, saved_tasks) for container in running_containers], view, stop, trio.current_time()
     )
+
+
+async def _drain_proxy(config: Config) -> None:
+    """Drains the proxy. Call it after the tasks have stopped, since their last calls may go through the proxy."""
+    try:
+        await trio.to_thread.run_sync(lambda: drain(Envoy(proxy_settings(config))))
+    except NetworkError as error:
+        log.warning("%s", error)
 
 
 def _saved_view(config: Config) -> HostView:

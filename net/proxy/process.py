@@ -142,14 +142,14 @@ class Envoy:
         except ValueError as error:
             raise NetworkError(f"the proxy does not answer: {error}") from error
 
-    def ask_text(self, path: str) -> str:
+    def ask_text(self, path: str, method: str = "GET") -> str:
         """Returns a text response from Envoy's admin interface. Raises NetworkError."""
         try:
             with contextlib.closing(http.client.HTTPConnection("proxy")) as connection:
                 connection.sock = socket.socket(socket.AF_UNIX)
                 connection.sock.settimeout(ADMIN_S_MAX)
                 connection.sock.connect(str(self._settings.folder / ADMIN_SOCKET))
-                connection.request("GET", path)
+                connection.request(method, path)
                 return connection.getresponse().read(ANSWER_BYTES_MAX).decode()
         except (OSError, ValueError, http.client.HTTPException) as error:
             raise NetworkError(f"the proxy does not answer: {error}") from error
