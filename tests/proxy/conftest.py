@@ -1,4 +1,4 @@
-"""One Envoy for all tests of this folder."""
+"""Provides one Envoy for all tests of this folder, and a separate one for each test that stops or replaces it."""
 
 from __future__ import annotations
 
@@ -9,5 +9,11 @@ from tests.proxy.lone import lone_proxy
 
 @pytest.fixture(scope="package")
 def lone():
+    with lone_proxy() as made:
+        yield made
+
+
+@pytest.fixture
+def own():
     with lone_proxy() as made:
         yield made

@@ -13,21 +13,15 @@ import trio
 
 from bench.programs import wait
 from daemon.server import cleanup
-from tests.proxy.lone import SECONDS_MAX, lone_proxy
+from tests.proxy.lone import SECONDS_MAX
 
 pytestmark = pytest.mark.root
 
 
 @pytest.fixture
-def own():
-    with lone_proxy() as made:
-        made.serve({})
-        yield made
-
-
-@pytest.fixture
 def shut_down(own, monkeypatch, tmp_path):
     """Returns a function that runs `fairwayd --shutdown` on a host that has the proxy and no task."""
+    own.serve({})
     monkeypatch.setattr(cleanup, "proxy_settings", lambda _: own.settings)
     monkeypatch.setattr(cleanup, "_running_runtime", lambda _: contextlib.nullcontext(SimpleNamespace(healthy=False)))
     config = SimpleNamespace(host=SimpleNamespace(run_folder=tmp_path))

@@ -20,17 +20,10 @@ from net.errors import NetworkError
 from net.proxy import memory
 from net.proxy.proxy import Proxy
 from net.proxy.traffic import read_answers
-from tests.proxy.lone import lone_proxy
 
 pytestmark = pytest.mark.root
 MIB = 1 << 20
 UNFINISHED_MAX = 950  # they take 75 MB
-
-
-@pytest.fixture
-def own():
-    with lone_proxy() as made:
-        yield made
 
 
 def pid_of(lone) -> int:
