@@ -145,7 +145,7 @@ CLUSTER: tuple[Command, ...] = (
         "Install Fairway on hosts over SSH, and join them to the cluster.",
         (
             "fairway host add root@host-2 root@host-3",
-            "fairway host add anna@host-6:2222 --role worker --from fairway_0.19.3_amd64.deb",
+            "fairway host add anna@host-6:2222 --role worker --from fairway_0.20.0_amd64.deb",
         ),
         (
             option("hosts", metavar="USER@HOST", nargs="+", help="root, or a user with sudo and no password prompt"),

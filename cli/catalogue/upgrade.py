@@ -21,7 +21,7 @@ UPGRADE = Command(
     "upgrade",
     "cli.commands.upgrade:upgrade",
     "Upgrade Fairway on one host after the other, or continue an upgrade. Containers keep running.",
-    ("fairway upgrade", "fairway upgrade fairway_0.19.3_amd64.deb --hosts zone=a"),
+    ("fairway upgrade", "fairway upgrade fairway_0.20.0_amd64.deb --hosts zone=a"),
     (
         option(
             "package",

@@ -26,4 +26,6 @@ LAYER_LEVEL = 15  # a container's writable layer survives a restart of its task
 ORDER_LEVEL = 16
 STALL_LEVEL = 17  # tasks of an unresponsive host stay until they are replaced; tasks start without a leader
 PATCHING_LEVEL = 18  # built-in updates of hosts' system packages; one build that all hosts should run
-FEATURE_LEVEL = 18  # the highest level that this build supports
+# Project folders that keep their data, backups to several targets, checks of what tasks have mounted.
+DATA_SAFETY_LEVEL = 19
+FEATURE_LEVEL = 19  # the highest level that this build supports

@@ -38,6 +38,7 @@ COMMITS = {
     "0.16.0": "d7fc602e",
     "0.17.0": "b5d1d9d5",
     "0.18.0": "d7ad0e9f",
+    "0.19.3": "75bbaa35",
 }
 COPIED = {"driver": "image", "x-fairway": {"size": "300m", "copies": 1, "interval": "2s"}}  # a volume, since 0.3.0
 
