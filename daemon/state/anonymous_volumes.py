@@ -19,6 +19,7 @@ from daemon.state.services import is_job
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive, gone, resumable, serving
 from daemon.state.trash import new_record, put_in_trash, removal_of
+from daemon.state.volume_operations import Action, blocking_operation
 from proto.objects_pb2 import (
     AVAILABILITY_ACTIVE,
     NODE_STATE_READY,
@@ -172,7 +173,7 @@ def settle(draft: Draft, volume: Volume) -> None:
     volumes_in_use = [candidate for candidate in candidates if serving(holder_of(draft, candidate) or Task())]
     for other in candidates:
         holder = holder_of(draft, other)
-        if other.HasField("refill") or other.backup_status.HasField("run"):
+        if blocking_operation(other, Action.SET_ASIDE):
             continue
         if holder is not None and (holder.status.state != TASK_STATE_LOST or resumable(holder)):
             continue

@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping
 from daemon.state.backups import note_loss, waits_for_restore
 from proto.objects_pb2 import NODE_STATE_READY, Node, Volume
 from proto.storage_pb2 import Claim, Failover, Storage, VolumeCopy
+from spec.volumes.operations import is_restoring_locally
 from spec.volumes.storage import CSI, DEFAULT_POOL, LEASE_MS_DEFAULT, describe_missing, fails_over, full_name
 
 # The prefixes of the keys under which a `VolumeReport` lists the results of these operations.
@@ -155,7 +156,7 @@ def unavailable_reason(volume: Volume, nodes: Mapping[str, Node]) -> str:
         return f"waits until the lease of {name_of(volume.node_id)} on {name} has run out"
     if state in (Claim.STATE_RELEASING, Claim.STATE_RELEASED):
         return f"waits until {name} has moved to {name_of(volume.move.node_id)}"
-    return f"waits until {name} is restored" if volume.HasField("restore") or volume.HasField("refill") else ""
+    return f"waits until {name} is restored" if is_restoring_locally(volume) else ""
 
 
 def format_failover(failover: Failover) -> str:

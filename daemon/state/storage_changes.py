@@ -13,6 +13,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.state.claims import claim_folder, lease_ms_of
 from daemon.state.draft import Draft
 from daemon.state.pools import NO_TRACING, needs_reflinks
+from daemon.state.volume_operations import Action, check_may_start
 from proto.objects_pb2 import Node, Volume
 from proto.rules.levels import STORAGE_LEVEL, TRACKING_LEVEL
 from proto.storage_pb2 import Pool, Storage
@@ -139,8 +140,7 @@ def change_storage(
         else:
             draft.edit(volume).ClearField("storage")
         return []
-    if volume.HasField("conversion"):
-        raise Refused(f"{name} is being converted; try again when that is done", Kind.NOT_POSSIBLE)
+    check_may_start(volume, Action.DEPLOY_SETTINGS, draft.store)
     conversion_advice = partial(_conversion_advice, draft, volume, requested, declared_volume or volume)
     if key := immutable_difference(current, requested):
         raise Refused(f"{name} exists, so its {key} cannot change; {conversion_advice()}", Kind.NOT_POSSIBLE)

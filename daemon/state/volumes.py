@@ -159,8 +159,3 @@ def uses(task: objects.Task, volume: objects.Volume) -> bool:
         and volume.meta.name in named_volumes(spec_of(task))
         and volume.meta.name not in external_ids
     )
-
-
-def is_changing(volume: objects.Volume) -> bool:
-    is_being_restored = volume.HasField("restore") or volume.HasField("refill")
-    return is_being_restored or volume.HasField("move") or volume.HasField("conversion")

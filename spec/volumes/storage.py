@@ -21,6 +21,7 @@ from spec.formatting import bytes_text
 from spec.kinds import Choice, Duration, Integer, Size, Text, TextList, one_of
 from spec.problems import Diagnostics, KeyPath, Problem
 from spec.table import Field, Table
+from spec.volumes.operations import is_restoring_locally
 
 LOCAL = "local"
 IMAGE = "image"
@@ -295,7 +296,7 @@ def _describe_phase(volume: Volume) -> str:
         (volume.HasField("conversion"), "converting"),
         (volume.claim.state == Claim.STATE_EXPIRED, "its lease has run out"),
         (volume.HasField("move"), "moving"),
-        (volume.HasField("restore") or volume.HasField("refill"), "restoring"),
+        (is_restoring_locally(volume), "restoring"),
         (volume.kept_until_unix_ms, "set aside by a failover"),
         (is_granted, "opening" if volume.created else "creating"),
         (volume.grow_problem, volume.grow_problem),

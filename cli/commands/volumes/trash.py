@@ -34,6 +34,7 @@ from proto.trash_pb2 import (
     RestoreTrashRequest,
     TrashEntry,
 )
+from spec.volumes.operations import is_restoring_locally
 from spec.volumes.trash import matches_id, undo_command
 
 _SECRET_CHOICES = {None: SECRET_CHOICE_UNSPECIFIED, "restore": SECRET_CHOICE_RESTORE, "keep": SECRET_CHOICE_KEEP}
@@ -116,8 +117,7 @@ def _follow(
     """Waits for the volumes and prints the result. Returns whether to print how to recover the replaced data."""
 
     def is_done(volume: Volume) -> bool:
-        # `refill` is set while data from the trash are being moved into the volume.
-        return not (volume.HasField("refill") or volume.HasField("restore"))
+        return not is_restoring_locally(volume)
 
     for warning in reply.warnings:
         output.warn(warning)

@@ -14,7 +14,7 @@ from daemon.state.backups import is_staging, waits_for_restore
 from daemon.state.claims import has_held_data
 from daemon.state.services import has_own_volumes, is_job
 from daemon.state.tasks import named_volumes
-from daemon.state.volumes import is_changing
+from daemon.state.volume_operations import Action, blocking_operation
 from proto.objects_pb2 import Cluster, Dependency, Frontend, RestartPolicy, ServiceSpec, Task, Volume
 from proto.rules.levels import STALL_LEVEL
 from proto.rules.primary import has_primary_probe
@@ -68,8 +68,8 @@ def _is_busy(volume: Volume) -> bool:
     if volume.HasField("claim") and (volume.claim.state != Claim.STATE_ACTIVE or volume.claim.revoked):
         return True
     is_being_restored = is_staging(volume) or bool(volume.backup_status.loading or waits_for_restore(volume))
-    # `search` is set while the volume's data may be missing, and `discard` once their deletion has begun.
-    return is_being_restored or is_changing(volume) or volume.HasField("search") or volume.removing or volume.discard
+    may_lack_data = is_being_restored or volume.HasField("search")
+    return may_lack_data or blocking_operation(volume, Action.START_WITHOUT_LEADER) is not None
 
 
 def dependencies(task: Task, view: HostView) -> list[tuple[Dependency, Frontend]]:

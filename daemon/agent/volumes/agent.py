@@ -19,6 +19,7 @@ from daemon.agent.volumes.lease_renewal import RenewalThread, Renewer
 from daemon.agent.volumes.primary import POLL_INTERVAL_S, Primary, usable
 from daemon.agent.volumes.role import RETRY_S, Copy, Role, VolumeHost, format_error
 from daemon.state.claims import copy_on, retained_copies
+from daemon.state.volume_operations import Action, blocking_operation
 from proto.objects_pb2 import TASK_STATE_RUNNING, Volume
 from proto.process import clock
 from proto.process.signals import Signal
@@ -207,6 +208,5 @@ class HostVolumes:
 def _stays_here(volume: Volume) -> bool:
     """Returns whether no other host can take the volume over, and it has no pending operation that a saved view could
     repeat."""
-    has_request = volume.HasField("move") or volume.HasField("restore") or volume.HasField("conversion")
-    busy = has_request or volume.HasField("refill") or volume.removing or volume.discard
+    busy = blocking_operation(volume, Action.START_WITHOUT_LEADER)
     return volume.created and volume.claim.state == Claim.STATE_ACTIVE and not volume.claim.lease_ms and not busy

@@ -21,6 +21,7 @@ from daemon.agent.volumes.replication import Point, ReplicationSender
 from daemon.agent.volumes.role import Role, VolumeHost, format_error
 from daemon.node.ids import new_id
 from daemon.state.claims import DELETE, GROW, retained_copies
+from daemon.state.volume_operations import Action, blocking_operation
 from daemon.state.volumes import uses
 from proto.objects_pb2 import Volume
 from proto.process import clock, ticker
@@ -77,7 +78,7 @@ class Primary(Role):
         host.
         """
         volume = self.volume
-        busy = volume.HasField("restore") or volume.HasField("conversion") or volume.search.restored
+        busy = blocking_operation(volume, Action.MOUNT) is not None or volume.search.restored
         busy = busy or volume.discard or self.scope.cancel_called
         return volume.claim.state == Claim.STATE_ACTIVE and self.report.active and self.leased and not busy
 

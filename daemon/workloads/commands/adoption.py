@@ -15,7 +15,7 @@ from daemon.state.backups import is_guarded, series_of
 from daemon.state.draft import Draft
 from daemon.state.tenants import host_refusal
 from daemon.state.trash import entries_of_app
-from daemon.state.volumes import check_unused, clones_of
+from daemon.state.volumes import check_unused
 from proto.data_backups_pb2 import BackupStatus
 from proto.objects_pb2 import Node, Service, Task, Volume
 from proto.storage_pb2 import UnusedData
@@ -84,9 +84,6 @@ def _check(draft: Draft, volume: Volume, node: Node, data: UnusedData) -> None:
         raise _refusal(volume, f"it has another driver than {data.path}; use `fairway volume import`")
     if reason := host_refusal(node, volume.meta.tenant):
         raise _refusal(volume, f"{node.meta.name} is {reason}")
-    is_busy = volume.HasField("move") or volume.HasField("restore") or volume.backup_status.HasField("run")
-    if is_busy or clones_of(draft.store, volume):
-        raise _refusal(volume, "it is being moved, cloned, backed up or restored")
     if _has_data(volume):
         check_unused(volume, (task for task in draft.store.table(Task) if task.node_id))
 

@@ -8,6 +8,7 @@ from daemon.state import claims
 from daemon.state.draft import Draft
 from daemon.state.storage_changes import change_storage, conversion_obstacle, is_convertible, require_level
 from daemon.state.volume_group import Group
+from daemon.state.volume_operations import Action
 from proto.objects_pb2 import NODE_STATE_READY, Node, Volume
 from proto.storage_pb2 import Storage, VolumeConversion
 from spec.volumes.storage import (
@@ -69,4 +70,4 @@ def _obstacle(draft: Draft, volume: Volume, storage: Storage, nodes: dict[str, N
     if volume.problem or in_trash(volume):
         return volume.problem or "it was set aside by a failover"
     unedited_draft = draft.scratch()
-    return why_busy(unedited_draft, Group(unedited_draft, volume, nodes))
+    return why_busy(unedited_draft, Group(unedited_draft, volume, nodes), Action.CONVERT)

@@ -20,6 +20,7 @@ from daemon.state.storage_changes import require
 from daemon.state.tasks import named_volumes
 from daemon.state.tenants import host_refusal
 from daemon.state.volume_group import is_template, users_of
+from daemon.state.volume_operations import Action, check_may_start
 from daemon.state.volumes import bind, check_data_not_missing, check_unused
 from proto import objects_pb2 as objects
 from proto.volume_data_pb2 import VolumeTarget
@@ -45,8 +46,7 @@ def plan_import(draft: Draft, target: VolumeTarget, tenant: str = DEFAULT_TENANT
     name = f"volume {target.app}/{target.volume}"
     if is_template(draft, volume):
         raise Refused(f"{name} stands for one volume per host; name one of them, such as {full_name(volume)}.1")
-    if volume.HasField("refill"):
-        raise Refused(f"{name} is being restored from the trash", Kind.NOT_POSSIBLE)
+    check_may_start(volume, Action.IMPORT, store)
     require(draft, volume, DriverCapability.FILES, "be imported into")
     check_data_not_missing(volume)
     check_unused(volume, store.table(objects.Task))
@@ -111,8 +111,6 @@ def volume_to_fill(
     else:
         volume.CopyFrom(before)
     name = f"volume {target.app}/{target.volume}"
-    if volume.removing:
-        raise Refused(f"{name} is being removed; try again when it is gone", Kind.NOT_POSSIBLE)
     if volume.driver_options:
         raise Refused(f"{name} is mounted from elsewhere by its driver_opts; put the data there", Kind.NOT_POSSIBLE)
     return before, volume

@@ -22,7 +22,8 @@ from daemon.state.services import has_own_volumes, slots_of
 from daemon.state.storage_changes import grow, require
 from daemon.state.trash import entries_of_app, has_trash, mark_removed, new_record
 from daemon.state.volume_group import Group, is_template, users_of
-from daemon.state.volumes import bind, check_data_not_missing, check_unused, clones_of
+from daemon.state.volume_operations import Action, check_may_start
+from daemon.state.volumes import bind, check_data_not_missing, check_unused
 from daemon.state.voters import few_voters_warning, why_no_majority_without
 from daemon.workloads.commands.adoption import adopt
 from daemon.workloads.commands.conversion import convert
@@ -50,18 +51,31 @@ from spec.volumes.storage import (
 )
 from spec.volumes.trash import can_be_kept, in_trash, listed_snapshots
 
+# By the field of `ChangeVolumeRequest.change`.
+_ACTIONS = {
+    "grow_bytes": Action.CHANGE_SETTINGS,
+    "backup": Action.CHANGE_SETTINGS,
+    "stop_backups": Action.CHANGE_SETTINGS,
+    "snapshot": Action.SNAPSHOT,
+    "clone": Action.SNAPSHOT,
+    "remove_snapshot": Action.REMOVE_SNAPSHOT,
+    "restore": Action.ROLL_BACK,
+    "move": Action.REDIRECT,  # an ordinary move is checked again, for the whole group
+    "convert": Action.CONVERT,
+    "adopt": Action.EXCHANGE,
+    "reset": Action.RESET,
+    "remove": Action.REMOVE,
+}
+
 
 def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
     """Applies a volume command, and returns the id of the volume whose record will have the result. Raises Refused."""
     store = draft.store
     stored_volume = find_volume(store, request.volume, exact=request.remove)
     volume = draft.edit(stored_volume)
-    if volume.removing and not request.remove:
-        raise _refusal(volume, "is being removed")
-    if volume.HasField("conversion") and not request.remove:
-        raise _refusal(volume, "is being converted")
-    if volume.HasField("refill"):
-        raise _refusal(volume, "is being restored from the trash")
+    if (action := _ACTIONS.get(request.WhichOneof("change") or "")) is None:
+        raise Refused("the request names no change")
+    check_may_start(volume, action, store)
     if volume.HasField("anonymous") and request.WhichOneof("change") in ("move", "convert", "adopt"):
         raise _refusal(volume, "is anonymous; give it a name first with `fairway volume rename`")
     volume.ClearField("failure")
@@ -76,7 +90,6 @@ def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
             _snapshot(draft, volume, request.snapshot)
         case "remove_snapshot":
             _check_ready_for_snapshots(draft, volume)
-            _check_not_being_cloned(store, volume)
             _remove_snapshot(draft, volume, find_snapshot(volume, request.remove_snapshot), request.force)
         case "restore":
             _restore(draft, volume, request.restore)
@@ -150,14 +163,9 @@ def _check_ready_for_snapshots(draft: Draft, volume: Volume) -> Node:
         raise _refusal(volume, "has no data yet")
     if node is None or node.state != objects.NODE_STATE_READY:
         raise _refusal(volume, "is on a host that does not answer")
-    if volume.claim.state != Claim.STATE_ACTIVE or volume.HasField("move") or volume.HasField("restore"):
+    if volume.claim.state != Claim.STATE_ACTIVE:
         raise _refusal(volume, f"is not ready: {format_state(volume)}")
     return node
-
-
-def _check_not_being_cloned(store: Store, volume: Volume) -> None:
-    for clone in clones_of(store, volume):
-        raise _refusal(volume, f"is being cloned to {full_name(clone)}")
 
 
 def _snapshot(draft: Draft, volume: Volume, name: str) -> None:
@@ -248,7 +256,7 @@ def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
     group = Group(draft, volume, nodes)
     host_fails = group.home is None or group.home.state != objects.NODE_STATE_READY or bool(volume.problem)
     host_fails = host_fails or volume.search.restored
-    if reason := group.why_pinned(automatic=host_fails) or ("" if host_fails else why_busy(draft, group)):
+    if reason := group.why_pinned(automatic=host_fails) or ("" if host_fails else why_busy(draft, group, Action.MOVE)):
         raise _refusal(volume, f"cannot move{' while its host fails' if host_fails else ''}: {reason}")
     if host_fails and not group.has_data(target.meta.id):
         raise _refusal(volume, f"cannot move: its host fails, and {name} has no complete copy")
@@ -271,10 +279,6 @@ def _move(draft: Draft, volume: Volume, target: Node, force: bool) -> None:
 def _reset(draft: Draft, volume: Volume) -> None:
     """Lets a volume whose data are missing start empty. Nothing is deleted on any host."""
     status = volume.backup_status
-    if status.run.HasField("restore"):
-        raise _refusal(
-            volume, f"is being restored; stop that first: fairway volume backup {full_name(volume)} --cancel"
-        )
     if volume.HasField("search"):
         give_up_data(draft, volume, f"volume {volume.meta.name} was reset")
     elif not (status.awaited or status.loading):
@@ -306,7 +310,6 @@ def _remove(draft: Draft, volume: Volume, force: bool) -> None:
             advice = "first take the volume out of that service in the Compose file, and deploy"
             raise _refusal(volume, f"is used by {service.app}/{service.meta.name}; {advice}")
     check_unused(volume, draft.store.table(objects.Task))
-    _check_not_being_cloned(draft.store, volume)
     if in_trash(volume) and not force:
         raise _refusal(volume, "holds changes that were lost in a failover; --force deletes them for good")
     if volume.removing and force:  # its hosts have failed to delete it, so only its record is deleted

@@ -13,8 +13,9 @@ from daemon.state.draft import Draft
 from daemon.state.lookup import find_volume
 from daemon.state.trash import entries_of_app, generated_secrets, mark_removed, new_record
 from daemon.state.volume_group import users_of
+from daemon.state.volume_operations import Action, check_may_start
 from daemon.state.volumes import check_unused
-from daemon.workloads.trash.restore_plan import Transfer, is_busy, plan_transfers
+from daemon.workloads.trash.restore_plan import Transfer, plan_transfers
 from daemon.workloads.trash.secrets import Reseal
 from proto.objects_pb2 import Service, Task, Volume
 from proto.storage_pb2 import Trashed
@@ -31,8 +32,7 @@ def plan_rename(draft: Draft, request: RenameVolumeRequest, reseal: Reseal) -> R
     for transfer in [*transfers]:
         source = transfer.source.volume
         target = draft.store.table(Volume).unique("name", transfer.key)
-        if is_busy(source):
-            raise Refused(f"volume {full_name(source)} is busy; try again", Kind.NOT_POSSIBLE)
+        check_may_start(source, Action.EXCHANGE, draft.store)
         check_unused(source, draft.store.table(Task).by("node", source.node_id))
         if target is None:
             continue

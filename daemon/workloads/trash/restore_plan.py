@@ -36,7 +36,8 @@ from daemon.state.trash import (
     settings_of,
 )
 from daemon.state.volume_group import Group, is_template
-from daemon.state.volumes import bind, check_data_not_missing, clones_of, is_changing
+from daemon.state.volume_operations import Action, check_may_start
+from daemon.state.volumes import bind, check_data_not_missing
 from daemon.workloads.commands.standalone import new_volume
 from daemon.workloads.commands.volume_import import host_for, plan_imported, volume_to_fill
 from daemon.workloads.commands.volumes import begin_roll_back, check_new_snapshot
@@ -195,8 +196,9 @@ class _RestorePlanner:
 
     def _check_idle(self, target: Volume, source: Entry) -> None:
         name = full_name(target)
-        if is_busy(target) or in_trash(target) or clones_of(self._draft.store, target):
-            raise Refused(f"volume {name} is busy; see `fairway volume why {name}`, and try again", Kind.NOT_POSSIBLE)
+        check_may_start(target, Action.EXCHANGE, self._draft.store)
+        if in_trash(target):
+            raise Refused(f"volume {name} is in the trash itself; name another one", Kind.NOT_POSSIBLE)
         if is_template(self._draft, target) and source.volume.node_id:
             raise Refused(f"volume {name} stands for one volume per task; name one of them, such as {name}.1")
 
@@ -342,10 +344,6 @@ class _RestorePlanner:
         entry.volume.ClearField("failure")
         self.reply.warnings.append(f"snapshot {entry.snapshot.name} is back; the volume's data are as they were")
         return entry.volume
-
-
-def is_busy(volume: Volume) -> bool:
-    return volume.removing or is_changing(volume) or volume.backup_status.HasField("run")
 
 
 def _stays_anonymous(transfer: Transfer) -> bool:

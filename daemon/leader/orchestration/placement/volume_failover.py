@@ -27,11 +27,19 @@ from daemon.state.task_steps import stop_and_replace
 from daemon.state.tasks import alive, resumable
 from daemon.state.tenants import host_refusal
 from daemon.state.volume_group import Group
-from daemon.state.volumes import clones_of
+from daemon.state.volume_operations import Action, why_blocked
 from proto import objects_pb2 as objects
 from proto.objects_pb2 import Node, Volume
 from proto.storage_pb2 import Claim, VolumeCopy
-from spec.volumes.storage import INTERVAL_MS_DEFAULT, MEMORY, DriverCapability, capabilities, fails_over, is_incremental
+from spec.volumes.storage import (
+    INTERVAL_MS_DEFAULT,
+    MEMORY,
+    DriverCapability,
+    capabilities,
+    fails_over,
+    format_state,
+    is_incremental,
+)
 from spec.volumes.trash import in_trash
 
 COPY_WAIT_MS = 600_000  # how long a copy may fail, or its host be down, before another one is made
@@ -202,7 +210,7 @@ class VolumePlacement:
             is_draining
             and not any(map(in_trash, volumes))
             and not group.why_pinned(automatic=True)
-            and not why_busy(self._draft, group)
+            and not why_busy(self._draft, group, Action.MOVE)
         ):
             retry_unix_ms = max(volume.failure.unix_ms for volume in volumes) + MOVE_RETRY_MS
             if self._draft.now_unix_ms < retry_unix_ms:
@@ -363,24 +371,15 @@ class VolumePlacement:
         return min(candidates, key=rank)
 
 
-def why_busy(draft: Draft, group: Group) -> str:
-    """Returns why no move can begin now; empty if one can."""
+def why_busy(draft: Draft, group: Group, action: Action) -> str:
+    """Returns why the action cannot start now on all volumes of the group; empty if it can."""
     for volume in group.volumes:
-        unsettled = volume.HasField("claim") and volume.claim.state != Claim.STATE_ACTIVE
-        if (
-            unsettled
-            or volume.HasField("move")
-            or volume.HasField("restore")
-            or volume.HasField("refill")
-            or volume.removing
-        ):
-            return f"volume {volume.meta.name} is being created, moved, restored or removed"
-        if volume.HasField("conversion"):
-            return f"volume {volume.meta.name} is being converted"
+        if reason := why_blocked(volume, action, draft.store):
+            return f"volume {volume.meta.name} {reason}"
         if volume.HasField("search"):
             return f"the data of volume {volume.meta.name} have not been found"
-        if clones_of(draft.store, volume):
-            return f"volume {volume.meta.name} is being cloned"
+        if volume.HasField("claim") and volume.claim.state != Claim.STATE_ACTIVE:
+            return f"volume {volume.meta.name} is not ready: {format_state(volume)}"
     return ""
 
 

@@ -21,7 +21,7 @@ from daemon.state.task_spec import spec_of, spec_of_any
 from daemon.state.task_steps import mark_lost_tasks, stop_task
 from daemon.state.tasks import assigned, ended, gone, named_volumes
 from daemon.state.trash import put_in_trash
-from daemon.state.volumes import clones_of
+from daemon.state.volume_operations import Action, blocking_operation
 from proto import objects_pb2 as objects
 from proto.releases_pb2 import Release
 from spec.volumes.trash import in_trash
@@ -228,10 +228,10 @@ def remove_volumes(draft: Draft) -> None:
             or (_template(name) in used_names and _template(name) in names)
         ):
             return
-        if volume.HasField("claim") and clones_of(draft.store, volume):
+        if volume.HasField("claim") and blocking_operation(volume, Action.DELETE, draft.store):
             return
         if volume.HasField("trash") and not in_trash(volume) and has_held_data(volume) and not volume.discard:
-            if not (volume.HasField("move") or volume.HasField("conversion")):
+            if not blocking_operation(volume, Action.FINISH_REMOVAL):
                 put_in_trash(draft, draft.edit(volume), volume.trash)
         elif volume.copies:
             for copy in draft.edit(volume).copies:

@@ -26,6 +26,7 @@ from daemon.operations.backup.data.restore import Restorer
 from daemon.operations.backup.data.retries import CANCELLED, enter_phase, result_of, retry_while_locked
 from daemon.operations.backup.data.targets import OpenRepository
 from daemon.operations.backup.data.work import BackupContext
+from daemon.state.volume_operations import Action, why_blocked
 from proto import data_backups_pb2 as messages
 from proto.data_backups_pb2 import BackupAccess, BackupJob, BackupProgress, BackupResult
 from proto.objects_pb2 import Volume
@@ -113,8 +114,8 @@ class BackupAgent:
         for run in self._runs.values():
             if not run.ended.is_set():
                 volume = self.host.view.volume(run.job.volume_id)
-                if volume is not None and (volume.removing or volume.HasField("move") or volume.HasField("conversion")):
-                    run.stop_reason = "the volume is being moved, converted or removed"
+                if volume is not None and (reason := why_blocked(volume, Action.CONTINUE_RUN)):
+                    run.stop_reason = f"the volume {reason}"
                     run.scope.cancel()
                 elif run.is_in_view and (volume or Volume()).backup_status.run.id != run.job.run.id:
                     run.scope.cancel()  # the leader has abandoned the run, so a restore must not replace data any more

@@ -26,7 +26,7 @@ from daemon.state.lookup import find_volume
 from daemon.state.rehearsal import TARGET_WRITES, refuse_in_rehearsal
 from daemon.state.storage_changes import require
 from daemon.state.tenants import tenant_of
-from daemon.state.volumes import is_changing
+from daemon.state.volume_operations import Action, why_blocked
 from proto.backup_policy_pb2 import BackupPolicy, BackupRetention
 from proto.data_backups_pb2 import (
     BackUpClusterRequest,
@@ -53,7 +53,6 @@ RETRY_MS_MIN = 120_000
 RETRY_MS_MAX = 3_600_000
 STATE_AGE_MS_MAX = 600_000  # after a volume's backup, the state is backed up too if its last backup is older than this
 INCOMPLETE_MAX = 100
-CHANGING = "is being moved, converted or restored"
 STATE_POLICY = BackupPolicy(cron="0 4 * * *", keep=BackupRetention(last=3, daily=7, weekly=4))
 
 
@@ -87,7 +86,7 @@ def why_no_data(volume: Volume) -> str:
 def why_not_now(volume: Volume) -> str:
     if volume.HasField("search"):
         return "is missing its data"
-    return CHANGING if is_changing(volume) else ""
+    return why_blocked(volume, Action.BACK_UP)
 
 
 def _next_due_unix_ms(subject: Subject, after_unix_ms: int) -> int:
@@ -296,8 +295,8 @@ def plan_backup(draft: Draft, request: BackUpVolumeRequest) -> StartedBackups:
         elif reason := why_no_data(volume) or why_not_now(volume):
             reply.problems.append(f"volume {name} {reason}")
             continue
-        elif run.id and (run.target != target or run.HasField("restore")):
-            reply.problems.append(f"another backup or restore of volume {name} is under way")
+        elif run.id and run.target != target:
+            reply.problems.append(f"another backup of volume {name} is under way")
             continue
         elif not run.id:
             require(draft, volume, DriverCapability.FILES, "be backed up")

@@ -20,7 +20,7 @@ from daemon.leader.orchestration.placement.filters import availability_refusals
 from daemon.leader.orchestration.placement.scheduler import Candidate
 from daemon.node.errors import Kind, Refused
 from daemon.operations.backup.data.jobs import hooks_of, mounts_of
-from daemon.operations.backup.data.plan import CHANGING, is_running
+from daemon.operations.backup.data.plan import is_running
 from daemon.operations.backup.data.replicated import check_alone, check_newest
 from daemon.state.anonymous_changes import image_of
 from daemon.state.anonymous_volumes import clear_holder, holder_of, is_mounted, of_service, overwrite_refusal
@@ -36,8 +36,9 @@ from daemon.state.storage_changes import require
 from daemon.state.tasks import serving
 from daemon.state.tenants import host_refusal
 from daemon.state.volume_group import is_template, users_of
+from daemon.state.volume_operations import Action, check_may_start
 from daemon.state.volume_release import is_scaled_away
-from daemon.state.volumes import bind, check_unused, is_changing, uses
+from daemon.state.volumes import bind, check_unused, uses
 from daemon.workloads.commands.standalone import new_volume
 from daemon.workloads.commands.volume_import import volume_to_fill
 from daemon.workloads.commands.volumes import give_up_data
@@ -279,11 +280,6 @@ def _waits_for_service(store: Store, volume: Volume) -> bool:
 
 def _check_restorable(volume: Volume, replace: bool, nodes: Mapping[str, Node]) -> None:
     name = full_name(volume)
-    if is_running(volume):
-        message = f"a backup or restore of volume {name} is under way; `fairway volume backup {name} --cancel` stops it"
-        raise Refused(message, Kind.NOT_POSSIBLE)
-    if is_changing(volume):
-        raise Refused(f"volume {name} {CHANGING}", Kind.NOT_POSSIBLE)
     if is_orphaned(volume, nodes) and not volume.HasField("search"):
         message = f"volume {name} is still claimed by a removed host; try again when its lease has run out"
         raise Refused(message, Kind.NOT_POSSIBLE)
@@ -308,6 +304,7 @@ def _begin(
     status = volume.backup_status
     if _waits_for_service(draft.store, volume):
         status.ClearField("run")  # the host abandons that backup, which stays due
+    check_may_start(volume, Action.RESTORE, draft.store)
     _check_restorable(volume, request.replace, nodes)
     require(draft, volume, DriverCapability.FILES, "be restored")
     if is_template(draft, volume):
