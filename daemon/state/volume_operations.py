@@ -50,21 +50,21 @@ _BACKUP, _CLONE = Operation.BACKUP, Operation.CLONE
 MAY_START_DURING: Mapping[Action, Collection[Operation]] = {
     Action.CHANGE_SETTINGS: (_MOVE, _ROLLBACK, _RESTORE, _BACKUP, _CLONE),
     Action.DEPLOY_SETTINGS: (_REMOVAL, _MOVE, _ROLLBACK, _REFILL, _RESTORE, _BACKUP, _CLONE),
-    Action.SNAPSHOT: (_RESTORE, _BACKUP, _CLONE),
+    Action.SNAPSHOT: (_BACKUP, _CLONE),
     Action.REMOVE_SNAPSHOT: (_RESTORE, _BACKUP),
     Action.BACK_UP: (_BACKUP, _CLONE),  # it joins a backup to the same target
-    Action.MOVE: (_RESTORE, _BACKUP),  # the backup is postponed
+    Action.MOVE: (_BACKUP,),  # the backup is postponed
     Action.REDIRECT: (_MOVE, _ROLLBACK, _RESTORE, _BACKUP, _CLONE),
-    Action.CONVERT: (_RESTORE, _BACKUP),
-    Action.ROLL_BACK: (_RESTORE, _BACKUP, _CLONE),  # the host waits for whatever reads the data
-    Action.RESTORE: (_CLONE,),
-    Action.IMPORT: (_CONVERSION, _MOVE, _ROLLBACK, _RESTORE, _BACKUP, _CLONE),
+    Action.CONVERT: (_BACKUP,),
+    Action.ROLL_BACK: (_BACKUP, _CLONE),  # the host waits for whatever reads the data
+    Action.RESTORE: (),
+    Action.IMPORT: (_BACKUP,),  # the host refuses it while the backup reads the data
     Action.EXCHANGE: (),
     Action.RESET: (_MOVE, _ROLLBACK, _BACKUP, _CLONE),  # these cannot end without the data
     Action.REMOVE: (_REMOVAL, _CONVERSION, _MOVE, _ROLLBACK, _RESTORE, _BACKUP),
     Action.FINISH_REMOVAL: (_REMOVAL, _ROLLBACK, _REFILL, _RESTORE, _BACKUP),
     Action.DELETE: (_REMOVAL, _CONVERSION, _MOVE, _ROLLBACK, _REFILL, _RESTORE, _BACKUP),
-    Action.SET_ASIDE: (_REMOVAL, _CONVERSION, _MOVE, _ROLLBACK, _CLONE),
+    Action.SET_ASIDE: (_REMOVAL, _CLONE),
     Action.CONTINUE_RUN: (_ROLLBACK, _REFILL, _RESTORE, _BACKUP, _CLONE),
     Action.MOUNT: (_REMOVAL, _MOVE, _REFILL, _RESTORE, _BACKUP, _CLONE),
     Action.START_WITHOUT_LEADER: (_RESTORE, _BACKUP, _CLONE),
