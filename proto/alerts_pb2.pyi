@@ -109,6 +109,7 @@ class Alert(_message.Message):
     GROUP_FIELD_NUMBER: _builtins.int
     RULE_FIELD_NUMBER: _builtins.int
     SUBJECT_REMOVED_FIELD_NUMBER: _builtins.int
+    PART_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     subject_kind: _builtins.str
     """"node", "service", "volume", "certificate", "maintenance" or "cluster" """
@@ -138,6 +139,8 @@ class Alert(_message.Message):
     """alerts with the same one belong in one message"""
     subject_removed: _builtins.bool
     """it was resolved because its subject is gone"""
+    part: _builtins.str
+    """tells alerts of one name and subject apart; see `VolumeProblem`"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta:
         """name: of the rule, such as "host-down"; tenant: empty for the cluster's own alerts"""
@@ -174,10 +177,11 @@ class Alert(_message.Message):
         group: _builtins.str = ...,
         rule: Global___AlertRule | None = ...,
         subject_removed: _builtins.bool = ...,
+        part: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "rule", b"rule"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "app", b"app", "explained_by", b"explained_by", "fired_unix_ms", b"fired_unix_ms", "group", b"group", "log_lines", b"log_lines", "meta", b"meta", "node", b"node", "reason", b"reason", "resolved_unix_ms", b"resolved_unix_ms", "rule", b"rule", "severity", b"severity", "silenced_by", b"silenced_by", "since_unix_ms", b"since_unix_ms", "state", b"state", "subject", b"subject", "subject_id", b"subject_id", "subject_kind", b"subject_kind", "subject_removed", b"subject_removed", "task", b"task", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "app", b"app", "explained_by", b"explained_by", "fired_unix_ms", b"fired_unix_ms", "group", b"group", "log_lines", b"log_lines", "meta", b"meta", "node", b"node", "part", b"part", "reason", b"reason", "resolved_unix_ms", b"resolved_unix_ms", "rule", b"rule", "severity", b"severity", "silenced_by", b"silenced_by", "since_unix_ms", b"since_unix_ms", "state", b"state", "subject", b"subject", "subject_id", b"subject_id", "subject_kind", b"subject_kind", "subject_removed", b"subject_removed", "task", b"task", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -24,15 +24,15 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19proto/backup_policy.proto\x12\nfairway.v1\"~\n\x0c\x42\x61\x63kupPolicy\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\x0c\n\x04\x63ron\x18\x02 \x01(\t\x12\x11\n\ttime_zone\x18\x03 \x01(\t\x12)\n\x04keep\x18\x04 \x01(\x0b\x32\x1b.fairway.v1.BackupRetention\x12\x12\n\ndrill_cron\x18\x05 \x01(\t\"o\n\x0f\x42\x61\x63kupRetention\x12\x0c\n\x04last\x18\x01 \x01(\r\x12\x0e\n\x06hourly\x18\x02 \x01(\r\x12\r\n\x05\x64\x61ily\x18\x03 \x01(\r\x12\x0e\n\x06weekly\x18\x04 \x01(\r\x12\x0f\n\x07monthly\x18\x05 \x01(\r\x12\x0e\n\x06yearly\x18\x06 \x01(\rb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19proto/backup_policy.proto\x12\nfairway.v1\"\xa7\x01\n\x0c\x42\x61\x63kupPolicy\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\x0c\n\x04\x63ron\x18\x02 \x01(\t\x12\x11\n\ttime_zone\x18\x03 \x01(\t\x12)\n\x04keep\x18\x04 \x01(\x0b\x32\x1b.fairway.v1.BackupRetention\x12\x12\n\ndrill_cron\x18\x05 \x01(\t\x12\'\n\x04more\x18\xa8\x0f \x03(\x0b\x32\x18.fairway.v1.BackupPolicy\"o\n\x0f\x42\x61\x63kupRetention\x12\x0c\n\x04last\x18\x01 \x01(\r\x12\x0e\n\x06hourly\x18\x02 \x01(\r\x12\r\n\x05\x64\x61ily\x18\x03 \x01(\r\x12\x0e\n\x06weekly\x18\x04 \x01(\r\x12\x0f\n\x07monthly\x18\x05 \x01(\r\x12\x0e\n\x06yearly\x18\x06 \x01(\rb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'proto.backup_policy_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_BACKUPPOLICY']._serialized_start=41
-  _globals['_BACKUPPOLICY']._serialized_end=167
-  _globals['_BACKUPRETENTION']._serialized_start=169
-  _globals['_BACKUPRETENTION']._serialized_end=280
+  _globals['_BACKUPPOLICY']._serialized_start=42
+  _globals['_BACKUPPOLICY']._serialized_end=209
+  _globals['_BACKUPRETENTION']._serialized_start=211
+  _globals['_BACKUPRETENTION']._serialized_end=322
 # @@protoc_insertion_point(module_scope)

@@ -3,8 +3,10 @@
 isort:skip_file
 When and where something is backed up. The rest is in data_backups.proto."""
 
+from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
+from google.protobuf.internal import containers as _containers
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -25,6 +27,7 @@ class BackupPolicy(_message.Message):
     TIME_ZONE_FIELD_NUMBER: _builtins.int
     KEEP_FIELD_NUMBER: _builtins.int
     DRILL_CRON_FIELD_NUMBER: _builtins.int
+    MORE_FIELD_NUMBER: _builtins.int
     target: _builtins.str
     """its name"""
     cron: _builtins.str
@@ -36,6 +39,10 @@ class BackupPolicy(_message.Message):
     def keep(self) -> Global___BackupRetention:
         """absent: everything"""
 
+    @_builtins.property
+    def more(self) -> _containers.RepeatedCompositeFieldContainer[Global___BackupPolicy]:
+        """of a volume: one for each further target; needs feature level 19"""
+
     def __init__(
         self,
         *,
@@ -44,10 +51,11 @@ class BackupPolicy(_message.Message):
         time_zone: _builtins.str = ...,
         keep: Global___BackupRetention | None = ...,
         drill_cron: _builtins.str = ...,
+        more: _abc.Iterable[Global___BackupPolicy] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["keep", b"keep"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cron", b"cron", "drill_cron", b"drill_cron", "keep", b"keep", "target", b"target", "time_zone", b"time_zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cron", b"cron", "drill_cron", b"drill_cron", "keep", b"keep", "more", b"more", "target", b"target", "time_zone", b"time_zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

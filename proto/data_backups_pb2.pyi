@@ -64,6 +64,8 @@ class BackupTarget(_message.Message):
     OLD_KEY_IDS_FIELD_NUMBER: _builtins.int
     REKEYED_UNIX_MS_FIELD_NUMBER: _builtins.int
     ABANDONED_BYTES_FIELD_NUMBER: _builtins.int
+    HIDDEN_FIELD_NUMBER: _builtins.int
+    PURGE_HIDDEN_AFTER_MS_FIELD_NUMBER: _builtins.int
     location: _builtins.str
     """the repository without credentials"""
     sealed_access: _builtins.bytes
@@ -80,6 +82,8 @@ class BackupTarget(_message.Message):
     """an actor; empty: not known"""
     rekeyed_unix_ms: _builtins.int
     """when it did"""
+    purge_hidden_after_ms: _builtins.int
+    """0: Fairway deletes no hidden version"""
     @_builtins.property
     def meta(self) -> _nodes_pb2.Meta: ...
     @_builtins.property
@@ -106,6 +110,10 @@ class BackupTarget(_message.Message):
     def abandoned_bytes(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """by tenant with a quota: the most that failed backups have left since the prune"""
 
+    @_builtins.property
+    def hidden(self) -> Global___HiddenVersions:
+        """as last measured; absent: it is no S3 bucket, or has none"""
+
     def __init__(
         self,
         *,
@@ -126,14 +134,48 @@ class BackupTarget(_message.Message):
         old_key_ids: _abc.Iterable[_builtins.str] | None = ...,
         rekeyed_unix_ms: _builtins.int = ...,
         abandoned_bytes: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        hidden: Global___HiddenVersions | None = ...,
+        purge_hidden_after_ms: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "policy", b"policy", "status", b"status", "verification", b"verification"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["hidden", b"hidden", "meta", b"meta", "policy", b"policy", "status", b"status", "verification", b"verification"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned_bytes", b"abandoned_bytes", "created_by", b"created_by", "host_key_id", b"host_key_id", "location", b"location", "meta", b"meta", "old_key_ids", b"old_key_ids", "policy", b"policy", "pruned_unix_ms", b"pruned_unix_ms", "rekeyed_unix_ms", b"rekeyed_unix_ms", "retention_failing_since_unix_ms", b"retention_failing_since_unix_ms", "retention_problem", b"retention_problem", "sealed_access", b"sealed_access", "sealed_host_password", b"sealed_host_password", "status", b"status", "tenants", b"tenants", "unpruned", b"unpruned", "verification", b"verification"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned_bytes", b"abandoned_bytes", "created_by", b"created_by", "hidden", b"hidden", "host_key_id", b"host_key_id", "location", b"location", "meta", b"meta", "old_key_ids", b"old_key_ids", "policy", b"policy", "pruned_unix_ms", b"pruned_unix_ms", "purge_hidden_after_ms", b"purge_hidden_after_ms", "rekeyed_unix_ms", b"rekeyed_unix_ms", "retention_failing_since_unix_ms", b"retention_failing_since_unix_ms", "retention_problem", b"retention_problem", "sealed_access", b"sealed_access", "sealed_host_password", b"sealed_host_password", "status", b"status", "tenants", b"tenants", "unpruned", b"unpruned", "verification", b"verification"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___BackupTarget: _TypeAlias = BackupTarget  # noqa: Y015
+
+@_typing.final
+class HiddenVersions(_message.Message):
+    """of files that restic has deleted, which a bucket with versioning still stores"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BYTES_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    EXPIRE_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    bytes: _builtins.int
+    count: _builtins.int
+    expire: _builtins.bool
+    """a lifecycle rule of the bucket deletes them"""
+    problem: _builtins.str
+    """why they cannot be purged"""
+    def __init__(
+        self,
+        *,
+        bytes: _builtins.int = ...,
+        count: _builtins.int = ...,
+        expire: _builtins.bool = ...,
+        problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "count", b"count", "expire", b"expire", "problem", b"problem"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HiddenVersions: _TypeAlias = HiddenVersions  # noqa: Y015
 
 @_typing.final
 class BackupVerification(_message.Message):
@@ -613,6 +655,27 @@ Global___BackupResult: _TypeAlias = BackupResult  # noqa: Y015
 class BackupStatus(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class OthersEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        @_builtins.property
+        def value(self) -> Global___BackupStatus: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: Global___BackupStatus | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     SERIES_FIELD_NUMBER: _builtins.int
     RUN_FIELD_NUMBER: _builtins.int
     LAST_FIELD_NUMBER: _builtins.int
@@ -637,6 +700,9 @@ class BackupStatus(_message.Message):
     AHEAD_FIELD_NUMBER: _builtins.int
     FIRST_DRILL_DUE_FIELD_NUMBER: _builtins.int
     INHERITED_ID_FIELD_NUMBER: _builtins.int
+    OTHERS_FIELD_NUMBER: _builtins.int
+    QUEUED_FIELD_NUMBER: _builtins.int
+    ENDED_FIELD_NUMBER: _builtins.int
     series: _builtins.str
     """empty: the id of the volume or target"""
     failure: _builtins.str
@@ -704,6 +770,20 @@ class BackupStatus(_message.Message):
     def ahead(self) -> Global___BackupSnapshot:
         """the newest one that the cluster has forgotten, until the operator has chosen"""
 
+    @_builtins.property
+    def others(self) -> _containers.MessageMap[_builtins.str, Global___BackupStatus]:
+        """1960 and above are of volumes. The fields above that concern one target are about the volume's first one.
+        those fields for each other target; see daemon/state/backup_schedules.py
+        """
+
+    @_builtins.property
+    def queued(self) -> _containers.RepeatedCompositeFieldContainer[Global___BackupRun]:
+        """backups that were requested, and begin in turn when `run` ends"""
+
+    @_builtins.property
+    def ended(self) -> _containers.RepeatedCompositeFieldContainer[Global___BackupRun]:
+        """with several targets: the last requested backup to each, for `WaitBackup`"""
+
     def __init__(
         self,
         *,
@@ -731,10 +811,13 @@ class BackupStatus(_message.Message):
         ahead: Global___BackupSnapshot | None = ...,
         first_drill_due: _builtins.bool = ...,
         inherited_id: _builtins.str = ...,
+        others: _abc.Mapping[_builtins.str, Global___BackupStatus] | None = ...,
+        queued: _abc.Iterable[Global___BackupRun] | None = ...,
+        ended: _abc.Iterable[Global___BackupRun] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["ahead", b"ahead", "before_shrinking", b"before_shrinking", "drill", b"drill", "good", b"good", "last", b"last", "restored", b"restored", "run", b"run"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["adopted_unix_ms", b"adopted_unix_ms", "ahead", b"ahead", "awaited", b"awaited", "before_shrinking", b"before_shrinking", "drill", b"drill", "drill_due_unix_ms", b"drill_due_unix_ms", "due_unix_ms", b"due_unix_ms", "failure", b"failure", "failures", b"failures", "first_drill_due", b"first_drill_due", "good", b"good", "guarded", b"guarded", "incomplete_ids", b"incomplete_ids", "inherited_id", b"inherited_id", "known", b"known", "last", b"last", "loading", b"loading", "owed_since_unix_ms", b"owed_since_unix_ms", "removed", b"removed", "restored", b"restored", "retention_due", b"retention_due", "run", b"run", "series", b"series", "stamp_unix_ms", b"stamp_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["adopted_unix_ms", b"adopted_unix_ms", "ahead", b"ahead", "awaited", b"awaited", "before_shrinking", b"before_shrinking", "drill", b"drill", "drill_due_unix_ms", b"drill_due_unix_ms", "due_unix_ms", b"due_unix_ms", "ended", b"ended", "failure", b"failure", "failures", b"failures", "first_drill_due", b"first_drill_due", "good", b"good", "guarded", b"guarded", "incomplete_ids", b"incomplete_ids", "inherited_id", b"inherited_id", "known", b"known", "last", b"last", "loading", b"loading", "others", b"others", "owed_since_unix_ms", b"owed_since_unix_ms", "queued", b"queued", "removed", b"removed", "restored", b"restored", "retention_due", b"retention_due", "run", b"run", "series", b"series", "stamp_unix_ms", b"stamp_unix_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -823,6 +906,7 @@ class BackupJob(_message.Message):
     BYTES_MAX_FIELD_NUMBER: _builtins.int
     AWAITS_SERVICE_FIELD_NUMBER: _builtins.int
     MAY_GROW_FIELD_NUMBER: _builtins.int
+    LOCK_WAIT_MS_MAX_FIELD_NUMBER: _builtins.int
     volume_id: _builtins.str
     time_zone: _builtins.str
     refuse_empty: _builtins.bool
@@ -838,6 +922,8 @@ class BackupJob(_message.Message):
     """the dump waits for a task that is starting"""
     may_grow: _builtins.bool
     """the leader answers `BackupProgress.growth`"""
+    lock_wait_ms_max: _builtins.int
+    """for a lock of the repository; 0: until it is stale"""
     @_builtins.property
     def run(self) -> Global___BackupRun: ...
     @_builtins.property
@@ -873,10 +959,11 @@ class BackupJob(_message.Message):
         bytes_max: _builtins.int | None = ...,
         awaits_service: _builtins.bool = ...,
         may_grow: _builtins.bool = ...,
+        lock_wait_ms_max: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_bytes_max", b"_bytes_max", "access", b"access", "bytes_max", b"bytes_max", "labels", b"labels", "run", b"run"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bytes_max", b"_bytes_max", "access", b"access", "awaits_service", b"awaits_service", "bytes_max", b"bytes_max", "ended_task_id", b"ended_task_id", "hooks", b"hooks", "labels", b"labels", "may_grow", b"may_grow", "read_back", b"read_back", "refuse_empty", b"refuse_empty", "reread", b"reread", "run", b"run", "subpaths", b"subpaths", "time_zone", b"time_zone", "volume_id", b"volume_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bytes_max", b"_bytes_max", "access", b"access", "awaits_service", b"awaits_service", "bytes_max", b"bytes_max", "ended_task_id", b"ended_task_id", "hooks", b"hooks", "labels", b"labels", "lock_wait_ms_max", b"lock_wait_ms_max", "may_grow", b"may_grow", "read_back", b"read_back", "refuse_empty", b"refuse_empty", "reread", b"reread", "run", b"run", "subpaths", b"subpaths", "time_zone", b"time_zone", "volume_id", b"volume_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__bytes_max: _TypeAlias = _typing.Literal["bytes_max"]  # noqa: Y015
     _WhichOneofArgType__bytes_max: _TypeAlias = _typing.Literal["_bytes_max", b"_bytes_max"]  # noqa: Y015
@@ -960,10 +1047,13 @@ class SetBackupTargetRequest(_message.Message):
     TENANTS_FIELD_NUMBER: _builtins.int
     REPLACE_FIELD_NUMBER: _builtins.int
     ONLY_PASSWORD_FIELD_NUMBER: _builtins.int
+    PURGE_HIDDEN_AFTER_MS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     replace: _builtins.bool
     only_password: _builtins.bool
     """the repository gets `access.password` in place of its present one"""
+    purge_hidden_after_ms: _builtins.int
+    """absent: unchanged; needs feature level 19"""
     @_builtins.property
     def access(self) -> Global___BackupAccess: ...
     @_builtins.property
@@ -976,12 +1066,15 @@ class SetBackupTargetRequest(_message.Message):
         tenants: _abc.Iterable[_builtins.str] | None = ...,
         replace: _builtins.bool = ...,
         only_password: _builtins.bool = ...,
+        purge_hidden_after_ms: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["access", b"access"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_purge_hidden_after_ms", b"_purge_hidden_after_ms", "access", b"access", "purge_hidden_after_ms", b"purge_hidden_after_ms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access", b"access", "name", b"name", "only_password", b"only_password", "replace", b"replace", "tenants", b"tenants"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_purge_hidden_after_ms", b"_purge_hidden_after_ms", "access", b"access", "name", b"name", "only_password", b"only_password", "purge_hidden_after_ms", b"purge_hidden_after_ms", "replace", b"replace", "tenants", b"tenants"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__purge_hidden_after_ms: _TypeAlias = _typing.Literal["purge_hidden_after_ms"]  # noqa: Y015
+    _WhichOneofArgType__purge_hidden_after_ms: _TypeAlias = _typing.Literal["_purge_hidden_after_ms", b"_purge_hidden_after_ms"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__purge_hidden_after_ms) -> _WhichOneofReturnType__purge_hidden_after_ms | None: ...
 
 Global___SetBackupTargetRequest: _TypeAlias = SetBackupTargetRequest  # noqa: Y015
 
@@ -1282,20 +1375,24 @@ class ListBackupsRequest(_message.Message):
     VOLUME_FIELD_NUMBER: _builtins.int
     TARGET_FIELD_NUMBER: _builtins.int
     CLUSTER_FIELD_NUMBER: _builtins.int
+    ALLOW_INCOMPLETE_FIELD_NUMBER: _builtins.int
     volume: _builtins.str
     """empty: the cluster's state, for admins"""
     target: _builtins.str
     cluster: _builtins.str
+    allow_incomplete: _builtins.bool
+    """answer even if one of the volume's targets cannot be read"""
     def __init__(
         self,
         *,
         volume: _builtins.str = ...,
         target: _builtins.str = ...,
         cluster: _builtins.str = ...,
+        allow_incomplete: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "target", b"target", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_incomplete", b"allow_incomplete", "cluster", b"cluster", "target", b"target", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1307,19 +1404,29 @@ class ListBackupsReply(_message.Message):
 
     SNAPSHOTS_FIELD_NUMBER: _builtins.int
     RESTORED_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    INCOMPLETE_FIELD_NUMBER: _builtins.int
+    incomplete: _builtins.bool
+    """the volume is known to use one of those"""
     @_builtins.property
     def snapshots(self) -> _containers.RepeatedCompositeFieldContainer[Global___BackupSnapshot]: ...
     @_builtins.property
     def restored(self) -> Global___BackupRun: ...
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """one for each target that cannot be read"""
+
     def __init__(
         self,
         *,
         snapshots: _abc.Iterable[Global___BackupSnapshot] | None = ...,
         restored: Global___BackupRun | None = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
+        incomplete: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["restored", b"restored"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["restored", b"restored", "snapshots", b"snapshots"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["incomplete", b"incomplete", "restored", b"restored", "snapshots", b"snapshots", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1365,11 +1472,12 @@ class VerifyBackupsRequest(_message.Message):
     DRILL_FIELD_NUMBER: _builtins.int
     VOLUME_FIELD_NUMBER: _builtins.int
     target: _builtins.str
+    """empty: all, or those of `volume`; without `drill`, that needs feature level 19"""
     all_data: _builtins.bool
     drill: _builtins.bool
     """instead, restores the newest backups into scratch volumes and starts their services"""
     volume: _builtins.str
-    """of a drill; empty: each that has a backup at the target"""
+    """empty: each that has a backup at the target"""
     def __init__(
         self,
         *,
@@ -1393,19 +1501,26 @@ class VerifyBackupsReply(_message.Message):
     SUBJECT_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
     FAILED_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    NOTE_FIELD_NUMBER: _builtins.int
     subject: _builtins.str
     message: _builtins.str
     failed: _builtins.bool
+    target: _builtins.str
+    note: _builtins.bool
+    """nothing has failed, but the operator should know this"""
     def __init__(
         self,
         *,
         subject: _builtins.str = ...,
         message: _builtins.str = ...,
         failed: _builtins.bool = ...,
+        target: _builtins.str = ...,
+        note: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["failed", b"failed", "message", b"message", "subject", b"subject"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failed", b"failed", "message", b"message", "note", b"note", "subject", b"subject", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -700,6 +700,7 @@ class VolumeProblem(_message.Message):
     MESSAGE_FIELD_NUMBER: _builtins.int
     ADVICE_FIELD_NUMBER: _builtins.int
     FAILURE_FIELD_NUMBER: _builtins.int
+    PART_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
     """such as "copy-lags"; the same for as long as the problem lasts"""
     level: Global___VolumeProblem.Level.ValueType
@@ -708,6 +709,8 @@ class VolumeProblem(_message.Message):
     """empty: see `volume why`"""
     failure: _builtins.bool
     """its event is "failed" rather than "degraded" """
+    part: _builtins.str
+    """tells problems of one kind apart: a backup target other than the volume's first"""
     def __init__(
         self,
         *,
@@ -716,10 +719,11 @@ class VolumeProblem(_message.Message):
         message: _builtins.str = ...,
         advice: _builtins.str = ...,
         failure: _builtins.bool = ...,
+        part: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "failure", b"failure", "kind", b"kind", "level", b"level", "message", b"message"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advice", b"advice", "failure", b"failure", "kind", b"kind", "level", b"level", "message", b"message", "part", b"part"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1808,6 +1812,8 @@ class ChangeVolumeRequest(_message.Message):
     ADOPT_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
     STOP_BACKUPS_FIELD_NUMBER: _builtins.int
+    ADD_BACKUP_FIELD_NUMBER: _builtins.int
+    STOP_BACKUPS_TO_FIELD_NUMBER: _builtins.int
     FROM_SNAPSHOT_FIELD_NUMBER: _builtins.int
     FORCE_FIELD_NUMBER: _builtins.int
     volume: _builtins.str
@@ -1826,6 +1832,8 @@ class ChangeVolumeRequest(_message.Message):
     adopt: _builtins.str
     """the unused data on this node; for admins of the cluster"""
     stop_backups: _builtins.bool
+    stop_backups_to: _builtins.str
+    """the name of one target"""
     from_snapshot: _builtins.str
     """of a clone; empty: a temporary one, which needs feature level 16"""
     force: _builtins.bool
@@ -1835,6 +1843,12 @@ class ChangeVolumeRequest(_message.Message):
     def backup(self) -> _backup_policy_pb2.BackupPolicy:
         """540 and above need feature level 9, and a volume that no Compose file defines.
         empty fields stay unchanged; needs `force` if it removes backups
+        """
+
+    @_builtins.property
+    def add_backup(self) -> _backup_policy_pb2.BackupPolicy:
+        """1960 and 1961 need feature level 19.
+        as `backup`, but the schedules for other targets always stay
         """
 
     def __init__(
@@ -1853,14 +1867,16 @@ class ChangeVolumeRequest(_message.Message):
         adopt: _builtins.str = ...,
         backup: _backup_policy_pb2.BackupPolicy | None = ...,
         stop_backups: _builtins.bool = ...,
+        add_backup: _backup_policy_pb2.BackupPolicy | None = ...,
+        stop_backups_to: _builtins.str = ...,
         from_snapshot: _builtins.str = ...,
         force: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["adopt", b"adopt", "backup", b"backup", "change", b"change", "clone", b"clone", "convert", b"convert", "grow_bytes", b"grow_bytes", "move", b"move", "remove", b"remove", "remove_snapshot", b"remove_snapshot", "reset", b"reset", "restore", b"restore", "snapshot", b"snapshot", "stop_backups", b"stop_backups"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["add_backup", b"add_backup", "adopt", b"adopt", "backup", b"backup", "change", b"change", "clone", b"clone", "convert", b"convert", "grow_bytes", b"grow_bytes", "move", b"move", "remove", b"remove", "remove_snapshot", b"remove_snapshot", "reset", b"reset", "restore", b"restore", "snapshot", b"snapshot", "stop_backups", b"stop_backups", "stop_backups_to", b"stop_backups_to"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["adopt", b"adopt", "backup", b"backup", "change", b"change", "clone", b"clone", "convert", b"convert", "force", b"force", "from_snapshot", b"from_snapshot", "grow_bytes", b"grow_bytes", "move", b"move", "remove", b"remove", "remove_snapshot", b"remove_snapshot", "reset", b"reset", "restore", b"restore", "snapshot", b"snapshot", "stop_backups", b"stop_backups", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_backup", b"add_backup", "adopt", b"adopt", "backup", b"backup", "change", b"change", "clone", b"clone", "convert", b"convert", "force", b"force", "from_snapshot", b"from_snapshot", "grow_bytes", b"grow_bytes", "move", b"move", "remove", b"remove", "remove_snapshot", b"remove_snapshot", "reset", b"reset", "restore", b"restore", "snapshot", b"snapshot", "stop_backups", b"stop_backups", "stop_backups_to", b"stop_backups_to", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_change: _TypeAlias = _typing.Literal["grow_bytes", "snapshot", "remove_snapshot", "restore", "clone", "move", "remove", "reset", "convert", "adopt", "backup", "stop_backups"]  # noqa: Y015
+    _WhichOneofReturnType_change: _TypeAlias = _typing.Literal["grow_bytes", "snapshot", "remove_snapshot", "restore", "clone", "move", "remove", "reset", "convert", "adopt", "backup", "stop_backups", "add_backup", "stop_backups_to"]  # noqa: Y015
     _WhichOneofArgType_change: _TypeAlias = _typing.Literal["change", b"change"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_change) -> _WhichOneofReturnType_change | None: ...
 

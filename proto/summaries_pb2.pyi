@@ -556,6 +556,26 @@ class VolumeSummary(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class BackupsUnixMsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     NODE_FIELD_NUMBER: _builtins.int
     NODE_ID_FIELD_NUMBER: _builtins.int
     POOL_FIELD_NUMBER: _builtins.int
@@ -571,6 +591,7 @@ class VolumeSummary(_message.Message):
     COPY_NODES_FIELD_NUMBER: _builtins.int
     CAN_GROW_FIELD_NUMBER: _builtins.int
     CAN_SNAPSHOT_FIELD_NUMBER: _builtins.int
+    BACKUPS_UNIX_MS_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     """name; empty until a task needs it"""
     node_id: _builtins.str
@@ -597,6 +618,10 @@ class VolumeSummary(_message.Message):
     def copy_nodes(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """id -> name, of the hosts with a copy"""
 
+    @_builtins.property
+    def backups_unix_ms(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """as 11, for each target of its policy; 10 and 11 are about the first"""
+
     def __init__(
         self,
         *,
@@ -615,10 +640,11 @@ class VolumeSummary(_message.Message):
         copy_nodes: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         can_grow: _builtins.bool = ...,
         can_snapshot: _builtins.bool = ...,
+        backups_unix_ms: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_target", b"backup_target", "backup_unix_ms", b"backup_unix_ms", "can_grow", b"can_grow", "can_snapshot", b"can_snapshot", "copy_count", b"copy_count", "copy_nodes", b"copy_nodes", "full", b"full", "moving", b"moving", "node", b"node", "node_id", b"node_id", "pool", b"pool", "removing", b"removing", "services", b"services", "size_bytes", b"size_bytes", "snapshot_count", b"snapshot_count"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_target", b"backup_target", "backup_unix_ms", b"backup_unix_ms", "backups_unix_ms", b"backups_unix_ms", "can_grow", b"can_grow", "can_snapshot", b"can_snapshot", "copy_count", b"copy_count", "copy_nodes", b"copy_nodes", "full", b"full", "moving", b"moving", "node", b"node", "node_id", b"node_id", "pool", b"pool", "removing", b"removing", "services", b"services", "size_bytes", b"size_bytes", "snapshot_count", b"snapshot_count"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
