@@ -25,7 +25,7 @@ from spec.service import ServiceContext, check_service, read_service
 from spec.sharing import BRIDGE_MODES, owner_of_tasks, settle_containers
 from spec.table import EXTENSION, Field, Table, why_unknown
 from spec.template_keys import settle_templates
-from spec.volumes import backups, storage
+from spec.volumes import backup_policies, storage
 from spec.volumes.options import settle_volume_options, volume_options_problem
 from spec.volumes.users import check_volume_users
 
@@ -167,11 +167,11 @@ VOLUME = Table(
     Field(
         "x-fairway",
         "storage",
-        backups.VolumeKeys(),
+        backup_policies.VolumeKeys(),
         "See [storage](storage.md#options) and [backups](data-backups.md)",
         rule=_check_storage,
     ),
-    backups.POLICY_OF_VOLUME,
+    backup_policies.POLICY_OF_VOLUME,
 )
 
 

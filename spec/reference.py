@@ -35,7 +35,7 @@ from spec.single_task import SINGLE_TASK
 from spec.stored import STORED
 from spec.table import Field, Table
 from spec.tenants import QUOTA, TENANT
-from spec.volumes.backups import POLICY
+from spec.volumes.backup_policies import POLICY
 from spec.volumes.mounts import MOUNTS
 from spec.volumes.storage import DRIVERS, STORAGE
 

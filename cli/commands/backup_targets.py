@@ -27,7 +27,8 @@ from proto.objects_pb2 import Meta
 from proto.rules.levels import RECOVERY_LEVEL
 from proto.tenants_api_pb2 import ListTenantsRequest
 from spec.problems import Diagnostics, KeyPath
-from spec.volumes.backups import ACCESS_BYTES_MAX, POLICY, access_problems, check_policy, format_retention, location_of
+from spec.volumes.backup_policies import POLICY, check_policy, format_retention
+from spec.volumes.backups import ACCESS_BYTES_MAX, access_problems, location_of
 
 CREATE_SECONDS_MAX = 900.0
 TRANSFER_SECONDS_MAX = 7 * 86_400.0

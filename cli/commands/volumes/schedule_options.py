@@ -7,7 +7,7 @@ import argparse
 from connection.failure import EXIT_USAGE, CommandFailed
 from proto.backup_policy_pb2 import BackupPolicy
 from spec.problems import Diagnostics, KeyPath
-from spec.volumes.backups import POLICY
+from spec.volumes.backup_policies import POLICY
 
 # The error message for a cluster that is too old uses this name for the feature.
 SCHEDULES_FEATURE_NAME = "schedules of volumes outside Compose files"

@@ -17,7 +17,7 @@ from connection.failure import EXIT_USAGE, CommandFailed
 from proto.backup_policy_pb2 import BackupPolicy
 from proto.rules.levels import RECOVERY_LEVEL
 from proto.storage_pb2 import ChangeVolumeRequest
-from spec.volumes.backups import format_retention
+from spec.volumes.backup_policies import format_retention
 
 
 def back_up(options: argparse.Namespace) -> int:

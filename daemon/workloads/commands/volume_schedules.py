@@ -15,7 +15,7 @@ from proto.backup_policy_pb2 import BackupPolicy
 from proto.objects_pb2 import Service, Volume
 from proto.rules.levels import RECOVERY_LEVEL
 from spec.problems import Diagnostics, KeyPath
-from spec.volumes.backups import check_policy, format_retention
+from spec.volumes.backup_policies import check_policy, format_retention
 from spec.volumes.storage import DriverCapability, capabilities, full_name, volume_and_slots
 
 

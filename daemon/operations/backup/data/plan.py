@@ -43,7 +43,8 @@ from proto.rules.cron import parse
 from raft.store import Store
 from spec.formatting import bytes_text
 from spec.problems import Diagnostics, KeyPath
-from spec.volumes.backups import DUMP, check_policy
+from spec.volumes.backup_policies import check_policy
+from spec.volumes.backups import DUMP
 from spec.volumes.storage import DriverCapability, full_name, volume_and_slots
 from spec.volumes.trash import in_trash
 
