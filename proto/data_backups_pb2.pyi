@@ -338,7 +338,7 @@ class BackupHooks(_message.Message):
 
     @_builtins.property
     def ready(self) -> _containers_pb2.Hook:
-        """only from a recipe: succeeds once the restored database answers"""
+        """succeeds once the database answers; without a recipe, it needs feature level 19"""
 
     def __init__(
         self,
@@ -393,6 +393,7 @@ class BackupSnapshot(_message.Message):
     STAMP_UNIX_MS_FIELD_NUMBER: _builtins.int
     BEHIND_FIELD_NUMBER: _builtins.int
     DISK_BYTES_FIELD_NUMBER: _builtins.int
+    PORTS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     unix_ms: _builtins.int
     kind: _builtins.str
@@ -440,6 +441,10 @@ class BackupSnapshot(_message.Message):
     def images(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """manifest digests: of an image, its own; of the state, those that belong to it"""
 
+    @_builtins.property
+    def ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """of a dump: the TCP ports on which its task answered"""
+
     def __init__(
         self,
         *,
@@ -468,10 +473,11 @@ class BackupSnapshot(_message.Message):
         stamp_unix_ms: _builtins.int = ...,
         behind: _builtins.bool = ...,
         disk_bytes: _builtins.int = ...,
+        ports: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["behind", b"behind", "bytes", b"bytes", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "damaged", b"damaged", "disk_bytes", b"disk_bytes", "dump_bytes", b"dump_bytes", "earlier_volume", b"earlier_volume", "files", b"files", "files_id", b"files_id", "foreign", b"foreign", "history", b"history", "id", b"id", "images", b"images", "incomplete", b"incomplete", "kind", b"kind", "link", b"link", "manual", b"manual", "series", b"series", "shrunk", b"shrunk", "stamp_unix_ms", b"stamp_unix_ms", "target", b"target", "tenant", b"tenant", "unix_ms", b"unix_ms", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["behind", b"behind", "bytes", b"bytes", "cluster_id", b"cluster_id", "cluster_name", b"cluster_name", "damaged", b"damaged", "disk_bytes", b"disk_bytes", "dump_bytes", b"dump_bytes", "earlier_volume", b"earlier_volume", "files", b"files", "files_id", b"files_id", "foreign", b"foreign", "history", b"history", "id", b"id", "images", b"images", "incomplete", b"incomplete", "kind", b"kind", "link", b"link", "manual", b"manual", "ports", b"ports", "series", b"series", "shrunk", b"shrunk", "stamp_unix_ms", b"stamp_unix_ms", "target", b"target", "tenant", b"tenant", "unix_ms", b"unix_ms", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -610,6 +616,10 @@ class BackupResult(_message.Message):
     WARNINGS_FIELD_NUMBER: _builtins.int
     FINISHED_UNIX_MS_FIELD_NUMBER: _builtins.int
     UNCHECKED_FIELD_NUMBER: _builtins.int
+    SQLITE_COUNT_FIELD_NUMBER: _builtins.int
+    LIVE_DATABASES_FIELD_NUMBER: _builtins.int
+    LIVE_SERVERS_FIELD_NUMBER: _builtins.int
+    RESTARTS_USERS_FIELD_NUMBER: _builtins.int
     trash_id: _builtins.str
     """of the data that a restore has replaced"""
     error: _builtins.str
@@ -623,12 +633,24 @@ class BackupResult(_message.Message):
     finished_unix_ms: _builtins.int
     unchecked: _builtins.bool
     """the service started on the restored data, and has nothing that checks it"""
+    sqlite_count: _builtins.int
+    """of the SQLite databases that are consistent in the backup"""
+    restarts_users: _builtins.bool
+    """a restore of a path has replaced a database that the volume's tasks may have open"""
     @_builtins.property
     def snapshot(self) -> Global___BackupSnapshot:
         """also with an error, if one was made"""
 
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def live_databases(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the first SQLite databases that may not be, each as "PATH: REASON" """
+
+    @_builtins.property
+    def live_servers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the kinds of database servers whose folders were copied while in use"""
+
     def __init__(
         self,
         *,
@@ -642,10 +664,14 @@ class BackupResult(_message.Message):
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         finished_unix_ms: _builtins.int = ...,
         unchecked: _builtins.bool = ...,
+        sqlite_count: _builtins.int = ...,
+        live_databases: _abc.Iterable[_builtins.str] | None = ...,
+        live_servers: _abc.Iterable[_builtins.str] | None = ...,
+        restarts_users: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["snapshot", b"snapshot"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["added_bytes", b"added_bytes", "bytes", b"bytes", "error", b"error", "files", b"files", "finished_unix_ms", b"finished_unix_ms", "postponed", b"postponed", "snapshot", b"snapshot", "trash_id", b"trash_id", "unchecked", b"unchecked", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["added_bytes", b"added_bytes", "bytes", b"bytes", "error", b"error", "files", b"files", "finished_unix_ms", b"finished_unix_ms", "live_databases", b"live_databases", "live_servers", b"live_servers", "postponed", b"postponed", "restarts_users", b"restarts_users", "snapshot", b"snapshot", "sqlite_count", b"sqlite_count", "trash_id", b"trash_id", "unchecked", b"unchecked", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
