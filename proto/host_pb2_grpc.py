@@ -305,6 +305,11 @@ class HostStub:
                 request_serializer=proto_dot_shipped__pb2.CompareVolumeRequest.SerializeToString,
                 response_deserializer=proto_dot_shipped__pb2.VolumeDifferences.FromString,
                 _registered_method=True)
+        self.FindCoveredFiles = channel.unary_unary(
+                '/fairway.v1.Host/FindCoveredFiles',
+                request_serializer=proto_dot_storage__pb2.FindCoveredFilesRequest.SerializeToString,
+                response_deserializer=proto_dot_storage__pb2.CoveredFiles.FromString,
+                _registered_method=True)
         self.RunProgram = channel.unary_unary(
                 '/fairway.v1.Host/RunProgram',
                 request_serializer=proto_dot_maintenance__pb2.RunProgramRequest.SerializeToString,
@@ -663,6 +668,13 @@ class HostServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def FindCoveredFiles(self, request, context):
+        """Which files of a task on the callee new mounts would cover.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RunProgram(self, request, context):
         """Maintenance of the callee: a program as root, its output, and whether the host works afterwards.
         """
@@ -934,6 +946,11 @@ def add_HostServicer_to_server(servicer, server):
                     servicer.CompareVolume,
                     request_deserializer=proto_dot_shipped__pb2.CompareVolumeRequest.FromString,
                     response_serializer=proto_dot_shipped__pb2.VolumeDifferences.SerializeToString,
+            ),
+            'FindCoveredFiles': grpc.unary_unary_rpc_method_handler(
+                    servicer.FindCoveredFiles,
+                    request_deserializer=proto_dot_storage__pb2.FindCoveredFilesRequest.FromString,
+                    response_serializer=proto_dot_storage__pb2.CoveredFiles.SerializeToString,
             ),
             'RunProgram': grpc.unary_unary_rpc_method_handler(
                     servicer.RunProgram,
@@ -2301,6 +2318,33 @@ class Host:
             '/fairway.v1.Host/CompareVolume',
             proto_dot_shipped__pb2.CompareVolumeRequest.SerializeToString,
             proto_dot_shipped__pb2.VolumeDifferences.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def FindCoveredFiles(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/fairway.v1.Host/FindCoveredFiles',
+            proto_dot_storage__pb2.FindCoveredFilesRequest.SerializeToString,
+            proto_dot_storage__pb2.CoveredFiles.FromString,
             options,
             channel_credentials,
             insecure,

@@ -183,6 +183,8 @@ class HostStub:
     """Requests that the callee's proxy has handled."""
     CompareVolume: _grpc.UnaryUnaryMultiCallable[_shipped_pb2.CompareVolumeRequest, _shipped_pb2.VolumeDifferences]
     """What newer files of its project would do to a volume on the callee."""
+    FindCoveredFiles: _grpc.UnaryUnaryMultiCallable[_storage_pb2.FindCoveredFilesRequest, _storage_pb2.CoveredFiles]
+    """Which files of a task on the callee new mounts would cover."""
     RunProgram: _grpc.UnaryUnaryMultiCallable[_maintenance_pb2.RunProgramRequest, _maintenance_pb2.ProgramStatus]
     """Maintenance of the callee: a program as root, its output, and whether the host works afterwards."""
     ReadMaintenanceLog: _grpc.UnaryUnaryMultiCallable[_maintenance_pb2.ReadMaintenanceLogRequest, _maintenance_pb2.ReadMaintenanceLogReply]
@@ -281,6 +283,8 @@ class HostAsyncStub(HostStub):
     """Requests that the callee's proxy has handled."""
     CompareVolume: _aio.UnaryUnaryMultiCallable[_shipped_pb2.CompareVolumeRequest, _shipped_pb2.VolumeDifferences]  # type: ignore[assignment]
     """What newer files of its project would do to a volume on the callee."""
+    FindCoveredFiles: _aio.UnaryUnaryMultiCallable[_storage_pb2.FindCoveredFilesRequest, _storage_pb2.CoveredFiles]  # type: ignore[assignment]
+    """Which files of a task on the callee new mounts would cover."""
     RunProgram: _aio.UnaryUnaryMultiCallable[_maintenance_pb2.RunProgramRequest, _maintenance_pb2.ProgramStatus]  # type: ignore[assignment]
     """Maintenance of the callee: a program as root, its output, and whether the host works afterwards."""
     ReadMaintenanceLog: _aio.UnaryUnaryMultiCallable[_maintenance_pb2.ReadMaintenanceLogRequest, _maintenance_pb2.ReadMaintenanceLogReply]  # type: ignore[assignment]
@@ -676,6 +680,14 @@ class HostServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_shipped_pb2.VolumeDifferences, _abc.Awaitable[_shipped_pb2.VolumeDifferences]]:
         """What newer files of its project would do to a volume on the callee."""
+
+    @_abc_1.abstractmethod
+    def FindCoveredFiles(
+        self,
+        request: _storage_pb2.FindCoveredFilesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_storage_pb2.CoveredFiles, _abc.Awaitable[_storage_pb2.CoveredFiles]]:
+        """Which files of a task on the callee new mounts would cover."""
 
     @_abc_1.abstractmethod
     def RunProgram(

@@ -478,6 +478,7 @@ class Origin(_message.Message):
     REPOSITORIES_FIELD_NUMBER: _builtins.int
     FOLDERS_FIELD_NUMBER: _builtins.int
     MACHINE_FIELD_NUMBER: _builtins.int
+    INODES_FIELD_NUMBER: _builtins.int
     named: _builtins.bool
     """somebody chose the app's name; false: it is that of the folder"""
     machine: _builtins.str
@@ -490,6 +491,10 @@ class Origin(_message.Message):
     def folders(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the files' folder in each of them; without one, on its machine"""
 
+    @_builtins.property
+    def inodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """of the files' folder on its machine, which a rename of the folder keeps"""
+
     def __init__(
         self,
         *,
@@ -497,10 +502,11 @@ class Origin(_message.Message):
         repositories: _abc.Iterable[_builtins.str] | None = ...,
         folders: _abc.Iterable[_builtins.str] | None = ...,
         machine: _builtins.str = ...,
+        inodes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["folders", b"folders", "machine", b"machine", "named", b"named", "repositories", b"repositories"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["folders", b"folders", "inodes", b"inodes", "machine", b"machine", "named", b"named", "repositories", b"repositories"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2148,6 +2154,8 @@ class Volume(_message.Message):
     REPLACED_FIELD_NUMBER: _builtins.int
     REFILL_FIELD_NUMBER: _builtins.int
     ANONYMOUS_FIELD_NUMBER: _builtins.int
+    FIRST_DATA_FIELD_NUMBER: _builtins.int
+    ORIGIN_FIELD_NUMBER: _builtins.int
     app: _builtins.str
     node_id: _builtins.str
     """host that holds it; empty until a task needs it"""
@@ -2255,6 +2263,14 @@ class Volume(_message.Message):
 
     @_builtins.property
     def anonymous(self) -> _storage_pb2.Anonymous: ...
+    @_builtins.property
+    def first_data(self) -> _storage_pb2.FirstData:
+        """until a task has started with it; needs feature level 19"""
+
+    @_builtins.property
+    def origin(self) -> Global___Origin:
+        """of its app, when that was last removed"""
+
     def __init__(
         self,
         *,
@@ -2296,10 +2312,12 @@ class Volume(_message.Message):
         replaced: _storage_pb2.Replaced | None = ...,
         refill: _storage_pb2.VolumeRefill | None = ...,
         anonymous: _storage_pb2.Anonymous | None = ...,
+        first_data: _storage_pb2.FirstData | None = ...,
+        origin: Global___Origin | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["anonymous", b"anonymous", "backup", b"backup", "backup_status", b"backup_status", "claim", b"claim", "conversion", b"conversion", "csi", b"csi", "failover", b"failover", "failure", b"failure", "meta", b"meta", "move", b"move", "refill", b"refill", "replaced", b"replaced", "restore", b"restore", "search", b"search", "settings", b"settings", "source", b"source", "storage", b"storage", "trash", b"trash"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["anonymous", b"anonymous", "backup", b"backup", "backup_status", b"backup_status", "claim", b"claim", "conversion", b"conversion", "csi", b"csi", "failover", b"failover", "failure", b"failure", "first_data", b"first_data", "meta", b"meta", "move", b"move", "origin", b"origin", "refill", b"refill", "replaced", b"replaced", "restore", b"restore", "search", b"search", "settings", b"settings", "source", b"source", "storage", b"storage", "trash", b"trash"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["anonymous", b"anonymous", "app", b"app", "backup", b"backup", "backup_status", b"backup_status", "claim", b"claim", "conversion", b"conversion", "copies", b"copies", "created", b"created", "csi", b"csi", "discard", b"discard", "driver_options", b"driver_options", "failover", b"failover", "failure", b"failure", "fresh", b"fresh", "full", b"full", "grow_problem", b"grow_problem", "kept_until_unix_ms", b"kept_until_unix_ms", "meta", b"meta", "move", b"move", "node_id", b"node_id", "out_of_inodes", b"out_of_inodes", "pool", b"pool", "problem", b"problem", "problems", b"problems", "refill", b"refill", "removing", b"removing", "replaced", b"replaced", "restore", b"restore", "search", b"search", "seeded", b"seeded", "settings", b"settings", "shared_name", b"shared_name", "size_bytes", b"size_bytes", "snapshots", b"snapshots", "source", b"source", "storage", b"storage", "trash", b"trash", "unchanged", b"unchanged"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["anonymous", b"anonymous", "app", b"app", "backup", b"backup", "backup_status", b"backup_status", "claim", b"claim", "conversion", b"conversion", "copies", b"copies", "created", b"created", "csi", b"csi", "discard", b"discard", "driver_options", b"driver_options", "failover", b"failover", "failure", b"failure", "first_data", b"first_data", "fresh", b"fresh", "full", b"full", "grow_problem", b"grow_problem", "kept_until_unix_ms", b"kept_until_unix_ms", "meta", b"meta", "move", b"move", "node_id", b"node_id", "origin", b"origin", "out_of_inodes", b"out_of_inodes", "pool", b"pool", "problem", b"problem", "problems", b"problems", "refill", b"refill", "removing", b"removing", "replaced", b"replaced", "restore", b"restore", "search", b"search", "seeded", b"seeded", "settings", b"settings", "shared_name", b"shared_name", "size_bytes", b"size_bytes", "snapshots", b"snapshots", "source", b"source", "storage", b"storage", "trash", b"trash", "unchanged", b"unchanged"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2381,6 +2399,7 @@ class Task(_message.Message):
     LAYER_FIELD_NUMBER: _builtins.int
     LAYER_LEFT_BEHIND_FIELD_NUMBER: _builtins.int
     SCAN_ASKED_UNIX_MS_FIELD_NUMBER: _builtins.int
+    COVERED_TARGETS_FIELD_NUMBER: _builtins.int
     REVISION_ID_FIELD_NUMBER: _builtins.int
     SPEC_REPLICAS_FIELD_NUMBER: _builtins.int
     SPEC_RESTARTED_FIELD_NUMBER: _builtins.int
@@ -2472,6 +2491,10 @@ class Task(_message.Message):
     def absence(self) -> Global___Absence:
         """of a lost task that may still be running"""
 
+    @_builtins.property
+    def covered_targets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """mount points that its successor has added; needs feature level 19"""
+
     def __init__(
         self,
         *,
@@ -2511,13 +2534,14 @@ class Task(_message.Message):
         layer: _builtins.str = ...,
         layer_left_behind: _builtins.bool = ...,
         scan_asked_unix_ms: _builtins.int = ...,
+        covered_targets: _abc.Iterable[_builtins.str] | None = ...,
         revision_id: _builtins.str = ...,
         spec_replicas: _builtins.int = ...,
         spec_restarted: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "interrupted", b"interrupted", "meta", b"meta", "move", b"move", "preempted", b"preempted", "spec", b"spec", "status", b"status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "address", b"address", "app", b"app", "attempt", b"attempt", "by_service_stop", b"by_service_stop", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "fenced", b"fenced", "generation", b"generation", "hand_over_unix_ms", b"hand_over_unix_ms", "hostname", b"hostname", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "layer", b"layer", "layer_left_behind", b"layer_left_behind", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "order_unix_ms", b"order_unix_ms", "permission_scope", b"permission_scope", "preempted", b"preempted", "revision_id", b"revision_id", "run", b"run", "runs_nginx", b"runs_nginx", "scan_asked_unix_ms", b"scan_asked_unix_ms", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "spec_replicas", b"spec_replicas", "spec_restarted", b"spec_restarted", "status", b"status", "vip", b"vip", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted", "absence", b"absence", "address", b"address", "app", b"app", "attempt", b"attempt", "by_service_stop", b"by_service_stop", "covered_targets", b"covered_targets", "desired", b"desired", "desired_message", b"desired_message", "devices", b"devices", "fenced", b"fenced", "generation", b"generation", "hand_over_unix_ms", b"hand_over_unix_ms", "hostname", b"hostname", "image_digest", b"image_digest", "inherits", b"inherits", "interrupted", b"interrupted", "layer", b"layer", "layer_left_behind", b"layer_left_behind", "meta", b"meta", "move", b"move", "networks", b"networks", "node_id", b"node_id", "not_before_unix_ms", b"not_before_unix_ms", "order_unix_ms", b"order_unix_ms", "permission_scope", b"permission_scope", "preempted", b"preempted", "revision_id", b"revision_id", "run", b"run", "runs_nginx", b"runs_nginx", "scan_asked_unix_ms", b"scan_asked_unix_ms", "service", b"service", "service_id", b"service_id", "shares_with", b"shares_with", "slot", b"slot", "spec", b"spec", "spec_replicas", b"spec_replicas", "spec_restarted", b"spec_restarted", "status", b"status", "vip", b"vip", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__interrupted: _TypeAlias = _typing.Literal["interrupted"]  # noqa: Y015
     _WhichOneofArgType__interrupted: _TypeAlias = _typing.Literal["_interrupted", b"_interrupted"]  # noqa: Y015
@@ -2664,6 +2688,7 @@ class TaskStatus(_message.Message):
     UP_UNIX_MS_FIELD_NUMBER: _builtins.int
     SCAN_ANSWERED_UNIX_MS_FIELD_NUMBER: _builtins.int
     STOPPED_BY_OPERATOR_FIELD_NUMBER: _builtins.int
+    ANONYMOUS_UNWRITTEN_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     ready: _builtins.bool
     """may get traffic"""
@@ -2707,6 +2732,8 @@ class TaskStatus(_message.Message):
     """the last `Task.scan_asked_unix_ms` that `written` takes into account"""
     stopped_by_operator: _builtins.bool
     """by StopTask, so exit code 0 does not mean that its work is done"""
+    anonymous_unwritten: _builtins.bool
+    """the last scan found that its anonymous volumes have only their initial files"""
     @_builtins.property
     def hindrances(self) -> _containers.RepeatedScalarFieldContainer[Global___Hindrance.ValueType]:
         """of a pending task: why hosts reject it, limited to the reasons that planners act on"""
@@ -2763,10 +2790,11 @@ class TaskStatus(_message.Message):
         up_unix_ms: _builtins.int = ...,
         scan_answered_unix_ms: _builtins.int = ...,
         stopped_by_operator: _builtins.bool = ...,
+        anonymous_unwritten: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["disk_stop", b"disk_stop"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "filled_targets", b"filled_targets", "finished_unix_ms", b"finished_unix_ms", "hand_over_problem", b"hand_over_problem", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "ipv4_only", b"ipv4_only", "ipv6_only", b"ipv6_only", "keeps_data", b"keeps_data", "listens", b"listens", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "primary", b"primary", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "scan_answered_unix_ms", b"scan_answered_unix_ms", "silent_ports", b"silent_ports", "spared", b"spared", "started_unix_ms", b"started_unix_ms", "starting", b"starting", "state", b"state", "stopped_by_operator", b"stopped_by_operator", "untried_ports", b"untried_ports", "up_unix_ms", b"up_unix_ms", "written", b"written"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["anonymous_unwritten", b"anonymous_unwritten", "balance_weight", b"balance_weight", "disk_stop", b"disk_stop", "end_unseen", b"end_unseen", "exit_code", b"exit_code", "fenced_volume_id", b"fenced_volume_id", "filled_targets", b"filled_targets", "finished_unix_ms", b"finished_unix_ms", "hand_over_problem", b"hand_over_problem", "health", b"health", "hindrances", b"hindrances", "host_restarts", b"host_restarts", "ipv4_only", b"ipv4_only", "ipv6_only", b"ipv6_only", "keeps_data", b"keeps_data", "listens", b"listens", "message", b"message", "out_of_memory", b"out_of_memory", "pid", b"pid", "primary", b"primary", "ready", b"ready", "reported_unix_ms", b"reported_unix_ms", "scan_answered_unix_ms", b"scan_answered_unix_ms", "silent_ports", b"silent_ports", "spared", b"spared", "started_unix_ms", b"started_unix_ms", "starting", b"starting", "state", b"state", "stopped_by_operator", b"stopped_by_operator", "untried_ports", b"untried_ports", "up_unix_ms", b"up_unix_ms", "written", b"written"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1047,6 +1047,7 @@ class Trashed(_message.Message):
         CAUSE_DIVERGED: Trashed._Cause.ValueType  # 10
         CAUSE_AHEAD: Trashed._Cause.ValueType  # 11
         CAUSE_UNUSED: Trashed._Cause.ValueType  # 12
+        CAUSE_MOUNT_ADDED: Trashed._Cause.ValueType  # 1940
 
     class Cause(_Cause, metaclass=_CauseEnumTypeWrapper): ...
     CAUSE_FAILOVER: Trashed.Cause.ValueType  # 0
@@ -1062,6 +1063,7 @@ class Trashed(_message.Message):
     CAUSE_DIVERGED: Trashed.Cause.ValueType  # 10
     CAUSE_AHEAD: Trashed.Cause.ValueType  # 11
     CAUSE_UNUSED: Trashed.Cause.ValueType  # 12
+    CAUSE_MOUNT_ADDED: Trashed.Cause.ValueType  # 1940
 
     class _End:
         ValueType = _typing.NewType("ValueType", _builtins.int)
@@ -1203,6 +1205,8 @@ class Anonymous(_message.Message):
     GENERATION_FIELD_NUMBER: _builtins.int
     BLANK_FIELD_NUMBER: _builtins.int
     FILES_DIGEST_FIELD_NUMBER: _builtins.int
+    TRIED_NODE_IDS_FIELD_NUMBER: _builtins.int
+    AWAITED_FIELD_NUMBER: _builtins.int
     service: _builtins.str
     slot: _builtins.int
     key: _builtins.str
@@ -1217,6 +1221,14 @@ class Anonymous(_message.Message):
     """that task has ended, and nothing was ever written to it"""
     files_digest: _builtins.str
     """of the project file that it is a changed copy of; needs feature level 15"""
+    awaited: _builtins.bool
+    """of a saved writable layer: a new volume is yet to get its first data from it"""
+    @_builtins.property
+    def tried_node_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """These need feature level 19.
+        the hosts that it was sent to since a task last had it
+        """
+
     def __init__(
         self,
         *,
@@ -1228,14 +1240,223 @@ class Anonymous(_message.Message):
         generation: _builtins.int = ...,
         blank: _builtins.bool = ...,
         files_digest: _builtins.str = ...,
+        tried_node_ids: _abc.Iterable[_builtins.str] | None = ...,
+        awaited: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blank", b"blank", "files_digest", b"files_digest", "generation", b"generation", "key", b"key", "service", b"service", "slot", b"slot", "target", b"target", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaited", b"awaited", "blank", b"blank", "files_digest", b"files_digest", "generation", b"generation", "key", b"key", "service", b"service", "slot", b"slot", "target", b"target", "task_id", b"task_id", "tried_node_ids", b"tried_node_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Anonymous: _TypeAlias = Anonymous  # noqa: Y015
+
+@_typing.final
+class FirstData(_message.Message):
+    """the files that a new volume begins with: what a service had at its mount point"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Source(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        VOLUME_ID_FIELD_NUMBER: _builtins.int
+        TARGET_FIELD_NUMBER: _builtins.int
+        volume_id: _builtins.str
+        target: _builtins.str
+        """where the service had it; "/" for a saved writable layer"""
+        def __init__(
+            self,
+            *,
+            volume_id: _builtins.str = ...,
+            target: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["target", b"target", "volume_id", b"volume_id"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    SERVICE_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    FROM_LAYER_FIELD_NUMBER: _builtins.int
+    SOURCES_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
+    target: _builtins.str
+    from_layer: _builtins.bool
+    """no volume was mounted at or above `target`"""
+    @_builtins.property
+    def sources(self) -> _containers.RepeatedCompositeFieldContainer[Global___FirstData.Source]: ...
+    def __init__(
+        self,
+        *,
+        service: _builtins.str = ...,
+        target: _builtins.str = ...,
+        from_layer: _builtins.bool = ...,
+        sources: _abc.Iterable[Global___FirstData.Source] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["from_layer", b"from_layer", "service", b"service", "sources", b"sources", "target", b"target"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FirstData: _TypeAlias = FirstData  # noqa: Y015
+
+@_typing.final
+class FindCoveredFilesRequest(_message.Message):
+    """asks which of a task's files new mounts would cover"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Folder(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        VOLUME_ID_FIELD_NUMBER: _builtins.int
+        VOLUME_TARGET_FIELD_NUMBER: _builtins.int
+        TARGET_FIELD_NUMBER: _builtins.int
+        volume_id: _builtins.str
+        volume_target: _builtins.str
+        """where the task has that volume"""
+        target: _builtins.str
+        """of the new mount, at or below `volume_target`"""
+        def __init__(
+            self,
+            *,
+            volume_id: _builtins.str = ...,
+            volume_target: _builtins.str = ...,
+            target: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["target", b"target", "volume_id", b"volume_id", "volume_target", b"volume_target"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    LAYER_FIELD_NUMBER: _builtins.int
+    UP_UNIX_MS_FIELD_NUMBER: _builtins.int
+    TARGETS_FIELD_NUMBER: _builtins.int
+    FOLDERS_FIELD_NUMBER: _builtins.int
+    layer: _builtins.str
+    """empty: it has none"""
+    up_unix_ms: _builtins.int
+    """as in TaskStatus"""
+    @_builtins.property
+    def targets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """of the new mounts"""
+
+    @_builtins.property
+    def folders(self) -> _containers.RepeatedCompositeFieldContainer[Global___FindCoveredFilesRequest.Folder]: ...
+    def __init__(
+        self,
+        *,
+        layer: _builtins.str = ...,
+        up_unix_ms: _builtins.int = ...,
+        targets: _abc.Iterable[_builtins.str] | None = ...,
+        folders: _abc.Iterable[Global___FindCoveredFilesRequest.Folder] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["folders", b"folders", "layer", b"layer", "targets", b"targets", "up_unix_ms", b"up_unix_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FindCoveredFilesRequest: _TypeAlias = FindCoveredFilesRequest  # noqa: Y015
+
+@_typing.final
+class CoveredFiles(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Files(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        COUNT_FIELD_NUMBER: _builtins.int
+        PATHS_FIELD_NUMBER: _builtins.int
+        count: _builtins.int
+        @_builtins.property
+        def paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+            """the first few, in the container"""
+
+        def __init__(
+            self,
+            *,
+            count: _builtins.int = ...,
+            paths: _abc.Iterable[_builtins.str] | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "paths", b"paths"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class InLayerEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        @_builtins.property
+        def value(self) -> Global___CoveredFiles.Files: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: Global___CoveredFiles.Files | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class InVolumesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        @_builtins.property
+        def value(self) -> Global___CoveredFiles.Files: ...
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: Global___CoveredFiles.Files | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["value", b"value"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    IN_LAYER_FIELD_NUMBER: _builtins.int
+    IN_VOLUMES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def in_layer(self) -> _containers.MessageMap[_builtins.str, Global___CoveredFiles.Files]:
+        """by the new mount point; "": data that no new mount covers"""
+
+    @_builtins.property
+    def in_volumes(self) -> _containers.MessageMap[_builtins.str, Global___CoveredFiles.Files]:
+        """by the new mount point"""
+
+    def __init__(
+        self,
+        *,
+        in_layer: _abc.Mapping[_builtins.str, Global___CoveredFiles.Files] | None = ...,
+        in_volumes: _abc.Mapping[_builtins.str, Global___CoveredFiles.Files] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_layer", b"in_layer", "in_volumes", b"in_volumes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CoveredFiles: _TypeAlias = CoveredFiles  # noqa: Y015
 
 @_typing.final
 class FoundVolume(_message.Message):

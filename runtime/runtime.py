@@ -15,7 +15,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import trio
 
@@ -63,6 +63,8 @@ from runtime.oci.user_namespaces import Stage, Staging
 from runtime.written import LayerEntry, Written, classify, entries_of
 
 log = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 CHECK_OUTPUT_BYTES_MAX = 4096
 KILL_WAIT_MS_MAX = 10_000
@@ -251,9 +253,14 @@ class Runtime:
 
         `up_unix_ms` is when its container finished starting. Raises NotFound.
         """
+        written = await self.read_layer(layer, lambda entries: classify(entries, up_unix_ms))
+        return objects_pb2.TaskStatus.WRITTEN_SCRATCH if written is None else written
+
+    async def read_layer(self, layer: str, read: Callable[[Iterator[LayerEntry]], T]) -> T | None:
+        """Passes a writable layer's entries to `read` in a thread; None if they are hidden. Raises NotFound."""
         if (folder := await self.layers.folder(layer)) is None:
-            return objects_pb2.TaskStatus.WRITTEN_SCRATCH
-        return await trio.to_thread.run_sync(classify, self._layer_entries(folder), up_unix_ms, abandon_on_cancel=True)
+            return None
+        return await trio.to_thread.run_sync(read, self._layer_entries(folder), abandon_on_cancel=True)
 
     def _layer_entries(self, layer: Path) -> Iterator[LayerEntry]:
         return entries_of(layer)

@@ -12,8 +12,8 @@ DEPTH_MAX = 128  # of nested folders; each level keeps two descriptors open
 _FOLDER_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
-def walk(top: Path) -> Generator[tuple[str, os.stat_result], None, None]:
-    """Yields the path, such as "/a/b", and the status of every entry below a folder.
+def walk(top: Path | int) -> Generator[tuple[str, os.stat_result], None, None]:
+    """Yields the path, such as "/a/b", and the status of every entry below a folder or its descriptor.
 
     Skips entries that vanish during the walk, and does not enter other file systems. Blocks.
     """
@@ -32,7 +32,10 @@ def walk(top: Path) -> Generator[tuple[str, os.stat_result], None, None]:
         os.close(descriptor)
 
     try:
-        enter(top, None, "")
+        if isinstance(top, int):
+            enter(".", top, "")
+        else:
+            enter(top, None, "")
         device = os.fstat(levels[0][0]).st_dev if levels else 0
         while levels:
             descriptor, entries, folder = levels[-1]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -12,6 +12,7 @@ from typing import NamedTuple, TypeAlias
 
 from proto.objects_pb2 import TaskStatus
 from runtime.walk import DEPTH_MAX, walk
+from spec.volumes.anonymous import nearest_target
 
 ENTRIES_MAX = 200_000  # a layer with more entries counts as data
 PID_FILE_BYTES_MAX = 16
@@ -48,6 +49,21 @@ def classify(entries: Iterable[LayerEntry], up_unix_ms: int) -> Written:
         if is_persistent or entry.size_bytes:
             verdict = TaskStatus.WRITTEN_SCRATCH
     return verdict
+
+
+def data_by_target(entries: Iterable[LayerEntry], up_unix_ms: int, targets: Sequence[str]) -> dict[str, list[str]]:
+    """Returns the paths of a layer's data by the mount point that would cover them, or "" if none would. Does no I/O.
+
+    No file counts as temporary at a mount point, whatever its name.
+    """
+    paths: dict[str, list[str]] = {}
+    for entry in islice(entries, ENTRIES_MAX):
+        is_written = stat.S_ISREG(entry.mode) and entry.size_bytes and entry.changed_unix_ms > up_unix_ms
+        if is_written and not _MOUNT_POINT.search(entry.path):
+            target = nearest_target(entry.path, targets)
+            if target or not _TEMPORARY.search(entry.path):
+                paths.setdefault(target, []).append(entry.path)
+    return paths
 
 
 def entries_of(layer: Path) -> Iterator[LayerEntry]:

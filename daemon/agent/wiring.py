@@ -18,6 +18,7 @@ from daemon.agent.disconnected.endpoints import EndpointMonitor
 from daemon.agent.disk_guard.agent import DiskGuard
 from daemon.agent.disk_guard.write_locations import WriteLocations
 from daemon.agent.tasks.debug_containers import DebugContainers
+from daemon.agent.volumes.covered_files import CoveredFileSearch
 from daemon.agent.volumes.disk_age import mark_disk_age
 from daemon.agent.volumes.metrics import volume_metrics
 from daemon.agent.volumes.trash import HostTrash
@@ -98,7 +99,10 @@ def volumes(parts: Parts) -> Iterator[Feature]:
             "age of the disk": partial(mark_disk_age, parts.config.storage.volumes_folder, parts.view, parts.reports),
         },
         view_listeners=[host_volumes.changed, data_guard.changed, trash.changed],
-        host_handlers=[VolumesApi(parts.voter, local_volumes, parts.serving, parts.imports)],
+        host_handlers=[
+            VolumesApi(parts.voter, local_volumes, parts.serving, parts.imports),
+            CoveredFileSearch(host_volumes.host, local_volumes, parts.runtime),
+        ],
         metrics=[partial(volume_metrics, host_volumes.host)],
     )
     if parts.voter is not None:

@@ -17,6 +17,16 @@ def normal_target(target: str) -> str:
     return posixpath.normpath("/" + target.lstrip("/"))
 
 
+def is_within(path: str, target: str) -> bool:
+    """Returns whether the path is the mount point or lies below it."""
+    return f"{path}/".startswith(f"{target.rstrip('/')}/")
+
+
+def nearest_target(path: str, targets: Iterable[str]) -> str:
+    """Returns the innermost mount point that covers the path; empty if there is none."""
+    return max((target for target in targets if is_within(path, target)), key=len, default="")
+
+
 LAYER_TARGET = "/"  # marks a volume that holds the files that a task left in its writable layer
 
 

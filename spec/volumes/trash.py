@@ -49,6 +49,7 @@ TERMS = {
     Trashed.CAUSE_TASK_ENDED: Terms("task ended"),
     Trashed.CAUSE_SERVICE_REMOVED: Terms("service removed", eviction=Eviction.LAST),
     Trashed.CAUSE_LEFT_BEHIND: Terms("left behind", eviction=Eviction.LAST),
+    Trashed.CAUSE_MOUNT_ADDED: Terms("mount added", eviction=Eviction.LAST),
     Trashed.CAUSE_FAILOVER: Terms("failover", 30, Eviction.NEVER),
     Trashed.CAUSE_DIVERGED: Terms("diverged", 0, Eviction.NEVER),
     Trashed.CAUSE_AHEAD: Terms("newer than its volume", 0, Eviction.NEVER),
