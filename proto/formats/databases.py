@@ -1,0 +1,72 @@
+"""Recognises the files of databases by their content. Pure, apart from the caller's `read`.
+
+A database's files only make sense together: a mix of two versions is corrupt, or silently has other rows.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+
+HEAD_BYTES = 100  # enough for every signature here
+SQLITE_HEADER = b"SQLite format 3\0"  # https://www.sqlite.org/fileformat.html
+SQLITE_COMPANIONS = (b"-wal", b"-shm", b"-journal")  # SQLite appends these to the database's name
+
+# The files beside a single-file database: SQLite's, DuckDB's log and LMDB's lock.
+_COMPANIONS = (*SQLITE_COMPANIONS, b".wal", b"-lock")
+_FILE_SIGNATURES = re.compile(
+    b"|".join(
+        (
+            re.escape(SQLITE_HEADER),
+            rb"\x37\x7f\x06[\x82\x83]",  # SQLite's write-ahead log
+            rb"\xd9\xd5\x05\xf9\x20\xa1\x63\xd7",  # SQLite's rollback journal
+            rb".{8}DUCK",  # DuckDB
+            rb"(?:REDIS|VALKEY)[0-9]{3}",  # a dump of Redis or Valkey, or an append-only file that begins with one
+            rb"\*2\r\n\$6\r\nSELECT\r\n",  # their append-only file
+            rb".{16}\xed\xda\x0c\xed",  # bbolt
+            rb".{16}\xde\xc0\xef\xbe",  # LMDB
+            rb".{12}(?:\x62\x31\x05\x00|\x61\x15\x06\x00)",  # Berkeley DB, as a B-tree or a hash table
+            rb"H:2,",  # H2
+        )
+    ),
+    re.DOTALL,
+)
+# For databases that are folders: a file that the server keeps in it, and how that file begins.
+_FOLDER_MARKERS = {
+    b"PG_VERSION": re.compile(rb"[0-9.]+\n"),  # PostgreSQL
+    b"ibdata1": re.compile(rb".{24}\x00\x08", re.DOTALL),  # MySQL and MariaDB: the header page of a tablespace
+    b"WiredTiger": re.compile(rb"WiredTiger\n"),  # MongoDB
+    b"CURRENT": re.compile(rb"MANIFEST-[0-9]+\n"),  # LevelDB and RocksDB
+    b"appendonly.aof.manifest": re.compile(rb"file "),  # Redis and Valkey
+}
+
+
+def is_sqlite(head: bytes) -> bool:
+    """Returns whether a file that begins with these bytes is a SQLite database."""
+    return head.startswith(SQLITE_HEADER)
+
+
+class Databases:
+    """Finds the databases in one folder. Paths are relative to it, and the empty path is the folder itself."""
+
+    def __init__(self, read: Callable[[bytes], bytes]) -> None:
+        """`read` returns the first HEAD_BYTES of a regular file, and b"" for any other path."""
+        self._read = read
+        self._is_in_database = dict[bytes, bool]()  # by folder
+
+    def is_in_folder(self, path: bytes) -> bool:
+        """Returns whether the path is, or lies in, the data folder of a database. It need not exist."""
+        if path not in self._is_in_database:
+            prefix = path + b"/" if path else b""
+            self._is_in_database[path] = (bool(path) and self.is_in_folder(path.rpartition(b"/")[0])) or any(
+                pattern.match(self._read(prefix + name)) for name, pattern in _FOLDER_MARKERS.items()
+            )
+        return self._is_in_database[path]
+
+    def files_of(self, path: bytes) -> list[bytes]:
+        """Returns all possible paths of the single-file database that the path belongs to, or none."""
+        for main in (path, *(path.removesuffix(suffix) for suffix in _COMPANIONS if path.endswith(suffix))):
+            paths = [main, *(main + suffix for suffix in _COMPANIONS)]
+            if any(_FILE_SIGNATURES.match(self._read(each)) for each in paths):
+                return paths
+        return []
