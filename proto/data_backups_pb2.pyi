@@ -508,6 +508,7 @@ class BackupRun(_message.Message):
     GROWTH_FIELD_NUMBER: _builtins.int
     GROWTH_REFUSAL_FIELD_NUMBER: _builtins.int
     SIZE_BEFORE_BYTES_FIELD_NUMBER: _builtins.int
+    ALLOW_EMPTY_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     target: _builtins.str
     started_unix_ms: _builtins.int
@@ -533,6 +534,8 @@ class BackupRun(_message.Message):
     """with the remedy; empty: the volume grows"""
     size_before_bytes: _builtins.int
     """of a volume that has grown for this restore"""
+    allow_empty: _builtins.bool
+    """the backup was named by its id, so it may replace files even if it has none"""
     @_builtins.property
     def restore(self) -> Global___BackupSnapshot:
         """absent: it is a backup"""
@@ -569,10 +572,11 @@ class BackupRun(_message.Message):
         growth: Global___RestoreGrowth | None = ...,
         growth_refusal: _builtins.str = ...,
         size_before_bytes: _builtins.int = ...,
+        allow_empty: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["growth", b"growth", "restore", b"restore", "result", b"result"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_size", b"accept_size", "cancelled", b"cancelled", "drill_of", b"drill_of", "growth", b"growth", "growth_refusal", b"growth_refusal", "id", b"id", "load", b"load", "node_id", b"node_id", "path", b"path", "replace", b"replace", "restarted_unix_ms", b"restarted_unix_ms", "restarts", b"restarts", "restore", b"restore", "result", b"result", "scheduled", b"scheduled", "size_before_bytes", b"size_before_bytes", "staged", b"staged", "started_unix_ms", b"started_unix_ms", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_size", b"accept_size", "allow_empty", b"allow_empty", "cancelled", b"cancelled", "drill_of", b"drill_of", "growth", b"growth", "growth_refusal", b"growth_refusal", "id", b"id", "load", b"load", "node_id", b"node_id", "path", b"path", "replace", b"replace", "restarted_unix_ms", b"restarted_unix_ms", "restarts", b"restarts", "restore", b"restore", "result", b"result", "scheduled", b"scheduled", "size_before_bytes", b"size_before_bytes", "staged", b"staged", "started_unix_ms", b"started_unix_ms", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -620,6 +624,7 @@ class BackupResult(_message.Message):
     LIVE_DATABASES_FIELD_NUMBER: _builtins.int
     LIVE_SERVERS_FIELD_NUMBER: _builtins.int
     RESTARTS_USERS_FIELD_NUMBER: _builtins.int
+    STOPPING_TASK_IDS_FIELD_NUMBER: _builtins.int
     trash_id: _builtins.str
     """of the data that a restore has replaced"""
     error: _builtins.str
@@ -651,6 +656,10 @@ class BackupResult(_message.Message):
     def live_servers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the kinds of database servers whose folders were copied while in use"""
 
+    @_builtins.property
+    def stopping_task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """after a restore: these tasks serve the replaced data until they have ended"""
+
     def __init__(
         self,
         *,
@@ -668,10 +677,11 @@ class BackupResult(_message.Message):
         live_databases: _abc.Iterable[_builtins.str] | None = ...,
         live_servers: _abc.Iterable[_builtins.str] | None = ...,
         restarts_users: _builtins.bool = ...,
+        stopping_task_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["snapshot", b"snapshot"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["added_bytes", b"added_bytes", "bytes", b"bytes", "error", b"error", "files", b"files", "finished_unix_ms", b"finished_unix_ms", "live_databases", b"live_databases", "live_servers", b"live_servers", "postponed", b"postponed", "restarts_users", b"restarts_users", "snapshot", b"snapshot", "sqlite_count", b"sqlite_count", "trash_id", b"trash_id", "unchecked", b"unchecked", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["added_bytes", b"added_bytes", "bytes", b"bytes", "error", b"error", "files", b"files", "finished_unix_ms", b"finished_unix_ms", "live_databases", b"live_databases", "live_servers", b"live_servers", "postponed", b"postponed", "restarts_users", b"restarts_users", "snapshot", b"snapshot", "sqlite_count", b"sqlite_count", "stopping_task_ids", b"stopping_task_ids", "trash_id", b"trash_id", "unchecked", b"unchecked", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -201,7 +201,12 @@ from proto.shipped_pb2 import AppVolume as AppVolume
 from proto.shipped_pb2 import CheckShippedReply as CheckShippedReply
 from proto.shipped_pb2 import CheckShippedRequest as CheckShippedRequest
 from proto.shipped_pb2 import CompareVolumeRequest as CompareVolumeRequest
+from proto.shipped_pb2 import FolderLayout as FolderLayout
+from proto.shipped_pb2 import FolderOwner as FolderOwner
+from proto.shipped_pb2 import FolderRecord as FolderRecord
 from proto.shipped_pb2 import KeptFile as KeptFile
+from proto.shipped_pb2 import LostFile as LostFile
+from proto.shipped_pb2 import ProjectFacts as ProjectFacts
 from proto.shipped_pb2 import ShippedEntry as ShippedEntry
 from proto.shipped_pb2 import ShippedFiles as ShippedFiles
 from proto.shipped_pb2 import ShippedTree as ShippedTree
@@ -2154,6 +2159,7 @@ class Volume(_message.Message):
     REPLACED_FIELD_NUMBER: _builtins.int
     REFILL_FIELD_NUMBER: _builtins.int
     ANONYMOUS_FIELD_NUMBER: _builtins.int
+    FORMER_NAMES_FIELD_NUMBER: _builtins.int
     FIRST_DATA_FIELD_NUMBER: _builtins.int
     ORIGIN_FIELD_NUMBER: _builtins.int
     app: _builtins.str
@@ -2264,6 +2270,10 @@ class Volume(_message.Message):
     @_builtins.property
     def anonymous(self) -> _storage_pb2.Anonymous: ...
     @_builtins.property
+    def former_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """within its app, the latest last; a rollback follows them"""
+
+    @_builtins.property
     def first_data(self) -> _storage_pb2.FirstData:
         """until a task has started with it; needs feature level 19"""
 
@@ -2312,12 +2322,13 @@ class Volume(_message.Message):
         replaced: _storage_pb2.Replaced | None = ...,
         refill: _storage_pb2.VolumeRefill | None = ...,
         anonymous: _storage_pb2.Anonymous | None = ...,
+        former_names: _abc.Iterable[_builtins.str] | None = ...,
         first_data: _storage_pb2.FirstData | None = ...,
         origin: Global___Origin | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["anonymous", b"anonymous", "backup", b"backup", "backup_status", b"backup_status", "claim", b"claim", "conversion", b"conversion", "csi", b"csi", "failover", b"failover", "failure", b"failure", "first_data", b"first_data", "meta", b"meta", "move", b"move", "origin", b"origin", "refill", b"refill", "replaced", b"replaced", "restore", b"restore", "search", b"search", "settings", b"settings", "source", b"source", "storage", b"storage", "trash", b"trash"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["anonymous", b"anonymous", "app", b"app", "backup", b"backup", "backup_status", b"backup_status", "claim", b"claim", "conversion", b"conversion", "copies", b"copies", "created", b"created", "csi", b"csi", "discard", b"discard", "driver_options", b"driver_options", "failover", b"failover", "failure", b"failure", "first_data", b"first_data", "fresh", b"fresh", "full", b"full", "grow_problem", b"grow_problem", "kept_until_unix_ms", b"kept_until_unix_ms", "meta", b"meta", "move", b"move", "node_id", b"node_id", "origin", b"origin", "out_of_inodes", b"out_of_inodes", "pool", b"pool", "problem", b"problem", "problems", b"problems", "refill", b"refill", "removing", b"removing", "replaced", b"replaced", "restore", b"restore", "search", b"search", "seeded", b"seeded", "settings", b"settings", "shared_name", b"shared_name", "size_bytes", b"size_bytes", "snapshots", b"snapshots", "source", b"source", "storage", b"storage", "trash", b"trash", "unchanged", b"unchanged"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["anonymous", b"anonymous", "app", b"app", "backup", b"backup", "backup_status", b"backup_status", "claim", b"claim", "conversion", b"conversion", "copies", b"copies", "created", b"created", "csi", b"csi", "discard", b"discard", "driver_options", b"driver_options", "failover", b"failover", "failure", b"failure", "first_data", b"first_data", "former_names", b"former_names", "fresh", b"fresh", "full", b"full", "grow_problem", b"grow_problem", "kept_until_unix_ms", b"kept_until_unix_ms", "meta", b"meta", "move", b"move", "node_id", b"node_id", "origin", b"origin", "out_of_inodes", b"out_of_inodes", "pool", b"pool", "problem", b"problem", "problems", b"problems", "refill", b"refill", "removing", b"removing", "replaced", b"replaced", "restore", b"restore", "search", b"search", "seeded", b"seeded", "settings", b"settings", "shared_name", b"shared_name", "size_bytes", b"size_bytes", "snapshots", b"snapshots", "source", b"source", "storage", b"storage", "trash", b"trash", "unchanged", b"unchanged"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

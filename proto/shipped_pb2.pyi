@@ -32,6 +32,7 @@ class ShippedFiles(_message.Message):
     FILE_FIELD_NUMBER: _builtins.int
     FILE_COUNT_FIELD_NUMBER: _builtins.int
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
     digest: _builtins.str
     """manifest digest of the image that holds the files"""
     source: _builtins.str
@@ -40,6 +41,10 @@ class ShippedFiles(_message.Message):
     """name of a single file; empty: a folder is mounted"""
     file_count: _builtins.int
     size_bytes: _builtins.int
+    @_builtins.property
+    def owner(self) -> Global___FolderOwner:
+        """of a volume's own files, if its container starts as root; needs feature level 19"""
+
     def __init__(
         self,
         *,
@@ -48,14 +53,43 @@ class ShippedFiles(_message.Message):
         file: _builtins.str = ...,
         file_count: _builtins.int = ...,
         size_bytes: _builtins.int = ...,
+        owner: Global___FolderOwner | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["owner", b"owner"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "file", b"file", "file_count", b"file_count", "size_bytes", b"size_bytes", "source", b"source"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "file", b"file", "file_count", b"file_count", "owner", b"owner", "size_bytes", b"size_bytes", "source", b"source"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ShippedFiles: _TypeAlias = ShippedFiles  # noqa: Y015
+
+@_typing.final
+class FolderOwner(_message.Message):
+    """as on the deploying machine"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    UID_FIELD_NUMBER: _builtins.int
+    GID_FIELD_NUMBER: _builtins.int
+    MODE_FIELD_NUMBER: _builtins.int
+    uid: _builtins.int
+    gid: _builtins.int
+    mode: _builtins.int
+    """of a folder that is empty; 0: as packed"""
+    def __init__(
+        self,
+        *,
+        uid: _builtins.int = ...,
+        gid: _builtins.int = ...,
+        mode: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["gid", b"gid", "mode", b"mode", "uid", b"uid"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FolderOwner: _TypeAlias = FolderOwner  # noqa: Y015
 
 @_typing.final
 class ShippedEntry(_message.Message):
@@ -86,6 +120,10 @@ class ShippedEntry(_message.Message):
     UID_FIELD_NUMBER: _builtins.int
     GID_FIELD_NUMBER: _builtins.int
     CONTENT_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    MODIFIED_UNIX_NS_FIELD_NUMBER: _builtins.int
+    TRACKED_FIELD_NUMBER: _builtins.int
+    COMMITTED_FIELD_NUMBER: _builtins.int
     path: _builtins.bytes
     """below the tree's root; empty: the root itself"""
     kind: Global___ShippedEntry.Kind.ValueType
@@ -95,6 +133,16 @@ class ShippedEntry(_message.Message):
     gid: _builtins.int
     content: _builtins.bytes
     """SHA-256 of a file's content; the target of a link"""
+    size_bytes: _builtins.int
+    """of a file"""
+    modified_unix_ns: _builtins.int
+    """of a file; 0: neither this nor its size is known"""
+    tracked: _builtins.bool
+    """In a FolderRecord:
+    by Git
+    """
+    committed: _builtins.bool
+    """Git has this version"""
     def __init__(
         self,
         *,
@@ -104,10 +152,14 @@ class ShippedEntry(_message.Message):
         uid: _builtins.int = ...,
         gid: _builtins.int = ...,
         content: _builtins.bytes = ...,
+        size_bytes: _builtins.int = ...,
+        modified_unix_ns: _builtins.int = ...,
+        tracked: _builtins.bool = ...,
+        committed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["content", b"content", "gid", b"gid", "kind", b"kind", "mode", b"mode", "path", b"path", "uid", b"uid"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["committed", b"committed", "content", b"content", "gid", b"gid", "kind", b"kind", "mode", b"mode", "modified_unix_ns", b"modified_unix_ns", "path", b"path", "size_bytes", b"size_bytes", "tracked", b"tracked", "uid", b"uid"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -119,25 +171,211 @@ class ShippedTree(_message.Message):
 
     DIGEST_FIELD_NUMBER: _builtins.int
     ENTRIES_FIELD_NUMBER: _builtins.int
+    FACTS_FIELD_NUMBER: _builtins.int
     digest: _builtins.str
     """as of ShippedFiles"""
     @_builtins.property
     def entries(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShippedEntry]:
         """sorted by path"""
 
+    @_builtins.property
+    def facts(self) -> Global___ProjectFacts:
+        """absent: packed before feature level 19"""
+
     def __init__(
         self,
         *,
         digest: _builtins.str = ...,
         entries: _abc.Iterable[Global___ShippedEntry] | None = ...,
+        facts: Global___ProjectFacts | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["facts", b"facts"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "entries", b"entries"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "entries", b"entries", "facts", b"facts"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ShippedTree: _TypeAlias = ShippedTree  # noqa: Y015
+
+@_typing.final
+class ProjectFacts(_message.Message):
+    """what the deploying machine knows of a folder that a volume follows"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    class _Git:
+        ValueType = _typing.NewType("ValueType", _builtins.int)
+        V: _TypeAlias = ValueType  # noqa: Y015
+
+    class _GitEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[ProjectFacts._Git.ValueType], _builtins.type):
+        DESCRIPTOR: _descriptor.EnumDescriptor
+        GIT_UNKNOWN: ProjectFacts._Git.ValueType  # 0
+        """there is a repository, but Git does not answer"""
+        GIT_NONE: ProjectFacts._Git.ValueType  # 1
+        GIT_USED: ProjectFacts._Git.ValueType  # 2
+
+    class Git(_Git, metaclass=_GitEnumTypeWrapper): ...
+    GIT_UNKNOWN: ProjectFacts.Git.ValueType  # 0
+    """there is a repository, but Git does not answer"""
+    GIT_NONE: ProjectFacts.Git.ValueType  # 1
+    GIT_USED: ProjectFacts.Git.ValueType  # 2
+
+    GIT_FIELD_NUMBER: _builtins.int
+    TRACKED_FIELD_NUMBER: _builtins.int
+    UNCOMMITTED_FIELD_NUMBER: _builtins.int
+    MERGES_FIELD_NUMBER: _builtins.int
+    LAYOUT_FIELD_NUMBER: _builtins.int
+    WITHHELD_FIELD_NUMBER: _builtins.int
+    git: Global___ProjectFacts.Git.ValueType
+    merges: _builtins.bool
+    """the Compose file says `seed`"""
+    @_builtins.property
+    def tracked(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """files and links"""
+
+    @_builtins.property
+    def uncommitted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """those of them that differ from the last commit"""
+
+    @_builtins.property
+    def layout(self) -> Global___FolderLayout: ...
+    @_builtins.property
+    def withheld(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """mounted folders whose untracked files were not sent"""
+
+    def __init__(
+        self,
+        *,
+        git: Global___ProjectFacts.Git.ValueType = ...,
+        tracked: _abc.Iterable[_builtins.bytes] | None = ...,
+        uncommitted: _abc.Iterable[_builtins.bytes] | None = ...,
+        merges: _builtins.bool = ...,
+        layout: Global___FolderLayout | None = ...,
+        withheld: _abc.Iterable[_builtins.bytes] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["layout", b"layout"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["git", b"git", "layout", b"layout", "merges", b"merges", "tracked", b"tracked", "uncommitted", b"uncommitted", "withheld", b"withheld"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ProjectFacts: _TypeAlias = ProjectFacts  # noqa: Y015
+
+@_typing.final
+class FolderLayout(_message.Message):
+    """how the app's services mount a volume; paths are within it"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FOLDERS_FIELD_NUMBER: _builtins.int
+    MOUNT_POINTS_FIELD_NUMBER: _builtins.int
+    HIDDEN_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def folders(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """mounted by themselves; the app may write to one and not to another"""
+
+    @_builtins.property
+    def mount_points(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """of other mounts, in any service"""
+
+    @_builtins.property
+    def hidden(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """those at which no service sees the volume"""
+
+    def __init__(
+        self,
+        *,
+        folders: _abc.Iterable[_builtins.bytes] | None = ...,
+        mount_points: _abc.Iterable[_builtins.bytes] | None = ...,
+        hidden: _abc.Iterable[_builtins.bytes] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["folders", b"folders", "hidden", b"hidden", "mount_points", b"mount_points"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FolderLayout: _TypeAlias = FolderLayout  # noqa: Y015
+
+@_typing.final
+class FolderRecord(_message.Message):
+    """beside a volume's data: what deploys have put there; extends ShippedTree"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DIGEST_FIELD_NUMBER: _builtins.int
+    ENTRIES_FIELD_NUMBER: _builtins.int
+    HAS_FACTS_FIELD_NUMBER: _builtins.int
+    HAS_GIT_FIELD_NUMBER: _builtins.int
+    LAYOUT_FIELD_NUMBER: _builtins.int
+    WRITTEN_FIELD_NUMBER: _builtins.int
+    IMPORTED_FIELD_NUMBER: _builtins.int
+    DIFFERS_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    NEEDS_OWNER_FIELD_NUMBER: _builtins.int
+    INCOMING_FIELD_NUMBER: _builtins.int
+    LEFT_ALONE_FIELD_NUMBER: _builtins.int
+    TRASH_ID_FIELD_NUMBER: _builtins.int
+    digest: _builtins.str
+    """of the files that were applied last"""
+    has_facts: _builtins.bool
+    """The rest since feature level 19.
+    the entries say what Git tracks
+    """
+    has_git: _builtins.bool
+    """the project had a repository at some deploy"""
+    imported: _builtins.bool
+    """it was too large for a deploy, so deploys send only what has changed"""
+    differs: _builtins.bool
+    """from the files of `digest`, so these cannot recreate the volume"""
+    needs_owner: _builtins.bool
+    """imported files still belong to OWNER_ID"""
+    trash_id: _builtins.str
+    """of what the last update replaced or removed"""
+    @_builtins.property
+    def entries(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShippedEntry]: ...
+    @_builtins.property
+    def layout(self) -> Global___FolderLayout:
+        """of all deploys together"""
+
+    @_builtins.property
+    def written(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """mounted folders to which the app has written; the empty path is the top"""
+
+    @_builtins.property
+    def owner(self) -> Global___FolderOwner: ...
+    @_builtins.property
+    def incoming(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShippedEntry]:
+        """of an update that has not finished; without a kind: a removal"""
+
+    @_builtins.property
+    def left_alone(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeptFile]:
+        """by the last update, at most 100"""
+
+    def __init__(
+        self,
+        *,
+        digest: _builtins.str = ...,
+        entries: _abc.Iterable[Global___ShippedEntry] | None = ...,
+        has_facts: _builtins.bool = ...,
+        has_git: _builtins.bool = ...,
+        layout: Global___FolderLayout | None = ...,
+        written: _abc.Iterable[_builtins.bytes] | None = ...,
+        imported: _builtins.bool = ...,
+        differs: _builtins.bool = ...,
+        owner: Global___FolderOwner | None = ...,
+        needs_owner: _builtins.bool = ...,
+        incoming: _abc.Iterable[Global___ShippedEntry] | None = ...,
+        left_alone: _abc.Iterable[Global___KeptFile] | None = ...,
+        trash_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["layout", b"layout", "owner", b"owner"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["differs", b"differs", "digest", b"digest", "entries", b"entries", "has_facts", b"has_facts", "has_git", b"has_git", "imported", b"imported", "incoming", b"incoming", "layout", b"layout", "left_alone", b"left_alone", "needs_owner", b"needs_owner", "owner", b"owner", "trash_id", b"trash_id", "written", b"written"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FolderRecord: _TypeAlias = FolderRecord  # noqa: Y015
 
 @_typing.final
 class CheckShippedRequest(_message.Message):
@@ -184,7 +422,9 @@ class VolumeUpdate(_message.Message):
     volume: _builtins.str
     """name within the app"""
     @_builtins.property
-    def tree(self) -> Global___ShippedTree: ...
+    def tree(self) -> Global___ShippedTree:
+        """without a digest, it asks for the record; its entries come only with `facts`"""
+
     def __init__(
         self,
         *,
@@ -206,6 +446,9 @@ class CheckShippedReply(_message.Message):
     MISSING_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
     DIFFERENCES_FIELD_NUMBER: _builtins.int
+    PROTECTS_DATA_FIELD_NUMBER: _builtins.int
+    protects_data: _builtins.bool
+    """all hosts understand ProjectFacts"""
     @_builtins.property
     def missing(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """digests that the cluster does not have: upload them"""
@@ -224,10 +467,11 @@ class CheckShippedReply(_message.Message):
         missing: _abc.Iterable[_builtins.str] | None = ...,
         volumes: _abc.Iterable[Global___AppVolume] | None = ...,
         differences: _abc.Iterable[Global___VolumeDifferences] | None = ...,
+        protects_data: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["differences", b"differences", "missing", b"missing", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["differences", b"differences", "missing", b"missing", "protects_data", b"protects_data", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -239,18 +483,24 @@ class AppVolume(_message.Message):
 
     NAME_FIELD_NUMBER: _builtins.int
     SEEDED_FIELD_NUMBER: _builtins.int
+    DEPLOYED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     seeded: _builtins.bool
     """it began with files of the project, and follows them"""
+    @_builtins.property
+    def deployed(self) -> _containers.RepeatedCompositeFieldContainer[Global___ShippedFiles]:
+        """what the app's services mount it with now"""
+
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         seeded: _builtins.bool = ...,
+        deployed: _abc.Iterable[Global___ShippedFiles] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "seeded", b"seeded"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deployed", b"deployed", "name", b"name", "seeded", b"seeded"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -264,15 +514,28 @@ class VolumeDifferences(_message.Message):
     KEPT_FIELD_NUMBER: _builtins.int
     KEPT_COUNT_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
+    RECORD_FIELD_NUMBER: _builtins.int
+    CHANGE_COUNT_FIELD_NUMBER: _builtins.int
+    LOST_FIELD_NUMBER: _builtins.int
     volume: _builtins.str
     kept_count: _builtins.int
     """of these, also where not all are listed"""
     problem: _builtins.str
     """why the volume could not be inspected"""
+    change_count: _builtins.int
+    """paths that the update would write or remove"""
     @_builtins.property
     def kept(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeptFile]:
         """changed on both sides: the app's version stays"""
 
+    @_builtins.property
+    def record(self) -> Global___FolderRecord:
+        """From feature level 19, for each volume of a slot too, and also where nothing differs:
+        absent: the volume is empty, and has never had files
+        """
+
+    @_builtins.property
+    def lost(self) -> _containers.RepeatedCompositeFieldContainer[Global___LostFile]: ...
     def __init__(
         self,
         *,
@@ -280,10 +543,13 @@ class VolumeDifferences(_message.Message):
         kept: _abc.Iterable[Global___KeptFile] | None = ...,
         kept_count: _builtins.int = ...,
         problem: _builtins.str = ...,
+        record: Global___FolderRecord | None = ...,
+        change_count: _builtins.int = ...,
+        lost: _abc.Iterable[Global___LostFile] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["record", b"record"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["kept", b"kept", "kept_count", b"kept_count", "problem", b"problem", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["change_count", b"change_count", "kept", b"kept", "kept_count", b"kept_count", "lost", b"lost", "problem", b"problem", "record", b"record", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -308,6 +574,11 @@ class KeptFile(_message.Message):
         """changed by the app"""
         REASON_ADDED: KeptFile._Reason.ValueType  # 4
         """by both, with different content"""
+        REASON_DATA: KeptFile._Reason.ValueType  # 5
+        """Git does not track it, and the app has written to its folder"""
+        REASON_DATABASE: KeptFile._Reason.ValueType  # 6
+        REASON_NOT_REMOVED: KeptFile._Reason.ValueType  # 7
+        """the project lacks it, and Git did not track it"""
 
     class Reason(_Reason, metaclass=_ReasonEnumTypeWrapper): ...
     REASON_UNSPECIFIED: KeptFile.Reason.ValueType  # 0
@@ -319,6 +590,11 @@ class KeptFile(_message.Message):
     """changed by the app"""
     REASON_ADDED: KeptFile.Reason.ValueType  # 4
     """by both, with different content"""
+    REASON_DATA: KeptFile.Reason.ValueType  # 5
+    """Git does not track it, and the app has written to its folder"""
+    REASON_DATABASE: KeptFile.Reason.ValueType  # 6
+    REASON_NOT_REMOVED: KeptFile.Reason.ValueType  # 7
+    """the project lacks it, and Git did not track it"""
 
     PATH_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
@@ -337,6 +613,34 @@ class KeptFile(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___KeptFile: _TypeAlias = KeptFile  # noqa: Y015
+
+@_typing.final
+class LostFile(_message.Message):
+    """an update replaces or removes it, and Git is not known to have it"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PATH_FIELD_NUMBER: _builtins.int
+    REMOVED_FIELD_NUMBER: _builtins.int
+    GIT_ID_FIELD_NUMBER: _builtins.int
+    path: _builtins.bytes
+    removed: _builtins.bool
+    git_id: _builtins.str
+    """of its content as a blob, if Git tracks its path"""
+    def __init__(
+        self,
+        *,
+        path: _builtins.bytes = ...,
+        removed: _builtins.bool = ...,
+        git_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["git_id", b"git_id", "path", b"path", "removed", b"removed"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LostFile: _TypeAlias = LostFile  # noqa: Y015
 
 @_typing.final
 class CompareVolumeRequest(_message.Message):

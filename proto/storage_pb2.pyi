@@ -1048,6 +1048,7 @@ class Trashed(_message.Message):
         CAUSE_AHEAD: Trashed._Cause.ValueType  # 11
         CAUSE_UNUSED: Trashed._Cause.ValueType  # 12
         CAUSE_MOUNT_ADDED: Trashed._Cause.ValueType  # 1940
+        CAUSE_DEPLOYED: Trashed._Cause.ValueType  # 2000
 
     class Cause(_Cause, metaclass=_CauseEnumTypeWrapper): ...
     CAUSE_FAILOVER: Trashed.Cause.ValueType  # 0
@@ -1064,6 +1065,7 @@ class Trashed(_message.Message):
     CAUSE_AHEAD: Trashed.Cause.ValueType  # 11
     CAUSE_UNUSED: Trashed.Cause.ValueType  # 12
     CAUSE_MOUNT_ADDED: Trashed.Cause.ValueType  # 1940
+    CAUSE_DEPLOYED: Trashed.Cause.ValueType  # 2000
 
     class _End:
         ValueType = _typing.NewType("ValueType", _builtins.int)

@@ -59,7 +59,10 @@ class VolumeTarget(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     REPLACE_FIELD_NUMBER: _builtins.int
     ARCHIVE_BYTES_FIELD_NUMBER: _builtins.int
+    ALLOW_EMPTY_FIELD_NUMBER: _builtins.int
     VOLUME_ID_FIELD_NUMBER: _builtins.int
+    PROJECT_FOLDER_FIELD_NUMBER: _builtins.int
+    CONSTRAINTS_FIELD_NUMBER: _builtins.int
     TRASH_ID_FIELD_NUMBER: _builtins.int
     PATH_FIELD_NUMBER: _builtins.int
     SWAP_ID_FIELD_NUMBER: _builtins.int
@@ -72,8 +75,12 @@ class VolumeTarget(_message.Message):
     """what the volume holds"""
     archive_bytes: _builtins.int
     """the least that will be sent; 0: not known"""
+    allow_empty: _builtins.bool
+    """an archive without files may replace files, or end the wait for a restore"""
     volume_id: _builtins.str
     """between hosts"""
+    project_folder: _builtins.bool
+    """the first files of a volume that follows the project; needs feature level 19"""
     trash_id: _builtins.str
     """Also between hosts:
     that the present data get
@@ -82,6 +89,10 @@ class VolumeTarget(_message.Message):
     """only this file or folder of the archive"""
     swap_id: _builtins.str
     """in place of an archive: an earlier content of the volume"""
+    @_builtins.property
+    def constraints(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """of the services that will mount it, for the choice of a host"""
+
     def __init__(
         self,
         *,
@@ -90,14 +101,17 @@ class VolumeTarget(_message.Message):
         node: _builtins.str = ...,
         replace: _builtins.bool = ...,
         archive_bytes: _builtins.int = ...,
+        allow_empty: _builtins.bool = ...,
         volume_id: _builtins.str = ...,
+        project_folder: _builtins.bool = ...,
+        constraints: _abc.Iterable[_builtins.str] | None = ...,
         trash_id: _builtins.str = ...,
         path: _builtins.str = ...,
         swap_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app", b"app", "archive_bytes", b"archive_bytes", "node", b"node", "path", b"path", "replace", b"replace", "swap_id", b"swap_id", "trash_id", b"trash_id", "volume", b"volume", "volume_id", b"volume_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_empty", b"allow_empty", "app", b"app", "archive_bytes", b"archive_bytes", "constraints", b"constraints", "node", b"node", "path", b"path", "project_folder", b"project_folder", "replace", b"replace", "swap_id", b"swap_id", "trash_id", b"trash_id", "volume", b"volume", "volume_id", b"volume_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
