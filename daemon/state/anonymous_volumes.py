@@ -1,8 +1,9 @@
 """Passes a slot's anonymous volumes from task to task. Pure.
 
-A host creates an anonymous volume's folder and reports it. Unlike a named volume, it does not pin tasks to its host: a
-task that starts on another host, or beside its predecessor, gets a new volume. The older volume goes to the trash once
-that task is ready. A volume's holder is the task that last mounted it.
+A host creates an anonymous volume's folder and reports it. Unlike a named volume, it does not pin tasks to its host,
+but follows them (daemon/leader/orchestration/placement/following_volumes.py). A task gets a new volume if that host is
+down, or if an update starts it beside its predecessor. The older volume goes to the trash once that task is ready. A
+volume's holder is the task that last mounted it.
 
 `Volume.anonymous` (called `owner` here) names the service, slot and mount point that a volume belongs to. A *blank*
 volume has never been written to. A service's volumes are *renewed* by `--renew-anon-volumes`. A task is *gone* once its
@@ -32,7 +33,10 @@ from proto.objects_pb2 import (
     Task,
     Volume,
 )
+from proto.rules.levels import DATA_SAFETY_LEVEL
 from proto.storage_pb2 import Anonymous, Trashed
+from raft.cluster_level import feature_level_of
+from raft.store import Store
 from spec.volumes.anonymous import (
     LAYER_TARGET,
     anonymous_name,
@@ -43,6 +47,11 @@ from spec.volumes.anonymous import (
 )
 from spec.volumes.storage import full_name
 from spec.volumes.trash import entry_id, in_trash
+
+
+def follow_tasks(store: Store) -> bool:
+    """Returns whether all hosts can move anonymous volumes."""
+    return feature_level_of(store) >= DATA_SAFETY_LEVEL
 
 
 def of_slot(draft: Draft, tenant: str, app: str, service: str, slot: int) -> list[Volume]:
@@ -120,6 +129,7 @@ def set_holder(volume: Volume, task: Task) -> None:
     volume.anonymous.task_id = task.meta.id
     volume.anonymous.generation = task.generation
     volume.anonymous.blank = False
+    del volume.anonymous.tried_node_ids[:]
 
 
 def clear_holder(volume: Volume) -> None:

@@ -60,6 +60,13 @@ def outlives_host(volume: Volume) -> bool:
     return bool(complete_copies(volume)) or volume.storage.driver == CSI
 
 
+def previous_host(volume: Volume, nodes: Mapping[str, Node]) -> Node | None:
+    """Returns the host that has handed the volume over, if it is up and the new host has yet to open the volume."""
+    hosts = (nodes.get(copy.node_id) for copy in complete_copies(volume) if copy.current)
+    ready_hosts = (node for node in hosts if node is not None and node.state == NODE_STATE_READY)
+    return next(ready_hosts, None) if volume.claim.state == Claim.STATE_GRANTED else None
+
+
 def lease_ms_of(storage: Storage) -> int:
     return (storage.lease_ms or LEASE_MS_DEFAULT) if fails_over(storage) else 0
 

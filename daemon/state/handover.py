@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 from daemon.node.config.sections import TimingConfig
-from daemon.state.anonymous_volumes import holder_of, is_renewed
-from daemon.state.cordons import is_temporarily_cordoned
+from daemon.state.anonymous_volumes import follow_tasks, holder_of, is_renewed
+from daemon.state.cordons import cordons_of, is_temporarily_cordoned
 from daemon.state.draft import Draft
 from daemon.state.layers import layer_owner
 from daemon.state.services import volume_of
@@ -86,7 +86,8 @@ def data_host(
     if predecessor is not None and has_local_mounts(predecessor):
         candidates.append((predecessor.node_id, None if gone(predecessor) else predecessor))
     awaited_hosts = {node_id for node_id, _ in candidates}
-    hosts_with_data = {volume.node_id for volume in anonymous if not volume.anonymous.blank}
+    hosts_with_volumes = {volume.node_id for volume in anonymous if not volume.anonymous.blank}
+    hosts_with_data = {*hosts_with_volumes}
     if (owner := layer_owner(draft, task, image_digest)) is not None:
         candidates.append((owner.node_id, None if gone(owner) else owner))
         if has_local_data(owner):
@@ -96,7 +97,10 @@ def data_host(
     for node_id, _ in candidates:
         node = nodes.get(node_id, objects.Node())
         accepts_tasks = node.state == objects.NODE_STATE_READY and node.availability == objects.AVAILABILITY_ACTIVE
-        may_return = (node_id in hosts_with_data or node.was_shut_down) and _waits_for_return(draft, task, node)
+        is_active = node.availability == objects.AVAILABILITY_ACTIVE
+        stays = is_active and (node_id in hosts_with_data or node.was_shut_down) and may_stay_for_layer(spec_of(task))
+        was_moving = node_id in hosts_with_volumes and _was_lost_during_drain(node) and follow_tasks(draft.store)
+        may_return = (stays or was_moving) and waits_for_return(draft, node)
         if accepts_tasks or (node_id in awaited_hosts and (is_temporarily_cordoned(node) or may_return)):
             return node_id, next(
                 (holder for host, holder in candidates if host == node_id and holder is not None), None
@@ -104,14 +108,19 @@ def data_host(
     return "", None
 
 
-def _waits_for_return(draft: Draft, task: objects.Task, node: objects.Node) -> bool:
-    """Returns whether a service's only task still waits for a host that is down."""
+def _was_lost_during_drain(node: objects.Node) -> bool:
+    """Returns False for a host that was drained only after its loss, which tells its tasks not to wait for it."""
+    drains = [cordon for cordon in cordons_of(node) if cordon.availability == objects.AVAILABILITY_DRAINING]
+    return any(cordon.since_unix_ms < node.state_since_unix_ms for cordon in drains)
+
+
+def waits_for_return(draft: Draft, node: objects.Node) -> bool:
+    """Returns whether the host is down, and tasks still wait for the data that it has."""
     if node.state != objects.NODE_STATE_DOWN:
         return False
     wait_s = node.data_wait_s if node.HasField("data_wait_s") else TimingConfig.host_data_wait_s
     until_unix_ms = node.state_since_unix_ms + 1000 * wait_s
-    is_active = node.availability == objects.AVAILABILITY_ACTIVE
-    if waits := is_active and may_stay_for_layer(spec_of(task)) and draft.now_unix_ms < until_unix_ms:
+    if waits := draft.now_unix_ms < until_unix_ms:
         draft.wake_at(until_unix_ms)
     return waits
 

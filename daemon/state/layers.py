@@ -68,6 +68,11 @@ def waits_for_scan(draft: Draft, task: Task) -> bool:
     return _is_being_scanned(draft, task)
 
 
+def has_recent_scan(draft: Draft, task: Task) -> bool:
+    is_recent = 0 <= draft.now_unix_ms - task.scan_asked_unix_ms < SCAN_AGE_MS_MAX
+    return is_recent and task.status.scan_answered_unix_ms == task.scan_asked_unix_ms
+
+
 def _is_being_scanned(draft: Draft, task: Task) -> bool:
     until_unix_ms = task.scan_asked_unix_ms + SCAN_WAIT_MS_MAX
     if task.status.scan_answered_unix_ms == task.scan_asked_unix_ms or draft.now_unix_ms >= until_unix_ms:

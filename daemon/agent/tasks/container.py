@@ -268,6 +268,9 @@ class ContainerHost:
         subpaths = self._mounted_subpaths() if project_files else {}
         if anonymous_ids := await self._anonymous.open(task, targets):
             self._with_anonymous_volumes.add(task.meta.id)
+        for volume in filter(None, map(self._view.volume, anonymous_ids.values())):
+            if volume.HasField("claim"):  # it has moved
+                await self._open_volume(task.meta.id, volume, lambda _: None)
         try:
             prepared = await self._volumes.prepare(
                 task.meta.id,
@@ -315,6 +318,9 @@ class ContainerHost:
 
     def keeps_data(self, task: objects.Task) -> bool:
         return task.meta.id in self._with_anonymous_volumes
+
+    async def has_unwritten_volumes(self, task: objects.Task) -> bool:
+        return await self._anonymous.are_unwritten(task)
 
     def filled_targets(self, task: objects.Task) -> Sequence[str]:
         return self._filled_targets.get(task.meta.id, ())

@@ -33,6 +33,9 @@ class ScanHost(Protocol):
     def keeps_data(self, task: Task) -> bool:
         """Returns whether a task that was started here has anonymous volumes."""
 
+    async def has_unwritten_volumes(self, task: Task) -> bool:
+        """Returns whether the task's anonymous volumes are known to have only their initial files."""
+
     async def written(self, task: Task, up_unix_ms: int) -> Written:
         """Scans the task's writable layer.
 
@@ -77,8 +80,12 @@ class Scans:
             requested_unix_ms = self._task.scan_asked_unix_ms
             before = self._data_flags
             began_s = trio.current_time()
+            if self._is_requested:
+                status.anonymous_unwritten = False
             try:
                 await self.scan()
+                if self._is_requested and status.keeps_data:
+                    status.anonymous_unwritten = await self._host.has_unwritten_volumes(self._task)
             except Exception as error:  # it must not end the runner
                 logger.debug("the files of task %s cannot be scanned: %s", self._task.meta.name, error)
             took_s = trio.current_time() - began_s

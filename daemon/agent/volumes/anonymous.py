@@ -123,6 +123,11 @@ class AnonymousVolumes:
                 self._report(FoundVolume(id=volume_id, app=task.app, task_id=task.meta.id, target=target))
         return has_changed_files
 
+    async def are_unwritten(self, task: Task) -> bool:
+        """Returns whether the task has anonymous volumes, and all of them have only their initial files."""
+        paths = [self._volumes.path(volume.meta.id) for volume in self._host.view.volumes if _is_held_by(volume, task)]
+        return bool(paths) and await trio.to_thread.run_sync(lambda: all(map(initial_files.is_unwritten, paths)))
+
     async def save_layer(self, task_id: str, folder: Path) -> None:
         """Saves a task's writable layer as an anonymous volume. Is idempotent. Raises StorageFailure or OSError."""
         volume = LocalVolume(anonymous_id(task_id, LAYER_TARGET), "", "", task_id)
@@ -204,6 +209,10 @@ class AnonymousVolumes:
         if self._host.view.has_trash:
             self._host.reports.trash(TrashReport(found={volume.id: volume}))
             self._host.disks.folders_changed.set()
+
+
+def _is_held_by(volume: Volume, task: Task) -> bool:
+    return volume.anonymous.task_id == task.meta.id and not in_trash(volume)
 
 
 def _may_be_blank(volume: Volume) -> bool:

@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from daemon.leader.orchestration.placement.scheduler import Candidate, Scheduler
 from daemon.leader.orchestration.services.drain import lasting_obstacles
 from daemon.operations.maintenance.safety import Obstacle
+from daemon.state.anonymous_volumes import follow_tasks
 from daemon.state.budget import budget_status, budget_text, has_budget, missing_member
 from daemon.state.claims import outlives_host
 from daemon.state.cordons import cordons_of
@@ -195,7 +196,11 @@ class Forecaster:
         if len(rows):
             loads = hosts.load(rows, resources.cpu_reserved_millis, resources.memory_reserved_bytes)
             self._scheduler.promise(int(rows[loads.argmin()]), task)
-            return (Fate.RESTARTS, "it is stateful") if stops_first(spec_of(task)) else (Fate.MOVES, "")
+            if stops_first(spec_of(task)):
+                return Fate.RESTARTS, "it is stateful"
+            if task.status.keeps_data and follow_tasks(self._store):
+                return Fate.RESTARTS, "its anonymous volumes move with it, unless it has written nothing there"
+            return Fate.MOVES, ""
         host_refusals = [
             (node, refusals[0]) for node, refusals in self._scheduler.examine(candidate) if node.meta.id != task.node_id
         ]
@@ -221,7 +226,7 @@ def forecast_drain(store: Store, node: objects.Node, now_unix_ms: int) -> Update
         fate, reason = forecast.fates.get(task.meta.id, (None, ""))
         if fate is Fate.STUCK:
             forecast.interruptions.append(f"{name_in_cluster(task)} cannot move: {reason}")
-        if alive(task) and task.status.keeps_data and not named_volumes(spec_of(task)):
+        if alive(task) and task.status.keeps_data and not named_volumes(spec_of(task)) and not follow_tasks(store):
             loses_data = True
             forecast.interruptions.append(
                 f"{name_in_cluster(task)} starts elsewhere without the data in its anonymous volumes; "

@@ -43,6 +43,9 @@ class ScriptedHost:
     def keeps_data(self, task: objects.Task) -> bool:
         return True
 
+    async def has_unwritten_volumes(self, task: objects.Task) -> bool:
+        return False
+
     async def wait_ready(
         self, task: objects.Task, pid: int, known: Readiness, report: Callable[[Readiness], None]
     ) -> None:

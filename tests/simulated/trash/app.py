@@ -14,13 +14,13 @@ from tests.simulated.world.cluster import Cluster
 
 
 def deploy(
-    cluster: Cluster, *options: str, app: str = "db", named: Any = None, **service: Any
+    cluster: Cluster, *options: str, app: str = "db", named: Any = None, ok: bool = True, **service: Any
 ) -> CompletedProcess[str]:
     """Deploys the service `s`; by default with the volume `data` at /data."""
     file = json.loads(compose(app, {"data": {}} if named is None else named))
     file["services"]["s"] |= {"secrets": ["password"], **service}
     file["secrets"] = {"password": {"x-fairway": {"generate": True}}}
-    return cluster.deploy(json.dumps(file), "--settle", "0s", *options)
+    return cluster.deploy(json.dumps(file), "--settle", "0s", *options, ok=ok)
 
 
 def down(cluster: Cluster, *options: str) -> CompletedProcess[str]:

@@ -6,6 +6,7 @@ import re
 
 import pytest
 
+from proto.rules.levels import FEATURE_LEVEL
 from tests.simulated.backups import add_target
 from tests.simulated.data_backups.app import read, refused, stop, write
 from tests.simulated.releases.apps import compose, service
@@ -180,7 +181,9 @@ def drained(cluster):
 
 
 @pytest.fixture
-def workers(make_cluster):
+def workers(make_cluster, monkeypatch):
+    """A cluster whose feature level does not let anonymous volumes move."""
+    monkeypatch.setattr("daemon.state.anonymous_volumes.DATA_SAFETY_LEVEL", FEATURE_LEVEL + 1)
     cluster = make_cluster(hosts=1, workers=3)
     cluster.fairway("host", "cordon", "host-1")
     return cluster

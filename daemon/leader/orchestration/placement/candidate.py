@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
+from daemon.leader.orchestration.placement.following_volumes import failed_hosts, why_unavailable, without_broken
 from daemon.leader.orchestration.placement.message_size import hosts_without_room
 from daemon.leader.orchestration.placement.scheduler import Barred, Candidate
 from daemon.node.errors import Refused
@@ -88,8 +89,8 @@ def candidate_of(
     if reason:
         return reason
     volumes = without_lost_hosts(volumes, nodes)
-    anonymous_volumes = available_to(draft, task, image)
-    if volume_problem := next(filter(None, (unavailable_reason(volume, nodes) for volume in anonymous_volumes)), ""):
+    anonymous_volumes = without_broken(available_to(draft, task, image), volumes)
+    if volume_problem := next(filter(None, (why_unavailable(volume, nodes) for volume in anonymous_volumes)), ""):
         return volume_problem
     home, predecessor = data_host(draft, task, image.manifest_digest, anonymous_volumes, nodes)
     if home and is_temporarily_cordoned(nodes[home]):
@@ -109,9 +110,8 @@ def candidate_of(
         if node_id not in nodes:
             return "the target host has left the cluster"
     if not is_companion(spec_of(task)):
-        return Candidate(
-            task, image, volumes, node_id, home=home, barred=_barred_hosts(draft, task, volumes, nodes, node_id)
-        )
+        barred = _barred_hosts(draft, task, volumes, nodes, node_id)
+        return Candidate(task, image, volumes, node_id, home=home, barred=barred, anonymous=anonymous_volumes)
     owner = task_to_join(draft, task, nodes)
     if isinstance(owner, str):
         return owner
@@ -131,6 +131,7 @@ def candidate_of(
         owner.node_id,
         owner.meta.id,
         barred=_barred_hosts(draft, task, volumes, nodes, owner.node_id),
+        anonymous=anonymous_volumes,
     )
 
 
@@ -164,8 +165,12 @@ def _barred_hosts(
     nodes: Mapping[str, objects.Node],
     only_node_id: str,
 ) -> Barred:
-    """Returns the hosts without space for the task's spec or new volumes. `only_node_id` limits the volume check."""
-    barred = (*hosts_without_room(draft, task, nodes), *_reserved_hosts(draft, task, volumes, nodes))
+    """Returns the hosts that cannot take the task's spec or volumes. `only_node_id` limits the check of new volumes."""
+    barred = (
+        *hosts_without_room(draft, task, nodes),
+        *_reserved_hosts(draft, task, volumes, nodes),
+        *failed_hosts(draft, task),
+    )
     if not (new_volumes := unplaced_volumes(volumes)):
         return barred
     hosts = [only_node_id] if only_node_id else nodes

@@ -26,6 +26,7 @@ from daemon.leader.orchestration.placement.candidate import (
     unplaced_volumes,
 )
 from daemon.leader.orchestration.placement.census import Census
+from daemon.leader.orchestration.placement.following_volumes import Transfer, transfer_for
 from daemon.leader.orchestration.placement.pending import Queue
 from daemon.leader.orchestration.placement.preemption import Preemption, PreemptionPlan, Spare
 from daemon.leader.orchestration.placement.priority import Precedences, Unit
@@ -140,6 +141,7 @@ class Attempt:
 
     placed: list[tuple[Candidate, objects.Node, objects.Lease, str]] = field(default_factory=list)
     rooms: list[PreemptionPlan] = field(default_factory=list)
+    transfers: list[Transfer] = field(default_factory=list)  # of anonymous volumes, for which the unit waits
     reasons: dict[str, str] = field(default_factory=dict)
     hindrances: Obstacles = ()  # the reasons that planners act on
     devices: dict[str, Sequence[objects.AllottedDevice]] = field(default_factory=dict)  # by task id
@@ -150,6 +152,8 @@ class Attempt:
         for preemption in self.rooms:
             for victim in preemption.victims:
                 _preempt(draft, victim, preemption.task, precedences)
+        for transfer in self.transfers:
+            transfer.advance(draft)
         if not self.rooms and not self.reasons:
             for candidate, node, lease, address in self.placed:
                 assign(draft, candidate, node, lease, address, self.devices[candidate.task.meta.id])
@@ -242,6 +246,11 @@ class PlacementPass:
         if reason and is_cacheable and ignores_slots(spec_of(first)):
             self._refusal_cache[key] = (checkpoint, reason, outcome.hindrances)
         if not reason and not outcome.rooms:
+            transfers = (transfer_for(self._draft, placed[0], placed[1], self._nodes) for placed in outcome.placed)
+            outcome.transfers.extend(filter(None, transfers))
+            if outcome.transfers:
+                outcome.reasons = _reasons(unit, outcome.transfers[0].task, outcome.transfers[0].reason(self._draft))
+                return outcome
             failed_task, reason = self._lease_resources(outcome)
         if reason:
             self.undo(checkpoint)

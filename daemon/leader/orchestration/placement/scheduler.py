@@ -62,7 +62,8 @@ Related = tuple[objects.Task, list[tuple[int, int]]]
 class Candidate:
     """Describes a task that needs a host. `volumes`: its named volumes; one that has a host ties the task to it.
     `node_id`: the only allowed host, if any, as for a global service or a task that joins the namespaces of the task
-    `shares_with`. `home`: the preferred host, which has data that the task inherits."""
+    `shares_with`. `home`: the preferred host, which has data that the task inherits. `anonymous`: the anonymous volumes
+    that it needs, on any host."""
 
     task: objects.Task
     image: objects.Image
@@ -71,6 +72,7 @@ class Candidate:
     shares_with: str = ""
     home: str = ""
     barred: Barred = ()
+    anonymous: Sequence[objects.Volume] = ()
 
 
 @dataclass(frozen=True)

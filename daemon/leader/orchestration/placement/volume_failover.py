@@ -202,6 +202,8 @@ class VolumePlacement:
         volumes = group.volumes
         if any(volume.HasField("move") for volume in volumes):
             self._move(group, is_down)
+        elif group.home is None and any(volume.HasField("anonymous") for volume in volumes):
+            self._undo_move(group)
         elif group.home is None or any(volume.claim.state == Claim.STATE_EXPIRED for volume in volumes):
             self._recover(group)
         elif is_down or any(volume.problem for volume in volumes):
@@ -291,7 +293,10 @@ class VolumePlacement:
         """Undoes a move whose target failed before any task used the volumes there."""
         volumes = group.volumes
         if all(volume.claim.state == Claim.STATE_GRANTED and not volume.claim.lease_ms for volume in volumes):
-            target = self._target(group, failover=True) if all(map(_survives_host_loss, volumes)) else None
+            if volumes[0].HasField("anonymous"):  # even a draining host will do, since it passes the volume on
+                target = claims.previous_host(volumes[0], self._nodes)
+            else:
+                target = self._target(group, failover=True) if all(map(_survives_host_loss, volumes)) else None
             if target is not None:
                 reason = next((volume.problem for volume in volumes if volume.problem), "the target is down")
                 group.fail_over(target)

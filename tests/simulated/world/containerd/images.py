@@ -6,6 +6,7 @@ import functools
 import gzip
 import io
 import re
+import shutil
 import tarfile
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -157,8 +158,12 @@ class Images:
         return api.MountsResponse(mounts=[api.Mount(type="simulated", source=request.key)])
 
     def _mounts(self, request: api.SnapshotKeyRequest, _lease: str) -> api.MountsResponse:
-        self.snapshot(request.key)
+        snapshot = self.snapshot(request.key)
         upper = self._host.folder / "containerd" / request.key
+        shutil.rmtree(upper, ignore_errors=True)
+        for path in snapshot.written_unix_ms.keys() & snapshot.files.keys():
+            (file := upper / path.lstrip("/")).parent.mkdir(parents=True, exist_ok=True)
+            file.write_bytes(snapshot.files[path])
         return api.MountsResponse(mounts=[api.Mount(type="overlay", options=[f"upperdir={upper}"])])
 
     def _apply(self, request: api.ApplyRequest, _lease: str) -> api.ApplyResponse:

@@ -1,0 +1,221 @@
+"""Anonymous volumes follow their task to another host. Here they come from the image's VOLUME /data/db."""
+
+from __future__ import annotations
+
+import pytest
+
+from proto.storage_pb2 import Claim
+from tests.simulated.data_backups.app import read, stop, write
+from tests.simulated.trash.app import deploy, entries
+from tests.simulated.volumes import Data
+
+NAME = "db/s.1@data-db"
+
+
+@pytest.fixture
+def workers(make_cluster):
+    cluster = make_cluster(hosts=1, workers=3)
+    cluster.fairway("host", "cordon", "host-1")
+    return cluster
+
+
+def filled(cluster, **options):
+    """Returns the task's host."""
+    cluster.load_image(volumes=["/data/db"])
+    deploy(cluster, **{"named": {}, **options})
+    write(cluster, db__rows="mine")
+    return home(cluster)
+
+
+def home(cluster):
+    cluster.wait_serving("db/s", 1)
+    return cluster.host_of(cluster.serving("db/s")[0])
+
+
+def watch_starts(cluster, path="/data/db/rows"):
+    """Returns a list that gets what each container finds at its start."""
+    found = []
+    for host in cluster.hosts:
+        host.containerd.observers.append(lambda event, each: event == "started" and found.append(each.read(path)))
+    return found
+
+
+def wait_left(cluster, host):
+    def has_left():
+        return any(task.node_id != cluster.node(host).meta.id for task in cluster.serving("db/s"))
+
+    cluster.poll(has_left, "the task serves elsewhere", 200)
+
+
+def pinned(host):
+    return {"deploy": {"placement": {"constraints": [f"node.hostname == {host.name}"]}}}
+
+
+def test_a_scripted_drain_takes_them_along(workers):
+    filled(workers, volumes=["/data/files"])
+    write(workers, files__photo="a cat")
+    starts = watch_starts(workers)
+    for rows in ("more", "and more"):
+        write(workers, db__rows=rows)
+        old = home(workers)
+        drained = workers.fairway("host", "drain", old.name)
+        assert "without" not in drained.stderr and "anonymous volumes" in drained.stderr
+        assert workers.host_of(workers.serving("db/s")[0]) is not old
+        workers.fairway("host", "rm", old.name)
+        assert (read(workers, "db/rows"), read(workers, "files/photo")) == (rows, "a cat")
+    assert starts == [b"more", b"and more"] and not entries(workers)
+    workers.fairway("restart", "db")
+    assert read(workers, "db/rows") == "and more"
+
+
+def test_they_return_to_a_host_that_had_them(workers):
+    first = filled(workers)
+    for host in workers.hosts[1:]:
+        if host is not first:
+            workers.fairway("host", "drain", host.name)
+    second = next(host for host in workers.hosts[1:] if host is not first)
+    for old, new in ((first, second), (second, first)):
+        write(workers, db__rows=old.name)
+        workers.fairway("host", "activate", new.name)
+        workers.fairway("host", "drain", old.name)
+        assert (home(workers), read(workers, "db/rows")) == (new, old.name)
+    workers.poll(lambda: Data(workers, NAME).id not in second.disks.stored(), "the old host has deleted its copy")
+
+
+@pytest.mark.parametrize("cause", ["cordon", "constraint", "label", "stopped", "start-first", "stateful", "named"])
+def test_they_follow_whatever_moves_the_task(workers, cause):
+    keys = {
+        "label": {"deploy": {"placement": {"constraints": ["node.labels.retired != yes"]}}},
+        "start-first": {"deploy": {"update_config": {"order": "start-first"}}},
+        "stateful": {"x-fairway": {"stateful": True}},
+        "named": {"named": {"data": {}}},
+    }
+    old = filled(workers, **keys.get(cause, {}))
+    other = next(host for host in workers.hosts[1:] if host is not old)
+    starts = watch_starts(workers)
+    match cause:
+        case "cordon":
+            workers.fairway("host", "cordon", old.name)
+            workers.fairway("restart", "db")
+        case "constraint":
+            deploy(workers, named={}, **pinned(other))
+        case "label":
+            workers.fairway("host", "label", old.name, "retired=yes")
+        case "stopped":
+            stop(workers)
+            workers.fairway("host", "drain", old.name)
+            workers.fairway("scale", "db/s=1")
+        case "named":
+            workers.fairway("volume", "move", "db/data", other.name)
+        case _:
+            workers.fairway("host", "drain", old.name)
+    wait_left(workers, old)
+    assert starts == [b"mine"] and not entries(workers)
+
+
+def test_a_maintenance_run_never_starts_the_task_empty(workers):
+    filled(workers)
+    starts = watch_starts(workers)
+    workers.fairway("maintenance", "run", "--reboot", "--allow-downtime")
+    assert read(workers, "db/rows") == "mine" and {*starts} == {b"mine"}
+
+
+def test_a_task_that_has_written_nothing_is_replaced_before_it_stops(workers):
+    workers.load_image(volumes=["/www", "/empty"])
+    deploy(workers, named={})
+    old, overlaps = workers.container(workers.serving("db/s")[0]), []
+    for host in workers.hosts:
+        host.containerd.observers.append(lambda event, _: event == "started" and overlaps.append(old.running))
+    workers.fairway("host", "drain", old.host.name)
+    assert overlaps == [True]
+
+
+def test_the_task_keeps_running_while_no_host_can_take_it(one):
+    filled(one)
+    old = one.container(one.serving("db/s")[0])
+    one.fairway("host", "drain", "host-1", "--detach")
+    one.sleep(60)
+    one.fairway("host", "activate", "host-1")
+    one.sleep(10)
+    assert old.running and read(one, "db/rows") == "mine"
+
+
+def test_replicas_of_one_host_move_in_turn(workers):
+    for host in workers.hosts[2:]:
+        workers.fairway("host", "cordon", host.name)
+    workers.load_image(volumes=["/data/db"])
+    deploy(workers, named={}, scale=3)
+    for task in workers.serving("db/s"):
+        workers.container(task).write("/data/db/rows", task.meta.name.encode())
+    for host in workers.hosts[2:]:
+        workers.fairway("host", "activate", host.name)
+    workers.fairway("host", "drain", "host-2", "--detach")
+    drained_id, counts = workers.node(workers["host-2"]).meta.id, set()
+
+    def have_moved():
+        counts.add(len(tasks := workers.serving("db/s")))
+        return len(tasks) == 3 and all(task.node_id != drained_id for task in tasks)
+
+    workers.wait_stored(have_moved, "all have moved")
+    assert min(counts) == 2
+    for task in workers.serving("db/s"):
+        assert workers.container(task).read("/data/db/rows") == task.meta.name.encode()
+
+
+STAGES = {
+    "begun": lambda volume: volume.HasField("move"),
+    "releasing": lambda volume: volume.claim.state == Claim.STATE_RELEASING,
+    "handed over": lambda volume: volume.claim.number > 1 and not volume.HasField("move"),
+}
+
+
+def interrupted(cluster, stage):
+    """Drains the task's host until the move is at that stage. Returns both hosts, and what containers find."""
+    old, data, starts = filled(cluster), Data(cluster, NAME), watch_starts(cluster)
+    cluster.fairway("host", "drain", old.name, "--detach")
+    cluster.wait_stored(lambda: STAGES[stage](data.volume), f"the move is {stage}")
+    target_id = data.volume.move.node_id or data.volume.node_id
+    return old, next(host for host in cluster.hosts if cluster.node(host).meta.id == target_id), starts
+
+
+@pytest.mark.parametrize("stage", STAGES)
+def test_another_host_takes_them_if_the_target_is_lost(workers, stage):
+    old, target, starts = interrupted(workers, stage)
+    target.cut_power()
+    wait_left(workers, old)
+    assert starts == [b"mine"] and home(workers) is not target
+
+
+def test_another_host_takes_them_if_the_target_cannot(workers):
+    old, target, starts = interrupted(workers, "begun")
+    target.disks.fail()
+    wait_left(workers, old)
+    assert starts == [b"mine"] and home(workers) is not target
+
+
+@pytest.mark.parametrize("stage", STAGES)
+@pytest.mark.parametrize("fault", ["power cut", "daemon", "daemon of the target", "activation"])
+def test_an_interrupted_move_loses_nothing(workers, stage, fault):
+    old, target, starts = interrupted(workers, stage)
+    match fault:
+        case "power cut":
+            old.cut_power()
+        case "activation":
+            workers.fairway("host", "activate", old.name)
+        case _:
+            (old if fault == "daemon" else target).kill_daemon()
+    workers.sleep(60)
+    workers.make_whole()
+    assert read(workers, "db/rows") == "mine" and starts == [b"mine"]
+
+
+@pytest.mark.parametrize("stage", STAGES)
+def test_the_next_leader_finishes_the_move(make_cluster, stage):
+    cluster = make_cluster(hosts=3, workers=2)
+    for host in cluster.hosts[:3]:
+        cluster.fairway("host", "cordon", host.name)
+    old, _, starts = interrupted(cluster, stage)
+    cluster.wait_leader().cut_power()
+    cluster.sleep(30)
+    wait_left(cluster, old)
+    assert starts == [b"mine"]
