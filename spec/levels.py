@@ -17,6 +17,7 @@ from proto.rules.container_rules import STORAGE_LEVEL_FILE_SYSTEMS
 from proto.rules.levels import (
     COMPOSE_LEVEL,
     DATA_LEVEL,
+    DATA_SAFETY_LEVEL,
     MONITORING_LEVEL,
     PRIMARY_LEVEL,
     RECOVERY_LEVEL,
@@ -28,6 +29,7 @@ from proto.rules.levels import (
 )
 from proto.rules.primary import has_primary_probe
 from spec.exports import uses_regions
+from spec.volumes.backup_policies import SEVERAL_TARGETS
 from spec.volumes.backups import RECOVERY_KEYS, needs_recovery_level
 from spec.volumes.storage import is_tracked
 
@@ -105,6 +107,7 @@ _VOLUME_FEATURES: tuple[tuple[int, str, Callable[[VolumeSpec], object]], ...] = 
     (STORAGE_LEVEL, "drivers and pools of volumes", lambda spec: spec.HasField("storage")),
     (SITES_LEVEL, "backups of volumes", lambda spec: spec.HasField("backup")),
     (RECOVERY_LEVEL, "drills", lambda spec: spec.backup.drill_cron),
+    (DATA_SAFETY_LEVEL, SEVERAL_TARGETS, lambda spec: spec.backup.more),
     (TRACKING_LEVEL, "copies of ext4 images", lambda spec: is_tracked(spec.storage)),
 )
 

@@ -12,7 +12,7 @@ from cli.catalogue.command import DETACH, OUTPUT, QUIET, Command, flag, host_opt
 _VOLUME = option("volume", metavar="VOLUME|APP/VOLUME")
 _NAME = option("name", metavar="NAME")
 _ACCEPT_OLDER = flag("--accept-older", help="let this backup count even if the cluster has gone back in time")
-FROM = option("--from", dest="target", metavar="TARGET", default="", help="backup target to read")
+FROM = option("--from", dest="target", metavar="TARGET", default="", help="read only this backup target")
 AT = option("--at", metavar="WHEN", default="", help='use the last backup up to a time or a duration ago, such as "2d"')
 CLUSTER = option(
     "--cluster", metavar="NAME[/HISTORY]", default="", help="use the backups that this cluster made, by name or ID"
@@ -154,15 +154,17 @@ DATA_BACKUPS: tuple[Command, ...] = (
             "fairway volume backup shop/data",
             "fairway volume backup shop/data --to nas",
             'fairway volume backup photos --to offsite --schedule "0 3 * * *" --keep daily=7',
+            'fairway volume backup photos --to nas --schedule "0 * * * *" --keep hourly=24 --add',
         ),
         (
             _VOLUME,
-            option("--to", metavar="TARGET", default="", help="backup target (default: that of x-fairway.backup)"),
+            option("--to", metavar="TARGET", default="", help="backup target (default: each one of the volume)"),
             flag("--accept-size", help="let this backup count even if it is much smaller than the last one"),
             _ACCEPT_OLDER,
             flag("--cancel", help="stop the backup or restore that is under way"),
             *SCHEDULE_OPTIONS,
-            flag("--stop", help="end its schedule; its backups stay"),
+            flag("--add", help="add a schedule for the target of --to, and keep those for other targets"),
+            flag("--stop", help="end its schedules, or with --to one of them; its backups stay"),
             flag("-y", "--yes", help="change the schedule even if that removes backups"),
             DETACH,
             OUTPUT,

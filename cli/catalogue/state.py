@@ -53,8 +53,9 @@ STATE: tuple[Command, ...] = (
     Command(
         "backup verify",
         "cli.commands.backup:verify",
-        "Verify a backup file, which works without a cluster, or restore a sample of the backups at a target.",
+        "Verify a backup file, which works without a cluster, or restore a sample of the backups at each target.",
         (
+            "fairway backup verify",
             "fairway backup verify --from offsite",
             "fairway backup verify --drill --volume shop/data",
             "fairway backup verify prod.fairway-backup",
@@ -69,9 +70,9 @@ STATE: tuple[Command, ...] = (
                 help="also check this passphrase; needed for an encrypted backup",
             ),
             FROM,
-            flag("--all-data", help="with --from, read all data of the repository instead of 5%%"),
+            flag("--all-data", help="read all data of the repository instead of 5%%"),
             flag("--drill", help="restore the newest backups into scratch volumes, and start their services on them"),
-            option("--volume", metavar="VOLUME", default="", help="drill only this volume"),
+            option("--volume", metavar="VOLUME", default="", help="verify only its targets, or drill only this volume"),
             OUTPUT,
         ),
     ),

@@ -66,12 +66,11 @@ def create(options: argparse.Namespace) -> int:
 
 
 def verify(options: argparse.Namespace) -> int:
-    target_or_volume = options.target or options.volume
-    has_target_options = bool(target_or_volume or options.all_data or options.drill)
+    has_target_options = bool(options.target or options.volume or options.all_data or options.drill)
     has_file_options = bool(options.file or options.passphrase_file)
-    if has_target_options == has_file_options or not (target_or_volume or options.file):
+    if has_file_options and (has_target_options or not options.file):
         raise CommandFailed("verify a backup", "name either a file, or a target with --from", EXIT_USAGE)
-    if target_or_volume:
+    if not has_file_options:
         return backup_targets.verify(options)
     operation = f"verify {options.file}"
     path = Path(options.file)

@@ -24,7 +24,7 @@ from proto import data_backups_pb2 as messages
 from proto.backup_policy_pb2 import BackupPolicy
 from proto.control_pb2 import RestoreRequest
 from proto.objects_pb2 import Meta
-from proto.rules.levels import RECOVERY_LEVEL
+from proto.rules.levels import DATA_SAFETY_LEVEL, RECOVERY_LEVEL
 from proto.tenants_api_pb2 import ListTenantsRequest
 from spec.problems import Diagnostics, KeyPath
 from spec.volumes.backup_policies import POLICY, check_policy, format_retention
@@ -194,21 +194,27 @@ def back_up_cluster(options: argparse.Namespace) -> int:
 
 
 def verify(options: argparse.Namespace) -> int:
-    operation = f"verify the backups {f'of {options.volume}' if options.volume else f'at {options.target}'}"
-    replies = []
-    conflicting_option = options.all_data if options.drill else options.volume
-    if conflicting_option:
-        raise CommandFailed(operation, "--volume is for --drill, and --all-data is not", EXIT_USAGE)
+    scope = f" of {options.volume}" if options.volume else f" at {options.target}" * bool(options.target)
+    operation = f"verify the backups{scope}"
+    replies: list[messages.VerifyBackupsReply] = []
+    if options.drill and options.all_data:
+        raise CommandFailed(operation, "--all-data is not for --drill", EXIT_USAGE)
+    if options.volume and options.target and not options.drill:
+        raise CommandFailed(operation, "without --drill, name either a volume or a target", EXIT_USAGE)
     request = messages.VerifyBackupsRequest(target=options.target, all_data=options.all_data)
     request.drill = options.drill
     request.volume = options.volume
     cluster = connected(options, operation)
     if options.drill:
         require_level(cluster, operation, RECOVERY_LEVEL, "drills")
+    elif not options.target:
+        require_level(cluster, operation, DATA_SAFETY_LEVEL, "verifications of several targets")
     for reply in cluster.stream(operation, lambda control: control.VerifyBackups(request)):
         replies.append(reply)
         if options.output != "json":
-            print(f"{'FAILED' if reply.failed else 'ok':<7}{reply.subject}: {reply.message}", flush=True)
+            verdict = "FAILED" if reply.failed else "note" if reply.note else "ok"
+            place = f" (at {reply.target})" * bool(reply.target and not options.target)
+            print(f"{verdict:<7}{reply.subject}: {reply.message}{place}", flush=True)
     if options.output == "json":
         output.print_json([*map(output.plain, replies)])
     return EXIT_FAILED if any(result.failed for result in replies) else EXIT_OK

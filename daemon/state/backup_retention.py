@@ -134,7 +134,7 @@ def snapshot_summary(snapshot: BackupSnapshot) -> BackupSnapshot:
 
 def annotate(snapshots: Iterable[BackupSnapshot], status: BackupStatus) -> None:
     """Adds to the snapshots, in place, what only the cluster knows about them."""
-    summaries_by_id = {backup.id: backup for backup in status.known}
+    summaries_by_id = {backup.id: backup for each in (status, *status.others.values()) for backup in each.known}
     for snapshot in snapshots:
         snapshot.incomplete = snapshot.incomplete or snapshot.id.startswith(tuple(status.incomplete_ids))
         if (summary := summaries_by_id.get(snapshot.id[:ID_CHARACTERS])) is not None:

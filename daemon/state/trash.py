@@ -108,6 +108,7 @@ def settings_of(volume: Volume) -> VolumeSettings:
         settings.backup_status.CopyFrom(volume.backup_status)
         settings.backup_status.series = series_of(volume)
         settings.backup_status.ClearField("run")
+        settings.backup_status.ClearField("queued")
     return settings
 
 

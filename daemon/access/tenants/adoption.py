@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 from daemon.access.tenants.target_grants import usable_targets
+from daemon.state.backup_schedules import used_targets
 from daemon.state.permissions import (
     LOG_RECEIVER,
     MOUNT,
@@ -49,9 +50,7 @@ def grant_what_is_used(store: Store, tenant: objects.Tenant) -> Iterator[str]:
     routes = [route for spec in specs for route in spec.http.routes]
     hosts = sorted({host for route in routes for host in hosts_of(route)}, key=lambda host: (len(host), host))
     ports = {port.published for spec in specs for port in spec.ports if port.published}
-    backup_target_names = {
-        name for volume in volumes for name in (volume.backup.target, volume.backup_status.good.snapshot.target)
-    }
+    backup_target_names = {name for volume in volumes for name in used_targets(volume)}
     used_by_field = {
         "domains": [
             host.removeprefix("*.") for host in hosts if host != ANY_HOST and not _is_covered(host, tenant.domains)

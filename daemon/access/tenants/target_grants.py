@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
+from daemon.state.backup_schedules import policy_targets
 from daemon.state.backups import NOBODY, NOT_ISOLATED, find_target, may_use
 from daemon.state.draft import Draft
 from daemon.state.tenants import grant_hint, name_in_cluster, tenant_of
@@ -66,7 +67,7 @@ def plan_grants(draft: Draft, tenant: Tenant, target_names: Iterable[str]) -> No
 
 def stopped_backups(store: Store, tenant: str, target: str) -> Iterator[str]:
     """Yields a warning if the tenant has volumes that name this target, which it may no longer use."""
-    volumes = (volume for volume in unfiltered(store).table(Volume) if volume.backup.target == target)
+    volumes = (volume for volume in unfiltered(store).table(Volume) if target in policy_targets(volume))
     if names := sorted(name_in_cluster(volume) for volume in volumes if tenant_of(volume) == tenant):
         if len(names) > NAMES_SHOWN_MAX:
             names[NAMES_SHOWN_MAX:] = [f"{len(names) - NAMES_SHOWN_MAX} more volumes"]

@@ -188,7 +188,8 @@ def _volume(before: objects.Volume, after: objects.Volume) -> list[EventDetails]
     elif after.failure.message not in ("", before.failure.message):
         details.append(("failed", after.failure.message, True))
     old_problems, new_problems = (
-        {problem.kind: problem for problem in volume.problems if problem.level} for volume in (before, after)
+        {(problem.kind, problem.part): problem for problem in volume.problems if problem.level}
+        for volume in (before, after)
     )
     for kind, problem in new_problems.items():
         if kind not in old_problems:

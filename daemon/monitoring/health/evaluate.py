@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from daemon.monitoring.health.context import HealthContext
-from daemon.monitoring.health.problems import Problem, from_finding
+from daemon.monitoring.health.problems import Key, Problem, from_finding
 from daemon.monitoring.health.topics.addresses import address_failures, has_own_addresses
 from daemon.monitoring.health.topics.authorities import authority_problems
 from daemon.monitoring.health.topics.backups import target_findings
@@ -49,7 +49,7 @@ SUBJECTS: Mapping[str, Any] = {
 
 
 def problems_of(subject: Any, context: HealthContext) -> list[Problem]:
-    """Returns the subject's problems, keeping only the worst of each name."""
+    """Returns the subject's problems, keeping only the worst of each name and part."""
     match subject:
         case objects.Service():
             problems = service_problems(subject, context)
@@ -71,9 +71,9 @@ def problems_of(subject: Any, context: HealthContext) -> list[Problem]:
             problems = token_problems(subject, context)
         case _:
             return []
-    worst: dict[str, Problem] = {}
+    worst: dict[Key, Problem] = {}
     for problem in sorted(problems, key=lambda problem: (problem.excused, not problem.critical)):
-        worst.setdefault(problem.name, problem)
+        worst.setdefault(problem.key, problem)
     return list(worst.values())
 
 

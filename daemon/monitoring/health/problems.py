@@ -26,7 +26,9 @@ from proto.doctor_pb2 import FINDING_LEVEL_ERROR, Finding
 from proto.http_pb2 import Certificate
 from spec.alerts import BELOW_REPLICAS, HOST_DOWN, PROBLEM_KINDS, AlertKind, kind_of_rule
 
-Key = tuple[str, str]  # the id of the affected object, and the problem's name, which is also its alert's name
+Key = tuple[
+    str, str
+]  # the id of the affected object, and the problem's name, which is also its alert's name; see `_key`
 
 REASON_CHARACTERS_MAX = 500
 _TENANT_KINDS = (
@@ -63,10 +65,11 @@ class Problem:
     ignored: bool = False  # its service has turned this alert off; commands still show the problem
     findings: Sequence[Finding] = ()  # if the problem sums up several findings, `doctor` shows these instead
     since_unix_ms: int = 0  # as far as the stored objects tell; 0: not known
+    part: str = ""  # tells problems of one name and subject apart, each of which has its own alert
 
     @property
     def key(self) -> Key:
-        return self.subject.meta.id, self.name
+        return _key(self.subject.meta.id, self.name, self.part)
 
     @property
     def kind(self) -> AlertKind:
@@ -111,6 +114,7 @@ class Problem:
         alert.subject_id = self.subject.meta.id
         alert.subject_kind = kind_name_of(self.subject)
         alert.subject = name_of(self.subject)
+        alert.part = self.part
         alert.node = self.node
         alert.severity = ALERT_SEVERITY_CRITICAL if self.critical else ALERT_SEVERITY_WARNING
         alert.reason = self.one_line_reason
@@ -150,7 +154,11 @@ class Health:
 
 
 def key_of(alert: Alert) -> Key:
-    return alert.subject_id, alert.meta.name
+    return _key(alert.subject_id, alert.meta.name, alert.part)
+
+
+def _key(subject_id: str, name: str, part: str) -> Key:
+    return subject_id, f"{name}/{part}" if part else name
 
 
 def from_finding(subject: Any, finding: Finding | None, **fields: Any) -> Iterator[Problem]:
@@ -170,7 +178,7 @@ def from_symptom(subject: Any, symptom: Symptom, node: str, excused: bool = Fals
 def from_alert(subject: Any, alert: Alert, task: objects.Task | None) -> Problem:
     rule = alert.rule if alert.HasField("rule") else None
     problem = Problem(alert.meta.name, subject, alert.reason, alert.advice, bool(alert.severity), task=task, rule=rule)
-    return replace(problem, node=alert.node, since_unix_ms=alert.since_unix_ms)
+    return replace(problem, node=alert.node, since_unix_ms=alert.since_unix_ms, part=alert.part)
 
 
 def host_causes(node_ids: Collection[str], *rules: str) -> list[Key]:

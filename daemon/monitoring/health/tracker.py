@@ -133,7 +133,7 @@ class HealthTracker:
                 if _only_leader_knows(alert) and not (key in problems and problems[key].reason):
                     problems[key] = _problem_of_alert(self._store, subject, alert)
             elif alert.subject_id in unknown or (self._has_not_reported(alert) and _depends_on_host(alert, context)):
-                problems.setdefault(key, Problem(alert.meta.name, subject, excused=True))
+                problems.setdefault(key, Problem(alert.meta.name, subject, excused=True, part=alert.part))
         if self.leading is None:
             self.boundary.end_round()  # on the leader, the alert loop calls this instead
         return Health(problems, frozenset(alert.subject_id for alert in alerts) - subjects.keys())

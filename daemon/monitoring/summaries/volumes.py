@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from daemon.state.backup_schedules import last_backups, policy_targets
 from daemon.state.tasks import named_volumes
 from daemon.state.volume_group import spec_for
 from proto import objects_pb2 as objects
+from proto.data_backups_pb2 import BackupSnapshot
 from proto.summaries_pb2 import VolumeSummary
 from raft.store import Store
 from spec.volumes.storage import DriverCapability, capabilities
@@ -17,6 +19,7 @@ def volume_summary(store: Store, volume: objects.Volume, node_name: Callable[[st
     """Builds a volume's summary. `store` is filtered by the caller's access."""
     supported = capabilities(volume.storage) if volume.node_id else DriverCapability(0)
     services = store.table(objects.Service).by("app", (volume.meta.tenant, volume.app))
+    last = last_backups(volume)
     return VolumeSummary(
         node=node_name(volume.node_id),
         node_id=volume.node_id,
@@ -30,6 +33,7 @@ def volume_summary(store: Store, volume: objects.Volume, node_name: Callable[[st
         removing=volume.removing,
         backup_target=volume.backup.target,
         backup_unix_ms=volume.backup_status.good.snapshot.unix_ms,
+        backups_unix_ms={target: last.get(target, BackupSnapshot()).unix_ms for target in policy_targets(volume)},
         services=sorted(service.meta.name for service in services if _mounts(service, volume)),
         can_grow=DriverCapability.GROW in supported,
         can_snapshot=DriverCapability.SNAPSHOT in supported,

@@ -11,6 +11,7 @@ from copy import deepcopy
 from daemon.leader.orchestration.placement.volume_search import stop_users, take_found
 from daemon.node.errors import Kind, Refused
 from daemon.state import claims, unused_data
+from daemon.state.backup_schedules import edit_status_at, policies_of
 from daemon.state.backups import is_guarded, series_of
 from daemon.state.draft import Draft
 from daemon.state.tenants import host_refusal
@@ -53,8 +54,9 @@ def _begin_series(draft: Draft, volume: Volume) -> None:
     """Starts a new backup series, because the existing backups do not cover the adopted data."""
     status = BackupStatus(series=draft.new_id(), guarded=is_guarded(volume), adopted_unix_ms=draft.now_unix_ms)
     status.incomplete_ids.extend(volume.backup_status.incomplete_ids)
-    status.due_unix_ms = draft.now_unix_ms + FIRST_BACKUP_MS if volume.backup.cron else 0
     volume.backup_status.CopyFrom(status)
+    for policy in policies_of(volume):
+        edit_status_at(volume, policy.target).due_unix_ms = draft.now_unix_ms + FIRST_BACKUP_MS if policy.cron else 0
 
 
 def _choose_folder(draft: Draft, volume: Volume, node: Node) -> UnusedData:

@@ -15,7 +15,7 @@ from daemon.leader.orchestration.placement.volume_failover import VolumePlacemen
 from daemon.leader.orchestration.placement.volume_search import explain_search, stop_users, take_found
 from daemon.node.errors import Kind, Refused
 from daemon.state import claims, unused_data
-from daemon.state.backups import explain_backups
+from daemon.state.backup_problems import explain_backups
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_node, find_volume
 from daemon.state.services import has_own_volumes, slots_of
@@ -55,7 +55,9 @@ from spec.volumes.trash import can_be_kept, in_trash, listed_snapshots
 _ACTIONS = {
     "grow_bytes": Action.CHANGE_SETTINGS,
     "backup": Action.CHANGE_SETTINGS,
+    "add_backup": Action.CHANGE_SETTINGS,
     "stop_backups": Action.CHANGE_SETTINGS,
+    "stop_backups_to": Action.CHANGE_SETTINGS,
     "snapshot": Action.SNAPSHOT,
     "clone": Action.SNAPSHOT,
     "remove_snapshot": Action.REMOVE_SNAPSHOT,
@@ -103,10 +105,10 @@ def plan_change(draft: Draft, request: ChangeVolumeRequest) -> str:
             _reset(draft, volume)
         case "convert":
             convert(draft, volume, request.convert)
-        case "backup":
-            change_schedule(draft, stored_volume, request.backup, request.force)
+        case "backup" | "add_backup" | "stop_backups_to":
+            change_schedule(draft, stored_volume, request)
         case "stop_backups" if request.stop_backups:
-            change_schedule(draft, stored_volume, None, request.force)
+            change_schedule(draft, stored_volume, request)
         case "adopt":
             _check_not_template(draft, volume)
             volume = adopt(draft, volume, find_node(store, request.adopt))

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from daemon.node.errors import Kind, Refused
 from daemon.state import anonymous_volumes
+from daemon.state.backup_schedules import last_backups
 from daemon.state.claims import has_held_data
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_volume
@@ -49,7 +50,7 @@ def plan_rename(draft: Draft, request: RenameVolumeRequest, reseal: Reseal) -> R
     reply = plan_transfers(draft, transfers, SECRET_CHOICE_RESTORE if request.app else request.secrets, reseal)
     for transfer, restored in zip(transfers, reply.restored, strict=True):
         restored.source = transfer.source.origin
-        if transfer.source.volume.backup_status.HasField("good"):
+        if last_backups(transfer.source.volume):
             reply.warnings.append(f"the backups so far keep the name {restored.source}")
     return reply
 

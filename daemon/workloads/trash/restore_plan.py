@@ -20,6 +20,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.state.anonymous_changes import without_service
 from daemon.state.anonymous_volumes import clear_holder
 from daemon.state.backup_age import accept_present
+from daemon.state.backup_schedules import newest_backup, policies_of, set_policies
 from daemon.state.claims import has_held_data, needs_claim, note_failure
 from daemon.state.draft import Draft
 from daemon.state.quota import check_volumes
@@ -53,6 +54,7 @@ from proto.volume_data_pb2 import VolumeTarget
 from raft.view import unfiltered
 from spec.app import app_name_problem, part_name_problem
 from spec.formatting import names_text
+from spec.volumes.backup_policies import join_policies
 from spec.volumes.storage import CSI, LOCAL, driver_of, full_name
 from spec.volumes.trash import Entry, can_be_kept, entry_id, in_trash, is_left_behind, is_named, removal_id, whole_entry
 
@@ -239,7 +241,8 @@ class _RestorePlanner:
         draft = self._draft
         source = transfer.source.volume
         source_settings = settings_of(source)
-        inherited_id = source_settings.backup_status.good.snapshot.id or source_settings.backup_status.inherited_id
+        status = source_settings.backup_status
+        inherited_id = newest_backup(Volume(backup_status=status)).id or status.inherited_id
         settings = source_settings if target is None else settings_of(target)
         if target is None and not transfer.is_undo:
             settings.ClearField("backup_status")  # backups belong to the volume's name
@@ -300,11 +303,14 @@ class _RestorePlanner:
             raise Refused(f"another volume has the name {volume.shared_name}; choose one with --into", Kind.CONFLICT)
         volume.ClearField("backup")
         volume.ClearField("backup_status")
-        if unfiltered(draft.store).table(BackupTarget).unique("name", settings.backup.target) is not None:
+        if settings.HasField("backup"):
             volume.backup.CopyFrom(settings.backup)
         if settings.HasField("backup_status"):
             volume.backup_status.CopyFrom(settings.backup_status)
             volume.backup_status.awaited = volume.backup_status.loading = False
+        targets = unfiltered(draft.store).table(BackupTarget)
+        policies = [policy for policy in policies_of(volume) if targets.unique("name", policy.target) is not None]
+        set_policies(volume, join_policies(policies))
         if settings.HasField("storage") and volume.node_id:
             change_storage(draft, volume, settings.storage)
 

@@ -1,4 +1,4 @@
-"""Random histories of one volume and its target. The documented recovery must give the newest good backup."""
+"""Random histories of one volume and its targets. The documented recovery must give the newest good backup."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from daemon.node.identity.authority import cluster_of
 from daemon.operations.backup.data.plan import running_subjects
 from daemon.state import backup_retention
 from lab.conda_programs import fetch_program
+from proto.data_backups_pb2 import BackupStatus
 from tests.simulated.backups import PASSWORD
 from tests.simulated.data_backups.app import database, read, status, write
 from tests.simulated.data_backups.real_restic import RealRepository, Restic, real_restic
@@ -39,7 +40,11 @@ STEPS = {
     "rehearse": 1,
     "restore_a_copy": 1,
     "lose_all_hosts": 1,
+    "change_targets": 3,
+    "back_up_to_nas": 2,
+    "lose_nas_for_a_while": 2,
 }
+TARGETS = (("offsite",), ("offsite", "nas"), ("nas", "offsite"))
 RESTICS = ("Debian's", "conda-forge's")  # 0.14, and 0.18 or later
 
 
@@ -67,7 +72,10 @@ class History:
         self._rows = self._good_rows = self._good_id = ""
         self._listed: dict[str, Any] = {}
         self._cluster.fairway("backup", "target", "create", "offsite", *self._access())
-        self._deploy(KEEPS[0])
+        self._cluster.fairway("backup", "target", "create", "nas", "--repository=/nas", f"--password-file={self._password}")
+        self._targets = TARGETS[seed % len(TARGETS)]
+        self._keeps = dict.fromkeys(("offsite", "nas"), KEEPS[0])
+        self._deploy()
         self._cluster.fairway("backup", "cluster", "--to", "offsite")
         self.write()
         self.back_up()
@@ -91,15 +99,23 @@ class History:
         keys = self._file("keys", f"AWS_ACCESS_KEY_ID=key-{self._count}\n")
         return ["--repository=/offsite", f"--password-file={self._password}", f"--env-file={keys}"]
 
-    def _deploy(self, keep: dict[str, int]) -> None:
-        database(self._cluster, {"to": "offsite", "schedule": "* * * * *", "keep": keep}, exclude=["rows", "records"])
+    def _deploy(self) -> None:
+        schedules = [{"to": name, "schedule": "* * * * *", "keep": self._keeps[name]} for name in self._targets]
+        database(self._cluster, schedules, exclude=["rows", "records"])
+
+    def _statuses(self) -> list[BackupStatus]:
+        first = status(Data(self._cluster, "db/data"))
+        return [first, *first.others.values()]
+
+    def _newest_id(self) -> str:
+        return max((each.good.snapshot for each in self._statuses()), key=lambda snapshot: snapshot.unix_ms).id
 
     def _settle(self) -> None:
         """Waits until no backup is under way, and notes what the last good one has."""
         cluster = self._cluster
         cluster.sleep(1)
         cluster.wait_stored(lambda: not running_subjects(cluster.store), "no backup is under way")
-        if (good := status(Data(cluster, "db/data")).good.snapshot.id) != self._good_id:
+        if (good := self._newest_id()) != self._good_id:
             self._good_id, self._good_rows = good, self._rows
 
     def _check_retention(self) -> None:
@@ -112,7 +128,7 @@ class History:
         self._listed = now
 
     def _is_superseded(self) -> bool:
-        return status(Data(self._cluster, "db/data")).good.snapshot.id != self._good_id
+        return self._newest_id() != self._good_id
 
     def _set_rows(self, size_bytes: int) -> None:
         self._cluster.wait_serving("db/s", 1)
@@ -130,7 +146,7 @@ class History:
         """The last backup of full size stays."""
         self._set_rows(5)
         self.wait_for_schedule()
-        if full := status(Data(self._cluster, "db/data")).before_shrinking.id:
+        for full in filter(None, [each.before_shrinking.id for each in self._statuses()]):
             assert full[:8] in self._cluster.fairway("volume", "backups", "db/data").stdout
 
     def back_up(self) -> None:
@@ -143,7 +159,45 @@ class History:
         self._settle()
 
     def change_keep(self) -> None:
-        self._deploy(self._random.choice(KEEPS))
+        self._keeps[self._random.choice(self._targets)] = self._random.choice(KEEPS)
+        self._deploy()
+
+    def change_targets(self) -> None:
+        self._targets = self._random.choice([each for each in TARGETS if each != self._targets])
+        self._deploy()
+
+    def back_up_to_nas(self) -> None:
+        """It has the newest backup then, whether or not it has a schedule."""
+        self.write()
+        self._cluster.fairway("volume", "backup", "db/data", "--to", "nas")
+        self.damage_volume()
+
+    def lose_nas_for_a_while(self) -> None:
+        """The other target still gets its backups, and a restore gives the newest data or is refused."""
+        self.write()
+        before = self._files_at("/offsite")
+        with self._unreachable("/nas"):
+            self.wait_for_schedule()
+            assert self._files_at("/offsite") - before
+            done = self._cluster.fairway("volume", "restore", "db/data", "--replace", ok=False)
+            assert "backup target nas" in done.stderr or "is being backed up" in done.stderr, done.stderr
+            self._assert_good(self._cluster)
+
+    def _files_at(self, location: str) -> set[str]:
+        if self._restic is None:
+            return {each.id for each in self._cluster.links.repositories[location].of("db/data")}
+        return {each.name for each in self._restic.folder_of(location).glob("snapshots/*")}
+
+    @contextlib.contextmanager
+    def _unreachable(self, location: str) -> Iterator[None]:
+        if self._restic is None:
+            self._cluster.links.repositories[location].failure = "restic: no route to host"
+            yield
+            self._cluster.links.repositories[location].failure = ""
+        else:
+            away = self._restic.folder_of(location).rename(self._restic.folder / "unmounted")
+            yield
+            away.rename(self._restic.folder_of(location))
 
     def change_password(self) -> None:
         self._password = self._file("password", self._random.randbytes(12).hex())
@@ -170,7 +224,7 @@ class History:
             stored.lose(self._random.choice(sorted(stored.present)))
         else:
             self._random.choice(
-                sorted(self._restic.folder.glob("data/*/*"), key=lambda each: each.stat().st_mtime)
+                sorted(self._restic.folder_of("/offsite").glob("data/*/*"), key=lambda each: each.stat().st_mtime)
             ).unlink()
         cluster.fairway("backup", "verify", "--from", "offsite", ok=False)
         self.back_up()

@@ -23,12 +23,15 @@ from tests.simulated.data_backups.weak_keys import weaken_new_key
 
 
 class Restic:
-    """One repository in `folder`. Each call takes no simulated time."""
+    """Has one repository for each location, below `folder`. Each call takes no simulated time."""
 
     def __init__(self, connection: Connection, folder: Path) -> None:
         self.folder = folder
         self.times: list[tuple[int, int]] = []  # real and simulated, in Unix milliseconds, at which backups began
         self._connection = connection
+
+    def folder_of(self, location: str) -> Path:
+        return self.folder / location.strip("/")
 
     def call(self, access: BackupAccess, name: str, *arguments: Any, **options: Any) -> Any:
         self._connection.send((access.SerializeToString(), name, arguments, options))
@@ -61,13 +64,15 @@ def _serve(connection: Connection, folder: Path, programs: Path | None) -> None:
         while True:
             stored, name, arguments, options = connection.recv()
             access = BackupAccess.FromString(stored)
-            access.repository = str(folder)
+            access.repository = str(place := folder / access.repository.strip("/"))
+            if options.get("initialised") is False:
+                place.mkdir(exist_ok=True)
             access.environment.update(GOMAXPROCS="1", GOGC="off")  # a quarter less CPU for these tiny repositories
             repository = Repository(access, folder.with_name("restic-work"))
             try:
                 value = trio.run(_call, repository, name, arguments, options)
                 if name in ("initialise", "add_key"):
-                    weaken_new_key(folder, *arguments or [access.password])
+                    weaken_new_key(place, *arguments or [access.password])
                 connection.send((None, value))
             except StorageFailure as error:
                 connection.send(((str(error), getattr(error, "locked", False), getattr(error, "ids", ())), None))

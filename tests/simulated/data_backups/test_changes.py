@@ -90,8 +90,7 @@ def test_a_new_repository_gets_backups_at_once_or_raises_an_alert(one: Cluster) 
 @pytest.mark.parametrize("newest", ["offsite", "nas", "usb"])
 def test_a_recovery_takes_the_newest_backup_wherever_it_went(one: Cluster, newest: str) -> None:
     """The state is older than the backup. `usb` is no target of the volume, and has its only one."""
-    stored = [add_target(one, each) for each in ("offsite", "nas", "usb")]
-    stored[1].made, stored[2].made = 100, 200  # for ids of their own
+    add_target(one), add_target(one, "nas"), add_target(one, "usb")
     deployed(one)
     if newest != "usb":
         one.fairway(*BACK_UP)

@@ -48,6 +48,7 @@ class Stored:
 class FakeRepository:
     def __init__(self, stored: Stored, access: BackupAccess, now_unix_ms: Callable[[], int]) -> None:
         self._stored, self._password, self._now_unix_ms = stored, access.password, now_unix_ms
+        self._location = access.repository
 
     async def _open(self, locks: bool = False) -> Stored:
         await trio.sleep(0.01)
@@ -134,7 +135,7 @@ class FakeRepository:
         await trio.sleep(self._stored.transfer_s)
         stored = await self._open()
         stored.made += 1
-        snapshot.id = hashlib.sha256(str(stored.made).encode()).hexdigest()
+        snapshot.id = _id(f"{self._location} {stored.made}".encode())
         stored.snapshots[snapshot.id] = snapshot, files
         stored.present |= {*files.values()} - stored.indexed
         stored.indexed |= {*files.values()}

@@ -1,4 +1,5 @@
 // The backups of a volume and of the cluster's state, as the cluster has recorded them. No repository is opened.
+import type { ComponentChildren } from "preact";
 import { control } from "../api/client";
 import { useQuery } from "../api/query";
 import { Card } from "../components/card";
@@ -6,7 +7,7 @@ import { Empty, Loaded } from "../components/states";
 import { type Column, Table } from "../components/table";
 import { Badge, code, Facts, Nothing, Time } from "../components/values";
 import { bytes } from "../format";
-import type { BackupSnapshot, BackupTarget, Volume } from "../gen/api_pb";
+import type { BackupPolicy, BackupRun, BackupSnapshot, BackupStatus, BackupTarget, Volume } from "../gen/api_pb";
 import { Name } from "./listings";
 
 const SHOWN_MAX = 10;
@@ -28,7 +29,7 @@ const BACKUPS: Column<BackupSnapshot>[] = [
 ];
 
 export function VolumeBackups({ name, stored: { app, backup, backupStatus } }: { name: string; stored: Volume }) {
-  const { run, good, restored, dueUnixMs, known = [] } = backupStatus ?? {};
+  const { run, good, restored, others = {} } = backupStatus ?? {};
   if (!backup && !good && !run) {
     return (
       <Card title="Backups" flush>
@@ -48,30 +49,58 @@ export function VolumeBackups({ name, stored: { app, backup, backupStatus } }: {
       </Card>
     );
   }
-  const facts = {
-    Target: backup?.target || good?.snapshot?.target,
-    Schedule: backup?.cron ? code(`${backup.cron} ${backup.timeZone}`.trim()) : "Only on request",
-    "Next backup": !run && !!backup?.cron && !!dueUnixMs && <Time ahead unixMs={dueUnixMs} />,
-    "Last restore or drill": restored ? <Time unixMs={restored.startedUnixMs} /> : "Never",
-  };
+  const first = backup?.target || good?.snapshot?.target || "";
+  const policies = backup ? [backup, ...backup.more] : [];
+  const withBackups = Object.keys(others).filter((target) => others[target]?.good);
+  const targets = [...new Set([first, ...policies.map(({ target }) => target), ...withBackups.sort()])];
   const busy = run && <Badge status={["info", run.restore ? "Restoring" : "Backing up"]} />;
   return (
     <Card title="Backups" tools={busy} flush>
+      {targets.map((target) => (
+        <AtTarget
+          key={target}
+          target={target}
+          policy={policies.find((policy) => policy.target === target)}
+          status={target === first ? backupStatus : others[target]}
+          run={run}
+          restored={target === first && (restored ? <Time unixMs={restored.startedUnixMs} /> : "Never")}
+        />
+      ))}
+      {(good || withBackups.length > 0) && (
+        <p class="pager">
+          <span class="muted">
+            <code class="command">fairway backup ls --volume {name}</code> lists all of them, and{" "}
+            <code class="command">fairway volume restore {name}</code> brings one back.
+          </span>
+        </p>
+      )}
+    </Card>
+  );
+}
+
+interface AtTargetProps {
+  target: string;
+  policy?: BackupPolicy;
+  status?: BackupStatus;
+  run?: BackupRun;
+  restored: ComponentChildren;
+}
+
+function AtTarget({ target, policy, status, run, restored }: AtTargetProps) {
+  const { dueUnixMs, known = [] } = status ?? {};
+  const facts = {
+    Target: target,
+    Schedule: policy?.cron ? code(`${policy.cron} ${policy.timeZone}`.trim()) : "Only on request",
+    "Next backup": run?.target !== target && !!policy?.cron && !!dueUnixMs && <Time ahead unixMs={dueUnixMs} />,
+    "Last restore or drill": restored,
+  };
+  return (
+    <>
       <div class="card-body">
         <Facts facts={facts} />
       </div>
-      {known.length > 0 && (
-        <>
-          <Table rows={known.slice(-SHOWN_MAX).reverse()} columns={BACKUPS} rowKey={({ id }) => id} />
-          <p class="pager">
-            <span class="muted">
-              <code class="command">fairway backup ls --volume {name}</code> lists all of them, and{" "}
-              <code class="command">fairway volume restore {name}</code> brings one back.
-            </span>
-          </p>
-        </>
-      )}
-    </Card>
+      {known.length > 0 && <Table rows={known.slice(-SHOWN_MAX).reverse()} columns={BACKUPS} rowKey={({ id }) => id} />}
+    </>
   );
 }
 

@@ -44,7 +44,20 @@ export function VolumeUse({ its, usage }: Props<VolumeSummary>) {
   );
 }
 
+/** With several targets, each has a line. */
 export function LastBackup({ its }: { its: VolumeSummary }) {
+  const targets = Object.entries(its.backupsUnixMs).sort(([one], [other]) => one.localeCompare(other));
+  if (targets.length > 1) {
+    return (
+      <>
+        {targets.map(([target, unixMs]) => (
+          <div key={target}>
+            {target}: {unixMs ? <Time unixMs={unixMs} /> : <span class="muted">none yet</span>}
+          </div>
+        ))}
+      </>
+    );
+  }
   if (its.backupUnixMs) return <Time unixMs={its.backupUnixMs} />;
   return <span class="muted">{its.backupTarget ? "none yet" : "not set up"}</span>;
 }

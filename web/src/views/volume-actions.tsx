@@ -13,14 +13,15 @@ const rightTo = (action: string, { tenant, app }: Row<"volume">) => ({ action, t
 
 function BackUp({ volume }: Props) {
   const name = fullName(volume);
+  const targets = Object.keys(volume.its.backupsUnixMs).sort().join(" and ") || volume.its.backupTarget;
   const run = async () => {
     const { runs, problems } = await control.backUpVolume({ volume: volume.id }, inTenant(volume.tenant));
     const begun = runs.flatMap((each) => [`The backup of ${each.name} has begun.`, ...each.warnings]);
-    return [...begun, ...problems].join("\n");
+    return [...new Set(begun), ...problems].join("\n");
   };
   return (
     <Action label="Back up now" right={rightTo("BackUpVolume", volume)} question={`Back up ${name}?`} run={run}>
-      <p>The backup goes to {volume.its.backupTarget}, and is kept until you remove it.</p>
+      <p>The backup goes to {targets}, and is kept until you remove it.</p>
     </Action>
   );
 }

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property
 
 from daemon.leader.orchestration.placement.volume_failover import VolumePlacement
-from daemon.state import backups, claims, unused_data
+from daemon.state import backup_problems, claims, unused_data
 from daemon.state.draft import Draft
 from daemon.state.tasks import age_key
 from daemon.state.volume_group import Group
@@ -121,7 +121,7 @@ class VolumeContext:
 
 
 def problems_of(volume: Volume, context: VolumeContext) -> list[VolumeProblem]:
-    """Returns the volume's problems, worst first and at most one of each kind."""
+    """Returns the volume's problems, worst first and at most one of each kind and part."""
     if volume.removing or not is_listed(volume):
         return []
     return sorted(
@@ -142,7 +142,7 @@ def _is_suspect(volume: Volume) -> bool:
         or volume.anonymous.target == LAYER_TARGET
         or (in_trash(volume) and is_listed(volume))
     )
-    return bool(has_symptom or volume.copies or volume.storage.copies or backups.needs_attention(volume.backup_status))
+    return bool(has_symptom or volume.copies or volume.storage.copies or backup_problems.needs_attention(volume))
 
 
 def _is_ahead(volume: Volume) -> bool:
@@ -316,5 +316,5 @@ _CHECKS: tuple[Callable[[Volume, VolumeContext], Iterator[VolumeProblem]], ...] 
     _unused_data_problems,
     _setback,
     _started_without_data,
-    lambda volume, context: backups.volume_problems(volume, context.draft.now_unix_ms),
+    lambda volume, context: backup_problems.volume_problems(volume, context.draft.now_unix_ms),
 )

@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
 from daemon.monitoring.health.findings import Check, shown_note
+from daemon.state.backup_schedules import is_scheduled
 from daemon.state.claims import has_held_data
 from daemon.state.services import is_job
 from daemon.state.tasks import data_mounts
@@ -69,7 +70,7 @@ def _without_schedule(
     first_step = "" if targets else "create a target (`fairway backup target create --help`), and "
     compose_keys: dict[App, dict[str, None]] = defaultdict(dict)
     for volume in volumes:
-        if not volume.backup.cron:
+        if not is_scheduled(volume):
             app = (tenant_of(volume), volume.app)
             message = f"no scheduled backup has volume {name_in_cluster(volume)}"
             if DriverCapability.FILES not in capabilities(volume.storage):
@@ -91,7 +92,7 @@ def _without_schedule(
 
 def _anonymous(volumes: Sequence[Volume]) -> Iterator[Finding]:
     """Yields one note for each mount point of a service that has anonymous volumes without a schedule."""
-    unscheduled = (volume for volume in reversed(volumes) if volume.HasField("anonymous") and not volume.backup.cron)
+    unscheduled = (volume for volume in reversed(volumes) if volume.HasField("anonymous") and not is_scheduled(volume))
     first_volumes = {
         (tenant_of(volume), volume.app, volume.anonymous.service, volume.anonymous.target): volume
         for volume in unscheduled

@@ -47,7 +47,9 @@ def volume_problems(volume: objects.Volume, context: HealthContext) -> Iterator[
         causes = host_causes(hosts, *(() if has_reached_own_size else (names.DISK_FILLING, names.HOST_UNHEALTHY)))
         if name == names.COPY_LAGGING:
             causes += [(node_id, names.PATH_FAILING) for node_id in sorted(hosts)]
-        yield from from_finding(volume, finding, excused=context.any_planned(hosts), causes=causes, node=host_name)
+        yield from from_finding(
+            volume, finding, excused=context.any_planned(hosts), causes=causes, node=host_name, part=problem.part
+        )
     for node_id, symptom in context.symptoms.get(volume.meta.id, ()):
         if symptom.alert in (names.VOLUME_FILLING, names.VOLUME_READ_ONLY) and node_id == volume.node_id:
             yield from_symptom(volume, symptom, host_name, excused=context.is_down(node_id))

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Mapping
 from copy import deepcopy
 
 from daemon.node.errors import Kind, Refused
+from daemon.state.backup_schedules import all_statuses
 from daemon.state.backups import Subject, is_guarded, policy_of, status_of
 from daemon.state.tasks import ended
 from daemon.state.tenants import name_in_cluster
@@ -159,9 +160,11 @@ def with_new_series(subject: Subject, from_target: bool, new_id: Callable[[], st
         status = status_of(restored_subject)
         status.series = new_id()
         status.guarded = status.guarded or from_target
-        status.due_unix_ms = 0
-        status.owed_since_unix_ms = 0
-        status.retention_due = False
+        for status_at_target in all_statuses(restored_subject):
+            status_at_target.due_unix_ms = 0
+            status_at_target.owed_since_unix_ms = 0
+            status_at_target.retention_due = False
+        status.ClearField("queued")
         # `ahead` notes a backup that is newer than the present data. By restoring, the operator has chosen this state.
         if isinstance(restored_subject, BackupTarget):
             status.ClearField("ahead")

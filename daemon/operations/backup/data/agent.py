@@ -23,7 +23,7 @@ from daemon.operations.backup.data.concurrency import ConcurrencyLimit
 from daemon.operations.backup.data.create import BackupMaker
 from daemon.operations.backup.data.hooks import Hooks
 from daemon.operations.backup.data.restore import Restorer
-from daemon.operations.backup.data.retries import CANCELLED, enter_phase, result_of, retry_while_locked
+from daemon.operations.backup.data.retries import CANCELLED, LOCK_S_MAX, enter_phase, result_of, retry_while_locked
 from daemon.operations.backup.data.targets import OpenRepository
 from daemon.operations.backup.data.work import BackupContext
 from daemon.state.volume_operations import Action, why_blocked
@@ -131,6 +131,7 @@ class BackupAgent:
         job = run.job
         result = None
         repository = self.open_repository(job.access)
+        lock_wait_s = job.lock_wait_ms_max / 1000 or LOCK_S_MAX
 
         async def attempt() -> BackupResult:
             volume = await self._volume(job)
@@ -146,7 +147,7 @@ class BackupAgent:
 
         try:
             with run.scope:
-                result = await result_of(lambda: retry_while_locked(repository, run.progress, attempt))
+                result = await result_of(lambda: retry_while_locked(repository, run.progress, attempt, lock_wait_s))
         finally:
             run.result = result or BackupResult(error=run.stop_reason, postponed=True)
             run.job = BackupJob()

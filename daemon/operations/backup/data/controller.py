@@ -48,6 +48,7 @@ from storage.restic.process import ResticFailure
 POLL_S = 30.0
 CALL_S_MAX = 10.0
 RETRY_S = 1.0
+TURN_S = 30.0  # how long a backup that cannot begin may hold up the volume's backups to other targets
 PLACEMENT_S_MAX = 600.0  # how long to wait until the task that is to load a dump has a host
 RELEASE_S_MAX = 60.0  # how long to wait until the tasks of a scaled-down service have stopped
 SILENCE_S_MAX = 300.0  # how long to wait for a host that does not answer but is not known to be down
@@ -130,11 +131,14 @@ class BackupController:
             self._wake.set()
 
     async def _execute(self, subject_id: str, run_id: str, progress: BackupProgress) -> BackupResult:
+        turn_ends_s = trio.current_time() + TURN_S
         while reason := self._why_waiting(subject := self._subject(subject_id, run_id)):
             if status_of(subject).run.cancelled:
                 return BackupResult(error=CANCELLED, postponed=True)
             progress.phase = reason
             await trio.sleep(RETRY_S / 4)
+            if trio.current_time() > turn_ends_s and runs_plan.holds_up_another(subject, clock.unix_ms()):
+                return BackupResult(error=f"it {reason}", postponed=True)
         with self._locks.admitted(run := status_of(subject).run):
             await self._comparison.before_backup(subject)
             if isinstance(subject := self._subject(subject_id, run_id), BackupTarget):

@@ -2,7 +2,7 @@
 
 A drill restores into a scratch volume. It is "staged" if it also starts an isolated one-off copy of the service on the
 restored data. A recipe is a built-in set of backup hooks for a well-known server, such as PostgreSQL. A dump is a
-backup made by a command such as pg_dump. `backup_status.good` is a volume's last successful backup.
+backup made by a command such as pg_dump. Each target of a volume has its own drills.
 """
 
 from __future__ import annotations
@@ -14,6 +14,15 @@ from daemon.access.on_behalf import admit
 from daemon.node.errors import Kind, Refused
 from daemon.operations.backup.data.jobs import hooks_of, mounts_of
 from daemon.operations.backup.data.room_plan import need_of_dump
+from daemon.state.backup_schedules import (
+    edit_status_at,
+    first_target,
+    last_backups,
+    last_regular_result,
+    policies_of,
+    schedules_of,
+    status_at,
+)
 from daemon.state.backups import find_target
 from daemon.state.causes import Cause
 from daemon.state.claims import MESSAGE_CHARACTERS_MAX
@@ -26,7 +35,8 @@ from daemon.state.tenants import tenant_of
 from daemon.state.volume_group import spec_for, users_of
 from daemon.state.volumes import bind
 from daemon.workloads.commands.jobs import one_off_service, one_off_spec
-from proto.data_backups_pb2 import BackupResult, BackupRun
+from proto.backup_policy_pb2 import BackupPolicy
+from proto.data_backups_pb2 import BackupResult, BackupRun, BackupSnapshot
 from proto.objects_pb2 import ContainerSpec, Meta, Mount, Node, Service, ServiceSpec, Task, Tenant, Volume
 from proto.rules.cron import parse
 from proto.rules.levels import RECOVERY_LEVEL, TRASH_LEVEL
@@ -61,8 +71,9 @@ def is_abandoned(store: Store, scratch: Volume) -> bool:
 
 def needs_first_drill(store: Store, volume: Volume) -> bool:
     """Returns whether a recipe has made the volume's last backup, and no dump of it has been restored yet."""
-    status = volume.backup_status
-    is_untested = status.good.snapshot.kind == DUMP and status.restored.restore.kind != DUMP
+    is_untested = (
+        last_regular_result(volume).snapshot.kind == DUMP and volume.backup_status.restored.restore.kind != DUMP
+    )
     return (
         is_untested
         and feature_level_of(store) >= TRASH_LEVEL
@@ -75,7 +86,7 @@ def _awaits_first_drill(volume: Volume) -> bool:
 
 
 def _has_schedule(volume: Volume) -> bool:
-    return bool(volume.backup.drill_cron)
+    return any(policy.drill_cron for policy in policies_of(volume))
 
 
 def plan_schedules(draft: Draft) -> None:
@@ -89,12 +100,23 @@ def plan_schedules(draft: Draft) -> None:
         draft.edit(awaiting_volume).backup_status.first_drill_due = False
         draft.isolate(awaiting_volume.meta.id, _plan_first_drill, draft, awaiting_volume)
         return
-    for volume in sorted(volumes.where(_has_schedule), key=lambda volume: volume.backup_status.drill_due_unix_ms):
-        due_unix_ms = volume.backup_status.drill_due_unix_ms
+    schedules = (
+        (status.drill_due_unix_ms, volume, policy)
+        for volume in volumes.where(_has_schedule)
+        for policy, status in schedules_of(volume)
+        if policy.drill_cron
+    )
+    drilled_ids = {scratch.backup_status.run.drill_of for scratch in volumes.where(is_drill)}
+    for due_unix_ms, volume, policy in sorted(schedules, key=lambda schedule: schedule[0]):
         if due_unix_ms > draft.now_unix_ms:
             draft.wake_at(due_unix_ms)
+        elif due_unix_ms and volume.backup.more and volume.meta.id in drilled_ids:
+            continue  # it stays due until the drill from another target has ended
         elif not draft.full and (free_slots > 0 or not due_unix_ms):
-            free_slots -= bool(draft.isolate(volume.meta.id, _plan_schedule, draft, volume))
+            has_begun = draft.isolate(volume.meta.id, _plan_schedule, draft, volume, policy)
+            if has_begun:
+                free_slots -= 1
+                drilled_ids.add(volume.meta.id)
 
 
 def _plan_first_drill(draft: Draft, volume: Volume) -> None:
@@ -105,21 +127,21 @@ def _plan_first_drill(draft: Draft, volume: Volume) -> None:
     if (recipe := RECIPES.get(service.spec.backup.recipe)) is not None and _has_capacity(draft, volume, service):
         can_start_alone = bool(recipe.ready) and not has_primary_probe(service.spec)
         with contextlib.suppress(Refused):
-            _admit_drill(draft, volume, with_service=can_start_alone)
+            _admit_drill(draft, volume, last_regular_result(volume).snapshot.target, with_service=can_start_alone)
 
 
-def _admit_drill(draft: Draft, volume: Volume, with_service: bool = True) -> None:
+def _admit_drill(draft: Draft, volume: Volume, target: str, with_service: bool = True) -> None:
     """Plans a drill if it is allowed, or raises Refused.
 
     A drill gets no permission that its service lacks, so only the tenant's limits are checked.
     """
     cause = Cause("drill-backup", tenant_of(volume), volume.app)
-    admit(draft, cause, partial(plan_drill, volume=volume, with_service=with_service))
+    admit(draft, cause, partial(plan_drill, volume=volume, target=target, with_service=with_service))
 
 
 def _has_capacity(draft: Draft, volume: Volume, service: Service) -> bool:
     store = draft.store
-    snapshot = volume.backup_status.good.snapshot
+    snapshot = last_regular_result(volume).snapshot
     node = store.get(Node, volume.node_id) or Node()
     if RECIPES[service.spec.backup.recipe].in_memory:
         limit_bytes = service.spec.resources.memory_limit_bytes or node.description.memory_bytes
@@ -139,19 +161,20 @@ def _has_capacity(draft: Draft, volume: Volume, service: Service) -> bool:
     return not (own_volume_refusal(draft, scratch) or Quotas(store.table(Tenant), store.table(Task)).refusal(task))
 
 
-def _plan_schedule(draft: Draft, volume: Volume) -> bool:
+def _plan_schedule(draft: Draft, volume: Volume, policy: BackupPolicy) -> bool:
     """Returns whether a drill begins."""
-    status = volume.backup_status
-    policy = volume.backup
+    target = policy.target
+    snapshot = backup_to_drill(volume, target)
     next_due_unix_ms = parse(policy.drill_cron, policy.time_zone).next_after(draft.now_unix_ms)
-    draft.edit(volume).backup_status.drill_due_unix_ms = next_due_unix_ms or 0
-    if not status.drill_due_unix_ms or not status.HasField("good") or volume.removing or drill_of(draft.store, volume):
+    edit_status_at(draft.edit(volume), target).drill_due_unix_ms = next_due_unix_ms or 0
+    is_due = bool(status_at(volume, target).drill_due_unix_ms)
+    if not (is_due and snapshot.id) or volume.removing or drill_of(draft.store, volume):
         return False
     try:
-        _admit_drill(draft, volume)
+        _admit_drill(draft, volume, target)
     except Refused as refused:
         result = BackupResult(error=refused.message[:MESSAGE_CHARACTERS_MAX], finished_unix_ms=draft.now_unix_ms)
-        draft.edit(volume).backup_status.drill.CopyFrom(BackupRun(restore=status.good.snapshot, result=result))
+        edit_status_at(draft.edit(volume), target).drill.CopyFrom(BackupRun(restore=snapshot, result=result))
         return False
     return True
 
@@ -162,16 +185,26 @@ def drill_of(store: Store, volume: Volume) -> BackupRun | None:
     return next((run for run in runs if run.drill_of == volume.meta.id), None)
 
 
-def plan_drill(draft: Draft, volume: Volume, with_service: bool = True) -> BackupRun:
+def backup_to_drill(volume: Volume, target: str) -> BackupSnapshot:
+    """Returns the last good backup at the target. After a change of target, that may still be at the earlier one."""
+    return last_backups(volume).get(target) or status_at(volume, target).good.snapshot
+
+
+def result_target(volume: Volume, source: str) -> str:
+    """Returns the target in whose status a drill of a backup at `source` is recorded."""
+    return source if source in volume.backup_status.others else first_target(volume)
+
+
+def plan_drill(draft: Draft, volume: Volume, target: str, with_service: bool = True) -> BackupRun:
     """Starts a drill of the last good backup, or returns the one in progress. Raises Refused before any change."""
     store = draft.store
-    snapshot = volume.backup_status.good.snapshot
+    snapshot = backup_to_drill(volume, target)
     name = full_name(volume)
     require_level(store, RECOVERY_LEVEL, "drills")
     if (run := drill_of(store, volume)) is not None:
         return run
     if not snapshot.id:
-        raise Refused(f"volume {name} has no backup yet", Kind.NOT_POSSIBLE)
+        raise Refused(f"volume {name} has no backup{f' at {target}' * bool(volume.backup.more)} yet", Kind.NOT_POSSIBLE)
     if (node := store.get(Node, volume.node_id)) is None:
         raise Refused(f"volume {name} has no host", Kind.NOT_POSSIBLE)
     find_target(store, snapshot.target, tenant_of(volume))
@@ -254,9 +287,9 @@ def plan_drill_end(draft: Draft, scratch: Volume, run: BackupRun) -> None:
     scratch.removing = True
     scratch.backup_status.loading = False
     if (volume := draft.store.get(Volume, run.drill_of)) is not None and not (run.result.postponed or run.cancelled):
-        status = draft.edit(volume).backup_status
+        status = edit_status_at(draft.edit(volume), result_target(volume, run.target))
         status.drill.CopyFrom(run)
         # The advice in the error must name the real volume.
         status.drill.result.error = run.result.error.replace(full_name(scratch), full_name(volume))
         if not run.result.error:
-            status.restored.CopyFrom(run)
+            draft.edit(volume).backup_status.restored.CopyFrom(run)

@@ -11,7 +11,9 @@ import posixpath
 from collections.abc import Iterator
 from pathlib import PurePosixPath
 
+from daemon.state.backup_age import stamp_at
 from daemon.state.backup_histories import history_of, own_cluster
+from daemon.state.backup_schedules import last_regular_result, policy_at, status_at
 from daemon.state.backups import Subject, backup_quota_bytes, find_target, policy_of, series_of, status_of
 from daemon.state.draft import Draft
 from daemon.state.services import is_job, volume_of
@@ -36,6 +38,7 @@ TIMEOUT_MS_MIN = 600_000  # shortest timeout of a command that sets none
 TIMEOUT_FACTOR = 3  # the default timeout is this many times the duration of the last backup
 # The assumed speed of loading a dump. The timeout covers the whole load, which may build indexes without reading input.
 LOAD_BYTES_PER_MS = 1000
+SHARED_LOCK_WAIT_MS_MAX = 60_000  # for a locked repository, if the volume's backups to other targets wait meanwhile
 
 
 def mounts_of(store: Store, service: Service, volume: Volume) -> list[Mount]:
@@ -78,7 +81,7 @@ def _copies_at_rest(store: Store, service: Service, volume: Volume) -> bool:
     and a scheduled backup copies the files only if the last successful backup was a copy too.
     """
     status = volume.backup_status
-    is_requested = not status.run.scheduled or status.good.snapshot.kind == STOPPED
+    is_requested = not status.run.scheduled or last_regular_result(volume).snapshot.kind == STOPPED
     is_stopped = is_scaled_away(store, service, volume) and not is_being_released(store, volume)
     return is_requested and is_stopped and not status.run.HasField("restore")
 
@@ -90,7 +93,7 @@ def labels_of(store: Store, subject: Subject) -> BackupSnapshot:
     labels = BackupSnapshot(cluster_id=cluster.meta.id, cluster_name=cluster.meta.name, series=series_of(subject))
     labels.history = history_of(cluster)
     labels.manual = not status.run.scheduled
-    labels.stamp_unix_ms = status.stamp_unix_ms
+    labels.stamp_unix_ms = stamp_at(subject, status.run.target)
     # `ahead` is a backup that is newer than the present data, which means that the data was reverted to an older state.
     labels.behind = status.HasField("ahead")
     return labels
@@ -106,8 +109,11 @@ def job_of(store: Store, volume: Volume) -> BackupJob:
     if has_recovery_level:
         job.labels.link = job.run.id
     job.may_grow = feature_level_of(store) >= TRASH_LEVEL
-    job.time_zone = policy.time_zone if (policy := policy_of(volume)) else ""
-    job.refuse_empty = job.run.scheduled and status.good.files > 0 and status.good.snapshot.series == series_of(volume)
+    job.time_zone = policy.time_zone if (policy := policy_at(volume, job.run.target) or policy_of(volume)) else ""
+    good = last_regular_result(volume)
+    job.refuse_empty = job.run.scheduled and good.files > 0 and good.snapshot.series == series_of(volume)
+    if volume.backup.more and not job.run.HasField("restore"):
+        job.lock_wait_ms_max = SHARED_LOCK_WAIT_MS_MAX
     verification = find_target(store, job.run.target, tenant_of(volume)).verification
     job.reread = verification.damaged
     job.read_back = verification.unrepaired
@@ -131,7 +137,8 @@ def _default_timeout_ms(volume: Volume) -> int:
     status = volume.backup_status
     if status.run.HasField("restore"):
         return TIMEOUT_MS_MIN + (status.run.restore.dump_bytes or status.run.restore.bytes) // LOAD_BYTES_PER_MS
-    return max(TIMEOUT_MS_MIN, TIMEOUT_FACTOR * (status.good.finished_unix_ms - status.good.snapshot.unix_ms))
+    results = (status_at(volume, status.run.target).good, last_regular_result(volume))
+    return max(TIMEOUT_MS_MIN, *(TIMEOUT_FACTOR * (good.finished_unix_ms - good.snapshot.unix_ms) for good in results))
 
 
 def _tasks_of(draft: Draft, volume: Volume) -> list[Task]:

@@ -4,6 +4,8 @@ A run is one backup or restore. Its subject is a volume, or a backup target, whi
 backup is "owed" from its scheduled time until one succeeds. `status.good` is the last successful backup. `status.ahead`
 is a backup that is newer than the present data, which means that the data was reverted to an older state. A volume that
 is `awaited` or `loading` is empty until a restore ends. A drill is a test restore, and a rehearsal a practice cluster.
+
+A volume has one run at a time, so its targets take turns. Everything else about a schedule is separate for each target.
 """
 
 from __future__ import annotations
@@ -13,13 +15,24 @@ from collections.abc import Iterator
 from copy import deepcopy
 
 from daemon.node.errors import Kind, Refused
+from daemon.operations.backup.data import backup_queue
 from daemon.operations.backup.data.drills import needs_first_drill, plan_drill_end
 from daemon.operations.backup.data.jobs import restart_mounters, restart_users
 from daemon.operations.backup.data.replicated import dumped_volume, transfer_due_dump, without_standbys
 from daemon.operations.backup.data.verification_plan import plan_recheck
 from daemon.state.backup_age import accept_present
+from daemon.state.backup_problems import format_ahead, format_shrinking
 from daemon.state.backup_retention import has_shrunk, remember
-from daemon.state.backups import Subject, find_target, format_ahead, format_shrinking, policy_of, status_of
+from daemon.state.backup_schedules import (
+    edit_status_at,
+    is_scheduled,
+    policy_at,
+    policy_targets,
+    prepare_for_success,
+    schedules_of,
+    status_at,
+)
+from daemon.state.backups import Subject, find_target, policy_of, status_of
 from daemon.state.claims import MESSAGE_CHARACTERS_MAX, has_held_data
 from daemon.state.draft import Draft
 from daemon.state.lookup import find_volume
@@ -57,11 +70,6 @@ INCOMPLETE_MAX = 100
 STATE_POLICY = BackupPolicy(cron="0 4 * * *", keep=BackupRetention(last=3, daily=7, weekly=4))
 
 
-def is_scheduled(subject: Subject) -> bool:
-    policy = policy_of(subject)
-    return policy is not None and bool(policy.cron)
-
-
 def is_running(subject: Subject) -> bool:
     return status_of(subject).HasField("run")
 
@@ -90,13 +98,16 @@ def why_not_now(volume: Volume) -> str:
     return why_blocked(volume, Action.BACK_UP)
 
 
-def _next_due_unix_ms(subject: Subject, after_unix_ms: int) -> int:
-    policy = policy_of(subject)
+def _next_due_unix_ms(policy: BackupPolicy | None, after_unix_ms: int) -> int:
     return (policy and policy.cron and parse(policy.cron, policy.time_zone).next_after(after_unix_ms)) or 0
 
 
+def _new_run(draft: Draft, target: str, scheduled: bool = False) -> BackupRun:
+    return BackupRun(id=draft.new_id(), target=target, started_unix_ms=draft.now_unix_ms, scheduled=scheduled)
+
+
 def _begin(draft: Draft, subject: Subject, target: str, scheduled: bool = False) -> BackupRun:
-    run = BackupRun(id=draft.new_id(), target=target, started_unix_ms=draft.now_unix_ms, scheduled=scheduled)
+    run = _new_run(draft, target, scheduled)
     status_of(draft.edit(subject)).run.CopyFrom(run)
     return run
 
@@ -104,51 +115,66 @@ def _begin(draft: Draft, subject: Subject, target: str, scheduled: bool = False)
 def plan_schedules(draft: Draft) -> None:
     """Starts the backups that are due. One backup makes up for any number of missed times."""
     store = draft.store
-    run_counts = Counter(map(_tenant_and_target, running_subjects(store)))
+    run_counts = Counter((subject.meta.tenant, status_of(subject).run.target) for subject in running_subjects(store))
     subjects: list[Subject] = [*store.table(Volume).where(is_scheduled), *store.table(BackupTarget).where(is_scheduled)]
-    for subject in sorted(subjects, key=lambda subject: status_of(subject).due_unix_ms):
+    for subject in sorted(subjects, key=_first_due_unix_ms):
         if draft.full:
             break
-        if (due_unix_ms := status_of(subject).due_unix_ms) > draft.now_unix_ms:
+        if (due_unix_ms := _first_due_unix_ms(subject)) > draft.now_unix_ms:
             draft.wake_at(due_unix_ms)
             break
-        is_below_run_limit = (
-            run_counts[_tenant_and_target(subject)] < RUNS_OF_SHARE_MAX and run_counts.total() < RUNS_MAX
-        )
-        if draft.isolate(subject.meta.id, _plan_schedule, draft, subject, is_below_run_limit):
-            run_counts[_tenant_and_target(subject)] += 1
+        draft.isolate(subject.meta.id, _plan_subject, draft, subject, run_counts)
 
 
-def _tenant_and_target(subject: Subject) -> tuple[str, str]:
-    return subject.meta.tenant, status_of(subject).run.target or (policy_of(subject) or BackupPolicy()).target
+def _first_due_unix_ms(subject: Subject) -> int:
+    return min(status.due_unix_ms for policy, status in schedules_of(subject) if policy.cron)
 
 
-def _plan_schedule(draft: Draft, subject: Subject, is_below_run_limit: bool) -> bool:
-    """Plans a subject that is due, or whose next time is not computed yet. Returns whether a run begins."""
-    status = status_of(subject)
-    policy = policy_of(subject)
-    assert policy is not None
+def _plan_subject(draft: Draft, subject: Subject, run_counts: Counter[tuple[str, str]]) -> None:
+    """Plans each schedule that is due. The target of the last run comes last, so that it cannot starve the others."""
+    last_target = status_of(subject).last.target
+    is_busy = is_running(subject)
+    for policy, status in sorted(
+        schedules_of(subject), key=lambda each: (each.policy.target == last_target, each.status.due_unix_ms)
+    ):
+        share = subject.meta.tenant, policy.target
+        may_begin = not is_busy and run_counts[share] < RUNS_OF_SHARE_MAX and run_counts.total() < RUNS_MAX
+        if policy.cron and status.due_unix_ms > draft.now_unix_ms:
+            draft.wake_at(status.due_unix_ms)
+        elif policy.cron and _plan_schedule(draft, subject, policy, may_begin):
+            run_counts[share] += 1
+            is_busy = True
+
+
+def _plan_schedule(draft: Draft, subject: Subject, policy: BackupPolicy, may_begin: bool) -> bool:
+    """Plans a schedule that is due, or whose next time is not computed yet. Returns whether a run begins."""
+    target = policy.target
+    status = status_at(subject, target)
     if not status.due_unix_ms or (isinstance(subject, Volume) and why_no_data(subject)):
-        status_of(draft.edit(subject)).due_unix_ms = _next_due_unix_ms(subject, draft.now_unix_ms)
+        edit_status_at(draft.edit(subject), target).due_unix_ms = _next_due_unix_ms(policy, draft.now_unix_ms)
         return False
     # In a service with a primary, only the primary's volume is dumped, and that dump covers the standbys.
     dump_source = dumped_volume(draft.store, subject) if isinstance(subject, Volume) else subject
     if isinstance(subject, Volume) and isinstance(dump_source, Volume) and dump_source.meta.id != subject.meta.id:
         if not is_running(subject):
-            transfer_due_dump(draft, subject, dump_source)
-            _mark_up_to_date(status_of(draft.edit(subject)), _next_due_unix_ms(subject, draft.now_unix_ms))
+            transfer_due_dump(draft, subject, dump_source, target)
+            _mark_up_to_date(edit_status_at(draft.edit(subject), target), _next_due_unix_ms(policy, draft.now_unix_ms))
         return False
     if not status.owed_since_unix_ms:
-        status_of(draft.edit(subject)).owed_since_unix_ms = status.due_unix_ms
-    if (
-        not is_below_run_limit
-        or dump_source is None
-        or is_running(subject)
-        or (isinstance(subject, Volume) and why_not_now(subject))
-    ):
+        edit_status_at(draft.edit(subject), target).owed_since_unix_ms = status.due_unix_ms
+    if not may_begin or dump_source is None or (isinstance(subject, Volume) and why_not_now(subject)):
         return False
-    _begin(draft, subject, policy.target, scheduled=True)
+    _begin(draft, subject, target, scheduled=True)
     return True
+
+
+def holds_up_another(subject: Subject, now_unix_ms: int) -> bool:
+    """Returns whether the subject's run is a scheduled backup, and one to another target waits for it to end."""
+    status = status_of(subject)
+    others = (each for each in schedules_of(subject) if each.policy.cron and each.policy.target != status.run.target)
+    return status.run.scheduled and bool(
+        status.queued or any(0 < each.status.due_unix_ms <= now_unix_ms for each in others)
+    )
 
 
 def _mark_up_to_date(status: BackupStatus, due_unix_ms: int) -> None:
@@ -165,7 +191,6 @@ def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -
         return
     subject = draft.edit(stored)
     status = status_of(subject)
-    policy = policy_of(subject)
     status.last.CopyFrom(status.run)
     status.ClearField("run")
     run = status.last
@@ -184,39 +209,57 @@ def plan_end(draft: Draft, subject_id: str, run_id: str, result: BackupResult) -
         assert isinstance(subject, Volume)
         _end_restore(draft, subject, run)
         return
+    _end_backup(draft, subject, run)
+    if isinstance(subject, Volume):
+        backup_queue.advance(subject, why_no_data(subject) or why_not_now(subject), draft.now_unix_ms)
+
+
+def _end_backup(draft: Draft, subject: Subject, run: BackupRun) -> None:
+    """Applies the result of a backup to the subject, in place."""
+    status = status_of(subject)
+    result = run.result
     if not result.error and (target := draft.store.table(BackupTarget).unique("name", run.target)) is not None:
         plan_recheck(draft, target)
     if status.HasField("ahead"):
         result.warnings.append("; ".join(format_ahead(subject)))
     if result.snapshot.incomplete:
         status.incomplete_ids[:] = [*status.incomplete_ids, result.snapshot.id][-INCOMPLETE_MAX:]
-        status.retention_due = True
-    if policy is not None and policy.target != run.target:
-        return  # a backup to another target does not affect the schedule
-    next_due_unix_ms = _next_due_unix_ms(subject, draft.now_unix_ms)
-    if result.postponed:  # the run was cancelled or the volume is moving, which is not a failure
-        status.due_unix_ms = next_due_unix_ms if run.cancelled else status.due_unix_ms
-    elif result.error:
-        status.failure = result.error
-        status.failures = status.failures + 1
-        wait_ms = delay_after(status.failures, RETRY_MS_MIN, RETRY_MS_MAX)
-        status.due_unix_ms = min(next_due_unix_ms, draft.now_unix_ms + wait_ms)
-    else:
-        is_first_backup = (status.good.snapshot.series, status.good.snapshot.target) != (
-            result.snapshot.series,
-            run.target,
-        )
-        if isinstance(subject, Volume):
-            _compare_size(subject, run)
-        remember(status, [*([] if is_first_backup else status.known), result.snapshot], policy)
-        status.good.CopyFrom(result)
-        if isinstance(subject, BackupTarget) and run.started_unix_ms < status.due_unix_ms <= draft.now_unix_ms:
-            next_due_unix_ms = status.due_unix_ms  # stay due: the state changed after this backup began
-        _mark_up_to_date(status, next_due_unix_ms)
-        status.retention_due = status.retention_due or (policy is not None and policy.HasField("keep"))
-        if isinstance(subject, Volume):
-            status.first_drill_due = needs_first_drill(draft.store, subject)
-            _schedule_state_backup(draft, run.target, is_first_backup)
+        edit_status_at(subject, run.target).retention_due = True
+    policy = policy_at(subject, run.target)
+    if not result.error:
+        _record_success(draft, subject, policy, run)
+    elif policy is not None or policy_of(subject) is None:  # a backup to another target does not affect the schedules
+        status = status if policy is None else edit_status_at(subject, run.target)
+        next_due_unix_ms = _next_due_unix_ms(policy, draft.now_unix_ms)
+        if result.postponed:  # the run was cancelled or the volume is moving, which is not a failure
+            status.due_unix_ms = next_due_unix_ms if run.cancelled else status.due_unix_ms
+        else:
+            status.failure = result.error
+            status.failures = status.failures + 1
+            wait_ms = delay_after(status.failures, RETRY_MS_MIN, RETRY_MS_MAX)
+            status.due_unix_ms = min(next_due_unix_ms, draft.now_unix_ms + wait_ms)
+
+
+def _record_success(draft: Draft, subject: Subject, policy: BackupPolicy | None, run: BackupRun) -> None:
+    status = prepare_for_success(subject, run.target)
+    snapshot = run.result.snapshot
+    is_regular = policy is not None or policy_of(subject) is None
+    is_first_backup = (status.good.snapshot.series, status.good.snapshot.target) != (snapshot.series, run.target)
+    if isinstance(subject, Volume) and is_regular:
+        _compare_size(status, run)
+    remember(status, [*([] if is_first_backup else status.known), snapshot], policy)
+    status.good.CopyFrom(run.result)
+    next_due_unix_ms = _next_due_unix_ms(policy, draft.now_unix_ms)
+    if isinstance(subject, BackupTarget) and run.started_unix_ms < status.due_unix_ms <= draft.now_unix_ms:
+        next_due_unix_ms = status.due_unix_ms  # stay due: the state changed after this backup began
+    _mark_up_to_date(status, next_due_unix_ms)
+    status.retention_due = status.retention_due or (policy is not None and policy.HasField("keep"))
+    if isinstance(subject, Volume):
+        if is_regular:
+            subject.backup_status.first_drill_due = needs_first_drill(draft.store, subject)
+        if snapshot.shrunk:
+            run.result.warnings.append("; ".join(format_shrinking(subject, run.target, snapshot)))
+        _schedule_state_backup(draft, run.target, is_first_backup)
 
 
 def _end_restore(draft: Draft, volume: Volume, run: BackupRun) -> None:
@@ -238,12 +281,11 @@ def _end_restore(draft: Draft, volume: Volume, run: BackupRun) -> None:
             accept_present(draft, volume)
 
 
-def _compare_size(volume: Volume, run: BackupRun) -> None:
+def _compare_size(status: BackupStatus, run: BackupRun) -> None:
     """Marks a new backup as `shrunk` if it is much smaller than the last full-sized one.
 
     Changes both arguments in place.
     """
-    status = volume.backup_status
     snapshot = run.result.snapshot
     baseline = deepcopy(status.before_shrinking if status.HasField("before_shrinking") else status.good.snapshot)
     if not status.HasField("before_shrinking"):  # older builds did not record the size in the snapshot
@@ -253,7 +295,6 @@ def _compare_size(volume: Volume, run: BackupRun) -> None:
     status.ClearField("before_shrinking")
     if snapshot.shrunk:
         status.before_shrinking.CopyFrom(baseline)
-        run.result.warnings.append("; ".join(format_shrinking(volume, snapshot)))
 
 
 def _schedule_state_backup(draft: Draft, name: str, is_first_backup: bool) -> None:
@@ -285,37 +326,50 @@ def plan_backup(draft: Draft, request: BackUpVolumeRequest) -> StartedBackups:
     for volume in volumes if request.cancel else without_standbys(draft.store, volumes):
         name = full_name(volume)
         run = volume.backup_status.run
-        target = request.target or volume.backup.target
+        targets = [request.target] if request.target else policy_targets(volume)
         if request.cancel and run.id:
             draft.edit(volume).backup_status.run.cancelled = True
+            reply.runs.add(subject_id=volume.meta.id, name=name, run=run)
         elif request.cancel:
             reply.problems.append(f"no backup or restore of volume {name} is under way")
-            continue
-        elif not target:
+        elif not targets:
             raise Refused(f"volume {name} has no x-fairway.backup; name a target with --to")
         elif reason := why_no_data(volume) or why_not_now(volume):
             reply.problems.append(f"volume {name} {reason}")
-            continue
-        elif run.id and run.target != target:
+        elif run.id and targets != [run.target] and not volume.backup.more:
             reply.problems.append(f"another backup of volume {name} is under way")
-            continue
-        elif not run.id:
-            require(draft, volume, DriverCapability.FILES, "be backed up")
-            run = _begin(draft, volume, find_target(draft.store, target, tenant_of(volume)).meta.name)
         else:
-            draft.edit(volume).backup_status.run.scheduled = False  # retention spares manual backups
-        if request.accept_size:
-            draft.edit(volume).backup_status.run.accept_size = True
-        if request.accept_older and not request.cancel:
-            _accept_older(draft, volume)
-        started_run = reply.runs.add(subject_id=volume.meta.id, name=name, run=run)
-        if run.node_id and not request.cancel:
-            started_run.warnings.append(
-                f"a backup of volume {name} was under way already, and may lack the latest changes"
-            )
+            _request_backups(draft, volume, targets, request, reply)
     if not reply.runs:
         raise Refused("; ".join(reply.problems), Kind.NOT_POSSIBLE)
     return reply
+
+
+def _request_backups(
+    draft: Draft, volume: Volume, targets: list[str], request: BackUpVolumeRequest, reply: StartedBackups
+) -> None:
+    """Starts, joins or queues a backup to each target, and adds them to `reply` in the order in which they will end."""
+    require(draft, volume, DriverCapability.FILES, "be backed up")
+    name = full_name(volume)
+    if request.accept_older:
+        _accept_older(draft, volume)
+    status = draft.edit(volume).backup_status
+    for target in sorted(targets, key=lambda target: target != volume.backup_status.run.target):
+        try:
+            find_target(draft.store, target, tenant_of(volume))
+        except Refused as refused:
+            if len(targets) == 1:
+                raise
+            reply.problems.append(refused.message)
+            continue
+        run = backup_queue.join(status, _new_run(draft, target))
+        run.scheduled = False  # retention spares manual backups
+        run.accept_size = run.accept_size or request.accept_size
+        started_run = reply.runs.add(subject_id=volume.meta.id, name=name, run=run)
+        if run.node_id:
+            started_run.warnings.append(
+                f"a backup of volume {name} was under way already, and may lack the latest changes"
+            )
 
 
 def plan_cluster_backup(draft: Draft, request: BackUpClusterRequest) -> StartedBackups:

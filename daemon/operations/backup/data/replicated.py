@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from daemon.node.errors import Kind, Refused
 from daemon.operations.backup.data.jobs import hooks_of
+from daemon.state.backup_schedules import edit_status_at, newest_backup, status_at
 from daemon.state.draft import Draft
 from daemon.state.primaries import primaries
 from daemon.state.volumes import uses
@@ -56,15 +57,16 @@ def check_alone(store: Store, volume: Volume) -> None:
         )
 
 
-def transfer_due_dump(draft: Draft, standby: Volume, primary: Volume) -> None:
+def transfer_due_dump(draft: Draft, standby: Volume, primary: Volume, target: str) -> None:
     """Makes the primary's backup due if a scheduled dump of the standby's volume has not been made.
 
     That happens when the primary changes during a dump.
     """
-    owed_since_unix_ms = standby.backup_status.owed_since_unix_ms
-    status = primary.backup_status
-    if owed_since_unix_ms > max(status.good.snapshot.unix_ms, status.run.started_unix_ms):
-        primary_status = draft.edit(primary).backup_status
+    owed_since_unix_ms = status_at(standby, target).owed_since_unix_ms
+    run = primary.backup_status.run
+    running_since_unix_ms = run.started_unix_ms if run.target == target else 0
+    if owed_since_unix_ms > max(status_at(primary, target).good.snapshot.unix_ms, running_since_unix_ms):
+        primary_status = edit_status_at(draft.edit(primary), target)
         primary_status.due_unix_ms = min(primary_status.due_unix_ms, draft.now_unix_ms)
         draft.wake_at(draft.now_unix_ms)
 
@@ -73,8 +75,8 @@ def check_newest(store: Store, volume: Volume, chosen: BackupSnapshot) -> None:
     """Raises Refused if a later primary has made a newer dump than the one that a restore would take by default."""
     if chosen.kind != DUMP or _replicating_service(store, volume) is None:
         return
-    newest_volume = max(_slot_volumes(store, volume), key=lambda other: other.backup_status.good.snapshot.unix_ms)
-    if newest_volume.meta.id != volume.meta.id and newest_volume.backup_status.good.snapshot.unix_ms > chosen.unix_ms:
+    newest_volume = max(_slot_volumes(store, volume), key=lambda other: newest_backup(other).unix_ms)
+    if newest_volume.meta.id != volume.meta.id and newest_backup(newest_volume).unix_ms > chosen.unix_ms:
         raise Refused(
             f"the last dump of volume {full_name(volume)} is of {utc_text(chosen.unix_ms)}, and a later primary has "
             f"made a newer one: restore volume {full_name(newest_volume)}, or choose this one with --backup",

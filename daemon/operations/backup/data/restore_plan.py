@@ -19,12 +19,14 @@ from daemon.leader.orchestration.placement.census import Census
 from daemon.leader.orchestration.placement.filters import availability_refusals
 from daemon.leader.orchestration.placement.scheduler import Candidate
 from daemon.node.errors import Kind, Refused
+from daemon.operations.backup.data import backup_queue
 from daemon.operations.backup.data.jobs import hooks_of, mounts_of
 from daemon.operations.backup.data.plan import is_running
 from daemon.operations.backup.data.replicated import check_alone, check_newest
 from daemon.state.anonymous_changes import image_of
 from daemon.state.anonymous_volumes import clear_holder, holder_of, is_mounted, of_service, overwrite_refusal
 from daemon.state.backup_histories import choices, require_one_history
+from daemon.state.backup_schedules import last_backups, newest_backup
 from daemon.state.backups import series_of
 from daemon.state.claims import has_held_data, needs_claim
 from daemon.state.draft import Draft
@@ -96,7 +98,7 @@ def choose(
         candidates = [backup for backup in candidates if not backup.behind] or candidates
         candidates = [backup for backup in candidates if backup.history == candidates[-1].history]
         status = volume.backup_status
-        for series in (status.ahead.series or series_of(volume), status.good.snapshot.series):
+        for series in (status.ahead.series or series_of(volume), newest_backup(volume).series):
             if series_backups := [backup for backup in candidates if backup.series == series]:
                 return series_backups[-1]
     if not candidates and (foreign := [snapshot for snapshot in snapshots if snapshot.foreign]) and not request.cluster:
@@ -130,7 +132,7 @@ def restore_choice(
     earlier_snapshots = [
         snapshot for snapshot in snapshots if snapshot.earlier_volume and not (snapshot.incomplete or snapshot.damaged)
     ]
-    last_good = volume.backup_status.good.snapshot
+    last_good = last_backups(volume).get(request.target) or newest_backup(volume)
     should_have_last_good = request.target in ("", last_good.target) and not (
         request.cluster or 0 < request.at_unix_ms < last_good.unix_ms
     )
@@ -203,6 +205,10 @@ def _warnings(draft: Draft, volume: Volume, choice: RestoreChoice, request: Rest
             "later backups are passed over, because the cluster had gone back in time when it made them. For the last "
             f"of those, restore with --backup {behind.id[:ID_CHARACTERS]}"
         )
+    elif 0 < (ahead := choice.volume.backup_status.ahead).unix_ms < choice.snapshot.unix_ms and not (
+        request.snapshot or request.at_unix_ms or choice.snapshot.id.startswith(ahead.id)
+    ):
+        yield f"the cluster has gone back in time, so backup {ahead.id} at {ahead.target} may have newer data"
     if (lost := choice.lost) is not None:
         yield (
             f"the last backup, {lost.id[:ID_CHARACTERS]} of {utc_text(lost.unix_ms)}, is missing from {lost.target} or "
@@ -304,6 +310,7 @@ def _begin(
     status = volume.backup_status
     if _waits_for_service(draft.store, volume):
         status.ClearField("run")  # the host abandons that backup, which stays due
+        backup_queue.abandon(status, "the volume is being restored", draft.now_unix_ms)
     check_may_start(volume, Action.RESTORE, draft.store)
     _check_restorable(volume, request.replace, nodes)
     require(draft, volume, DriverCapability.FILES, "be restored")

@@ -14,7 +14,8 @@ from daemon.operations.backup.data.plan import find_subject
 from daemon.operations.backup.data.verification_plan import plan_recheck
 from daemon.state.backup_age import forgotten_backups
 from daemon.state.backup_retention import annotate, expired_backups, format_backups, remember
-from daemon.state.backups import Subject, policy_of, series_of, status_of
+from daemon.state.backup_schedules import all_statuses, edit_status_at, first_target, policy_at, status_at
+from daemon.state.backups import Subject, series_of, status_of
 from daemon.state.draft import Draft
 from proto.data_backups_pb2 import BackupSnapshot, BackupTarget
 from proto.objects_pb2 import Volume
@@ -31,20 +32,17 @@ class Cleanup(NamedTuple):
     subject: Subject
     series: list[BackupSnapshot]
     removed: list[BackupSnapshot]
+    tagged_ids: list[str]  # those of `incomplete_ids` that are at this target, and have their tag now
 
 
 def _is_due(subject: Subject) -> bool:
-    return status_of(subject).retention_due
+    return any(status.retention_due for status in all_statuses(subject))
 
 
 def due_at(store: Store, target: BackupTarget) -> list[Subject]:
     """Returns the volumes, and the target itself, that have new snapshots at the target or a new retention policy."""
-
-    def target_of(volume: Volume) -> str:
-        return volume.backup.target or volume.backup_status.last.target
-
-    volumes = (volume for volume in store.table(Volume).where(_is_due) if target_of(volume) == target.meta.name)
-    return [*volumes, *filter(_is_due, [target])]
+    subjects: list[Subject] = [*store.table(Volume).where(_is_due), target]
+    return [subject for subject in subjects if status_at(subject, target.meta.name).retention_due]
 
 
 def wants_prune(target: BackupTarget, now_unix_ms: int) -> bool:
@@ -52,7 +50,7 @@ def wants_prune(target: BackupTarget, now_unix_ms: int) -> bool:
 
 
 async def forget_expired(
-    repository: Repository, subjects: Sequence[Subject], cluster_id: str, now_unix_ms: int
+    repository: Repository, target: str, subjects: Sequence[Subject], cluster_id: str, now_unix_ms: int
 ) -> list[Cleanup]:
     """Removes the expired snapshots of the subjects. Raises ResticFailure, OSError."""
     cluster_snapshots = [backup for backup in await repository.snapshots() if backup.cluster_id == cluster_id]
@@ -61,7 +59,7 @@ async def forget_expired(
             if not backup.incomplete and backup.id.startswith(tuple(status_of(subject).incomplete_ids)):
                 await repository.unlock()
                 await repository.mark_incomplete(backup)
-    cleanups = [_cleanup(subject, cluster_snapshots, now_unix_ms) for subject in subjects]
+    cleanups = [_cleanup(subject, target, cluster_snapshots, now_unix_ms) for subject in subjects]
     await forget(repository, cluster_snapshots, [backup for cleanup in cleanups for backup in cleanup.removed])
     return cleanups
 
@@ -78,26 +76,32 @@ async def forget(
         await repository.forget(sorted(ids))
 
 
-def _cleanup(subject: Subject, cluster_snapshots: Sequence[BackupSnapshot], now_unix_ms: int) -> Cleanup:
+def _cleanup(subject: Subject, target: str, cluster_snapshots: Sequence[BackupSnapshot], now_unix_ms: int) -> Cleanup:
     """Selects the expired snapshots.
 
     It selects none while the last good backup is missing or has shrunk, or if the data was reverted to an older state.
     """
-    status = status_of(subject)
-    policy = policy_of(subject)
+    status = status_at(subject, target)
+    policy = policy_at(subject, target)
+    tagged_ids = [
+        snapshot_id
+        for snapshot_id in status_of(subject).incomplete_ids
+        if any(backup.id.startswith(snapshot_id) for backup in cluster_snapshots)
+    ]
     series = [backup for backup in cluster_snapshots if backup.series == series_of(subject)]
-    annotate(series, status)
+    annotate(series, status_of(subject))
     series = [backup for backup in series if not backup.incomplete]
     last_good_backups = [
         backup for backup in series if status.good.files and backup.id.startswith(status.good.snapshot.id)
     ]
-    is_behind = status.HasField("ahead") or forgotten_backups(subject, series)
+    is_behind = status_of(subject).HasField("ahead") or forgotten_backups(subject, target, series)
     if policy is None or not last_good_backups or is_behind or status.HasField("before_shrinking"):
-        return Cleanup(subject, series, [])
+        return Cleanup(subject, series, [], tagged_ids)
     return Cleanup(
         subject,
         series,
         [backup for backup in expired_backups(series, policy, now_unix_ms) if backup not in last_good_backups],
+        tagged_ids,
     )
 
 
@@ -116,17 +120,21 @@ def _unused_images(remaining: Sequence[BackupSnapshot]) -> list[str]:
     ]
 
 
-def plan_retained(draft: Draft, target_id: str, cleanups: Sequence[Cleanup]) -> None:
-    for before, series, removed in cleanups:
+def plan_retained(draft: Draft, target: BackupTarget, cleanups: Sequence[Cleanup]) -> None:
+    name = target.meta.name
+    for before, series, removed, tagged_ids in cleanups:
         if (stored := draft.store.get(type(before), before.meta.id)) is None:
             continue
-        status = status_of(draft.edit(stored))
-        if status.last.id == status_of(before).last.id and policy_of(stored) == policy_of(before):
+        subject = draft.edit(stored)
+        untagged_ids = status_of(subject).incomplete_ids
+        untagged_ids[:] = [snapshot_id for snapshot_id in untagged_ids if snapshot_id not in tagged_ids]
+        # No backup to this target has ended meanwhile, since the clean-up holds its lock.
+        if policy_at(stored, name) == policy_at(before, name):
+            status = edit_status_at(subject, name)
             status.retention_due = False
-            del status.incomplete_ids[:]
             removed_ids = {backup.id for backup in removed}
-            remember(status, (backup for backup in series if backup.id not in removed_ids), policy_of(stored))
-        plan_removed(draft, target_id, stored.meta.id, removed)
+            remember(status, (backup for backup in series if backup.id not in removed_ids), policy_at(stored, name))
+        plan_removed(draft, target.meta.id, stored.meta.id, removed)
 
 
 def plan_removed(draft: Draft, target_id: str, subject_id: str, removed: Sequence[BackupSnapshot]) -> None:
@@ -136,16 +144,23 @@ def plan_removed(draft: Draft, target_id: str, subject_id: str, removed: Sequenc
     draft.edit(target).unpruned = True
     plan_recheck(draft, target)
     if (subject := find_subject(draft.store, subject_id)) is not None:
-        status = status_of(draft.edit(subject))
+        subject = draft.edit(subject)
+        status = edit_status_at(subject, target.meta.name)
         removed_ids = {backup.id[:ID_CHARACTERS] for backup in removed}
-        status.removed = f"{format_backups(removed)} from {target.meta.name}"
-        remember(status, [backup for backup in status.known if backup.id not in removed_ids], policy_of(subject))
+        status_of(subject).removed = f"{format_backups(removed)} from {target.meta.name}"
+        remember(
+            status,
+            [backup for backup in status.known if backup.id not in removed_ids],
+            policy_at(subject, target.meta.name),
+        )
+        if status.good.snapshot.id[:ID_CHARACTERS] in removed_ids and not _guarded_id(subject, target.meta.name):
+            status.ClearField("good")
         if status.failure:
             draft.edit(target).pruned_unix_ms = 0
 
 
 def chosen_for_removal(
-    snapshots: Sequence[BackupSnapshot], ids: Sequence[str], subject: Subject
+    snapshots: Sequence[BackupSnapshot], ids: Sequence[str], subject: Subject, target: str
 ) -> list[BackupSnapshot]:
     """Returns the snapshots that `ids` name among the subject's `snapshots` (oldest first). Raises Refused."""
     chosen_ids = set[str]()
@@ -161,7 +176,7 @@ def chosen_for_removal(
         for other in other_snapshots
         if not (other.incomplete or other.shrunk or other.damaged or other.foreign)
     }
-    last_good_id = status_of(subject).good.snapshot.id
+    last_good_id = _guarded_id(subject, target)
     for backup in removed_snapshots if subject.meta.id else ():
         if not (backup.incomplete or backup.foreign) and (
             backup.volume not in volumes_with_backups or (last_good_id and backup.id.startswith(last_good_id))
@@ -171,6 +186,15 @@ def chosen_for_removal(
             )
             raise Refused(message, Kind.NOT_POSSIBLE)
     return removed_snapshots
+
+
+def _guarded_id(subject: Subject, target: str) -> str:
+    """Returns the id of the last good backup at a target to which the subject is usually backed up, or else ""."""
+    status = status_at(subject, target)
+    if policy_at(subject, target) is None and not status.HasField("good"):
+        return status_of(subject).good.snapshot.id  # the target may have been the first until recently
+    is_usual = target == first_target(subject) or policy_at(subject, target) is not None
+    return status.good.snapshot.id if is_usual else ""
 
 
 def mark_damaged(snapshots: Sequence[BackupSnapshot], target: BackupTarget) -> None:

@@ -42,8 +42,10 @@ def enter_phase(progress: BackupProgress, phase: str) -> Progress:
     return report_progress
 
 
-async def retry_while_locked(repository: Repository, progress: BackupProgress, attempt: Attempt) -> BackupResult:
-    deadline_s = trio.current_time() + LOCK_S_MAX
+async def retry_while_locked(
+    repository: Repository, progress: BackupProgress, attempt: Attempt, seconds_max: float = LOCK_S_MAX
+) -> BackupResult:
+    deadline_s = trio.current_time() + seconds_max
     backoff = Backoff(PAUSE_S_MIN, PAUSE_S_MAX)
     while True:
         try:

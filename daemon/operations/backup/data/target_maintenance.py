@@ -221,8 +221,10 @@ class TargetMaintenance:
         store = self._voter.store
         cluster_id = self._voter.identity.cluster_id
         if subjects := retention.due_at(store, target):
-            cleanups = await retention.forget_expired(self._repository(target), subjects, cluster_id, clock.unix_ms())
-            await self._commit(lambda draft: retention.plan_retained(draft, target.meta.id, cleanups))
+            cleanups = await retention.forget_expired(
+                self._repository(target), target.meta.name, subjects, cluster_id, clock.unix_ms()
+            )
+            await self._commit(lambda draft: retention.plan_retained(draft, target, cleanups))
         if retention.wants_prune(store.get(BackupTarget, target.meta.id) or BackupTarget(), clock.unix_ms()):
             await self._prune(target)
 

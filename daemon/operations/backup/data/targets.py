@@ -17,6 +17,7 @@ from daemon.node.errors import Kind, Refused
 from daemon.node.identity.identity import Identity
 from daemon.operations.backup.cluster.target_access import host_access, operator_access, set_access
 from daemon.operations.backup.data.verification_plan import SOON_MS, plan_due, plan_recheck
+from daemon.state.backup_schedules import edit_status_at, last_backups, policy_at, policy_targets
 from daemon.state.backups import find_target, may_use, status_of
 from daemon.state.draft import Draft
 from daemon.state.level import require_level
@@ -150,8 +151,8 @@ def plan_set(
     if before is not None and (is_empty or before.location != target.location):
         plan_due(draft, target.meta.id, SOON_MS)
         for volume in _backed_up_to(draft.store, target):
-            if volume.backup.cron and volume.backup.target == target.meta.name:
-                draft.edit(volume).backup_status.due_unix_ms = draft.now_unix_ms
+            if (policy := policy_at(volume, target.meta.name)) is not None and policy.cron:
+                edit_status_at(draft.edit(volume), target.meta.name).due_unix_ms = draft.now_unix_ms
     elif before is not None:
         plan_recheck(draft, before)
     for stored_target in draft.store.table(BackupTarget):
@@ -161,7 +162,7 @@ def plan_set(
 
 
 def _backed_up_to(store: Store, target: BackupTarget) -> list[Volume]:
-    return [volume for volume in store.table(Volume) if volume.backup_status.good.snapshot.target == target.meta.name]
+    return [volume for volume in store.table(Volume) if target.meta.name in last_backups(volume)]
 
 
 def empty_warnings(store: Store, target: BackupTarget) -> list[str]:
@@ -186,7 +187,7 @@ def same_repository_warnings(store: Store, target: BackupTarget) -> list[str]:
 def tenant_access_warnings(store: Store, target: BackupTarget) -> list[str]:
     """Warns of the volumes that name the target although their tenants may not use it."""
     name = target.meta.name
-    tenants = sorted({tenant_of(volume) for volume in store.table(Volume) if volume.backup.target == name})
+    tenants = sorted({tenant_of(volume) for volume in store.table(Volume) if name in policy_targets(volume)})
     denied_tenants = (tenant for tenant in tenants if not may_use(store, target, tenant))
     return [warning for denied_tenant in denied_tenants for warning in stopped_backups(store, denied_tenant, name)]
 
@@ -195,7 +196,10 @@ def plan_remove(draft: Draft, name: str) -> None:
     """Removes the target and leaves its repository as it is. Raises Refused."""
     target = find_target(draft.store, name)
     dependent_volumes = [
-        volume for volume in draft.store.table(Volume) if name in (volume.backup.target, status_of(volume).run.target)
+        volume
+        for volume in draft.store.table(Volume)
+        if name
+        in (*policy_targets(volume), *(run.target for run in (status_of(volume).run, *status_of(volume).queued)))
     ]
     if dependent_volumes:
         names = names_text(sorted(map(name_in_cluster, dependent_volumes)), "volumes")

@@ -11,8 +11,11 @@ from daemon.node.rpc.service import Send
 from daemon.operations.backup.data.plan import why_no_data
 from daemon.operations.backup.data.stored_state import check_state
 from daemon.state.backup_histories import mark_foreign, own_cluster
-from daemon.state.backups import Subject, format_shrinking, status_of
+from daemon.state.backup_problems import format_shrinking
+from daemon.state.backup_schedules import last_backups, policies_of, policy_at, status_at
+from daemon.state.backups import Subject, status_of
 from daemon.state.tenants import name_in_cluster, tenant_of
+from proto.backup_policy_pb2 import BackupPolicy
 from proto.data_backups_pb2 import BackupSnapshot, BackupTarget, BackupVerification, VerifyBackupsReply
 from proto.objects_pb2 import Volume
 from raft.store import Store
@@ -56,7 +59,9 @@ class Verifier:
 
         Raises ResticFailure or OSError if the repository cannot be reached or repaired.
         """
-        volumes = [volume for volume in self.store.table(Volume) if volume.backup.target == self.target.meta.name]
+        volumes = [
+            volume for volume in self.store.table(Volume) if volume.HasField("backup") and not why_no_data(volume)
+        ]
         target = self.store.get(BackupTarget, self.target.meta.id) or self.target
         snapshots = await self.hosts.snapshots()  # listed after reading the store, to include all that it names
         try:
@@ -78,15 +83,29 @@ class Verifier:
         for subject, snapshot in sorted(newest_by_subject.items()):
             await self._verify_snapshot(subject, snapshot)
         for volume in volumes:
-            if not why_no_data(volume):
+            if policy_at(volume, target.meta.name) is not None:
                 await self._check_last_backup(volume, name_in_cluster(volume), snapshots)
         if target.HasField("policy"):
             await self._check_last_backup(target, STATE_LABEL, snapshots)
+            await self._note_absent(volumes)
         return self.findings
 
-    async def _report(self, subject: str, message: str, failed: bool = False) -> None:
+    async def _note_absent(self, volumes: Sequence[Volume]) -> None:
+        """Names the volumes that are scheduled only for other targets, which a recovery from this one would need."""
+        name = self.target.meta.name
+        for volume in sorted(volumes, key=name_in_cluster):
+            scheduled = [policy.target for policy in policies_of(volume) if policy.cron]
+            if scheduled and name not in scheduled:
+                message = f"it has no schedule for {name}, so a recovery also needs {' or '.join(scheduled)}"
+                await self._report(name_in_cluster(volume), message, note=True)
+
+    async def _report(self, subject: str, message: str, failed: bool = False, note: bool = False) -> None:
         if self.send is not None:
-            await self.send(VerifyBackupsReply(subject=subject, message=message, failed=failed))
+            await self.send(
+                VerifyBackupsReply(
+                    subject=subject, message=message, failed=failed, note=note, target=self.target.meta.name
+                )
+            )
 
     async def _fail(self, subject: str, message: str) -> None:
         """Records and reports a finding that raises an alert."""
@@ -205,21 +224,18 @@ class Verifier:
 
     async def _check_last_backup(self, subject: Subject, name: str, snapshots: Sequence[BackupSnapshot]) -> None:
         """Checks that the last good backup exists. Failing or shrunken backups raise alerts of their own."""
-        status = status_of(subject)
-        last_good_backup = status.good.snapshot
-        if (
-            isinstance(subject, Volume)
-            and not last_good_backup.id
-            and status.restored.restore.volume == full_name(subject)
-        ):
-            last_good_backup = status.restored.restore  # the backup of an earlier volume of this name
-        if last_good_backup.target != self.target.meta.name:
-            if isinstance(subject, BackupTarget) or subject.backup.cron:
+        target = self.target.meta.name
+        restored = status_of(subject).restored.restore
+        last_good_backup = last_backups(subject).get(target, BackupSnapshot())
+        if isinstance(subject, Volume) and not last_good_backup.id and restored.volume == full_name(subject):
+            last_good_backup = restored  # the backup of an earlier volume of this name
+        if last_good_backup.target != target:
+            if isinstance(subject, BackupTarget) or (policy_at(subject, target) or BackupPolicy()).cron:
                 await self._report(name, "it has a schedule, and no backup yet", failed=True)
         elif not any(snapshot.id.startswith(last_good_backup.id) and not snapshot.incomplete for snapshot in snapshots):
             await self._fail(name, f"its last backup, {last_good_backup.id[:ID_CHARACTERS]}, is gone; back it up again")
-        elif isinstance(subject, Volume) and status.HasField("before_shrinking"):
-            await self._report(name, "; ".join(format_shrinking(subject, last_good_backup)), failed=True)
+        elif isinstance(subject, Volume) and status_at(subject, target).HasField("before_shrinking"):
+            await self._report(name, "; ".join(format_shrinking(subject, target, last_good_backup)), failed=True)
 
 
 async def _damaged_snapshots(repository: Repository, snapshots: Sequence[BackupSnapshot]) -> list[BackupSnapshot]:

@@ -5,7 +5,8 @@ A subject is what is backed up: a volume, or the target itself, which stands for
 
 from __future__ import annotations
 
-from daemon.state.backups import Subject, policy_of, status_of
+from daemon.state.backup_schedules import edit_status_at, policy_at, status_at
+from daemon.state.backups import Subject
 from daemon.state.draft import Draft
 from proto.data_backups_pb2 import BackupTarget, BackupVerification
 from proto.objects_pb2 import Volume
@@ -66,10 +67,11 @@ def plan_verified(draft: Draft, target_id: str, findings: BackupVerification, to
     verification.due_unix_ms = draft.now_unix_ms + max(INTERVAL_MS, REST_FACTOR * took_ms)
     newly_damaged_ids = tuple({*findings.damaged_ids} - {*previous.damaged_ids})
     subjects: list[Subject] = [stored, *draft.store.table(Volume)] if newly_damaged_ids else []
+    name = stored.meta.name
     for subject in subjects:
-        last_good_backup = status_of(subject).good.snapshot
-        policy = policy_of(subject)
+        last_good_backup = status_at(subject, name).good.snapshot
+        policy = policy_at(subject, name)
         # The cluster's state is backed up again after any damage, which may have affected its images.
         needs_new_backup = last_good_backup.id.startswith(newly_damaged_ids) or subject is stored
-        if needs_new_backup and policy is not None and policy.cron and policy.target == stored.meta.name:
-            status_of(draft.edit(subject)).due_unix_ms = draft.now_unix_ms
+        if needs_new_backup and policy is not None and policy.cron:
+            edit_status_at(draft.edit(subject), name).due_unix_ms = draft.now_unix_ms

@@ -8,35 +8,30 @@ restored from a backup, and may not write to targets.
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Iterator
-from copy import deepcopy
-from weakref import WeakValueDictionary
-
 import grpc
 import trio
 
 from daemon.access.call import Call
-from daemon.access.tenants.target_grants import sharing_warnings, usable_targets
+from daemon.access.tenants.target_grants import sharing_warnings
 from daemon.access.writes import check_action
 from daemon.node.effects import note_effect
 from daemon.node.errors import Kind, Refused
 from daemon.operations.backup.cluster.target_access import host_access
-from daemon.operations.backup.data import passwords, targets
+from daemon.operations.backup.data import other_targets, passwords, targets
 from daemon.operations.backup.data import plan as runs_plan
 from daemon.operations.backup.data.controller import BackupController
-from daemon.operations.backup.data.retention import chosen_for_removal, mark_damaged
-from daemon.state.backup_histories import mark_earlier, mark_foreign, of_cluster, own_cluster
+from daemon.operations.backup.data.retention import chosen_for_removal
+from daemon.server.api.control.backup_search import BackupSearch, TargetReader, target_errors, volume_snapshots
+from daemon.state.backup_histories import mark_foreign, of_cluster, own_cluster
 from daemon.state.backup_retention import annotate
 from daemon.state.backups import Subject, find_target, status_of
-from daemon.state.history import predates_tenant
 from daemon.state.level import require_level
 from daemon.state.lookup import find_volume
 from daemon.state.rehearsal import TARGET_WRITES, refuse_in_rehearsal
 from daemon.state.tenants import tenant_of
 from daemon.state.volume_release import is_being_released
 from proto import data_backups_pb2 as messages
-from proto.data_backups_pb2 import BackupAccess, BackupSnapshot, BackupTarget
+from proto.data_backups_pb2 import BackupAccess, BackupProgress, BackupSnapshot, BackupTarget
 from proto.objects_pb2 import NODE_STATE_READY, Meta, Node, Tenant, Volume
 from proto.rules.levels import RECOVERY_LEVEL
 from raft.schema import without_secrets
@@ -44,23 +39,13 @@ from raft.view import unfiltered
 from spec.formatting import names_text
 from spec.volumes.backups import IMAGE, STATE, describe_unreadable, is_folder
 from spec.volumes.storage import full_name
-from storage.restic.process import ResticFailure
 
 WAIT_S = 1.0
 DECISION_S_MAX = 30.0  # how long a restore waits to learn which volumes have lost their data
 CHECK_S_MAX = 60.0
 OLD_KEYS_S_MAX = 300.0
 HOSTS_CHECKED_MAX = 50
-LISTINGS_AT_ONCE_MAX = 4  # per target
 RESTORES_MAX = 200  # restores that one call starts
-
-
-@contextlib.contextmanager
-def target_errors(name: str) -> Iterator[None]:
-    try:
-        yield
-    except (ResticFailure, OSError) as error:
-        raise Refused(f"backup target {name}: {error}", Kind.NOT_POSSIBLE) from error
 
 
 class ControlDataBackups:
@@ -69,7 +54,7 @@ class ControlDataBackups:
     def __init__(self, controller: BackupController, open_repository: targets.OpenRepository) -> None:
         self._controller = controller
         self._open_repository = open_repository
-        self._listings = WeakValueDictionary[str, trio.CapacityLimiter]()
+        self._reader = TargetReader(open_repository)
 
     async def set_backup_target(
         self, request: messages.SetBackupTargetRequest, call: Call
@@ -141,18 +126,23 @@ class ControlDataBackups:
         with trio.move_on_after(WAIT_S):
             while True:
                 status = status_of(runs_plan.find_subject(store, subject.meta.id) or Volume())
-                if status.last.id == run_id:
-                    return messages.BackupJobState(result=status.last.result)
-                if status.run.id != run_id:
+                for run in (status.last, *status.ended):
+                    if run.id == run_id:
+                        return messages.BackupJobState(result=run.result)
+                if all(run.id != run_id for run in (status.run, *status.queued)):
                     raise Refused("the cluster no longer knows this backup or restore", Kind.NOT_FOUND)
                 await store.changed(store.revision)
+        if status.run.id != run_id:
+            return messages.BackupJobState(
+                progress=BackupProgress(phase=f"waits for the backup to {status.run.target}")
+            )
         return messages.BackupJobState(progress=self._controller.progress(run_id))
 
     async def list_backups(self, request: messages.ListBackupsRequest, call: Call) -> messages.ListBackupsReply:
         await call.current_store()
         if not request.volume:
             check_action(call.access, [BackupTarget()])
-            backups = await self._snapshots(call, find_target(call.store, request.target))
+            backups = await self._reader.snapshots(call, find_target(call.store, request.target))
             state_backups = [backup for backup in backups if backup.kind == STATE]
             annotate(state_backups, find_target(call.store, request.target).status)
             mark_foreign(state_backups, own_cluster(call.store))
@@ -162,35 +152,32 @@ class ControlDataBackups:
         volume = _find_volume(call, request.volume)
         restore_runs = (slot_volume.backup_status.restored for slot_volume in runs_plan.with_slots(call.store, volume))
         last_restore = max((run for run in restore_runs if run.id), key=lambda run: run.started_unix_ms, default=None)
-        snapshots, _ = await self._find_backups(call, volume, request, {}, slots=True)
-        return messages.ListBackupsReply(snapshots=snapshots, restored=last_restore)
+        search = BackupSearch(self._reader, call)
+        found = await search.find(volume, request.target)
+        if found.is_incomplete and not request.allow_incomplete:
+            raise found.refusal()
+        return messages.ListBackupsReply(
+            snapshots=search.backups(found, request.cluster, slots=True),
+            restored=last_restore,
+            warnings=[f"{refused.message}; any backups there are not listed" for refused in found.unread.values()],
+            incomplete=found.is_incomplete,
+        )
 
     async def remove_backups(self, request: messages.RemoveBackupsRequest, call: Call) -> messages.ListBackupsReply:
         refuse_in_rehearsal(store := await call.current_store(), TARGET_WRITES)
         if request.volume:
             subject: Subject = (volume := _find_volume(call, request.volume))
-            target = _target_of(call, volume, request.target)
+            ids_by_target = await self._ids_by_target(call, volume, request)
+            removals = [(find_target(store, name, tenant_of(volume)), ids) for name, ids in ids_by_target.items()]
         else:
             check_action(call.access, [BackupTarget()])
             subject = target = find_target(store, request.target)
-
-        def choose(backups: list[BackupSnapshot]) -> list[BackupSnapshot]:
-            current = runs_plan.find_subject(store, subject.meta.id) or subject
-            if isinstance(current, Volume):
-                return chosen_for_removal(_volume_snapshots(call, backups, current, ""), request.snapshots, current)
-            candidates = [
-                backup
-                for backup in backups
-                if backup.kind in (STATE, IMAGE) and backup.cluster_id == call.identity.cluster_id
-            ]
-            candidates = [backup for backup in candidates if backup.kind == STATE or backup.damaged]
-            mark_foreign(candidates, own_cluster(store))
-            return chosen_for_removal(candidates, request.snapshots, current)
-
+            removals = [(target, [*request.snapshots])]
         await call.audit(subject)
-        with target_errors(target.meta.name):
-            removed = await self._controller.target_maintenance.remove(target, subject.meta.id, choose)
-        return messages.ListBackupsReply(snapshots=removed)
+        reply = messages.ListBackupsReply()
+        for target, ids in removals:
+            reply.snapshots.extend(await self._remove_at(call, subject, target, ids))
+        return reply
 
     async def restore_volume(self, request: messages.RestoreVolumeRequest, call: Call) -> messages.StartedBackups:
         from daemon.operations.backup.data import restore_plan  # it needs NumPy, which only a leader loads
@@ -200,24 +187,14 @@ class ControlDataBackups:
             names = names_text([*map(full_name, volumes)], "volumes")
             raise Refused(f"--as and --backup are for one volume{f'; name one of {names}' if volumes else ''}")
         reply = messages.StartedBackups()
-        listings = dict[str, list[BackupSnapshot] | Refused]()
-        unreadable: dict[str, list[str]] = {}  # ids of snapshots, by target
+        search = BackupSearch(self._reader, call)
+        unreadable: dict[str, list[str]] = {}
         for volume in volumes:
             try:
                 if len(reply.runs) >= RESTORES_MAX:
                     reply.problems.append(f"{RESTORES_MAX} restores were begun; repeat the command for the others")
                     break
-                backups, target_names = await self._find_backups(call, volume, request, listings)
-                choice = restore_plan.restore_choice(backups, volume, names_text(target_names, "targets"), request)
-                if restore_plan.lacks_data(volume) and (source := choice.snapshot.target) not in unreadable:
-                    # A cluster restored from a backup may not know of the newest volume backup.
-                    with target_errors(source):
-                        repository = self._open_repository(host_access(call.identity, find_target(call.store, source)))
-                        unreadable[source] = await repository.unreadable_snapshots()
-                started = await call.commit(lambda draft: restore_plan.plan_restore(draft, choice, request))  # noqa: B023
-                if ids := unreadable.get(choice.snapshot.target):
-                    started.warnings.append(describe_unreadable(ids))
-                reply.runs.append(started)
+                reply.runs.append(await self._start_restore(call, search, volume, request, unreadable))
             except Refused as refused:
                 if (request.volume and len(volumes) == 1) or refused.kind is Kind.UNAVAILABLE:
                     raise
@@ -230,56 +207,85 @@ class ControlDataBackups:
             )
         return reply
 
-    async def _find_backups(
+    async def _start_restore(
         self,
         call: Call,
+        search: BackupSearch,
         volume: Volume,
-        request: messages.ListBackupsRequest | messages.RestoreVolumeRequest,
-        listings: dict[str, list[BackupSnapshot] | Refused],
-        slots: bool = False,
-    ) -> tuple[list[BackupSnapshot], list[str]]:
-        """Returns a volume's backups, oldest first, and the targets queried.
+        request: messages.RestoreVolumeRequest,
+        unreadable: dict[str, list[str]],
+    ) -> messages.StartedBackups.Started:
+        """Starts the restore of one volume. `unreadable` caches the ids of damaged snapshots, by target."""
+        from daemon.operations.backup.data import restore_plan  # it needs NumPy, which only a leader loads
 
-        If the volume lacks its data, all targets are tried before concluding that it has no backups. `listings` caches
-        their answers, so that an unresponsive target is waited for only once.
-        """
-        from daemon.operations.backup.data.restore_plan import lacks_data
+        found = await search.find(volume, request.target)
+        backups = search.backups(found, request.cluster)
+        if not backups and (inherited_id := volume.backup_status.inherited_id):
+            backups = [backup for backup in found.snapshots if backup.id.startswith(inherited_id)]
+        try:
+            choice = restore_plan.restore_choice(backups, volume, names_text(found.read, "targets"), request)
+        except Refused as refused:
+            if refused.kind is Kind.NOT_FOUND and found.unread:
+                raise found.refusal() from None
+            raise
+        unread = {name: refused.message for name, refused in found.unread.items()}
+        warnings = other_targets.check_choice(volume, choice.snapshot, request, unread, found.expected)
+        if restore_plan.lacks_data(volume):  # a cluster restored from a backup may not know of the newest volume backup
+            for name in dict.fromkeys(
+                [choice.snapshot.target, *(each for each in found.expected if each in found.read)]
+            ):
+                if name not in unreadable:
+                    with target_errors(name):
+                        repository = self._open_repository(host_access(call.identity, find_target(call.store, name)))
+                        unreadable[name] = await repository.unreadable_snapshots()
+                if unreadable[name]:
+                    warnings.append(describe_unreadable(unreadable[name]))
+        started = await call.commit(lambda draft: restore_plan.plan_restore(draft, choice, request))
+        started.warnings.extend(warnings)
+        return started
 
-        async def search_in(names: list[str]) -> tuple[list[BackupSnapshot], list[str]]:
-            backups: list[BackupSnapshot] = []
-            for name in names:
-                if name not in listings:
-                    try:
-                        listings[name] = await self._snapshots(call, find_target(call.store, name))
-                    except Refused as refused:
-                        listings[name] = refused
-                if isinstance(answer := listings[name], Refused):
-                    choice = "; --from asks one target alone" if names[1:] else ""
-                    raise Refused(f"{answer.message} (for volume {full_name(volume)}{choice})", answer.kind)
-                backups += answer
-            unique_backups = sorted(
-                {backup.id: backup for backup in backups}.values(), key=lambda backup: backup.unix_ms
-            )
-            volume_backups = _volume_snapshots(call, unique_backups, volume, request.cluster, slots)
-            inherited_id = volume.backup_status.inherited_id
-            if not volume_backups and inherited_id and isinstance(request, messages.RestoreVolumeRequest):
-                return [backup for backup in unique_backups if backup.id.startswith(inherited_id)], names
-            return volume_backups, names
+    async def _ids_by_target(
+        self, call: Call, volume: Volume, request: messages.RemoveBackupsRequest
+    ) -> dict[str, list[str]]:
+        """Returns the targets at which to remove backups or only free space, each with its ids. Raises Refused."""
+        if request.target:
+            return {request.target: [*request.snapshots]}
+        search = BackupSearch(self._reader, call)
+        found = await search.find(volume, "")
+        if not request.snapshots:
+            return {name: [] for name in found.expected}
+        backups = search.backups(found, "")
+        ids_by_target: dict[str, list[str]] = {}
+        for id_prefix in request.snapshots:
+            if (backup := next((each for each in backups if each.id.startswith(id_prefix)), None)) is None:
+                if found.unread:
+                    raise found.refusal()
+                raise Refused(f"there is no backup {id_prefix[:64]!r} of it at any target", Kind.NOT_FOUND)
+            ids_by_target.setdefault(backup.target, []).append(id_prefix)
+        for name, ids in ids_by_target.items():  # so that a refusal at one target removes nothing at another
+            chosen_for_removal([backup for backup in backups if backup.target == name], ids, volume, name)
+        return ids_by_target
 
-        all_targets = usable_targets(call.store, tenant_of(volume)) if lacks_data(volume) and not request.target else []
-        if all_targets and not (volume.backup.target or volume.backup_status.good.snapshot.target):
-            return await search_in(all_targets)
-        matches, target_names = await search_in(_likely_targets(call, volume, request.target))
-        return await search_in(all_targets) if all_targets and not matches else (matches, target_names)
+    async def _remove_at(
+        self, call: Call, subject: Subject, target: BackupTarget, ids: list[str]
+    ) -> list[BackupSnapshot]:
+        name = target.meta.name
 
-    async def _snapshots(self, call: Call, target: BackupTarget) -> list[BackupSnapshot]:
-        with target_errors(target.meta.name):
-            async with self._listings.setdefault(target.meta.id, trio.CapacityLimiter(LISTINGS_AT_ONCE_MAX)):
-                backups = await self._open_repository(host_access(call.identity, target)).snapshots()
-        for backup in backups:
-            backup.target = target.meta.name
-        mark_damaged(backups, target)
-        return backups
+        def choose(backups: list[BackupSnapshot]) -> list[BackupSnapshot]:
+            current = runs_plan.find_subject(call.store, subject.meta.id) or subject
+            if isinstance(current, Volume):
+                return chosen_for_removal(volume_snapshots(call, backups, current, ""), ids, current, name)
+            candidates = [
+                backup
+                for backup in backups
+                if backup.kind in (STATE, IMAGE) and backup.cluster_id == call.identity.cluster_id
+            ]
+            candidates = [backup for backup in candidates if backup.kind == STATE or backup.damaged]
+            mark_foreign(candidates, own_cluster(call.store))
+            return chosen_for_removal(candidates, ids, current, name)
+
+        with target_errors(name):
+            return await self._controller.target_maintenance.remove(target, subject.meta.id, choose)
 
 
 async def _volumes_to_restore(call: Call, volume_name: str) -> list[Volume]:
@@ -318,72 +324,6 @@ def _find_volume(call: Call, text: str) -> Volume:
         volume = Volume(meta=Meta(name=name, tenant=call.tenant), app=app)
     check_action(call.access, [volume])
     return volume
-
-
-def _likely_targets(call: Call, volume: Volume, target_name: str) -> list[str]:
-    """Returns the targets that may hold the newest backup.
-
-    There may be several, because after a change of target, a cluster that was restored from a backup cannot tell which
-    one has it.
-    """
-    current_target = _target_of(call, volume, target_name).meta.name
-    last_targets = {
-        slot_volume.backup_status.good.snapshot.target for slot_volume in runs_plan.with_slots(call.store, volume)
-    }
-    return (
-        [current_target]
-        if target_name
-        else sorted({current_target} | last_targets.intersection(usable_targets(call.store, tenant_of(volume))))
-    )
-
-
-def _target_of(call: Call, volume: Volume, target_name: str) -> BackupTarget:
-    """Returns the named target, or else the one the volume is backed up to, or else the only one."""
-    name = target_name or volume.backup.target or volume.backup_status.good.snapshot.target
-    if not name and len(all_targets := [*unfiltered(call.store).table(BackupTarget)]) == 1:
-        with contextlib.suppress(Refused):
-            return find_target(call.store, all_targets[0].meta.name, tenant_of(volume))
-    if not name:
-        missing_note = "" if volume.meta.id else " does not exist, and"
-        raise Refused(
-            f"volume {full_name(volume)}{missing_note} has no backup target; name one with --from", Kind.NOT_FOUND
-        )
-    return find_target(call.store, name, tenant_of(volume))
-
-
-def _volume_snapshots(
-    call: Call, snapshots: list[BackupSnapshot], volume: Volume, cluster: str, slots: bool = False
-) -> list[BackupSnapshot]:
-    """Returns a volume's snapshots.
-
-    Only admins get snapshots from another cluster, from another history, or of an earlier tenant with the same name.
-    """
-    name = full_name(volume)
-    tenant = tenant_of(volume)
-    cluster_id = call.identity.cluster_id
-
-    def belongs_to_volume(backup: BackupSnapshot) -> bool:
-        stem, _, slot = backup.volume.rpartition(".")
-        return backup.tenant == tenant and (backup.volume == name or (slots and stem == name and slot.isdecimal()))
-
-    backups = [deepcopy(snapshot) for snapshot in snapshots if belongs_to_volume(snapshot)]
-    mark_foreign(backups, own_cluster(call.store))
-    for slot_volume in runs_plan.with_slots(call.store, volume):
-        annotate(backups, slot_volume.backup_status)
-        mark_earlier(backups, slot_volume, own_cluster(call.store))
-    cluster_backups = [backup for backup in backups if backup.cluster_id == cluster_id]
-    if not call.access.rights.is_admin:
-        if cluster:
-            raise Refused("only an admin of the cluster may use the backups of another cluster", Kind.DENIED)
-        return [
-            backup
-            for backup in cluster_backups
-            if not (backup.foreign or predates_tenant(call.store, tenant, backup.unix_ms))
-        ]
-    if backups and not cluster_backups and not cluster:
-        others = names_text(sorted({f"{backup.cluster_name} ({backup.cluster_id})" for backup in backups}), "clusters")
-        raise Refused(f"the backups of volume {name} are of {others}; choose one with --cluster", Kind.NOT_FOUND)
-    return of_cluster(backups, cluster) if cluster else cluster_backups
 
 
 async def _host_warnings(call: Call, access: BackupAccess) -> list[str]:
