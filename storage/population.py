@@ -12,7 +12,7 @@ import shutil
 import stat
 import threading
 import weakref
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -38,15 +38,22 @@ def populate(volume_path: Path, image_root: Path, inside: str) -> bool:
     folder is never replaced, because a running task may have mounted it. The copy is made beside it, and the entries
     are moved in once it is complete. Raises VolumeFull or OSError, in which case the volume stays empty.
     """
-    source = _in_root(image_root, inside)
+    if (source := folder_in_root(image_root, inside)) is None:
+        finish(volume_path)
+        return False
+    return fill_with(volume_path, lambda copy: copy_folder(source, copy))
+
+
+def fill_with(volume_path: Path, make_copy: Callable[[Path], None]) -> bool:
+    """Works like `populate`, with the folder that `make_copy` creates at the path that it is given."""
     partial_copy = volume_path.with_name(FILLING)
     with _lock_of(volume_path):
         _move_into_volume(volume_path)
-        if source is None or not is_empty(volume_path):
+        if not is_empty(volume_path):
             return False
         erase.scratch(partial_copy)
         try:
-            _copy_folder(source, partial_copy)
+            make_copy(partial_copy)
             if not is_empty(volume_path):
                 return False  # a running task has written to the volume meanwhile
             durable.replace(partial_copy, volume_path.with_name(FILLED))
@@ -93,7 +100,7 @@ def _exists(folder: int, name: bytes) -> bool:
     return os.access(name, os.F_OK, dir_fd=folder, follow_symlinks=False)
 
 
-def _in_root(root: Path, inside: str) -> Path | None:
+def folder_in_root(root: Path, inside: str) -> Path | None:
     """Resolves a folder's path as if `root` were /. Returns None if there is no such folder."""
     resolved: list[str] = []
     pending = inside.split("/")
@@ -119,7 +126,7 @@ def _in_root(root: Path, inside: str) -> Path | None:
     return path if path.is_dir() else None
 
 
-def _copy_folder(source: Path, target: Path) -> None:
+def copy_folder(source: Path, target: Path) -> None:
     """Copies a folder through an archive, which preserves the same attributes as an export and import.
 
     As in Docker, attributes that the volume cannot store do not keep the task from starting.

@@ -17,14 +17,14 @@ from daemon.state.draft import Draft
 from daemon.state.images import image_of_digest, scopes_for
 from daemon.state.services import has_own_volumes, is_job
 from daemon.state.task_spec import named_mounts
-from daemon.state.tasks import alive, wanted
+from daemon.state.tasks import alive, named_volumes, wanted
 from daemon.state.transitions import is_leaving
 from daemon.state.trash import entries_of_app, has_trash, removal_of
 from proto.objects_pb2 import App, Image, Mount, Service, Volume
 from proto.releases_pb2 import Loss
 from proto.storage_pb2 import Trashed
 from spec.formatting import names_text
-from spec.volumes.anonymous import anonymous_name, anonymous_targets, normal_target
+from spec.volumes.anonymous import anonymous_name, anonymous_targets, is_within, normal_target
 from spec.volumes.storage import full_name
 from spec.volumes.trash import entry_id, undo_command
 
@@ -137,11 +137,17 @@ def _nested_volume_warnings(draft: Draft, service: Service) -> Iterator[str]:
 def _unmounted_data(draft: Draft, before: Service, after: Service) -> Iterator[tuple[str, str]]:
     """Yields the mount points whose data the service no longer has, each with a warning."""
     volumes_by_target: dict[str, list[Volume]] = {}
+    copied_ids = {
+        source.volume_id
+        for volume in filter(None, draft.changed(Volume).values())
+        for source in volume.first_data.sources
+        if is_within(source.target, volume.first_data.target)
+    }
     for volume in of_service(draft, after):
         was_mounted, stays_mounted = (
             is_mounted(volume.anonymous, service.spec, image_of(draft, service)) for service in (before, after)
         )
-        if was_mounted and not stays_mounted and not volume.anonymous.blank:
+        if was_mounted and not (stays_mounted or volume.anonymous.blank or volume.meta.id in copied_ids):
             volumes_by_target.setdefault(volume.anonymous.target, []).append(volume)
     for target, volumes in sorted(volumes_by_target.items()):
         names = sorted(map(full_name, volumes))
@@ -181,7 +187,7 @@ def _hidden_file_warnings(draft: Draft, before: Service, after: Service) -> Iter
         target for task in filter(alive, draft.tasks_of(after.meta.id)) for target in task.status.filled_targets
     }
     for mount in named_mounts(after.spec):
-        if normal_target(mount.target) in prefilled_targets:
+        if normal_target(mount.target) in prefilled_targets and mount.source in named_volumes(before.spec):
             yield (
                 f"volume {mount.source} hides the new image's files at {mount.target} behind those that it began "
                 "with. If they should follow the image, take that mount out, or copy them in when the task starts"

@@ -163,7 +163,8 @@ def prune_tasks(draft: Draft, tasks: list[objects.Task], slots_kept: Collection[
         count = history_counts.get(task.slot, 0)
         if task.slot not in slots_kept or count >= HISTORY_PER_SLOT_MAX:
             has_data = task.layer_left_behind or task.status.written == objects.TaskStatus.WRITTEN_DATA
-            if not (has_data and task.slot in slots_kept) and task.meta.id not in data_holders.get(task.slot, ()):
+            is_needed = has_data and (task.slot in slots_kept or bool(task.covered_targets))
+            if not is_needed and task.meta.id not in data_holders.get(task.slot, ()):
                 draft.delete(task)
         else:
             history_counts[task.slot] = count + 1

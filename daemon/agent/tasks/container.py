@@ -41,6 +41,7 @@ from daemon.agent.tasks.volumes import (
     TaskVolume,
     fill_from_image,
     filled_targets,
+    first_data_sources,
     has_empty_data,
     runtime_mount,
     with_volumes,
@@ -60,7 +61,7 @@ from runtime.health.probes import AT_ONCE_MAX as PROBES_AT_ONCE_MAX
 from runtime.health.probes import ProbeTarget
 from runtime.model import BindMount, ContainerExit, ContainerRequest, ObservedContainer, TmpfsMount
 from runtime.runtime import Runtime
-from runtime.written import Written
+from runtime.written import Written, data_by_target
 from spec.volumes.anonymous import anonymous_targets
 from spec.volumes.space import what_is_full
 from storage import mount_plan
@@ -286,8 +287,9 @@ class ContainerHost:
             if await trio.to_thread.run_sync(has_empty_data, task.spec, prepared):
                 self._task_state.note_new_volume(task.meta.id)
             if fresh_mounts := [mount for mount in prepared if mount.wants_image_content]:
+                sources = first_data_sources(task, open_volumes.values(), self._volumes.path)
                 await self._runtime.images.with_files(
-                    task.image_digest, partial(fill_from_image, fresh_mounts, task.image_digest)
+                    task.image_digest, partial(fill_from_image, fresh_mounts, task.image_digest, sources=sources)
                 )
         except VolumeFull as error:
             for name, opened_volume in open_volumes.items():
@@ -438,9 +440,16 @@ class ContainerHost:
         A layer that counts as written is kept for the task's successor. To prevent that, jobs and two other kinds of
         task always count as having written nothing: those of an isolated tenant, whose kept layers would escape its
         quota, and those of a stateful service, which may record their role in a file that must not outlive the task.
+        The exception is a layer with files that its successor's new mounts cover, which is saved as a volume.
         """
         if await self._anonymous.keep_changed_files(task, up_unix_ms):
             self._with_anonymous_volumes.add(task.meta.id)
+        if task.covered_targets:
+            with contextlib.suppress(NotFound):
+                select = partial(data_by_target, up_unix_ms=0, targets=task.covered_targets)
+                if any(await self._runtime.read_layer(layer_of(task), select) or ()):
+                    return objects.TaskStatus.WRITTEN_DATA
+                return await self._runtime.written(layer_of(task), up_unix_ms)
         if not (is_job(task.spec) or task.spec.HasField("stateful") or self._guard.is_isolated(task)):
             with contextlib.suppress(NotFound):
                 return await self._runtime.written(layer_of(task), up_unix_ms)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
@@ -19,6 +20,7 @@ logger = logging.getLogger(__name__)
 
 PAUSE_S = 1.0  # before a pass, since tasks end in batches
 RETRY_S = 60.0
+_NO_FILES = Path(os.devnull)  # a layer that is lost is saved as empty, since a task may be waiting for it
 
 
 class LayerRemover:
@@ -46,10 +48,11 @@ class LayerRemover:
                 for layer in sorted(kept_layers - self._needed_layers()):
                     await self._runtime.layers.release(layer)
                 for key, item in [item for item in self._view.items_of("log") if item[1].layer_left_behind]:
-                    if item.kept_layer in kept_layers:
+                    if self._view.complete:
+                        folder = None
                         with suppress(NotFound):
-                            if (folder := await self._runtime.layers.folder(item.kept_layer)) is not None:
-                                await save(key.removeprefix("log/"), folder)
+                            folder = await self._runtime.layers.folder(item.kept_layer)
+                        await save(key.removeprefix("log/"), folder or _NO_FILES)
                         await self._runtime.layers.release(item.kept_layer)
             except (RuntimeFailure, StorageFailure, OSError) as error:
                 logger.warning("the files of ended tasks cannot be saved or removed: %s", error)

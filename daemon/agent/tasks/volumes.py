@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import os
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Protocol
 
@@ -15,7 +15,7 @@ from proto.objects_pb2 import ServiceSpec
 from runtime.model import BindMount, ContainerRequest, TmpfsMount
 from spec.volumes.anonymous import normal_target
 from spec.volumes.storage import DriverCapability, capabilities
-from storage import initial_files
+from storage import first_data, initial_files
 from storage.errors import InvalidMount
 from storage.population import populate
 from storage.trees import is_empty
@@ -102,10 +102,32 @@ def with_volumes(request: ContainerRequest, opened: Mapping[str, TaskVolume]) ->
     return dataclasses.replace(request, spec=spec, allowed_devices=(*request.allowed_devices, *devices))
 
 
-def fill_from_image(mounts: Sequence[PreparedMount], image_digest: str, image_root: Path) -> None:
-    """Gives empty volumes what the image has at their mount points. Blocks."""
+def first_data_sources(
+    task: objects.Task, opened: Collection[TaskVolume], folder_of: Callable[[str], Path]
+) -> dict[str, list[first_data.Source]]:
+    """Returns, by mount point, the folders from which the task's new volumes get their first data."""
+    paths = {task_volume.volume.meta.id: task_volume.path for task_volume in opened}
+    return {
+        wanted.target: [
+            first_data.Source(paths.get(source.volume_id) or folder_of(source.volume_id), source.target)
+            for source in wanted.sources
+        ]
+        for wanted in (task_volume.volume.first_data for task_volume in opened)
+        if wanted.service == task.service
+    }
+
+
+def fill_from_image(
+    mounts: Sequence[PreparedMount],
+    image_digest: str,
+    image_root: Path,
+    sources: Mapping[str, Sequence[first_data.Source]] | None = None,
+) -> None:
+    """Gives empty volumes what the image, or the `sources` of their first data, have at their mount points. Blocks."""
     for mount in mounts:
         assert mount.source is not None
+        if sources and first_data.fill(mount.source, mount.target, sources.get(mount.target, ()), image_root):
+            continue
         if populate(mount.source, image_root, mount.target):
             initial_files.note(mount.source, image_digest)
 

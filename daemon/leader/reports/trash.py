@@ -11,6 +11,7 @@ from copy import deepcopy
 
 from daemon.state.anonymous_volumes import clear_holder, holder_of, name_if_free, of_app, of_slot, set_holder
 from daemon.state.draft import Draft
+from daemon.state.first_data import note_saved_layer
 from daemon.state.services import is_job
 from daemon.state.task_spec import spec_of
 from daemon.state.tasks import alive
@@ -153,7 +154,8 @@ def _merge_anonymous(draft: Draft, node_id: str, reported_volume: FoundVolume) -
     task = draft.store.get(Task, reported_volume.task_id)
     if task is not None and task.node_id != node_id:
         task = None
-    if task is not None and task.layer_left_behind and reported_volume.target == LAYER_TARGET:  # the layer is saved now
+    is_layer = reported_volume.id.endswith(target_key(LAYER_TARGET))
+    if task is not None and task.layer_left_behind and is_layer:  # the layer is saved now
         draft.edit(task).layer_left_behind = False
     if (existing_volume := draft.get(Volume, reported_volume.id)) is not None:
         if task is not None and existing_volume.node_id == node_id:
@@ -179,7 +181,7 @@ def _merge_anonymous(draft: Draft, node_id: str, reported_volume: FoundVolume) -
         (mount for mount in spec.container.mounts if target_key(normal_target(mount.target)) == owner.key), Mount()
     )
     owner.target = (reported_volume.target or mount.target)[:PATH_CHARACTERS_MAX]
-    if owner.key == target_key(LAYER_TARGET):
+    if is_layer:
         owner.target = LAYER_TARGET
         for older_volume in of_slot(draft, task.meta.tenant, task.app, task.service, task.slot):
             if older_volume.anonymous.key == owner.key:
@@ -198,6 +200,8 @@ def _merge_anonymous(draft: Draft, node_id: str, reported_volume: FoundVolume) -
     else:
         volume.meta.name += f"-{removal_id(reported_volume.id)}"
         name_if_free(draft, volume)
+        if is_layer and task.covered_targets:
+            note_saved_layer(draft, task, volume)
 
 
 def _note_holder(draft: Draft, volume: Volume, task: Task, target: str) -> None:

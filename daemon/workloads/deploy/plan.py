@@ -21,6 +21,7 @@ from daemon.state.routes import check_routes
 from daemon.state.storage_changes import change_storage
 from daemon.workloads.commands.quotas import quota_warnings
 from daemon.workloads.commands.secrets import AppFiles
+from daemon.workloads.deploy.added_mounts import plan_first_data
 from daemon.workloads.deploy.backups import change_policy, check_hooks, check_policy, policy_warnings
 from daemon.workloads.deploy.builtin_networks import resolve_builtin_networks
 from daemon.workloads.deploy.checks import check_app
@@ -126,6 +127,7 @@ def plan_deploy(
         keeps_others=bool(only),
     ).plan()
     deploy.flag_other_project()
+    plan_first_data(draft, deploy.stored_app)
     deploy.reply.losses.extend(losses_of(draft, deploy.stored_app, deploy.app.services, cipher, whole_app=not only))
     deploy.reply.warnings.extend(data_warnings(store, deploy.tenant, app.name, deploy.app.services, whole_app=not only))
     deploy.reply.warnings.extend(anonymous_warnings(draft))

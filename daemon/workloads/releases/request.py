@@ -11,6 +11,7 @@ from daemon.state.data_changes import left_in_default, renamed_app
 from daemon.state.draft import Draft
 from daemon.state.level import require_level
 from daemon.state.releases import releases_of
+from daemon.workloads.deploy.added_mounts import Findings, report_covered_files
 from daemon.workloads.deploy.images import Pins
 from daemon.workloads.deploy.plan import plan_deploy
 from daemon.workloads.previews.checks import check_not_using_previews
@@ -41,6 +42,7 @@ class Deployer:
     checked: bool = False
     plan_only: bool = False
     is_admin: bool = False  # the caller is an admin of the whole cluster
+    covered_files: Findings = ()  # what hosts have found where the request adds mounts
 
 
 def plan_request(
@@ -105,6 +107,7 @@ def plan_request(
         if refused.kind is Kind.CONFLICT and not runs_beside_original and (hint := next(hints, "")):
             raise Refused(f"{refused.message}. Besides, {hint}", refused.kind) from refused
         raise
+    report_covered_files(draft, deployer.covered_files, reply)
     reply.warnings.extend(warnings)
     check_not_using_previews(store, filter(None, draft.changed(objects.Service).values()))
     renew(draft, stored, lifetime_ms)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TypeVar
 
 from daemon.node.errors import Kind, Refused
+from daemon.state import first_data
 from daemon.state.anonymous_volumes import is_unsettled, settle
 from daemon.state.claims import grant, has_held_data, is_leased
 from daemon.state.disk_use import written_bytes
@@ -58,7 +59,8 @@ def expiry_of(entry: Entry) -> Expiry:
 
 def has_work(store: Store) -> bool:
     volumes = store.table(Volume)
-    return bool(volumes.where(has_entries) or volumes.where(is_unsettled) or store.table(TaskFile).where(_is_trashed))
+    has_volumes = any(map(volumes.where, (has_entries, is_unsettled, first_data.is_unfinished)))
+    return bool(has_volumes or store.table(TaskFile).where(_is_trashed))
 
 
 def plan_trash(draft: Draft, is_due: Callable[[Expiry], bool]) -> None:
@@ -88,6 +90,9 @@ def plan_trash(draft: Draft, is_due: Callable[[Expiry], bool]) -> None:
     for volume in store.table(Volume).where(is_unsettled):
         if not draft.full:
             draft.isolate(volume.meta.id, settle, draft, volume)
+    for volume in store.table(Volume).where(first_data.is_unfinished):
+        if not draft.full:
+            draft.isolate(volume.meta.id, first_data.finish, draft, volume)
     for file in store.table(TaskFile).where(_is_trashed):
         if not draft.full and not keeps_secret(draft, file.meta.id):
             draft.delete(file)

@@ -100,7 +100,8 @@ def _may_stop_first(task: objects.Task, decision: Decision) -> bool:
     local_data = has_local_data(task) and decision.config.order != objects.UPDATE_ORDER_START_FIRST
     host_port = host_ports(spec)
     alone = spec.HasField("stateful") or decision.service.spec.HasField("stateful")
-    return bool(named_volumes(spec) or alone or local_data or host_port or task.devices)
+    gets_first_volume = spec.replicas == 1 and named_volumes(decision.service.spec)  # it starts with the task's files
+    return bool(named_volumes(spec) or gets_first_volume or alone or local_data or host_port or task.devices)
 
 
 class Budgets:

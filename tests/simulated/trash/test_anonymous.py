@@ -70,7 +70,8 @@ def test_a_corrected_mount_is_rolled_back_or_gets_the_data(one):
 
 def test_data_that_were_moved_into_a_named_volume_are_not_replaced_after_a_rollback(one):
     filled(one, named={})
-    follow(one, deploy(one, volumes=["data:/data/db"]))
+    deploy(one, volumes=["data:/data/db"])
+    one.fairway("volume", "rm", NAME)
     one.fairway("rollback", "db")
     write(one, db__rows="a fresh installation")
     one.sleep(60)

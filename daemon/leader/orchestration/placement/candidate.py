@@ -19,6 +19,7 @@ from daemon.state.claims import needs_claim, unavailable_reason
 from daemon.state.companions import format_shared, is_companion, task_to_join
 from daemon.state.cordons import is_temporarily_cordoned
 from daemon.state.draft import Draft
+from daemon.state.first_data import sources_for, waits_for_first_data
 from daemon.state.handover import data_host, inherited_owner, waits_for_holder, waits_to_inherit
 from daemon.state.images import SHARED, find_image, image_of_digest, missing_image, replaced_image, scopes_for
 from daemon.state.layers import take_layer
@@ -85,18 +86,19 @@ def candidate_of(
         _waits_for_report(draft, task, nodes)
         or _waits_for_predecessor(draft, task, nodes)
         or waits_for_holder(draft, task, volumes, nodes)
+        or waits_for_first_data(draft, task, volumes, nodes)
     )
     if reason:
         return reason
     volumes = without_lost_hosts(volumes, nodes)
-    anonymous_volumes = without_broken(available_to(draft, task, image), volumes)
+    anonymous_volumes = without_broken([*available_to(draft, task, image), *sources_for(draft, task, volumes)], volumes)
     if volume_problem := next(filter(None, (why_unavailable(volume, nodes) for volume in anonymous_volumes)), ""):
         return volume_problem
     home, predecessor = data_host(draft, task, image.manifest_digest, anonymous_volumes, nodes)
     if home and is_temporarily_cordoned(nodes[home]):
         return f"waits for {nodes[home].meta.name}, which has its data and is in maintenance"
     if home and nodes[home].state == objects.NODE_STATE_DOWN:
-        if not volumes:  # otherwise its named volumes decide the host
+        if not any(volume.node_id for volume in volumes):  # otherwise its named volumes decide the host
             return f"waits for {nodes[home].meta.name}, which has its data and may be back soon"
     elif predecessor is not None and not wanted(predecessor):
         return waits_to_inherit(predecessor, nodes)

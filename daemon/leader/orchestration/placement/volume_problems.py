@@ -288,6 +288,8 @@ def _setback(volume: Volume, context: VolumeContext) -> Iterator[VolumeProblem]:
 
 
 def _started_without_data(volume: Volume, context: VolumeContext) -> Iterator[VolumeProblem]:
+    if volume.anonymous.awaited:  # a new volume is about to get its files
+        return
     if volume.anonymous.target == LAYER_TARGET:
         yield VolumeProblem(
             kind="started-anew",

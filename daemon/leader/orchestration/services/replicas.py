@@ -64,6 +64,7 @@ from daemon.state.constraint_violations import reasons_to_move
 from daemon.state.cordons import is_temporarily_cordoned
 from daemon.state.disconnected import kept_slots
 from daemon.state.draft import CHANGES_MAX, Draft
+from daemon.state.first_data import awaiting_volumes, keep_covered_layers
 from daemon.state.images import is_fetching_images
 from daemon.state.layers import created_generation, give_up_layers, waits_for_scan
 from daemon.state.migrations import is_migrating, must_not_rerun
@@ -127,6 +128,7 @@ def plan_service(
         partition.mark_dirty(changed_slots(draft, service.meta.id))
     slots = observe_slots(draft, service, planned_slots, partition or SlotPartition())
     slots.held_back = is_held_back
+    slots.takes_first_data = bool(awaiting_volumes(draft.store, service.meta.tenant, service.app, service.meta.name))
     slots.misfits = reasons_to_move(slots.tasks, nodes)
     hosts = nodes if only is None or not is_global(service.spec) else hosts_of_slots(draft.store, only, nodes)
     clean = slots.partition.clean
@@ -168,6 +170,7 @@ def plan_service(
     if desired_slots or not disconnected_slots:
         _update(draft, slots, len(desired_slots), closed_slots(service, hosts))
     _drain(draft, slots, nodes)
+    keep_covered_layers(draft, service, draft.tasks_of(service.meta.id, planned_slots))
     give_up_layers(draft, draft.tasks_of(service.meta.id, planned_slots))
     if service.skipped:  # its logs may tell why the release was rolled back
         slots_with_history = {task.slot for task in slots.tasks}
@@ -540,6 +543,7 @@ def _stops_first(slots: Slots, old: objects.Task, leaves: bool = False) -> bool:
     """Returns whether the old task must end before the new one starts, because it keeps data or must be alone in its
     slot. False while the new image is unknown, since the new task could not start anyway."""
     must_be_alone = stops_first(spec_of(old)) or slots.service.spec.HasField("stateful")
+    must_be_alone = must_be_alone or (slots.takes_first_data and not leaves)
     return (must_be_alone or (not leaves and _passes_local_data(slots, old))) and bool(slots.service.image_digest)
 
 

@@ -38,6 +38,7 @@ class Slots:
     kept_until_unix_ms: int | None = None  # how long old tasks stay after a blue/green switch
     has_older: bool = False  # a wanted task may be of an older version
     held_back: bool = False  # the new version waits for a service that it depends on
+    takes_first_data: bool = False  # a volume of the new version starts with the files of the old task
     misfits: Mapping[str, str] = field(default_factory=dict)  # id of a task that must move -> the reason
     last_started: dict[int, objects.Task] = field(default_factory=dict)  # by slot: the last that was started
     # Holds the clean slots, which the fields above leave out.
