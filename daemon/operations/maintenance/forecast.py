@@ -199,7 +199,7 @@ class Forecaster:
             if stops_first(spec_of(task)):
                 return Fate.RESTARTS, "it is stateful"
             if task.status.keeps_data and follow_tasks(self._store):
-                return Fate.RESTARTS, "its anonymous volumes move with it, unless it has written nothing there"
+                return Fate.RESTARTS, "its anonymous volumes move with it"
             return Fate.MOVES, ""
         host_refusals = [
             (node, refusals[0]) for node, refusals in self._scheduler.examine(candidate) if node.meta.id != task.node_id

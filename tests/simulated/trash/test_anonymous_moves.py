@@ -120,9 +120,18 @@ def test_a_maintenance_run_never_starts_the_task_empty(workers):
     assert read(workers, "db/rows") == "mine" and {*starts} == {b"mine"}
 
 
-def test_a_task_that_has_written_nothing_is_replaced_before_it_stops(workers):
-    workers.load_image(volumes=["/www", "/empty"])
+def test_what_a_task_saves_only_when_it_stops_comes_along(workers):
+    workers.load_image(volumes=["/data/db"])
     deploy(workers, named={})
+    old = workers.container(workers.serving("db/s")[0])
+    old.host.containerd.observers.append(lambda event, _: event == "signalled" and old.write("/data/db/rows", b"late"))
+    workers.fairway("host", "drain", old.host.name)
+    assert read(workers, "db/rows") == "late"
+
+
+def test_a_start_first_task_that_has_written_nothing_is_replaced_before_it_stops(workers):
+    workers.load_image(volumes=["/www", "/empty"])
+    deploy(workers, named={}, deploy={"update_config": {"order": "start-first"}})
     old, overlaps = workers.container(workers.serving("db/s")[0]), []
     for host in workers.hosts:
         host.containerd.observers.append(lambda event, _: event == "started" and overlaps.append(old.running))

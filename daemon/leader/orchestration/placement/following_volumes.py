@@ -26,7 +26,7 @@ from daemon.state.task_steps import stop_task
 from daemon.state.tasks import alive, ended, serving, wanted
 from daemon.state.volume_group import Group
 from daemon.state.volume_operations import Action, why_blocked
-from proto.objects_pb2 import AVAILABILITY_DRAINING, NODE_STATE_DOWN, Node, Task, Volume
+from proto.objects_pb2 import AVAILABILITY_DRAINING, NODE_STATE_DOWN, UPDATE_ORDER_START_FIRST, Node, Task, Volume
 from proto.storage_pb2 import Claim
 from spec.volumes.storage import full_name
 
@@ -75,7 +75,7 @@ class Transfer:
         volume.anonymous.tried_node_ids.append(self.target.meta.id)
 
     def _stop(self, draft: Draft, holder: Task) -> None:
-        if waits_for_scan(draft, holder) or _waits_for_other_slot(draft, holder):
+        if (_starts_first(holder) and waits_for_scan(draft, holder)) or _waits_for_other_slot(draft, holder):
             return
         if may_disrupt(draft, holder, self.nodes):
             node = self.nodes[holder.node_id]
@@ -131,15 +131,23 @@ def failed_hosts(draft: Draft, task: Task) -> Iterator[tuple[str, Refusal]]:
 
 
 def _still_in_use(draft: Draft, candidate: Candidate) -> Iterable[Volume]:
-    """Yields the written volumes of a running task that the candidate replaces without an update."""
+    """Yields the volumes of a running task that the candidate replaces without an update.
+
+    Even empty ones count, since a program such as Redis saves its data when it stops. The exception is a service that
+    asks to start first.
+    """
     task = candidate.task
     for volume in of_slot(draft, task.meta.tenant, task.app, task.service, task.slot):
         holder = holder_of(draft, volume)
         if holder is None or not alive(holder) or holder.generation != task.generation:
             continue
-        is_unwritten = holder.status.anonymous_unwritten and has_recent_scan(draft, holder)
+        is_unwritten = _starts_first(holder) and holder.status.anonymous_unwritten and has_recent_scan(draft, holder)
         if not is_unwritten and is_mounted(volume.anonymous, spec_of(task), candidate.image):
             yield volume
+
+
+def _starts_first(task: Task) -> bool:
+    return spec_of(task).update.order == UPDATE_ORDER_START_FIRST
 
 
 def _waits_for_other_slot(draft: Draft, holder: Task) -> bool:
